@@ -289,17 +289,19 @@ impl Stage {
     fn masked(&self, text: &str) -> String {
         let text = text.replace(&self.dir.path().display().to_string(), "DIR");
         let text = text.replace(&format!("port {}", self.pg_port), "port PGPORT");
-        let text = regex::Regex::new("failed to get version: .*").unwrap().replace_all(&text, "failed to get version");
+        let text =
+            regex_lite::Regex::new("failed to get version: .*").unwrap().replace_all(&text, "failed to get version");
         // Stores that are not supported yet.
-        let text = regex::Regex::new("Available implementations: .*").unwrap().replace_all(&text, "Available: ...");
+        let text =
+            regex_lite::Regex::new("Available implementations: .*").unwrap().replace_all(&text, "Available: ...");
         // Times within a day of now; those of the scene are far away.
         #[allow(clippy::disallowed_methods)]
         let now = jiff::Timestamp::now();
         let mut text = text.into_owned();
         for hours in [-24, 0, 24] {
             let day = (now + jiff::SignedDuration::from_hours(hours)).strftime("%Y-%m-%d").to_string();
-            let time = regex::Regex::new(&format!("{day}[ T][0-9:]+([.,][0-9]+)?")).unwrap();
-            let letters = |found: &regex::Captures<'_>| format!("<time of {} letters>", found[0].len());
+            let time = regex_lite::Regex::new(&format!("{day}[ T][0-9:]+([.,][0-9]+)?")).unwrap();
+            let letters = |found: &regex_lite::Captures<'_>| format!("<time of {} letters>", found[0].len());
             text = time.replace_all(&text, letters).into_owned();
         }
         text
@@ -313,7 +315,7 @@ fn errors_of(text: &str) -> Value {
         return json!(true);
     }
     let own = ["is not accessible", "Failing over to DCS", "Listing members"];
-    let logged = regex::Regex::new("^<time of 23 letters> - [A-Z]+ - ").unwrap();
+    let logged = regex_lite::Regex::new("^<time of 23 letters> - [A-Z]+ - ").unwrap();
     let lines = text.lines().filter(|l| !logged.is_match(l) || own.iter().any(|o| l.contains(o)));
     // How a password is asked for without a terminal.
     if !text.contains("Password: ") {

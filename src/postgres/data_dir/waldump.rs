@@ -6,7 +6,7 @@ use crate::postgres::instance::Instance;
 use crate::postgres::{PgError, ShutdownPoint};
 use crate::sys;
 use crate::types::{Lsn, Timeline};
-use regex::Regex;
+use regex_lite::Regex;
 use std::sync::LazyLock;
 use std::time::Duration;
 use tracing::error;

@@ -270,8 +270,8 @@ async fn kill(processes: &[ProcessStat]) {
 }
 
 /// Titles of server processes that serve no client, from 9.3 to 18.
-static NO_CLIENT: LazyLock<Option<regex::Regex>> = LazyLock::new(|| {
-    regex::Regex::new(
+static NO_CLIENT: LazyLock<Option<regex_lite::Regex>> = LazyLock::new(|| {
+    regex_lite::Regex::new(
         "^postgres:( .*:)? ((archiver|startup|autovacuum launcher|autovacuum worker|checkpointer|logger|\
          stats collector|wal receiver|wal writer|writer)( process  )?|walreceiver|wal sender process|walsender|\
          walwriter|background writer|logical replication launcher|logical replication worker for subscription|\
