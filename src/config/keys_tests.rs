@@ -11,6 +11,7 @@ fn restapi_has_all_its_keys() {
     let restapi = settings_with(json!({})).restapi;
     assert_eq!((restapi.listen.as_str(), restapi.connect_address.as_str()), ("127.0.0.1:8008", "127.0.0.1:8008"));
     assert_eq!((restapi.request_queue_size, restapi.server_tokens.as_str()), (5, "original"));
+    assert!(restapi.ui && !settings_with(json!({"restapi": {"ui": "off"}})).restapi.ui);
     assert_eq!(
         (restapi.verify_client, restapi.allowlist, restapi.allowlist_include_members),
         (VerifyClient::None, None, false)

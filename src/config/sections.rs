@@ -1,7 +1,7 @@
 //! `restapi`, `ctl`, `log`, `citus` and `watchdog` as typed settings.
 
 use super::keys::{self, Rule};
-use super::loose::{Bytes, Text, parse_bool};
+use super::loose::{Bytes, Flag, Text, parse_bool};
 use super::python;
 use super::reader::Section;
 use super::settings::{BasicAuth, Citus, Ctl, Log, RestApi, Secret, VerifyClient, Watchdog, WatchdogMode};
@@ -40,6 +40,7 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         https_extra_headers: section.section("https_extra_headers").texts(),
         request_queue_size: amount(section, "request_queue_size"),
         server_tokens: section.text_or_default("server_tokens"),
+        ui: section.value_or_default::<Flag>("ui").0,
     }
 }
 

@@ -61,6 +61,7 @@ pub const KEYS: &[Key] = &[
     .env()
     .checked()
     .default("original"),
+    key("ui", FLAG, "serve the page at `/ui` and keep its history").env().default("true"),
 ];
 
 /// `restapi.authentication`.

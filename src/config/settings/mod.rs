@@ -98,6 +98,8 @@ pub struct RestApi {
     pub request_queue_size: u32,
     /// `server_tokens`: minimal, productonly or original, as written.
     pub server_tokens: String,
+    /// `ui`: the page at `/ui` is served.
+    pub ui: bool,
 }
 
 impl RestApi {
