@@ -484,6 +484,25 @@ paths:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
         '202': {description: 'Heard'}
+  /pgbouncer:
+    post:
+      tags: [operations]
+      summary: The leader is about to stop; pause the pools until a primary runs
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: object, required: [leader], properties: {leader: {type: string}}}
+            example: {leader: a}
+      responses:
+        '400': {$ref: '#/components/responses/BadBody'}
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '200': {description: 'The pools are idle, or there are none'}
+        '503': {description: 'Why the pools are not idle'}
   /citus: &worker_event
     post:
       tags: [operations]

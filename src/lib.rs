@@ -3,7 +3,7 @@
 //! The crate is built in floors; a module uses what stands below it and never what stands above it
 //! (`tests/floors.rs` reads the `use` lines and fails otherwise). From the ground up:
 //! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`],
-//! [`postgres`], [`fencing`]; [`api`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
+//! [`postgres`], [`fencing`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used))]
 
@@ -12,6 +12,7 @@ extern crate self as patroni; // tests share their fixtures with those in tests/
 
 pub mod actors;
 pub mod api;
+pub mod clients;
 pub mod clock;
 pub mod cluster;
 pub mod config;

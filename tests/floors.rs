@@ -24,9 +24,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("postgres", &["types", "clock", "sys", "net", "config", "cluster"]),
     ("fencing", &["types", "clock", "sys", "config", "cluster"]),
     ("api", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs"]),
+    ("clients", &["types", "clock", "net", "config", "cluster", "postgres", "api"]),
     (
         "actors",
-        &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "postgres", "fencing", "api"],
+        &[
+            "types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "postgres", "fencing", "api",
+            "clients",
+        ],
     ),
     ("ctl", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "postgres"]),
     ("setup", &["types", "clock", "sys", "net", "config", "logging", "cluster", "dcs", "postgres"]),

@@ -3,6 +3,7 @@
 
 pub mod callback_runner;
 pub mod citus;
+pub mod client_manager;
 pub mod config_store;
 pub mod coordinator;
 pub mod dcs_session;

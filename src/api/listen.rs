@@ -47,16 +47,22 @@ pub fn open(listen: &str, queue_size: u32) -> Result<Vec<TcpListener>, ApiError>
         );
         ApiError::Listen(format!("restapi.listen '{listen}': {error}"))
     };
+    bind_all(&host, port, backlog).map_err(failed)
+}
+
+/// Opens a listening socket for each address of a host.
+///
+/// # Errors
+/// The host cannot be resolved, or an address cannot be bound.
+pub fn bind_all(host: &str, port: u16, backlog: u32) -> std::io::Result<Vec<TcpListener>> {
     if host.is_empty() || host == "*" {
         let both = bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port), backlog);
         // A machine without IPv6.
-        let listener = both
-            .or_else(|_| bind(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port), backlog))
-            .map_err(failed)?;
+        let listener = both.or_else(|_| bind(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port), backlog))?;
         return Ok(vec![listener]);
     }
     let mut addresses: Vec<SocketAddr> = Vec::new();
-    for address in (host.as_str(), port).to_socket_addrs().map_err(failed)? {
+    for address in (host, port).to_socket_addrs()? {
         if !addresses.contains(&address) {
             addresses.push(address);
         }
@@ -72,13 +78,13 @@ pub fn open(listen: &str, queue_size: u32) -> Result<Vec<TcpListener>, ApiError>
             {
                 missing = Some(e);
             }
-            Err(e) => return Err(failed(e)),
+            Err(e) => return Err(e),
         }
     }
     match (listeners.is_empty(), missing) {
         (false, _) => Ok(listeners),
-        (true, Some(e)) => Err(failed(e)),
-        (true, None) => Err(failed(std::io::Error::other("the host has no address"))),
+        (true, Some(e)) => Err(e),
+        (true, None) => Err(std::io::Error::other("the host has no address")),
     }
 }
 

@@ -19,7 +19,7 @@ mod stream;
 mod tls;
 
 pub use facts::Facts;
-pub use listen::same_port;
+pub use listen::{bind_all, same_port};
 pub use reply::Reply;
 pub use routes::{ROUTES, bodies};
 pub use server::ServerHandle;
@@ -72,6 +72,11 @@ pub trait Gateway: Send + Sync {
     /// The leader of a group of Citus workers tells that its primary changes. Returns when clients of the coordinator are held up,
     /// where that is what it waits for.
     async fn hear_worker(&self, _event: WorkerEvent) {}
+
+    /// The leader of this name is about to stop. Returns when this member's pools are paused and idle, or why they are not.
+    async fn pause_pools(&self, _leader: String) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Writes `failover`.
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError>;

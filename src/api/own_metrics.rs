@@ -58,7 +58,7 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// First parts of paths that are a label's value of their own; anything else is `other`, so that no client can make
 /// series without end.
-const ENDPOINTS: [&str; 37] = [
+const ENDPOINTS: [&str; 38] = [
     "patroni",
     "metrics",
     "primary",
@@ -91,6 +91,7 @@ const ENDPOINTS: [&str; 37] = [
     "restart",
     "reload",
     "reinitialize",
+    "pgbouncer",
     "sigterm",
     "citus",
     "mpp",

@@ -1,5 +1,6 @@
 //! From layers to [`Settings`].
 
+use super::clients;
 use super::effective;
 use super::error::ConfigError;
 use super::global;
@@ -66,8 +67,11 @@ pub(super) fn settings(
         citus: sections::citus(&root.section("citus")),
         watchdog: sections::watchdog(&root.section("watchdog")),
         log: sections::log(&root.section("log")),
+        proxy: clients::proxy(&root.section("proxy")),
+        pgbouncer: clients::pgbouncer(&root.section("pgbouncer")),
         tags,
     };
+    clients::check_proxy(&root.section("proxy"), &settings);
     if settings.citus.is_some() {
         // What a worker has confirmed must not be lost while the others keep it (CIT-04).
         let dcs = &mut settings.bootstrap.get_or_insert_default().dcs;

@@ -91,7 +91,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     differing!(words, before, same, Settings {
         "agent": scope namespace name citus;
         "new": bootstrap;
-        "reload": ctl tags watchdog log;
+        "reload": ctl tags watchdog log proxy pgbouncer;
         "done above": restapi global store postgresql;
     });
     words
@@ -145,6 +145,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "bootstrap.initdb" => json!(["data-checksums"]),
         "bootstrap.dcs" => json!({"ttl": 50}),
         "log.loggers" => json!({"other": "DEBUG"}),
+        "proxy.max_lag" => json!("1MB"),
         "log.mode" => json!("0600"),
         "log.dir" => json!("/other"),
         "restapi.auth" | "ctl.auth" => json!("other:x"),
@@ -189,6 +190,7 @@ fn beside(key: &str) -> Value {
     }
     let mut tree = map(yaml::load(MINIMAL, "minimal").unwrap());
     let needed = match key {
+        key if key.starts_with("pgbouncer.") => json!({"pgbouncer": {"databases": {"a": ""}, "databases_file": "/f"}}),
         "restapi.authentication.username" | "restapi.authentication.password" => {
             json!({"restapi": {"authentication": {"username": "u", "password": "p"}}})
         }

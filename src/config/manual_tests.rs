@@ -188,6 +188,7 @@ fn the_defaults_of_the_manual_are_those_of_the_program() {
             }
             key if key.starts_with("kubernetes.") => json!({"etcd3": null, "kubernetes": {"labels": {"a": "b"}}}),
             key if key.starts_with("exhibitor.") => json!({"etcd3": null, "exhibitor": {"hosts": ["a"], "port": 8181}}),
+            key if key.starts_with("pgbouncer.") => json!({"pgbouncer": {"password": "p"}}),
             "restapi.verify_client" => json!({"restapi": {"certfile": "/c"}}),
             _ => json!({}),
         };

@@ -3,6 +3,7 @@
 mod agent;
 mod build;
 pub mod cache;
+mod clients;
 mod controller;
 mod ctl;
 mod decode;

@@ -30,6 +30,7 @@ fn unsafe_requests_need_the_password() {
         ("POST", "/sigterm"),
         ("POST", "/citus"),
         ("POST", "/mpp"),
+        ("POST", "/pgbouncer"),
     ] {
         let reply = send(address, method, path, Some("{}"), &[]);
         assert_eq!((reply.code, reply.body.as_str()), (401, "no auth header received"), "{method} {path}");

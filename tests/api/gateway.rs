@@ -148,6 +148,10 @@ impl Gateway for Fake {
         })
     }
 
+    async fn pause_pools(&self, _leader: String) -> Result<(), String> {
+        if self.with(|s| s.write_fails) { Err("PgBouncer is down".to_owned()) } else { Ok(()) }
+    }
+
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError> {
         self.with(|s| {
             if s.write_fails {

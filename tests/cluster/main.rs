@@ -9,6 +9,7 @@ mod bad_config;
 mod bootstrap;
 mod callbacks;
 mod citus;
+mod clients;
 mod crash;
 mod custom_bootstrap;
 mod etcd_login;

@@ -3,6 +3,7 @@
 use super::Guardian;
 use crate::actors::callback_runner::CallbackRunner;
 use crate::actors::citus::{AnnounceTo, CitusManager};
+use crate::actors::client_manager::{ClientManager, PausePoolsBy};
 use crate::actors::config_store::{ConfigStore, Subscribers};
 use crate::actors::coordinator::{Coordinator, Partners};
 use crate::actors::dcs_session::{DcsSession, WatchStore};
@@ -43,6 +44,7 @@ pub(super) struct Crew {
     pub supervisor: Addr<PostgresSupervisor>,
     pub config: Addr<ConfigStore>,
     pub rest: Addr<RestServer>,
+    pub clients: Addr<ClientManager>,
     pub guardian: Addr<Guardian>,
     pub session: Addr<DcsSession>,
     pub helpers: Helpers,
@@ -165,6 +167,7 @@ impl Crew {
         helpers: &Helpers,
         coordinator: &Addr<Coordinator>,
         config: &Addr<ConfigStore>,
+        clients: &Addr<ClientManager>,
     ) -> Lines {
         Lines {
             status: helpers.monitor.clone().recipient(),
@@ -175,6 +178,7 @@ impl Crew {
             journal: coordinator.clone().recipient(),
             checkup: helpers.monitor.clone().recipient(),
             peers: helpers.peers.clone().recipient(),
+            pools: clients.clone().recipient(),
             reload: config.clone().recipient(),
             citus: helpers.citus.as_ref().map(|manager| manager.clone().recipient()),
         }
@@ -184,7 +188,8 @@ impl Crew {
     pub(super) fn connect(&self) {
         let (session, helpers) = (&self.session, &self.helpers);
         self.coordinator.do_send(Self::partners(session, &self.supervisor, helpers, &self.config));
-        self.lines.send_replace(Self::rest_lines(session, helpers, &self.coordinator, &self.config));
+        self.lines.send_replace(Self::rest_lines(session, helpers, &self.coordinator, &self.config, &self.clients));
+        self.supervisor.do_send(PausePoolsBy(self.clients.clone().recipient()));
         session.do_send(WatchStore(self.coordinator.clone().recipient()));
         if let Some(manager) = &helpers.citus {
             self.supervisor.do_send(AnnounceTo(manager.clone().recipient()));
@@ -199,7 +204,11 @@ impl Crew {
             .into_iter()
             .chain(helpers.citus.iter().map(|manager| manager.clone().recipient()))
             .collect(),
-            local_only: vec![self.coordinator.clone().recipient(), self.guardian.clone().recipient()],
+            local_only: vec![
+                self.coordinator.clone().recipient(),
+                self.guardian.clone().recipient(),
+                self.clients.clone().recipient(),
+            ],
             reread: [
                 session.clone().recipient(),
                 self.supervisor.clone().recipient(),
@@ -218,6 +227,7 @@ impl Crew {
         if let Some(manager) = &self.helpers.citus {
             manager.do_send(UseTransport(transport.clone()));
         }
+        self.clients.do_send(UseTransport(transport.clone()));
         self.helpers.peers.do_send(UseTransport(transport));
     }
 

@@ -9,6 +9,7 @@ mod start;
 pub use crew::StoreFactory;
 pub use start::{Blueprint, LocalChange, StartError, run};
 
+use super::client_manager::ReleasePools;
 use super::config_store::ReloadLocal;
 use super::coordinator::{AgentDone, LookAround, StopAgent};
 use super::messages::{LocalReread, SettingsChanged};
@@ -226,7 +227,11 @@ impl Handler<AgentDone> for Guardian {
         // The member key is not taken back: until it expires it tells that this member is stopped.
         let (done, gone) = oneshot::channel();
         self.crew.rest.do_send(StopRest { done });
+        let released = self.crew.clients.send(ReleasePools);
         let stopped = async move {
+            if let Err(error) = released.await {
+                tracing::warn!("the client manager has broken down: {error}");
+            }
             if tokio::time::timeout(REST_TIMEOUT, gone).await.is_err() {
                 tracing::warn!("the REST API did not stop in time");
             }

@@ -2,6 +2,7 @@
 
 use super::crew::{BuildTransport, Crew, Helpers, StoreFactory, build_session};
 use super::{Guardian, Signal};
+use crate::actors::client_manager::ClientManager;
 use crate::actors::config_store::{ConfigSource, ConfigStore};
 use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
@@ -236,6 +237,7 @@ fn assemble(
         .watched_by(coordinator.clone().recipient())
         .start();
     let peers = transport(&settings);
+    let clients = ClientManager::new(clock.clone(), snapshots.clone(), peers.clone()).start();
     let helpers = Helpers::build(
         &control,
         &clock,
@@ -245,7 +247,7 @@ fn assemble(
         &supervisor,
         &snapshots,
     );
-    let (lines, line_ends) = watch::channel(Crew::rest_lines(&session, &helpers, &coordinator, &config));
+    let (lines, line_ends) = watch::channel(Crew::rest_lines(&session, &helpers, &coordinator, &config, &clients));
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress()));
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
@@ -274,6 +276,7 @@ fn assemble(
         supervisor,
         config,
         rest,
+        clients,
         guardian: guardian.clone(),
         session,
         helpers,

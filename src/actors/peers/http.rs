@@ -30,6 +30,12 @@ impl PeerTransport for PeerHttp {
 /// have a client certificate of their own, and never look at host names.
 #[must_use]
 pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
+    Arc::new(PeerHttp(HttpClient::new(options(settings))))
+}
+
+/// Certificates and login of [`transport`].
+#[must_use]
+pub fn options(settings: &Settings) -> HttpOptions {
     let ctl = &settings.ctl;
     let key_pair = ctl.certfile.clone().map(|cert| KeyPair {
         cert,
@@ -44,7 +50,7 @@ pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
     };
     let user = ctl.authentication.as_ref().or(settings.restapi.authentication.as_ref());
     let basic_auth = user.map(|u| (u.username.clone(), u.password.reveal().to_owned()));
-    Arc::new(PeerHttp(HttpClient::new(HttpOptions { tls, basic_auth })))
+    HttpOptions { tls, basic_auth }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::recovery_progress;
 use crate::actors::citus::HearWorker;
+use crate::actors::client_manager::PausePools;
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{ReadStore, StoreWrite, WriteStore};
@@ -12,7 +13,7 @@ use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
 use crate::api::{Gateway, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, ServerCheckup, WorkerChange,
+    Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup, WorkerChange,
     WorkerEvent,
 };
 use crate::config::Global;
@@ -64,6 +65,8 @@ pub struct Lines {
     pub peers: Recipient<AskPeers>,
     /// Config store.
     pub reload: Recipient<ReloadLocal>,
+    /// Client manager.
+    pub pools: Recipient<PausePools>,
     /// Citus manager, where there is one.
     pub citus: Option<Recipient<HearWorker>>,
 }
@@ -143,6 +146,10 @@ impl Gateway for RestGateway {
     async fn live_status(&self, max_age: Duration, patience: Duration) -> Option<Arc<NodeStatus>> {
         self.snapshot().server.facts.postmaster?;
         let known = self.told().clone();
+        // Clients wait for the end of a promotion: an answer from before it is too old at any age.
+        let promoted = matches!(self.snapshot().server.role, Role::Promoted | Role::Primary);
+        let outdated = promoted && known.as_ref().is_some_and(|(status, _)| status.in_recovery);
+        let max_age = if outdated { Duration::ZERO } else { max_age };
         if let Some((status, at)) = known
             && self.clock.mono().since(at) <= max_age
         {
@@ -236,6 +243,13 @@ impl Gateway for RestGateway {
         if !patience.is_zero() {
             within(patience, heard).await;
         }
+    }
+
+    async fn pause_pools(&self, leader: String) -> Result<(), String> {
+        let limit = self.snapshot().settings.pgbouncer.as_ref().map(|config| config.pause_timeout).unwrap_or_default();
+        let answer = self.lines().pools.send(PausePools(leader));
+        let answer = tokio::time::timeout(limit + HEAR_TIMEOUT, answer).await.ok().and_then(Result::ok);
+        answer.unwrap_or_else(|| Err(SILENT_AGENT.to_owned()))
     }
 
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError> {

@@ -11,6 +11,7 @@ mod server;
 mod tests;
 
 use super::citus::AnnounceTo;
+use super::client_manager::PausePoolsBy;
 use super::messages::{
     Execute, Executed, LocalReread, Observe, Observed, RoleSettingsChanged, ServerMoved, SettingsChanged, StatusSeen,
     Wake,
@@ -154,6 +155,14 @@ impl Handler<AnnounceTo> for PostgresSupervisor {
 
     fn handle(&mut self, message: AnnounceTo, _: &mut Self::Context) {
         self.server.announced_by(message.0);
+    }
+}
+
+impl Handler<PausePoolsBy> for PostgresSupervisor {
+    type Result = ();
+
+    fn handle(&mut self, message: PausePoolsBy, _: &mut Self::Context) {
+        self.server.pools.replace(Some(message.0));
     }
 }
 

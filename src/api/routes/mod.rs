@@ -3,6 +3,7 @@
 mod config;
 mod failsafe;
 mod info;
+mod pgbouncer;
 mod reinitialize;
 mod restart;
 mod switchover;
@@ -155,6 +156,7 @@ impl Call<'_> {
                 Ok(Reply::text(202, "reload scheduled"))
             }
             Route::Failsafe => failsafe::post(self, payload).await,
+            Route::PausePools => pgbouncer::post(self, payload).await,
             // Stops nothing where there are signals (API-36).
             Route::Sigterm => {
                 self.authorize(MembersCount::AsConfigured).await?;

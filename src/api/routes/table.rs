@@ -44,6 +44,8 @@ pub enum Route {
     Reload,
     /// POST /failsafe
     Failsafe,
+    /// POST /pgbouncer
+    PausePools,
     /// POST /sigterm
     Sigterm,
     /// POST /citus, POST /mpp
@@ -51,7 +53,7 @@ pub enum Route {
 }
 
 /// Method, first part of the path, handler.
-pub const ROUTES: [(&str, &str, Route); 23] = [
+pub const ROUTES: [(&str, &str, Route); 24] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -72,6 +74,7 @@ pub const ROUTES: [(&str, &str, Route); 23] = [
     ("POST", "reinitialize", Route::Reinitialize),
     ("POST", "reload", Route::Reload),
     ("POST", "failsafe", Route::Failsafe),
+    ("POST", "pgbouncer", Route::PausePools),
     ("POST", "sigterm", Route::Sigterm),
     ("POST", "citus", Route::WorkerEvent),
     ("POST", "mpp", Route::WorkerEvent),

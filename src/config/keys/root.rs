@@ -3,8 +3,8 @@
 use super::row::rule::{Rule, Spelling, TEXT, at_least, strictly};
 use super::row::{Change, Form, Key, key};
 use super::{
-    bootstrap, citus, consul, ctl, dynamic, etcd, exhibitor, kubernetes, log, postgresql, raft, restapi, tags,
-    watchdog, zookeeper,
+    bootstrap, citus, consul, ctl, dynamic, etcd, exhibitor, kubernetes, log, pgbouncer, postgresql, proxy, raft,
+    restapi, tags, watchdog, zookeeper,
 };
 
 /// Bytes, in steps of 64 KiB.
@@ -52,5 +52,7 @@ pub const ROOT: &[Key] = &[
     key("citus", Rule::Section(citus::KEYS), "").checked().takes(Change::Agent),
     key("postgresql", Rule::Section(postgresql::KEYS), "").required(),
     key("watchdog", Rule::Section(watchdog::KEYS), "").checked().protects(),
+    key("proxy", Rule::Section(proxy::KEYS), "").checked(),
+    key("pgbouncer", Rule::Section(pgbouncer::KEYS), "").checked(),
     key("tags", Rule::Open(tags::KEYS), "").checked(),
 ];

@@ -3,9 +3,11 @@
 //! Layers and their order, spellings and bounds are the business of this module's neighbours; a [`Settings`] value is
 //! already merged (dynamic under local under environment, by Patroni's per-key rules) and within bounds.
 
+mod clients;
 mod global;
 mod postgresql;
 
+pub use clients::{Balance, PgBouncer, Proxy, ProxyProtocol};
 pub use global::{Global, STRICT_PLACEHOLDER_NAME, SynchronousMode};
 pub use postgresql::{Bootstrap, ByRole, CustomMethod, PgRole, PgUser, Postgresql, RoleSettings};
 
@@ -41,6 +43,10 @@ pub struct Settings {
     pub citus: Option<Citus>,
     /// `watchdog`.
     pub watchdog: Watchdog,
+    /// `proxy`.
+    pub proxy: Proxy,
+    /// `pgbouncer`, when there is such a section.
+    pub pgbouncer: Option<PgBouncer>,
     /// `log`.
     pub log: Log,
 }

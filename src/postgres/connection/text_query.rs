@@ -42,12 +42,22 @@ impl TextSession {
     /// # Errors
     /// That of the last attempt, in libpq's words.
     pub async fn open(conn: &Conninfo, application_name: &str, patience: Duration) -> Result<Self, SqlError> {
+        let given = conn.get("options").filter(|given| !given.is_empty());
+        let options = given.map_or_else(|| SETTINGS.to_owned(), |given| format!("{given} {SETTINGS}"));
+        Self::open_with(conn, &[("application_name", application_name), ("options", &options)], patience).await
+    }
+
+    /// The same with other startup parameters: PgBouncer's console refuses `options`.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub async fn open_with(conn: &Conninfo, parameters: &[(&str, &str)], patience: Duration) -> Result<Self, SqlError> {
         let places = endpoints(conn)?;
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
         let mut last = SqlError::new(Stage::Connect, "no host");
         for place in &places {
             for attempt in tls.attempts() {
-                let connecting = log_in(place, *attempt, &tls, conn, application_name);
+                let connecting = log_in(place, *attempt, &tls, conn, parameters);
                 match timeout(patience, connecting).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
                     Ok(Err(error)) => last = told_with_place(place, error),
@@ -127,19 +137,13 @@ async fn log_in(
     attempt: Attempt,
     tls: &Tls,
     conn: &Conninfo,
-    application_name: &str,
+    parameters: &[(&str, &str)],
 ) -> Result<Wire, SqlError> {
     let mut wire = Wire::open(place, attempt, tls).await?;
     let get = |name: &str| conn.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let user = get("user").ok_or_else(|| SqlError::new(Stage::Options, "no user name for the connection"))?;
-    let options = get("options").map_or_else(|| SETTINGS.to_owned(), |given| format!("{given} {SETTINGS}"));
-    let parameters = [
-        ("user", user),
-        ("database", get("dbname").unwrap_or(user)),
-        ("application_name", application_name),
-        ("client_encoding", "UTF8"),
-        ("options", &options),
-    ];
+    let login = [("user", user), ("database", get("dbname").unwrap_or(user)), ("client_encoding", "UTF8")];
+    let parameters = login.into_iter().chain(parameters.iter().copied());
     wire.send(|out| frontend::startup_message(parameters, out)).await?;
     authenticate(&mut wire, user, conn).await?;
     loop {

@@ -22,8 +22,14 @@ pub(super) async fn run(context: &JobContext, leader: &Upstream, wanted: &[Wante
     if plan.start == StartAs::Primary {
         return Err(PgError::Program("a primary is not stopped to copy logical slots".to_owned()));
     }
-    let stop =
-        Shutdown { mode: StopMode::Fast, checkpoint: false, timeout: None, is_announced: false, within_restart: false };
+    let stop = Shutdown {
+        mode: StopMode::Fast,
+        checkpoint: false,
+        timeout: None,
+        is_announced: false,
+        pauses_pools: false,
+        within_restart: false,
+    };
     shut_down(context, stop).await?;
     // A slot that could not be written is tried again: the server starts all the same.
     if let Err(reason) = bounded(STEP_TIMEOUT, "writing logical slots", control.write_slots(&copies)).await {

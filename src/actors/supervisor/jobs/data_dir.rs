@@ -31,8 +31,14 @@ pub(super) async fn remove(context: &JobContext) -> Result<JobResult, PgError> {
 
 async fn stop(context: &JobContext) -> Result<(), PgError> {
     let timeout = Some(context.server.settings().global.retry_timeout);
-    let stop =
-        Shutdown { mode: StopMode::Immediate, checkpoint: false, timeout, is_announced: false, within_restart: false };
+    let stop = Shutdown {
+        mode: StopMode::Immediate,
+        checkpoint: false,
+        timeout,
+        is_announced: false,
+        pauses_pools: false,
+        within_restart: false,
+    };
     shut_down(context, stop).await.map(|_| ())
 }
 

@@ -71,7 +71,8 @@ async fn run(context: &JobContext, job: Job) -> Result<JobResult, PgError> {
         Job::Follow { upstream, role, timeout } => follow::run(context, upstream, role, timeout).await,
         Job::Stop { mode, checkpoint, timeout, role } => {
             let is_announced = in_order && context.server.role() == Role::Primary;
-            let plan = Shutdown { mode, checkpoint, timeout, is_announced, within_restart: false };
+            let pauses_pools = in_order && matches!(context.server.role(), Role::Primary | Role::StandbyLeader);
+            let plan = Shutdown { mode, checkpoint, timeout, is_announced, pauses_pools, within_restart: false };
             stop::run(context, plan, role).await
         }
         Job::Restart { timeout } => restart::run(context, timeout).await,

@@ -15,8 +15,14 @@ pub(super) async fn run(
     basebackup_only: bool,
 ) -> Result<JobResult, PgError> {
     let timeout = Some(context.server.settings().global.retry_timeout);
-    let stop =
-        Shutdown { mode: StopMode::Immediate, checkpoint: false, timeout, is_announced: false, within_restart: false };
+    let stop = Shutdown {
+        mode: StopMode::Immediate,
+        checkpoint: false,
+        timeout,
+        is_announced: false,
+        pauses_pools: false,
+        within_restart: false,
+    };
     shut_down(context, stop).await?;
     clone::replace(context, source, upstream, basebackup_only).await
 }

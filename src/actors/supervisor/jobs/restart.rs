@@ -3,7 +3,7 @@
 use super::JobContext;
 use super::launch::{Launch, launch};
 use super::shutdown::{Shutdown, shut_down};
-use crate::cluster::{PgState, StopMode};
+use crate::cluster::{PgState, Role, StopMode};
 use crate::ha::JobResult;
 use crate::postgres::{PgError, StartAs};
 use std::time::Duration;
@@ -38,7 +38,10 @@ pub(super) async fn restart_with(context: &JobContext, plan: Launch) -> Result<J
     let was_running = server.state() == PgState::Running;
     server.set_state(PgState::Restarting);
     let is_announced = checkpoint && was_running && server.may_call_back();
-    let stop = Shutdown { mode: StopMode::Fast, checkpoint, timeout: None, is_announced, within_restart: true };
+    // A primary that comes back as a standby has lost the lock, and must not wait.
+    let pauses_pools = is_announced || was_running && server.role() == Role::StandbyLeader;
+    let stop =
+        Shutdown { mode: StopMode::Fast, checkpoint, timeout: None, is_announced, pauses_pools, within_restart: true };
     if let Err(error) = shut_down(context, stop).await {
         // Cancelled before the signal: the server runs on as before.
         if error == PgError::Cancelled && server.state() == PgState::Restarting {

@@ -9,8 +9,14 @@ use tracing::warn;
 
 /// Stops the server if it runs and rewinds its data directory to the leader.
 pub(super) async fn run(context: &JobContext, leader: &Upstream) -> Result<JobResult, PgError> {
-    let stop =
-        Shutdown { mode: StopMode::Fast, checkpoint: false, timeout: None, is_announced: false, within_restart: false };
+    let stop = Shutdown {
+        mode: StopMode::Fast,
+        checkpoint: false,
+        timeout: None,
+        is_announced: false,
+        pauses_pools: false,
+        within_restart: false,
+    };
     match shut_down(context, stop).await {
         Ok(_) => {}
         Err(PgError::Cancelled) => return Err(PgError::Cancelled),

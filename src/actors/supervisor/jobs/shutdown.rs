@@ -1,6 +1,7 @@
 //! The stop of a server: CHECKPOINT, hook, signal, watch, and stronger means when its time is over.
 
 use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT};
+use crate::actors::client_manager::PauseAllPools;
 use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
 use crate::cluster::{PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
@@ -29,6 +30,8 @@ pub(super) struct Shutdown {
     pub timeout: Option<Duration>,
     /// Others are told before: a primary hands over, or comes back.
     pub is_announced: bool,
+    /// The pools of all members are paused before: a leader stops, and nothing is urgent.
+    pub pauses_pools: bool,
     /// A part of a restart: the published state stays.
     pub within_restart: bool,
 }
@@ -60,6 +63,13 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
         }
     }
     before_stop(context, plan.mode).await;
+    // After the checkpoint and the script, which may take long: clients wait from here on.
+    if plan.pauses_pools && was_running {
+        pause_pools(context).await;
+        if plan.within_restart {
+            context.check_cancelled()?;
+        }
+    }
     let end = stop(context, postmaster, plan, was_running).await;
     match &end {
         Ok(_) => {
@@ -91,6 +101,14 @@ async fn checkpoint(context: &JobContext, limit: Option<Duration>) -> Result<(),
             Ok(())
         }
         () = context.cancelled() => Err(PgError::Cancelled),
+    }
+}
+
+async fn pause_pools(context: &JobContext) {
+    let Some(manager) = context.server.pools.borrow().clone() else { return };
+    tokio::select! {
+        _ = manager.send(PauseAllPools) => {}
+        () = context.cancelled() => {}
     }
 }
 

@@ -4,6 +4,7 @@ mod job;
 mod process;
 
 use crate::actors::citus::AnnounceChange;
+use crate::actors::client_manager::PauseAllPools;
 use crate::actors::messages::{RoleSettingsChanged, ServerMoved, Wake};
 use crate::clock::Clock;
 use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts, WorkerChange};
@@ -42,6 +43,8 @@ pub(super) struct Server {
     applier: RefCell<Option<Recipient<RoleSettingsChanged>>>,
     /// Who tells the coordinator of a Citus cluster that the primary changes.
     announcer: RefCell<Option<Recipient<AnnounceChange>>>,
+    /// Who has the pools paused before a planned stop.
+    pub pools: RefCell<Option<Recipient<PauseAllPools>>>,
     inner: RefCell<Inner>,
     looking: Cell<bool>,
     looked: Notify,
@@ -134,6 +137,7 @@ impl Server {
             watcher: RefCell::new(None),
             applier: RefCell::new(None),
             announcer: RefCell::new(None),
+            pools: RefCell::new(None),
             inner: RefCell::new(inner),
             looking: Cell::new(false),
             looked: Notify::new(),

@@ -1,0 +1,164 @@
+//! The client manager: starts the thread of `proxy` and `pgbouncer`, and has the pools of all members paused before a planned
+//! stop of the primary.
+
+use super::messages::SettingsChanged;
+use super::peers::{PeerTransport, UseTransport, endpoint, http};
+use crate::api::Snapshot;
+use crate::clients::{self, Clients};
+use crate::clock::Clock;
+use crate::cluster::{Member, PgState};
+use crate::config::Settings;
+use actix::{Actor, Context, Handler, Message, Recipient, ResponseFuture};
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The supervisor's new state reaches the snapshot within one message.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// This member's server is about to stop (from a job of the supervisor). Answered within `pgbouncer.pause_timeout`.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct PauseAllPools;
+
+/// Whom a supervisor sends [`PauseAllPools`] (to the supervisor).
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct PausePoolsBy(pub Recipient<PauseAllPools>);
+
+/// The leader of this name is about to stop (from the REST API). Answered within `pgbouncer.pause_timeout`.
+#[derive(Debug, Message)]
+#[rtype(result = "Result<(), String>")]
+pub struct PausePools(pub String);
+
+/// The agent ends. Answered when the pools are resumed, or after some seconds.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct ReleasePools;
+
+/// The actor.
+pub struct ClientManager {
+    clock: Clock,
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    transport: Arc<dyn PeerTransport>,
+    clients: Option<Clients>,
+}
+
+impl ClientManager {
+    /// A manager. The thread is started if the settings ask for it.
+    #[must_use]
+    pub fn new(clock: Clock, snapshots: watch::Receiver<Arc<Snapshot>>, transport: Arc<dyn PeerTransport>) -> Self {
+        let settings = Arc::clone(&snapshots.borrow().settings);
+        let mut manager = Self { clock, snapshots, transport, clients: None };
+        manager.start_thread(&settings);
+        manager
+    }
+
+    fn start_thread(&mut self, settings: &Settings) {
+        if self.clients.is_none() && clients::is_wanted(settings) {
+            let started = Clients::start(self.clock.clone(), self.snapshots.clone(), http::options);
+            self.clients = started.inspect_err(|e| tracing::error!("proxy and pgbouncer cannot be served: {e}")).ok();
+        }
+    }
+}
+
+impl Actor for ClientManager {
+    type Context = Context<Self>;
+}
+
+impl Handler<PauseAllPools> for ClientManager {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: PauseAllPools, _: &mut Self::Context) -> Self::Result {
+        Box::pin(pause_all(self.snapshots.clone(), Arc::clone(&self.transport), self.clients.clone()))
+    }
+}
+
+async fn pause_all(
+    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    transport: Arc<dyn PeerTransport>,
+    own: Option<Clients>,
+) {
+    let snapshot = Arc::clone(&snapshots.borrow());
+    let me = snapshot.settings.name.as_str();
+    let Some((config, (cluster, _))) = snapshot.settings.pgbouncer.as_ref().zip(snapshot.cluster.as_ref()) else {
+        return;
+    };
+    if cluster.leader_name().is_some_and(|leader| leader.as_str() != me) {
+        return;
+    }
+    // Members resume as soon as a leader says that it runs, so this one must have stopped saying so.
+    drop(timeout(SNAPSHOT_TIMEOUT, snapshots.wait_for(|now| now.server.state != PgState::Running)).await);
+    let warn = |name: &str, result: Result<(), String>| {
+        if let Err(error) = result {
+            tracing::warn!("The pools of {name} are not idle, their clients may see errors: {error}");
+        }
+    };
+    let others = cluster.members.iter().filter(|member| member.name != me).map(|member| async {
+        warn(member.name.as_str(), pause_member(transport.as_ref(), member, me, config.pause_timeout).await);
+    });
+    let (own, _) = tokio::join!(pause_own(own, me.to_owned()), join_all(others));
+    warn(me, own);
+}
+
+async fn pause_member(
+    transport: &dyn PeerTransport,
+    member: &Member,
+    leader: &str,
+    limit: Duration,
+) -> Result<(), String> {
+    let url = endpoint(member.data.api_url.as_deref().ok_or("it has no api_url")?, "pgbouncer");
+    let body = serde_json::json!({"leader": leader});
+    let answer = transport.post(&url, &body, limit).await.map_err(|error| format!("POST {url}: {error}"))?;
+    match answer.status {
+        // 501: a member in Python, which manages no pools.
+        200 | 501 => Ok(()),
+        status => Err(format!("POST {url}: {status} {}", answer.body)),
+    }
+}
+
+async fn pause_own(clients: Option<Clients>, leader: String) -> Result<(), String> {
+    match clients {
+        Some(clients) => clients.pause_pools(leader).await,
+        None => Ok(()),
+    }
+}
+
+impl Handler<PausePools> for ClientManager {
+    type Result = ResponseFuture<Result<(), String>>;
+
+    fn handle(&mut self, message: PausePools, _: &mut Self::Context) -> Self::Result {
+        Box::pin(pause_own(self.clients.clone(), message.0))
+    }
+}
+
+impl Handler<ReleasePools> for ClientManager {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: ReleasePools, _: &mut Self::Context) -> Self::Result {
+        let clients = self.clients.clone();
+        Box::pin(async move {
+            if let Some(clients) = clients {
+                clients.finish().await;
+            }
+        })
+    }
+}
+
+impl Handler<SettingsChanged> for ClientManager {
+    type Result = ();
+
+    fn handle(&mut self, message: SettingsChanged, _: &mut Self::Context) {
+        self.start_thread(&message.0);
+    }
+}
+
+impl Handler<UseTransport> for ClientManager {
+    type Result = ();
+
+    fn handle(&mut self, message: UseTransport, _: &mut Self::Context) {
+        self.transport = message.0;
+    }
+}

@@ -1,0 +1,55 @@
+//! Names of the metrics of `proxy` and `pgbouncer`.
+
+pub const LISTENING: &str = "patroni_proxy_listening";
+pub const LIMIT: &str = "patroni_proxy_max_connections";
+pub const CONNECTIONS: &str = "patroni_proxy_connections";
+pub const WAITING: &str = "patroni_proxy_waiting_connections";
+pub const SERVERS: &str = "patroni_proxy_servers";
+pub const ENDED: &str = "patroni_proxy_connections_total";
+pub const CONNECT_FAILURES: &str = "patroni_proxy_connect_failures_total";
+pub const BYTES: &str = "patroni_proxy_bytes_total";
+pub const PAUSED: &str = "patroni_pgbouncer_paused";
+pub const IN_SYNC: &str = "patroni_pgbouncer_in_sync";
+pub const PAUSES: &str = "patroni_pgbouncer_pauses_total";
+
+const GAUGES: [(&str, &str); 7] = [
+    (LISTENING, "1 if the port is open at its configured address, else 0."),
+    (LIMIT, "The limit of client connections in force."),
+    (CONNECTIONS, "Connections to servers by port and member."),
+    (WAITING, "Clients that wait for a server."),
+    (SERVERS, "Servers that qualify for new connections."),
+    (PAUSED, "1 while the agent holds the pools paused, else 0."),
+    (IN_SYNC, "1 if the last update of PgBouncer succeeded, else 0."),
+];
+
+const COUNTERS: [(&str, &str); 4] = [
+    (ENDED, "Ended client connections by port and result."),
+    (CONNECT_FAILURES, "Failed attempts to connect to a server."),
+    (BYTES, "Bytes relayed by port and direction."),
+    (PAUSES, "Pauses of the pools by result."),
+];
+
+/// Gives the metrics their help texts.
+pub fn describe() {
+    for (name, meaning) in GAUGES {
+        metrics::describe_gauge!(name, meaning);
+    }
+    for (name, meaning) in COUNTERS {
+        metrics::describe_counter!(name, meaning);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_every_metric() {
+        let page = include_str!("../../docs/manual/clients.md");
+        for (kind, family) in [("gauge", &GAUGES[..]), ("counter", &COUNTERS[..])] {
+            for (name, _) in family {
+                assert!(page.contains(&format!("| `{name}` | {kind} |")), "{name}");
+            }
+        }
+    }
+}

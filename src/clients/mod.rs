@@ -1,0 +1,117 @@
+//! How clients reach the cluster: the agent's own endpoint (`proxy`) and the PgBouncer beside it (`pgbouncer`).
+//!
+//! Both follow the same routes, which are derived from the agent's snapshots. All of it runs on a thread of its own, so no
+//! client can delay a cycle. The thread exists only once one of the two is configured.
+
+mod metrics;
+mod pgbouncer;
+mod proxy;
+mod report;
+mod router;
+mod routes;
+
+use crate::api::Snapshot;
+use crate::clock::Clock;
+use crate::config::Settings;
+use crate::net::HttpOptions;
+use pgbouncer::Pools;
+use router::Router;
+use routes::{Handover, Routes};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+/// An agent that ends during a hand-over waits this long for the next primary, and again for the pools to be resumed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Between a panic on the thread and its next start.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// Each name lookup takes a thread and a descriptor.
+const BLOCKING_THREADS: usize = 8;
+
+/// Whether the settings ask for the thread.
+#[must_use]
+pub fn is_wanted(settings: &Settings) -> bool {
+    settings.proxy.is_on() || pgbouncer::local(settings).is_some()
+}
+
+/// A handle of the thread.
+#[derive(Clone)]
+pub struct Clients {
+    clock: Clock,
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    handover: watch::Sender<Option<Handover>>,
+    pools: watch::Sender<Pools>,
+}
+
+impl Clients {
+    /// Starts the thread. `http` says how other members are called.
+    ///
+    /// # Errors
+    /// The system has no thread left.
+    pub fn start(
+        clock: Clock,
+        snapshots: watch::Receiver<Arc<Snapshot>>,
+        http: fn(&Settings) -> HttpOptions,
+    ) -> std::io::Result<Self> {
+        metrics::describe();
+        let clients = Self { clock, snapshots, handover: watch::Sender::default(), pools: watch::Sender::default() };
+        let own = clients.clone();
+        std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
+            loop {
+                // The panic hook logs a panic.
+                if let Ok(Err(error)) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| own.run(http))) {
+                    tracing::error!("proxy and pgbouncer cannot be served: {error}");
+                }
+                std::thread::sleep(RESTART_PAUSE);
+            }
+        })?;
+        Ok(clients)
+    }
+
+    fn run(&self, http: fn(&Settings) -> HttpOptions) -> std::io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(BLOCKING_THREADS)
+            .build()?;
+        let (publisher, routes) = watch::channel(Routes::empty(Arc::clone(&self.snapshots.borrow().settings)));
+        let recheck = Arc::new(Notify::new());
+        let router =
+            Router::new(self.clock.clone(), self.snapshots.clone(), self.handover.subscribe(), publisher, http);
+        let local = tokio::task::LocalSet::new();
+        // Tasks of their own, so that the traffic of clients does not poll them.
+        let tasks = [
+            local.spawn_local(router.run(Arc::clone(&recheck))),
+            local.spawn_local(proxy::serve(self.clock.clone(), routes.clone(), recheck)),
+            local.spawn_local(pgbouncer::manage(routes, self.pools.clone())),
+        ];
+        local.block_on(&runtime, futures_util::future::try_join_all(tasks))?;
+        Ok(())
+    }
+
+    /// Pauses this member's pools because `leader` is about to stop. They are resumed without a further call.
+    ///
+    /// # Errors
+    /// PgBouncer cannot be reached, or transactions are still open after `pause_timeout`.
+    pub async fn pause_pools(&self, leader: String) -> Result<(), String> {
+        let Some(config) = pgbouncer::local(&self.snapshots.borrow().settings).cloned() else { return Ok(()) };
+        let since = self.clock.mono();
+        let until = since + config.pause_timeout + config.resume_timeout;
+        let mut pools = self.pools.subscribe();
+        self.handover.send_replace(Some(Handover { leader, since, until }));
+        let answered = pools.wait_for(|pools| pools.last_pause.as_ref().is_some_and(|(at, _)| *at >= since));
+        let answer =
+            timeout(config.pause_timeout, answered).await.ok().and_then(|pools| pools.ok()?.last_pause.clone());
+        answer.map_or_else(|| Err(pgbouncer::PAUSE_TIMED_OUT.to_owned()), |(_, result)| result)
+    }
+
+    /// The agent ends. Paused pools get a moment to follow the next primary, and are resumed in any case.
+    pub async fn finish(&self) {
+        let mut pools = self.pools.subscribe();
+        drop(timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await);
+        self.handover.send_replace(None);
+        if timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await.is_err() {
+            tracing::error!("PgBouncer may still be paused: start the agent again, or run RESUME on its console");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! PgBouncer's admin console, and the file of databases that it includes.
+
+use crate::config::settings::PgBouncer;
+use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::connection::text_query::{Answer, TextSession};
+use crate::postgres::files::{self, Step};
+use futures_util::future::join_all;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// For the login, the file, and each command but PAUSE.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// PgBouncer's fallback database. Its databases come and go, so with it the whole PgBouncer is paused.
+const FALLBACK: &str = "*";
+/// The options may hold passwords. PgBouncer may run as another user of the agent's group.
+const FILE_MODE: u32 = 0o640;
+
+struct Console(TextSession);
+
+impl Console {
+    async fn open(config: &PgBouncer) -> Result<Self, String> {
+        let port = config.port.to_string();
+        let login = [("host", &*config.host), ("port", &port), ("user", &config.username), ("dbname", "pgbouncer")];
+        let password = config.password.as_ref().map(|password| ("password", password.reveal()));
+        let conn: Conninfo = login.into_iter().chain(password).map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        let session = TextSession::open_with(&conn, &[("application_name", "Patroni")], TIMEOUT).await;
+        session.map(Self).map_err(|error| error.message.lines().next().unwrap_or_default().to_owned())
+    }
+
+    async fn run(&mut self, command: &str) -> Result<Answer, String> {
+        let answer =
+            timeout(TIMEOUT, self.0.run(command)).await.map_err(|_| format!("{command}: no answer in time"))?;
+        answer.map_err(|error| format!("{command}: {error}"))
+    }
+
+    /// These columns of a SHOW command. Their positions differ between versions.
+    async fn show<const N: usize>(&mut self, what: &str, names: [&str; N]) -> Result<Vec<[String; N]>, String> {
+        let Answer::Rows { columns, rows } = self.run(&format!("SHOW {what}")).await? else {
+            return Err(format!("SHOW {what} gave no rows: check pgbouncer.host and pgbouncer.port"));
+        };
+        let positions = names.map(|name| columns.iter().position(|(column, _)| column == name));
+        Ok(rows
+            .iter()
+            .map(|row| positions.map(|at| at.and_then(|at| row.get(at)?.clone()).unwrap_or_default()))
+            .collect())
+    }
+
+    /// Ends a pause of the whole PgBouncer. Returns whether there was one.
+    async fn resume_all(&mut self) -> Result<bool, String> {
+        match self.run("RESUME").await {
+            Err(error) if error.contains("not paused") => Ok(false),
+            other => other.map(|_| true),
+        }
+    }
+}
+
+fn has_fallback(config: &PgBouncer) -> bool {
+    config.databases.contains_key(FALLBACK)
+}
+
+fn manages(config: &PgBouncer, database: &str) -> bool {
+    has_fallback(config) || config.databases.contains_key(database)
+}
+
+/// Clients choose the names of the databases that the fallback makes.
+fn command(verb: &str, database: &str) -> String {
+    format!("{verb} \"{}\"", database.replace('"', "\"\""))
+}
+
+/// Returns when no transaction is open any more. The caller sets the deadline.
+pub async fn pause(config: &PgBouncer) -> Result<(), String> {
+    let commands = if has_fallback(config) {
+        vec!["PAUSE".to_owned()]
+    } else {
+        config.databases.keys().map(|name| command("PAUSE", name)).collect()
+    };
+    // A connection each, so that a long transaction in one database does not keep the others from pausing.
+    let paused = commands.iter().map(|command| async move {
+        Console::open(config).await?.0.run(command).await.map(drop).map_err(|error| format!("{command}: {error}"))
+    });
+    join_all(paused).await.into_iter().collect()
+}
+
+/// Resumes what is paused. Returns whether anything was.
+pub async fn resume(config: &PgBouncer) -> Result<bool, String> {
+    let mut console = Console::open(config).await?;
+    let mut resumed = has_fallback(config) && console.resume_all().await?;
+    for [name, paused] in console.show("DATABASES", ["name", "paused"]).await? {
+        if paused == "1" && manages(config, &name) {
+            console.run(&command("RESUME", &name)).await?;
+            resumed = true;
+        }
+    }
+    Ok(resumed)
+}
+
+/// Closes all connections of these databases, which leaves them paused.
+pub async fn kill(config: &PgBouncer, databases: &[String]) -> Result<(), String> {
+    let mut console = Console::open(config).await?;
+    if has_fallback(config) {
+        // KILL is refused while the whole PgBouncer is paused.
+        console.resume_all().await?;
+    }
+    for name in databases {
+        console.run(&command("KILL", name)).await?;
+    }
+    Ok(())
+}
+
+/// Points the databases to a server. Returns those that still have a client on the server before it.
+pub async fn point(config: &PgBouncer, (host, port): &(String, u16)) -> Result<Vec<String>, String> {
+    // The file comes first: a PgBouncer that is down reads it when it starts.
+    write_file(config, host, *port).await?;
+    let mut console = Console::open(config).await?;
+    let before = console.show("DATABASES", ["name", "host", "port"]).await?;
+    console.run("RELOAD").await?;
+    // Older versions answer RELOAD with success whatever came of it.
+    let after = console.show("DATABASES", ["name", "host", "port"]).await?;
+    let row = |name: &String| [name.clone(), host.clone(), port.to_string()];
+    if let Some(name) = config.databases.keys().find(|name| *name != FALLBACK && !after.contains(&row(name))) {
+        let file = config.databases_file.display();
+        return Err(format!(
+            "RELOAD did not take {name} up: end pgbouncer.ini with \"%include {file}\", and see its log"
+        ));
+    }
+    let has_moved = |name: &String| manages(config, name) && after.contains(&row(name)) && !before.contains(&row(name));
+    let servers = console.show("SERVERS", ["database", "state", "close_needed"]).await?;
+    let stuck =
+        servers.into_iter().filter(|[name, state, obsolete]| state == "active" && obsolete == "1" && has_moved(name));
+    let mut names: Vec<String> = stuck.map(|[name, ..]| name).collect();
+    names.sort();
+    names.dedup();
+    Ok(names)
+}
+
+async fn write_file(config: &PgBouncer, host: &str, port: u16) -> Result<(), String> {
+    let mut text = "; Written by Patroni from pgbouncer.databases. Changes are overwritten.\n[databases]\n".to_owned();
+    text.extend(
+        config.databases.iter().map(|(name, more)| format!("{name} = host={host} port={port} {}\n", more.reveal())),
+    );
+    let step = Step::Write { path: config.databases_file.clone(), content: text.into_bytes(), mode: FILE_MODE };
+    match timeout(TIMEOUT, files::carry_out(vec![step])).await {
+        Ok(written) => written.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("{} was not written in time", config.databases_file.display())),
+    }
+}

@@ -1,0 +1,100 @@
+//! Which server a connection gets, and how many connections there may be. Pure.
+
+use crate::clients::routes::{Routes, Server};
+use crate::config::settings::{Balance, Proxy};
+use crate::types::Mono;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Descriptors that the proxy leaves to the rest of the agent. The REST API alone may take 512.
+const AGENT_DESCRIPTORS: usize = 768;
+/// Clients that are accepted beyond the limit, to be told of it or to have their cancel request passed on.
+pub const SPARE_CLIENTS: usize = 32;
+/// Connections to servers that carry cancel requests at one time.
+pub const CANCEL_CONNECTIONS: usize = 24;
+/// After a failed attempt a server is the last choice for so long.
+const AVOID: Duration = Duration::from_secs(5);
+
+/// The descriptors that the process needs for so many sessions.
+pub fn descriptors_for(sessions: usize) -> usize {
+    AGENT_DESCRIPTORS + SPARE_CLIENTS + CANCEL_CONNECTIONS + 2 * sessions
+}
+
+/// How many sessions there may be in a process with this limit of descriptors.
+pub fn session_limit(wanted: usize, descriptors: usize) -> usize {
+    wanted.min(descriptors.saturating_sub(descriptors_for(0)) / 2)
+}
+
+/// Whether the server would take a client from elsewhere for one on its own machine. `source` is the address that it sees.
+pub fn gains_loopback(client: IpAddr, source: IpAddr) -> bool {
+    source.to_canonical().is_loopback() && !client.to_canonical().is_loopback()
+}
+
+/// One of the proxy's two ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    Primary,
+    Replica,
+}
+
+impl Port {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Primary => "primary",
+            Self::Replica => "replica",
+        }
+    }
+
+    pub fn listen(self, proxy: &Proxy) -> Option<&(String, u16)> {
+        match self {
+            Self::Primary => proxy.primary_listen.as_ref(),
+            Self::Replica => proxy.replica_listen.as_ref(),
+        }
+    }
+
+    /// The servers for new connections.
+    pub fn servers(self, routes: &Routes) -> impl Iterator<Item = &Server> {
+        let replicas = routes.replicas.iter().filter(move |_| self == Self::Replica);
+        replicas.chain(routes.primary().filter(|_| self == Self::Primary || routes.settings.proxy.fallback_to_primary))
+    }
+
+    /// Whether sessions may stay on this member. Lag and tags only steer new connections.
+    pub fn keeps(self, routes: &Routes, member: &str) -> bool {
+        let (proxy, leads) = (&routes.settings.proxy, routes.leader_name() == Some(member));
+        let fits = match self {
+            Self::Primary => leads,
+            Self::Replica if leads => proxy.fallback_to_primary,
+            Self::Replica => routes.members.iter().any(|known| known.name == member),
+        };
+        fits && self.listen(proxy).is_some()
+    }
+}
+
+/// What this proxy has seen of a server.
+#[derive(Clone, Copy, Default)]
+pub struct Usage {
+    pub connections: usize,
+    pub chosen_at: Mono,
+    pub failed_at: Option<Mono>,
+}
+
+/// The server for a new connection.
+pub fn choose<'a>(
+    port: Port,
+    routes: &'a Routes,
+    usage: &HashMap<String, Usage>,
+    client: IpAddr,
+    now: Mono,
+) -> Option<&'a Server> {
+    port.servers(routes).min_by_key(|server| {
+        let usage = usage.get(&server.name).copied().unwrap_or_default();
+        let failed = usage.failed_at.filter(|at| now.since(*at) < AVOID);
+        let leads = routes.leader_name() == Some(&server.name);
+        // Rendezvous hashing: a replica that leaves moves only its own clients, and all members agree.
+        let rank = (routes.settings.proxy.balance == Balance::Source)
+            .then(|| BuildHasherDefault::<DefaultHasher>::default().hash_one((client.to_canonical(), &server.name)));
+        (failed, leads, rank, usage.connections, usage.chosen_at)
+    })
+}

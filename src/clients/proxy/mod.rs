@@ -1,0 +1,158 @@
+//! The agent's own endpoint: a port that leads to the primary, and one that spreads over the replicas.
+
+mod balance;
+mod protocol;
+mod session;
+mod shared;
+#[cfg(test)]
+mod tests;
+
+use super::metrics::{LIMIT, LISTENING, SERVERS};
+use super::routes::Routes;
+use crate::clock::Clock;
+use crate::types::address::join;
+use balance::{Port, SPARE_CLIENTS};
+use futures_util::future::join_all;
+use rustix::process::{Resource, getrlimit};
+use shared::{OnDrop, Shared};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+/// All clients come back at once after a failover. The kernel caps this at `net.core.somaxconn`.
+const BACKLOG: u32 = 4096;
+/// Between two attempts to open a port, and the time for one.
+const BIND_RETRY: Duration = Duration::from_secs(5);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves the ports that the settings name, as long as there are routes. Must be called within a `LocalSet`.
+pub async fn serve(clock: Clock, routes: watch::Receiver<Routes>, recheck: Arc<Notify>) {
+    let shared = Rc::new(Shared::new(clock, routes, recheck));
+    tokio::join!(follow_routes(&shared), listen(&shared, Port::Primary), listen(&shared, Port::Replica));
+}
+
+/// Keeps the limit and the gauges current.
+async fn follow_routes(shared: &Shared) {
+    let mut routes = shared.routes.clone();
+    let mut last = None;
+    loop {
+        let now = routes.borrow_and_update().clone();
+        if now.settings.proxy.is_on() {
+            let wanted = now.settings.proxy.max_connections;
+            let files = getrlimit(Resource::Nofile).current.and_then(|n| usize::try_from(n).ok()).unwrap_or(usize::MAX);
+            let limit = balance::session_limit(wanted, files);
+            if last.replace((wanted, limit)) != Some((wanted, limit)) && limit < wanted {
+                let needed = balance::descriptors_for(wanted);
+                tracing::warn!(
+                    "proxy: only {limit} of {wanted} connections are allowed: raise `ulimit -n` to {needed}"
+                );
+            }
+            shared.limit.set(limit);
+            shared.room.notify_waiters();
+            shared.resolve_anew();
+            metrics::gauge!(LIMIT).set(limit as f64);
+            for port in [Port::Primary, Port::Replica] {
+                metrics::gauge!(SERVERS, "port" => port.name()).set(port.servers(&now).count() as f64);
+            }
+        }
+        if routes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The sockets of one port.
+#[derive(Default)]
+struct Listeners {
+    address: Option<(String, u16)>,
+    sockets: Vec<TcpListener>,
+}
+
+impl Listeners {
+    async fn open(address: Option<(String, u16)>) -> io::Result<Self> {
+        let Some((host, port)) = address.clone() else { return Ok(Self::default()) };
+        // The host may be a name.
+        let bound = tokio::task::spawn_blocking(move || crate::api::bind_all(&host, port, BACKLOG));
+        let sockets = timeout(BIND_RETRY, bound).await???.into_iter().map(TcpListener::from_std);
+        Ok(Self { address, sockets: sockets.collect::<io::Result<_>>()? })
+    }
+
+    /// Moves to another address, or stays at the present one if that fails.
+    async fn move_to(&mut self, wanted: Option<(String, u16)>) -> io::Result<()> {
+        let same_port = self.address.as_ref().zip(wanted.as_ref()).is_some_and(|(old, new)| old.1 == new.1);
+        match Self::open(wanted.clone()).await {
+            Err(error) if same_port && error.kind() == io::ErrorKind::AddrInUse => {}
+            other => return other.map(|opened| *self = opened),
+        }
+        // The present sockets may be what is in the way.
+        let former = std::mem::take(self).address;
+        let moved = Self::open(wanted).await.map(|opened| *self = opened);
+        if moved.is_err() {
+            *self = Self::open(former).await?;
+        }
+        moved
+    }
+}
+
+/// Keeps a port open at its configured address. A port that cannot be opened is no reason to leave PostgreSQL without an agent.
+async fn listen(shared: &Rc<Shared>, port: Port) {
+    let (mut routes, mut listeners, mut reported) = (shared.routes.clone(), Listeners::default(), None);
+    loop {
+        let wanted = port.listen(&shared.settings().proxy).cloned();
+        if wanted != listeners.address {
+            let address = wanted.as_ref().map_or_else(|| "closed".to_owned(), |(host, port)| join(host, *port));
+            match listeners.move_to(wanted.clone()).await {
+                Ok(()) => tracing::info!("proxy: the {} port is {address}", port.name()),
+                Err(_) if reported == wanted => {}
+                Err(error) => {
+                    tracing::error!("proxy.{}_listen: {address} cannot be opened, trying on: {error}", port.name())
+                }
+            }
+        }
+        if wanted.is_some() || reported.is_some() {
+            metrics::gauge!(LISTENING, "port" => port.name())
+                .set(u8::from(wanted.is_some() && wanted == listeners.address));
+        }
+        reported.clone_from(&wanted);
+        let accepting = join_all(listeners.sockets.iter().map(|socket| accept(shared, port, socket)));
+        tokio::select! {
+            changed = routes.wait_for(|now| port.listen(&now.settings.proxy) != wanted.as_ref()) => {
+                if changed.is_err() {
+                    return;
+                }
+            }
+            _ = accepting, if !listeners.sockets.is_empty() => {}
+            () = sleep(BIND_RETRY), if wanted != listeners.address => {}
+        }
+    }
+}
+
+/// Accepts clients for ever. Those for whom there is no room wait in the backlog, where they take no descriptor.
+async fn accept(shared: &Rc<Shared>, port: Port, socket: &TcpListener) {
+    loop {
+        while shared.clients.get() >= shared.limit.get() + SPARE_CLIENTS {
+            shared.room.notified().await;
+        }
+        match socket.accept().await {
+            Ok((client, address)) => {
+                shared.clients.update(|count| count + 1);
+                let shared = Rc::clone(shared);
+                tokio::task::spawn_local(async move {
+                    let _counted = OnDrop(|| {
+                        shared.clients.update(|count| count - 1);
+                        shared.room.notify_waiters();
+                    });
+                    session::serve(&shared, port, client, address).await;
+                });
+            }
+            Err(error) => {
+                shared.warn(&format!("a client could not be accepted: {error}"));
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The bytes that the proxy reads or makes itself: a client's first packets, an error, the PROXY header.
+
+use crate::config::settings::ProxyProtocol;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// SQLSTATE of a server that starts or stops.
+pub const CANNOT_CONNECT_NOW: &str = "57P03";
+/// The answer to a request for encryption that is declined.
+pub const DECLINED: &[u8] = b"N";
+
+/// PostgreSQL takes no longer startup packet.
+const LONGEST_PACKET: usize = 10_004;
+const TLS_HANDSHAKE: u8 = 0x16;
+const CANCEL_REQUEST: u32 = 80_877_102;
+const SSL_REQUEST: u32 = 80_877_103;
+const GSSENC_REQUEST: u32 = 80_877_104;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Startup,
+    Cancel,
+    /// SSLRequest or GSSENCRequest.
+    EncryptionRequest,
+    /// The first bytes of a TLS handshake (`sslnegotiation=direct`).
+    DirectTls,
+}
+
+/// What a client sends before its session begins.
+pub struct Packet {
+    pub kind: Kind,
+    pub bytes: Vec<u8>,
+}
+
+impl Packet {
+    /// Reads one packet and nothing after it.
+    pub async fn read(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+        let mut head = [0; 8];
+        client.read_exact(&mut head).await?;
+        let [a, b, c, d, code @ ..] = head;
+        if a == TLS_HANDSHAKE {
+            return Ok(Self { kind: Kind::DirectTls, bytes: head.to_vec() });
+        }
+        let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+        if !(head.len()..=LONGEST_PACKET).contains(&length) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut rest = vec![0; length - head.len()];
+        client.read_exact(&mut rest).await?;
+        let kind = match u32::from_be_bytes(code) {
+            CANCEL_REQUEST => Kind::Cancel,
+            SSL_REQUEST | GSSENC_REQUEST => Kind::EncryptionRequest,
+            _ => Kind::Startup,
+        };
+        Ok(Self { kind, bytes: [&head, rest.as_slice()].concat() })
+    }
+}
+
+/// An ErrorResponse of severity FATAL.
+pub fn fatal(code: &str, message: &str) -> Vec<u8> {
+    let fields = format!("SFATAL\0VFATAL\0C{code}\0MPatroni proxy: {message}\0\0");
+    let length = u32::try_from(fields.len() + 4).unwrap_or(u32::MAX);
+    [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()
+}
+
+/// Whether a server's first answer says that it starts or stops.
+pub fn cannot_connect_now(answer: &[u8]) -> bool {
+    let [b'E', _, _, _, _, fields @ ..] = answer else { return false };
+    fields.split(|byte| *byte == 0).any(|field| field.strip_prefix(b"C") == Some(CANNOT_CONNECT_NOW.as_bytes()))
+}
+
+/// The PROXY header of a connection. Both ends of one socket are of the same family.
+pub fn proxy_header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
+    let (source, destination) = (from.ip().to_canonical(), to.ip().to_canonical());
+    let (name, family, length) = if source.is_ipv4() { ("TCP4", 0x11, 12) } else { ("TCP6", 0x21, 36) };
+    if version == ProxyProtocol::V1 {
+        return format!("PROXY {name} {source} {destination} {} {}\r\n", from.port(), to.port()).into_bytes();
+    }
+    let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21".to_vec();
+    header.extend([family, 0, length]);
+    for address in [source, destination] {
+        match address {
+            IpAddr::V4(address) => header.extend(address.octets()),
+            IpAddr::V6(address) => header.extend(address.octets()),
+        }
+    }
+    header.extend([from.port(), to.port()].into_iter().flat_map(u16::to_be_bytes));
+    header
+}

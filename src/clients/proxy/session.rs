@@ -1,0 +1,264 @@
+//! One client: find it a server, then relay bytes until either side ends or the server loses its role.
+
+use super::balance::{Port, gains_loopback};
+use super::protocol::{self, CANNOT_CONNECT_NOW, DECLINED, Kind, Packet};
+use super::shared::{Choice, OnDrop, Shared, set_options};
+use crate::clients::metrics::{BYTES, ENDED, WAITING};
+use crate::clients::routes::Server;
+use futures_util::future::join_all;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::time::{sleep, timeout};
+
+/// A client has this long for each packet before its session.
+const PACKET_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client may ask for GSSAPI and for TLS before its startup packet.
+const MOST_PACKETS: usize = 3;
+/// Pauses between attempts while the routes stay the same.
+const FIRST_RETRY: Duration = Duration::from_millis(20);
+const LONGEST_RETRY: Duration = Duration::from_millis(500);
+/// Per direction. Pages that no message has reached take no memory.
+const BUFFER: usize = 32 * 1024;
+
+/// How a connection ended.
+enum End {
+    Closed,
+    /// Its server lost the role.
+    Cut,
+    Cancel,
+    /// The client left before its session, or does not speak the protocol.
+    Abandoned,
+    Limit,
+    Loopback,
+    /// With what went wrong last.
+    NoServer(String),
+}
+
+impl End {
+    fn label(&self) -> &'static str {
+        match self {
+            Self::Closed => "closed",
+            Self::Cut => "cut",
+            Self::Cancel => "cancel",
+            Self::Abandoned => "abandoned",
+            Self::Limit => "limit",
+            Self::Loopback => "loopback",
+            Self::NoServer(_) => "no_server",
+        }
+    }
+
+    /// SQLSTATE and text for a client that is refused.
+    fn refusal(&self, port: Port) -> Option<(&'static str, String)> {
+        let loopback = "pg_hba.conf would see this client as loopback: change postgresql.connect_address, or set \
+                        proxy.allow_loopback";
+        match self {
+            Self::Limit => Some(("53300", "too many clients for proxy.max_connections".to_owned())),
+            Self::Loopback => Some(("28000", loopback.to_owned())),
+            Self::NoServer(_) => Some((CANNOT_CONNECT_NOW, format!("no {} within proxy.wait_timeout", port.name()))),
+            Self::Closed | Self::Cut | Self::Cancel | Self::Abandoned => None,
+        }
+    }
+}
+
+/// A server and the connection to it.
+type Backend<'a> = (Choice<'a>, TcpStream);
+
+struct Session<'a> {
+    shared: &'a Shared,
+    port: Port,
+    client: TcpStream,
+    address: SocketAddr,
+}
+
+/// Serves a client to its end.
+pub async fn serve(shared: &Shared, port: Port, client: TcpStream, address: SocketAddr) {
+    let mut session = Session { shared, port, client, address };
+    let end = session.run().await.unwrap_or(End::Abandoned);
+    metrics::counter!(ENDED, "port" => port.name(), "result" => end.label()).increment(1);
+}
+
+impl<'a> Session<'a> {
+    async fn run(&mut self) -> io::Result<End> {
+        set_options(&self.client)?;
+        let (shared, mut place, mut backend) = (self.shared, None, None);
+        for _ in 0..MOST_PACKETS {
+            let packet = self.packet().await?;
+            if packet.kind == Kind::Cancel {
+                return Ok(self.cancel(&packet).await);
+            }
+            place = place.or_else(|| shared.admit());
+            let found = if place.is_some() { self.find_server(&packet, backend.take()).await } else { Err(End::Limit) };
+            let (found, answer) = match found {
+                Ok(found) => found,
+                Err(end) => return Ok(self.refuse(packet, end).await),
+            };
+            self.client.write_all(&answer).await?;
+            if packet.kind != Kind::EncryptionRequest || answer != DECLINED {
+                return Ok(self.relay(found).await);
+            }
+            backend = Some(found);
+        }
+        Ok(End::Abandoned)
+    }
+
+    async fn packet(&mut self) -> io::Result<Packet> {
+        timeout(PACKET_TIMEOUT, Packet::read(&mut self.client)).await?
+    }
+
+    /// Offers the packet until a server takes it, and returns that server's first answer. The client has seen nothing of
+    /// the servers before, so it notices only the wait.
+    async fn find_server(&self, packet: &Packet, mut open: Option<Backend<'a>>) -> Result<(Backend<'a>, Vec<u8>), End> {
+        let shared = self.shared;
+        let until = shared.clock.mono() + shared.settings().proxy.wait_timeout;
+        let (mut routes, mut pause) = (shared.routes.clone(), FIRST_RETRY);
+        let mut reason = "no member qualifies".to_owned();
+        loop {
+            let servers = self.port.servers(&routes.borrow_and_update()).count();
+            for _ in 0..servers {
+                let (choice, stream) = open.take().unzip();
+                let Some(choice) = choice.or_else(|| shared.choose(self.port, self.address.ip())) else { break };
+                let offered = tokio::select! {
+                    biased;
+                    () = shared.withdrawn(self.port, &choice.server.name) => continue,
+                    offered = self.offer(packet, &choice.server, stream) => offered,
+                };
+                match offered {
+                    Ok(Some((stream, answer))) => return Ok(((choice, stream), answer)),
+                    Ok(None) => return Err(End::Loopback),
+                    Err(error) => reason = format!("{}: {error}", choice.server.name),
+                }
+                choice.failed();
+                shared.recheck.notify_one();
+            }
+            // A connection without a startup packet would hold up the shutdown of its server.
+            open = None;
+            shared.recheck.notify_one();
+            let left = until.since(shared.clock.mono());
+            if left.is_zero() {
+                return Err(End::NoServer(reason));
+            }
+            let waiting = metrics::gauge!(WAITING, "port" => self.port.name());
+            waiting.increment(1);
+            let _counted = OnDrop(|| waiting.decrement(1));
+            tokio::select! {
+                Ok(()) = routes.changed() => {}
+                () = sleep(pause.min(left)) => pause = (pause * 2).min(LONGEST_RETRY),
+                () = self.client_left() => return Err(End::Abandoned),
+            }
+        }
+    }
+
+    async fn client_left(&self) {
+        if self.client.peek(&mut [0]).await.is_ok_and(|count| count > 0) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Sends the packet to a server and reads its first answer. `None`: this client must not reach it over loopback.
+    async fn offer(
+        &self,
+        packet: &Packet,
+        server: &Server,
+        open: Option<TcpStream>,
+    ) -> io::Result<Option<(TcpStream, Vec<u8>)>> {
+        let settings = self.shared.settings();
+        let proxy = &settings.proxy;
+        let mut stream = match open {
+            Some(stream) => stream,
+            None => self.connect(server).await?,
+        };
+        if !proxy.allow_loopback && gains_loopback(self.address.ip(), stream.local_addr()?.ip()) {
+            return Ok(None);
+        }
+        let mut answer = Vec::with_capacity(1024);
+        let exchange = async {
+            stream.write_all(&packet.bytes).await?;
+            // Of a direct handshake only the first bytes have been sent.
+            if packet.kind != Kind::DirectTls && stream.read_buf(&mut answer).await? == 0 {
+                return Err(io::Error::other("the server closed the connection"));
+            }
+            Ok(())
+        };
+        timeout(proxy.wait_timeout.max(proxy.connect_timeout), exchange).await??;
+        if protocol::cannot_connect_now(&answer) {
+            return Err(io::Error::other("the server is starting or stopping"));
+        }
+        Ok(Some((stream, answer)))
+    }
+
+    async fn connect(&self, server: &Server) -> io::Result<TcpStream> {
+        let mut stream = self.shared.connect(server).await?;
+        if let Some(version) = self.shared.settings().proxy.proxy_protocol {
+            stream.write_all(&protocol::proxy_header(version, self.address, self.client.local_addr()?)).await?;
+        }
+        Ok(stream)
+    }
+
+    /// Passes a cancel request to every server that may have its session: TLS hides which key belongs to which server.
+    /// The client takes the end of its connection as the sign that the request was handled, so the servers' ends are awaited.
+    async fn cancel(&self, packet: &Packet) -> End {
+        let routes = self.shared.routes.borrow().clone();
+        let servers = routes.members.iter().filter(|member| self.port.keeps(&routes, &member.name));
+        let sent = servers.map(|server| {
+            timeout(routes.settings.proxy.connect_timeout, async {
+                let _permit = self.shared.cancels.acquire().await;
+                let mut stream = self.connect(server).await?;
+                stream.write_all(&packet.bytes).await?;
+                stream.read(&mut [0]).await
+            })
+        });
+        join_all(sent).await;
+        End::Cancel
+    }
+
+    /// Tells the client why it gets no session. libpq shows no error from before its startup packet, so encryption is
+    /// declined first.
+    async fn refuse(&mut self, mut packet: Packet, end: End) -> End {
+        let Some((code, text)) = end.refusal(self.port) else { return end };
+        for _ in 1..MOST_PACKETS {
+            if packet.kind != Kind::EncryptionRequest || self.client.write_all(DECLINED).await.is_err() {
+                break;
+            }
+            let Ok(next) = self.packet().await else { break };
+            packet = next;
+        }
+        match packet.kind {
+            Kind::Cancel => return self.cancel(&packet).await,
+            Kind::Startup => drop(self.client.write_all(&protocol::fatal(code, &text)).await),
+            Kind::EncryptionRequest | Kind::DirectTls => {}
+        }
+        let detail = if let End::NoServer(reason) = &end { format!(" ({reason})") } else { String::new() };
+        self.shared.warn(&format!("refused {}: {text}{detail}", self.address));
+        end
+    }
+
+    async fn relay(&mut self, (choice, mut server): Backend<'a>) -> End {
+        let bytes = |direction| metrics::counter!(BYTES, "port" => self.port.name(), "direction" => direction);
+        let ((from_client, to_client), (from_server, to_server)) = (self.client.split(), server.split());
+        let upstream = async {
+            copy(from_client, to_server, bytes("to_server")).await;
+            // The server may still have something to say, and it ends the session when it sees the end of its input.
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.shared.withdrawn(self.port, &choice.server.name) => End::Cut,
+            () = copy(from_server, to_client, bytes("to_client")) => End::Closed,
+            end = upstream => end,
+        }
+    }
+}
+
+/// Copies until the input ends or either side fails, and passes the end on.
+async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, bytes: metrics::Counter) {
+    let mut buffer = Vec::with_capacity(BUFFER);
+    while from.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) && to.write_all(&buffer).await.is_ok() {
+        bytes.increment(buffer.len() as u64);
+        buffer.clear();
+    }
+    drop(to.shutdown().await);
+}

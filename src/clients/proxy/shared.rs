@@ -1,0 +1,171 @@
+//! What the connections of the proxy share: routes, counts, and the way to servers.
+
+use super::balance::{self, Port, Usage};
+use crate::clients::metrics::{CONNECT_FAILURES, CONNECTIONS};
+use crate::clients::routes::{Routes, Server};
+use crate::clock::Clock;
+use crate::config::Settings;
+use crate::net::Names;
+use crate::types::Mono;
+use rustix::net::sockopt;
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::timeout;
+
+/// Clients must not be able to fill the log.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+/// Runs a function when it is dropped, so that counts stay right however a connection ends.
+pub struct OnDrop<F: FnMut()>(pub F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
+
+pub struct Shared {
+    pub clock: Clock,
+    pub routes: watch::Receiver<Routes>,
+    /// Has the router ask the members.
+    pub recheck: Arc<Notify>,
+    /// The limit of sessions in force.
+    pub limit: Cell<usize>,
+    /// Accepted sockets.
+    pub clients: Cell<usize>,
+    /// Notified when there may be room for another socket.
+    pub room: Notify,
+    pub cancels: Semaphore,
+    sessions: Cell<usize>,
+    usage: RefCell<HashMap<String, Usage>>,
+    names: Names,
+    warned_at: Cell<Option<Mono>>,
+}
+
+impl Shared {
+    pub fn new(clock: Clock, routes: watch::Receiver<Routes>, recheck: Arc<Notify>) -> Self {
+        Self {
+            names: Names::system(clock.clone()),
+            clock,
+            routes,
+            recheck,
+            limit: Cell::new(0),
+            clients: Cell::new(0),
+            room: Notify::new(),
+            cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
+            sessions: Cell::new(0),
+            usage: RefCell::default(),
+            warned_at: Cell::new(None),
+        }
+    }
+
+    pub fn settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.routes.borrow().settings)
+    }
+
+    /// A place for a session, unless the limit is reached.
+    pub fn admit(&self) -> Option<impl Sized> {
+        (self.sessions.get() < self.limit.get()).then(|| {
+            self.sessions.update(|count| count + 1);
+            OnDrop(|| self.sessions.update(|count| count - 1))
+        })
+    }
+
+    /// Chooses a server. It counts as used from now on, so that clients that arrive together are spread.
+    pub fn choose(&self, port: Port, client: IpAddr) -> Option<Choice<'_>> {
+        let (mut usage, now) = (self.usage.borrow_mut(), self.clock.mono());
+        let server = balance::choose(port, &self.routes.borrow(), &usage, client, now)?.clone();
+        let used = usage.entry(server.name.clone()).or_default();
+        (used.connections, used.chosen_at) = (used.connections + 1, now);
+        let gauge = metrics::gauge!(CONNECTIONS, "port" => port.name(), "member" => server.name.clone());
+        gauge.increment(1);
+        Some(Choice { server, shared: self, gauge })
+    }
+
+    /// Resolves when sessions of this port may no longer stay on the member.
+    pub async fn withdrawn(&self, port: Port, member: &str) {
+        drop(self.routes.clone().wait_for(|routes| !port.keeps(routes, member)).await);
+    }
+
+    /// Opens a connection to a member. Each of its addresses gets `connect_timeout`.
+    pub async fn connect(&self, server: &Server) -> io::Result<TcpStream> {
+        let settings = self.settings();
+        let proxy = &settings.proxy;
+        let (key, address) = if proxy.use_proxy_address {
+            ("proxy_address", &server.proxy_address)
+        } else {
+            ("connect_address", &server.address)
+        };
+        let (host, port) =
+            address.as_ref().ok_or_else(|| io::Error::other(format!("it has no usable postgresql.{key}")))?;
+        let addresses = match host.parse() {
+            Ok(address) => vec![SocketAddr::new(address, 0)],
+            Err(_) => timeout(proxy.connect_timeout, self.names.clone().resolve(host.clone())).await??,
+        };
+        let mut error = io::ErrorKind::TimedOut.into();
+        for mut address in addresses {
+            address.set_port(*port);
+            match timeout(proxy.connect_timeout, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => return set_options(&stream).map(|()| stream),
+                Ok(Err(failure)) => error = failure,
+                Err(_) => {}
+            }
+        }
+        Err(error)
+    }
+
+    /// Host names may have moved.
+    pub fn resolve_anew(&self) {
+        self.names.doubt();
+    }
+
+    pub fn warn(&self, text: &str) {
+        let now = self.clock.mono();
+        if self.warned_at.get().is_none_or(|at| now.since(at) >= WARN_EVERY) {
+            self.warned_at.set(Some(now));
+            tracing::warn!("proxy: {text}");
+        }
+    }
+}
+
+/// A server, counted as used until this is dropped.
+pub struct Choice<'a> {
+    pub server: Server,
+    shared: &'a Shared,
+    gauge: metrics::Gauge,
+}
+
+impl Choice<'_> {
+    /// The server did not take the connection.
+    pub fn failed(self) {
+        metrics::counter!(CONNECT_FAILURES, "member" => self.server.name.clone()).increment(1);
+        self.shared.resolve_anew();
+        if let Some(usage) = self.shared.usage.borrow_mut().get_mut(&self.server.name) {
+            usage.failed_at = Some(self.shared.clock.mono());
+        }
+    }
+}
+
+impl Drop for Choice<'_> {
+    fn drop(&mut self) {
+        self.gauge.decrement(1);
+        if let Some(usage) = self.shared.usage.borrow_mut().get_mut(&self.server.name) {
+            usage.connections -= 1;
+        }
+    }
+}
+
+/// Sessions have no idle timeout, so keepalives free the place of a peer that has vanished, within a minute.
+pub fn set_options(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(10))?;
+    Ok(sockopt::set_tcp_keepcnt(stream, 3)?)
+}

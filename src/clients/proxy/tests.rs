@@ -1,0 +1,163 @@
+//! The proxy's decisions, and its sessions against scripted servers.
+
+use super::balance::{Usage, choose, descriptors_for, session_limit};
+use super::protocol::{fatal, proxy_header};
+use super::*;
+use crate::clients::routes::Server;
+use crate::config::settings::{Balance, Proxy, ProxyProtocol};
+use crate::types::Mono;
+use std::collections::{BTreeSet, HashMap};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+const STARTUP: &[u8] = b"\0\0\0\x10\0\x03\0\0user\0u\0\0";
+const SSL: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
+const CANCEL: &[u8] = b"\0\0\0\x10\x04\xd2\x16\x2epid_key_";
+
+/// `a` leads, `b` and `c` are replicas, and all are at one port.
+fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
+    let address = Some(("127.0.0.1".to_owned(), port));
+    let server = |name: &str| Server { name: name.to_owned(), address: address.clone(), proxy_address: None };
+    let settings = Arc::new(crate::test_settings::settings(|settings| {
+        (settings.proxy.primary_listen, settings.proxy.replica_listen) = (address.clone(), address.clone());
+        settings.proxy.connect_timeout = Duration::from_secs(60);
+        change(&mut settings.proxy);
+    }));
+    let (members, replicas) = (["a", "b", "c"].map(server).into(), ["b", "c"].map(server).into());
+    Routes { settings, members, leader: Some(server("a")), ready: true, replicas, handover: None }
+}
+
+/// Runs one session of a client that claims this address. The script plays the client and the servers.
+async fn play(port: Port, from: &str, change: fn(&mut Proxy), script: impl AsyncFnOnce(TcpStream, TcpListener)) {
+    let servers = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = servers.local_addr().unwrap();
+    let (client, accepted) = (TcpStream::connect(address).await.unwrap(), servers.accept().await.unwrap().0);
+    let (_publisher, routes) = watch::channel(routes(address.port(), change));
+    let shared = Shared::new(Clock::system(), routes, Arc::default());
+    shared.limit.set(1);
+    let both =
+        async { tokio::join!(session::serve(&shared, port, accepted, from.parse().unwrap()), script(client, servers)) };
+    timeout(Duration::from_secs(60), both).await.unwrap();
+    assert!(shared.admit().is_some(), "the place is free again");
+}
+
+async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
+    let mut read = vec![0; bytes.len()];
+    stream.read_exact(&mut read).await.unwrap();
+    assert_eq!(read, bytes);
+}
+
+async fn answer(servers: &TcpListener, request: &[u8], answer: &[u8]) -> TcpStream {
+    let mut server = servers.accept().await.unwrap().0;
+    expect(&mut server, request).await;
+    server.write_all(answer).await.unwrap();
+    server
+}
+
+async fn rest(mut stream: TcpStream) -> String {
+    let mut read = Vec::new();
+    stream.read_to_end(&mut read).await.unwrap();
+    String::from_utf8_lossy(&read).into_owned()
+}
+
+#[tokio::test]
+async fn a_client_sees_nothing_of_a_server_that_stops() {
+    let script = async |mut client: TcpStream, servers| {
+        client.write_all(STARTUP).await.unwrap();
+        answer(&servers, STARTUP, &fatal("57P03", "shutting down")).await;
+        answer(&servers, STARTUP, b"").await;
+        answer(&servers, STARTUP, b"R").await;
+        assert_eq!(rest(client).await, "R");
+    };
+    play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+}
+
+#[tokio::test]
+async fn a_cancel_request_after_declined_tls_reaches_every_replica() {
+    let script = async |mut client: TcpStream, servers| {
+        client.write_all(&[SSL, CANCEL].concat()).await.unwrap();
+        answer(&servers, SSL, b"N").await;
+        answer(&servers, CANCEL, b"").await;
+        answer(&servers, CANCEL, b"").await;
+        assert_eq!(rest(client).await, "N");
+    };
+    play(Port::Replica, "127.0.0.1:1", |_| (), script).await;
+}
+
+#[tokio::test]
+async fn direct_tls_and_a_half_close_pass_through() {
+    let script = async |mut client: TcpStream, servers| {
+        client.write_all(b"\x16\x03\x01 client hello").await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut server = answer(&servers, b"\x16\x03\x01 client hello", b"").await;
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+        server.write_all(b"late").await.unwrap();
+        expect(&mut client, b"late").await;
+    };
+    play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+}
+
+#[tokio::test]
+async fn a_remote_client_gets_to_loopback_only_if_that_is_allowed() {
+    let refused = async |mut client: TcpStream, servers| {
+        client.write_all(STARTUP).await.unwrap();
+        assert_eq!(rest(answer(&servers, b"", b"").await).await, "");
+        assert!(rest(client).await.contains("proxy.allow_loopback"));
+    };
+    play(Port::Primary, "192.0.2.1:1", |_| (), refused).await;
+    let admitted = async |mut client: TcpStream, servers| {
+        client.write_all(STARTUP).await.unwrap();
+        answer(&servers, STARTUP, b"R").await;
+    };
+    play(Port::Primary, "192.0.2.1:1", |proxy| proxy.allow_loopback = true, admitted).await;
+}
+
+#[tokio::test]
+async fn other_protocols_are_not_passed_on() {
+    for mut bytes in [&b"GET / HTTP/1.1\r\n"[..], b"\0\0\0\x07\0\x03\0\0", b"\0\0\0\x10\0\x03\0\0short", b""] {
+        assert!(protocol::Packet::read(&mut bytes).await.is_err());
+    }
+}
+
+#[test]
+fn headers_of_the_proxy_protocol() {
+    let header = |version, from: &str, to: &str| proxy_header(version, from.parse().unwrap(), to.parse().unwrap());
+    let (from, to) = ("[::ffff:1.2.3.4]:258", "[::ffff:5.6.7.8]:9");
+    assert_eq!(header(ProxyProtocol::V1, from, to), b"PROXY TCP4 1.2.3.4 5.6.7.8 258 9\r\n");
+    assert_eq!(header(ProxyProtocol::V1, "[::2]:1", "[::3]:4"), b"PROXY TCP6 ::2 ::3 1 4\r\n");
+    let binary = [&b"\r\n\r\n\0\r\nQUIT\n"[..], &[0x21, 0x11, 0, 12, 1, 2, 3, 4, 5, 6, 7, 8, 1, 2, 0, 9]].concat();
+    assert_eq!(header(ProxyProtocol::V2, from, to), binary);
+    let long = header(ProxyProtocol::V2, "[::2]:1", "[::3]:4");
+    assert_eq!((&long[13..16], long.len()), (&[0x21, 0, 36][..], 52));
+}
+
+#[test]
+fn the_limit_leaves_descriptors_to_the_agent() {
+    for (files, limit) in [(256, 0), (1024, 100), (descriptors_for(1000) - 1, 999), (usize::MAX, 1000)] {
+        assert_eq!(session_limit(1000, files), limit);
+    }
+}
+
+#[test]
+fn replicas_are_chosen_by_failures_connections_and_turn() {
+    let now = Mono(Duration::from_secs(100));
+    let chosen = |routes: &Routes, b, c, client| {
+        let usage = HashMap::from([("b".to_owned(), b), ("c".to_owned(), c)]);
+        choose(Port::Replica, routes, &usage, [10, 0, 0, client].into(), now).unwrap().name.clone()
+    };
+    let idle = Usage::default();
+    let (busy, failed) = (Usage { connections: 9, ..idle }, Usage { failed_at: Some(now), ..idle });
+    let least = routes(1, |proxy| proxy.fallback_to_primary = true);
+    for (b, c, expected) in [
+        (busy, idle, "c"),
+        (Usage { chosen_at: now, ..idle }, idle, "c"),
+        (failed, busy, "c"),
+        (Usage { failed_at: Some(Mono::default()), ..idle }, busy, "b"),
+        (failed, failed, "a"),
+    ] {
+        assert_eq!(chosen(&least, b, c, 1), expected);
+    }
+    let source = routes(1, |proxy| proxy.balance = Balance::Source);
+    assert!((0..32).all(|client| chosen(&source, busy, idle, client) == chosen(&source, idle, busy, client)));
+    assert_eq!((0..32).map(|client| chosen(&source, idle, idle, client)).collect::<BTreeSet<_>>().len(), 2);
+}

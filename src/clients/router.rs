@@ -1,0 +1,161 @@
+//! Keeps the routes current.
+//!
+//! While the store names a running primary, snapshots are enough and nobody is asked. Otherwise members are polled with
+//! GET /leader: a changed member key wakes no cycle, the store may be silent, and members in Python announce nothing.
+
+use super::report::Report;
+use super::routes::{Handover, Knowledge, Routes};
+use crate::api::Snapshot;
+use crate::clock::Clock;
+use crate::config::Settings;
+use crate::net::{HttpClient, HttpOptions, HttpRequest};
+use crate::types::Mono;
+use crate::types::address::UrlParts;
+use futures_util::StreamExt;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// The shortest pause between two questions to a leader that is being promoted, and to any other member.
+const LEADER_PAUSE: Duration = Duration::from_millis(10);
+const MEMBER_PAUSE: Duration = Duration::from_millis(200);
+/// Pauses grow to this while nothing changes.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Router {
+    clock: Clock,
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    /// The last hand-over that was announced, and the last that was taken in.
+    announced: watch::Receiver<Option<Handover>>,
+    taken: Option<Handover>,
+    routes: watch::Sender<Routes>,
+    knowledge: Knowledge,
+    http_options: fn(&Settings) -> HttpOptions,
+    /// Built for the first question after a reload.
+    http: Option<Rc<HttpClient>>,
+    /// When the routes last changed.
+    changed_at: Mono,
+    /// When a client last found no server. Everybody is asked once after that.
+    recheck_at: Option<Mono>,
+    asked_at: HashMap<String, Mono>,
+    awaited: HashSet<String>,
+    answers: FuturesUnordered<LocalBoxFuture<'static, (String, Option<Report>)>>,
+}
+
+impl Router {
+    pub fn new(
+        clock: Clock,
+        snapshots: watch::Receiver<Arc<Snapshot>>,
+        announced: watch::Receiver<Option<Handover>>,
+        routes: watch::Sender<Routes>,
+        http_options: fn(&Settings) -> HttpOptions,
+    ) -> Self {
+        let now = clock.mono();
+        let knowledge = Knowledge::new(Arc::clone(&snapshots.borrow()), now);
+        Self {
+            clock,
+            snapshots,
+            announced,
+            taken: None,
+            routes,
+            knowledge,
+            http_options,
+            http: None,
+            changed_at: now,
+            recheck_at: None,
+            asked_at: HashMap::new(),
+            awaited: HashSet::new(),
+            answers: FuturesUnordered::new(),
+        }
+    }
+
+    /// Runs for ever. `recheck` is notified when a client finds no server.
+    pub async fn run(mut self, recheck: Arc<Notify>) {
+        loop {
+            let routes = self.update();
+            let next_question = if super::is_wanted(&routes.settings) { self.ask_who_is_due(&routes) } else { None };
+            let known = &self.knowledge;
+            let ends = [known.snapshot.lease_until, routes.handover.map(|h| h.until), Some(known.silent_from())];
+            let next = ends.into_iter().chain([next_question]).flatten().filter(|at| *at > known.now).min();
+            tokio::select! {
+                Ok(()) = self.snapshots.changed() => {}
+                Ok(()) = self.announced.changed() => {}
+                () = recheck.notified() => self.recheck_at = Some(self.clock.mono()),
+                Some((name, report)) = self.answers.next() => {
+                    self.awaited.remove(&name);
+                    self.knowledge.reports.extend(report.map(|report| (name, report)));
+                }
+                () = tokio::time::sleep(next.map_or(LONGEST_PAUSE, |at| at.since(known.now))) => {}
+            }
+        }
+    }
+
+    /// Derives the routes, and publishes them if they have changed.
+    fn update(&mut self) -> Routes {
+        // In this order: the snapshot must not be older than the hand-over.
+        let announced = self.announced.borrow_and_update().clone();
+        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+        if announced != self.taken {
+            self.knowledge.handover.clone_from(&announced);
+            self.taken = announced;
+        }
+        if !Arc::ptr_eq(&snapshot.settings, &self.knowledge.snapshot.settings) {
+            self.http = None;
+        }
+        let routes = self.knowledge.advance(snapshot, self.clock.mono());
+        if routes != *self.routes.borrow() {
+            self.changed_at = self.knowledge.now;
+            self.asked_at.retain(|name, _| routes.members.iter().any(|member| member.name == *name));
+            let before = self.routes.send_replace(routes.clone());
+            match routes.primary() {
+                primary if primary == before.primary() => {}
+                Some(primary) => tracing::info!("Clients are routed to {}", primary.name),
+                None => tracing::info!("No primary takes new clients"),
+            }
+        }
+        routes
+    }
+
+    /// Sends the questions that are due, and returns when the next one is.
+    fn ask_who_is_due(&mut self, routes: &Routes) -> Option<Mono> {
+        let now = self.knowledge.now;
+        let settled = routes.ready && self.knowledge.store_agrees();
+        let mut later = Vec::new();
+        for name in routes.members.iter().map(|member| &member.name).filter(|name| **name != routes.settings.name) {
+            let asked_at = self.asked_at.get(name).copied();
+            if self.awaited.contains(name) || settled && asked_at >= self.recheck_at {
+                continue;
+            }
+            let stops = routes.handover.as_ref().is_some_and(|handover| handover.leader == *name);
+            let is_next = !routes.ready && !stops && routes.leader_name() == Some(name);
+            let shortest = if is_next { LEADER_PAUSE } else { MEMBER_PAUSE };
+            let pause = (now.since(self.changed_at) / 20).clamp(shortest, LONGEST_PAUSE);
+            match asked_at.map(|at| at + pause).filter(|due| *due > now) {
+                Some(due) => later.push(due),
+                None => self.ask(name.clone()),
+            }
+        }
+        later.into_iter().min()
+    }
+
+    fn ask(&mut self, name: String) {
+        let member = self.knowledge.members.iter().find(|member| member.name.as_str() == name);
+        let Some(api) = member.and_then(|member| UrlParts::of(member.data.api_url.as_deref()?)) else { return };
+        let url = format!("{}://{}/leader", api.scheme, api.address);
+        let (settings, now) = (Arc::clone(&self.knowledge.snapshot.settings), self.knowledge.now);
+        let http = Rc::clone(self.http.get_or_insert_with(|| Rc::new(HttpClient::new((self.http_options)(&settings)))));
+        self.asked_at.insert(name.clone(), now);
+        self.awaited.insert(name.clone());
+        self.answers.push(Box::pin(async move {
+            let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: ANSWER_TIMEOUT };
+            let answer = http.send(request).await.inspect_err(|error| tracing::debug!("GET {url}: {error}")).ok();
+            let report = answer.and_then(|a| Report::parse(a.status, &a.json()?, &settings.scope, &name, now));
+            (name, report)
+        }));
+    }
+}

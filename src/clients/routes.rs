@@ -1,0 +1,211 @@
+//! Where clients belong. Pure: from the store's view and the members' reports to servers.
+
+use super::report::Report;
+use crate::api::Snapshot;
+use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
+use crate::config::settings::Proxy;
+use crate::config::{Settings, python};
+use crate::types::{Lsn, Mono};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A reading of the store can be this much older than its arrival, so a report of that age still outranks it.
+const READ_DELAY: Duration = Duration::from_secs(1);
+/// The store counts as silent when a reading is overdue by this.
+const OVERDUE: Duration = Duration::from_secs(2);
+
+/// A member as a destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    pub name: String,
+    /// Host and port of PostgreSQL.
+    pub address: Option<(String, u16)>,
+    /// Host and port of its `postgresql.proxy_address`.
+    pub proxy_address: Option<(String, u16)>,
+}
+
+impl Server {
+    fn of(member: &Member) -> Self {
+        let address = |url: &Option<String>| {
+            let (host, port) = host_and_port(url.as_deref()?);
+            // The host comes from the store and goes into PgBouncer's configuration.
+            host.filter(|host| host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))).zip(port)
+        };
+        let name = member.name.as_str().to_owned();
+        Self { name, address: address(&member.data.conn_url), proxy_address: address(&member.data.proxy_url) }
+    }
+}
+
+/// A planned stop of the primary, for which pools are paused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Handover {
+    /// Who stops.
+    pub leader: String,
+    pub since: Mono,
+    /// It is given up then.
+    pub until: Mono,
+}
+
+/// Where clients belong.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Routes {
+    pub settings: Arc<Settings>,
+    pub members: Vec<Server>,
+    /// Sessions of the primary port stay on this member, also while it takes no new ones.
+    pub leader: Option<Server>,
+    /// The leader takes new connections.
+    pub ready: bool,
+    /// Replicas that qualify for new connections.
+    pub replicas: Vec<Server>,
+    /// The hand-over that is under way.
+    pub handover: Option<Handover>,
+}
+
+impl Routes {
+    /// Before anything is known.
+    pub fn empty(settings: Arc<Settings>) -> Self {
+        Self { settings, members: Vec::new(), leader: None, ready: false, replicas: Vec::new(), handover: None }
+    }
+
+    /// The leader, if it takes new connections.
+    pub fn primary(&self) -> Option<&Server> {
+        self.leader.as_ref().filter(|_| self.ready)
+    }
+
+    pub fn leader_name(&self) -> Option<&str> {
+        self.leader.as_ref().map(|leader| leader.name.as_str())
+    }
+}
+
+/// Everything that routes are derived from.
+pub struct Knowledge {
+    pub snapshot: Arc<Snapshot>,
+    pub now: Mono,
+    pub members: Vec<Member>,
+    pub reports: BTreeMap<String, Report>,
+    pub handover: Option<Handover>,
+    last_leader: Option<String>,
+}
+
+impl Knowledge {
+    pub fn new(snapshot: Arc<Snapshot>, now: Mono) -> Self {
+        Self { snapshot, now, members: Vec::new(), reports: BTreeMap::new(), handover: None, last_leader: None }
+    }
+
+    /// Takes a snapshot in and derives the routes.
+    pub fn advance(&mut self, snapshot: Arc<Snapshot>, now: Mono) -> Routes {
+        (self.snapshot, self.now) = (snapshot, now);
+        let settings = Arc::clone(&self.snapshot.settings);
+        self.reports.insert(settings.name.clone(), Report::own(&self.snapshot, now));
+        let read_at = self.read_at();
+        self.reports.retain(|_, report| report.at + READ_DELAY > read_at && now.since(report.at) < settings.global.ttl);
+        self.last_leader = self.leader().map(str::to_owned);
+        self.update_members();
+
+        let leader = self.members.iter().find(|member| Some(member.name.as_str()) == self.last_leader.as_deref());
+        let primary = leader.filter(|leader| self.is_ready(leader));
+        let goes_on =
+            |handover: &&Handover| now < handover.until && !primary.is_some_and(|p| self.completes(p, handover));
+        self.handover = self.handover.as_ref().filter(goes_on).cloned();
+        let published = self.snapshot.cluster.as_ref().map(|(cluster, _)| cluster.last_lsn());
+        let position = leader.and_then(|leader| self.data(leader).xlog_location).max(published).unwrap_or_default();
+        let others = self.members.iter().filter(|member| leader.is_none_or(|leader| leader.name != member.name));
+        Routes {
+            members: self.members.iter().map(Server::of).collect(),
+            leader: leader.map(Server::of),
+            ready: primary.is_some() && self.handover.is_none(),
+            replicas: others.filter(|m| qualifies(self.data(m), position, &settings.proxy)).map(Server::of).collect(),
+            handover: self.handover.clone(),
+            settings,
+        }
+    }
+
+    /// Whether the store confirms the leader. Otherwise the members have to be asked.
+    pub fn store_agrees(&self) -> bool {
+        self.now < self.silent_from() && self.lock_holder() == self.last_leader.as_deref()
+    }
+
+    /// When the store counts as silent, unless it is read before. That leaves time to ask before the reading expires.
+    pub fn silent_from(&self) -> Mono {
+        let global = &self.snapshot.settings.global;
+        self.read_at() + global.loop_wait + OVERDUE.min(global.ttl.saturating_sub(global.loop_wait) / 2)
+    }
+
+    fn read_at(&self) -> Mono {
+        self.snapshot.cluster.as_ref().map(|(_, at)| *at).unwrap_or_default()
+    }
+
+    fn lock_holder(&self) -> Option<&str> {
+        let (cluster, at) = self.snapshot.cluster.as_ref()?;
+        let name = cluster.leader_name()?.as_str();
+        (self.now.since(*at) < self.snapshot.settings.global.ttl).then_some(name)
+    }
+
+    /// In pause and in active fail-safe mode, servers keep their roles when their keys expire.
+    fn outlives_keys(&self) -> bool {
+        self.snapshot.settings.global.pause || self.snapshot.failsafe_until.is_some_and(|until| until > self.now)
+    }
+
+    fn update_members(&mut self) {
+        let Some((cluster, _)) = &self.snapshot.cluster else { return };
+        let mut absent = std::mem::replace(&mut self.members, cluster.members.clone());
+        absent.retain(|member| {
+            let name = member.name.as_str();
+            let is_alive = self.reports.contains_key(name) || self.last_leader.as_deref() == Some(name);
+            cluster.member(name).is_none() && (is_alive || self.outlives_keys())
+        });
+        self.members.extend(absent);
+    }
+
+    /// The newest claim, else the holder of the lock, else the last leader where it needs no lock.
+    fn leader(&self) -> Option<&str> {
+        let claim = self.reports.iter().filter(|(_, report)| report.leads).max_by_key(|(_, report)| report.at);
+        let keeps_role = |name: &&str| self.reports.get(*name).is_none_or(|report| self.has_leading_role(&report.data));
+        // A holder that is being demoted keeps its sessions until it stops: their transactions can still commit.
+        let holder = self.lock_holder().filter(|name| self.now < self.silent_from() || keeps_role(name));
+        let last = self.last_leader.as_deref().filter(|name| self.outlives_keys() && keeps_role(name));
+        claim.map(|(name, _)| name.as_str()).or(holder).or(last)
+    }
+
+    fn data<'a>(&'a self, member: &'a Member) -> &'a MemberData {
+        self.reports.get(member.name.as_str()).map_or(&member.data, |report| &report.data)
+    }
+
+    fn has_leading_role(&self, data: &MemberData) -> bool {
+        let is_standby_cluster = self.snapshot.settings.global.standby_cluster.is_some();
+        data.role == Some(if is_standby_cluster { Role::StandbyLeader } else { Role::Primary })
+    }
+
+    fn is_ready(&self, leader: &Member) -> bool {
+        let data = self.data(leader);
+        let denies = self.reports.get(leader.name.as_str()).is_some_and(|report| !report.leads);
+        let may_lead = !denies || self.snapshot.settings.global.pause;
+        may_lead && self.has_leading_role(data) && data.state == Some(PgState::Running)
+    }
+
+    /// Whether this primary is news since the hand-over began. The key of the member that stops may still say "running".
+    fn completes(&self, primary: &Member, handover: &Handover) -> bool {
+        match self.reports.get(primary.name.as_str()) {
+            Some(report) => report.at >= handover.since,
+            None => primary.name.as_str() != handover.leader && self.read_at() > handover.since,
+        }
+    }
+}
+
+/// Whether a member gets new connections of the replica port. One without a position does not answer its own agent.
+fn qualifies(data: &MemberData, leader: Lsn, proxy: &Proxy) -> bool {
+    let Some(replayed) = data.replay_lsn.or(data.xlog_location) else { return false };
+    // Members do not publish their switches that are off.
+    let has_tag = |(name, wanted): (&String, &serde_json::Value)| {
+        data.tags.0.get(name).map_or(*wanted == false, |tag| python::text(tag) == python::text(wanted))
+    };
+    (data.role, data.state) == (Some(Role::Replica), Some(PgState::Running))
+        && !data.tags.noloadbalance()
+        && proxy.max_lag.is_none_or(|limit| leader.0.saturating_sub(replayed.0) <= limit)
+        && proxy.replica_tags.iter().all(has_tag)
+}
+
+#[cfg(test)]
+#[path = "routes_tests.rs"]
+mod tests;

@@ -1,0 +1,165 @@
+//! Routes as the replica `b` derives them. At first `a` leads, and `c` is another replica.
+
+use super::*;
+use crate::api::fixture::{self, NOW};
+use crate::cluster::Cluster;
+use serde_json::json;
+
+struct Case {
+    snapshot: Snapshot,
+    knowledge: Knowledge,
+    now: Mono,
+}
+
+impl Case {
+    fn new() -> Self {
+        let mut snapshot = fixture::standby_snapshot();
+        snapshot.status = None;
+        let mut case = Self { knowledge: Knowledge::new(Arc::new(snapshot.clone()), NOW), snapshot, now: NOW };
+        let mut third = Member { name: "c".into(), ..case.read().members[1].clone() };
+        third.data.replay_lsn = Some(Lsn(4000));
+        case.read().members.push(third);
+        assert_eq!(case.leader(), "a");
+        case
+    }
+
+    /// The store is read now.
+    fn read(&mut self) -> &mut Cluster {
+        let (cluster, at) = self.snapshot.cluster.as_mut().unwrap();
+        *at = self.now;
+        Arc::make_mut(cluster)
+    }
+
+    fn settings(&mut self) -> &mut Settings {
+        Arc::make_mut(&mut self.snapshot.settings)
+    }
+
+    fn after(&mut self, seconds: u64) -> &mut Self {
+        self.now = self.now + Duration::from_secs(seconds);
+        self
+    }
+
+    fn hear(&mut self, name: &str, code: u16, role: &str, state: &str) -> &mut Self {
+        let body = json!({"role": role, "state": state, "patroni": {"scope": "s", "name": name}});
+        assert!(Report::parse(code, &body, "other", name, self.now).is_none());
+        self.knowledge.reports.insert(name.to_owned(), Report::parse(code, &body, "s", name, self.now).unwrap());
+        self
+    }
+
+    fn routes(&mut self) -> Routes {
+        self.knowledge.advance(Arc::new(self.snapshot.clone()), self.now)
+    }
+
+    /// In brackets: it keeps its sessions and gets no new ones.
+    fn leader(&mut self) -> String {
+        let routes = self.routes();
+        let name = routes.leader_name().unwrap_or_default();
+        if routes.ready { name.to_owned() } else { format!("({name})") }
+    }
+}
+
+type Change = fn(&mut Case);
+
+#[test]
+fn a_new_leader_gets_clients_once_it_is_promoted() {
+    let mut case = Case::new();
+    case.read().members[0].data.role = Some(Role::Demoted);
+    assert_eq!(case.leader(), "(a)");
+    let lock = case.read().leader.take().unwrap();
+    assert_eq!(case.leader(), "()");
+    case.read().leader = Some(crate::cluster::Leader { name: "c".into(), ..lock });
+    assert_eq!(case.hear("c", 200, "replica", "running").leader(), "(c)");
+    assert_eq!(case.hear("c", 200, "primary", "running").leader(), "c");
+    case.read().leader = None;
+    assert_eq!(case.leader(), "c", "a reading that was under way");
+    case.after(2).read();
+    assert_eq!(case.leader(), "()", "a later one");
+}
+
+#[test]
+fn without_the_store_the_members_are_believed() {
+    let mut case = Case::new();
+    assert!(case.knowledge.store_agrees());
+    assert_eq!(case.after(13).leader(), "a");
+    assert!(!case.knowledge.store_agrees());
+    assert_eq!(case.hear("a", 200, "primary", "unknown").after(29).leader(), "a");
+    assert_eq!(case.after(1).leader(), "()", "a whole ttl without a word");
+    assert_eq!(case.hear("a", 200, "primary", "running").after(1).hear("c", 200, "primary", "running").leader(), "c");
+    assert_eq!(Case::new().after(13).hear("a", 503, "replica", "running").leader(), "()");
+}
+
+#[test]
+fn in_pause_and_in_failsafe_mode_the_primary_outlives_its_keys() {
+    let modes: [Change; 2] =
+        [|c| c.settings().global.pause = true, |c| c.snapshot.failsafe_until = Some(NOW + Duration::from_secs(999))];
+    for mode in modes {
+        let mut case = Case::new();
+        mode(&mut case);
+        *case.after(100).read() = Cluster::default();
+        assert_eq!((case.leader().as_str(), case.routes().members.len()), ("a", 3));
+        assert_eq!(case.hear("a", 503, "replica", "running").leader(), "()");
+    }
+}
+
+#[test]
+fn the_own_server_gets_clients_while_the_lease_lasts() {
+    let mut case = Case::new();
+    case.snapshot = fixture::snapshot();
+    assert_eq!(case.after(19).leader(), "a");
+    assert_eq!(case.after(1).leader(), "(a)");
+}
+
+#[test]
+fn a_standby_cluster_is_led_by_its_standby_leader() {
+    let mut case = Case::new();
+    case.settings().global =
+        crate::config::Global::of_dynamic(&fixture::object(json!({"standby_cluster": {"host": "x"}}))).0;
+    assert_eq!(case.leader(), "(a)");
+    case.read().members[0].data.role = Some(Role::StandbyLeader);
+    assert_eq!(case.leader(), "a");
+}
+
+#[test]
+fn a_handover_ends_with_news_of_a_primary_or_with_its_time() {
+    let rows: [(&str, Change, bool); 6] = [
+        ("an earlier report", |_| (), false),
+        ("the old key", |c| _ = c.after(2).read(), false),
+        ("a restart", |c| _ = c.hear("a", 200, "primary", "restarting"), false),
+        ("the same primary again", |c| _ = c.hear("a", 200, "primary", "running"), true),
+        ("another primary", |c| _ = c.hear("c", 200, "primary", "running"), true),
+        ("the deadline", |c| c.after(9).read().leader = None, true),
+    ];
+    for (what, change, ends) in rows {
+        let mut case = Case::new();
+        let since = case.hear("a", 200, "primary", "running").after(1).now;
+        case.knowledge.handover = Some(Handover { leader: "a".into(), since, until: since + Duration::from_secs(9) });
+        change(&mut case);
+        assert_eq!(case.routes().handover.is_none(), ends, "{what}");
+    }
+}
+
+#[test]
+fn replicas_qualify_by_state_lag_and_tags() {
+    let rows: [(&str, Change, usize); 7] = [
+        ("at the limit", |c| c.settings().proxy.max_lag = Some(1000), 1),
+        ("beyond it", |c| c.settings().proxy.max_lag = Some(999), 0),
+        ("no position", |c| c.read().members[2].data.replay_lsn = None, 0),
+        ("starting", |c| c.read().members[2].data.state = Some(PgState::Starting), 0),
+        ("noloadbalance", |c| _ = c.read().members[2].data.tags.0.insert("noloadbalance".into(), true.into()), 0),
+        ("the tags", |c| c.settings().proxy.replica_tags = fixture::object(json!({"rack": "1", "nosync": false})), 1),
+        ("another tag", |c| c.settings().proxy.replica_tags = fixture::object(json!({"rack": 2})), 0),
+    ];
+    for (what, change, count) in rows {
+        let mut case = Case::new();
+        case.read().members[2].data.tags.0.insert("rack".into(), 1.into());
+        change(&mut case);
+        assert_eq!(case.routes().replicas.len(), count, "{what}");
+    }
+}
+
+#[test]
+fn a_host_that_is_no_single_word_is_not_used() {
+    let mut case = Case::new();
+    case.read().members[0].data.conn_url = Some("postgres://x user=y\n:5432/postgres".into());
+    assert_eq!(case.routes().leader.unwrap().address, None);
+}

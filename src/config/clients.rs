@@ -1,0 +1,190 @@
+//! `proxy` and `pgbouncer` as typed settings.
+
+use super::loose::Bytes;
+use super::reader::Section;
+use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings};
+use crate::types::address::split_host_port;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Reads `proxy`.
+pub(super) fn proxy(section: &Section<'_>) -> Proxy {
+    let balance = match section.text_or_default("balance").as_str() {
+        "source" => Balance::Source,
+        "least_connections" => Balance::LeastConnections,
+        other => {
+            section.problem("balance", &format!("'{other}' is none of least_connections, source"));
+            Balance::LeastConnections
+        }
+    };
+    let proxy_protocol = match section.text_or_default("proxy_protocol").as_str() {
+        "v1" => Some(ProxyProtocol::V1),
+        "v2" => Some(ProxyProtocol::V2),
+        "none" => None,
+        other => {
+            section.problem("proxy_protocol", &format!("'{other}' is none of none, v1, v2"));
+            None
+        }
+    };
+    let max_lag = section.get::<Bytes>("max_lag").and_then(|Bytes(lag)| {
+        u64::try_from(lag).inspect_err(|_| section.problem("max_lag", "must be 0 or more")).ok()
+    });
+    let proxy = Proxy {
+        primary_listen: listen(section, "primary_listen"),
+        replica_listen: listen(section, "replica_listen"),
+        max_connections: number(section, "max_connections"),
+        wait_timeout: Duration::from_secs(number(section, "wait_timeout")),
+        connect_timeout: Duration::from_secs(number(section, "connect_timeout")),
+        max_lag,
+        replica_tags: section.section("replica_tags").maps().0,
+        balance,
+        fallback_to_primary: section.flag("fallback_to_primary"),
+        allow_loopback: section.flag("allow_loopback"),
+        use_proxy_address: section.flag("use_proxy_address"),
+        proxy_protocol,
+    };
+    if proxy.is_on() && proxy.proxy_protocol.is_some() && !proxy.use_proxy_address {
+        section.problem("proxy_protocol", "PostgreSQL cannot read the header: set proxy.use_proxy_address, too");
+    }
+    proxy
+}
+
+fn number<T: TryFrom<i64> + Default>(section: &Section<'_>, key: &str) -> T {
+    section.number(key).and_then(|number| T::try_from(number).ok()).unwrap_or_default()
+}
+
+fn listen(section: &Section<'_>, key: &str) -> Option<(String, u16)> {
+    let text = section.text(key)?;
+    let address = split_host_port(&text, 0).filter(|(host, port)| *port != 0 && !host.contains(','));
+    if address.is_none() {
+        section.problem(key, &format!("expected <HOST>:<PORT>, but got \"{text}\""));
+    }
+    address
+}
+
+/// Checks `proxy` against the other sections. It opens its ports before PostgreSQL starts, and must not take the server's.
+pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
+    let (proxy, postgresql) = (&settings.proxy, &settings.postgresql);
+    let mut taken = vec![("postgresql.listen", (postgresql.listen_addresses.clone(), postgresql.port))];
+    taken.extend(split_host_port(&settings.restapi.listen, 0).map(|address| ("restapi.listen", address)));
+    for (key, address) in [("primary_listen", &proxy.primary_listen), ("replica_listen", &proxy.replica_listen)] {
+        let Some((host, port)) = address else { continue };
+        let clash =
+            taken.iter().find(|(_, (hosts, other))| other == port && hosts.split(',').any(|h| may_overlap(h, host)));
+        if let Some((other, _)) = clash {
+            section.problem(key, &format!("{other} has the port {port}: choose another one"));
+        }
+        taken.push((key, (host.clone(), *port)));
+    }
+    let lines = postgresql.pg_hba.iter().flatten().chain(settings.bootstrap.iter().flat_map(|b| &b.pg_hba));
+    for line in lines.filter(|line| proxy.is_on() && trusts_address(line, proxy.allow_loopback)) {
+        section.warn(format!(
+            "pg_hba has \"{line}\": if that covers a member's address, every client of its proxy gets in without a password"
+        ));
+    }
+}
+
+/// Only two different, specific IP addresses are known not to overlap.
+fn may_overlap(one: &str, other: &str) -> bool {
+    let specific = |host: &str| host.trim().parse::<std::net::IpAddr>().ok().filter(|ip| !ip.is_unspecified());
+    specific(one).zip(specific(other)).is_none_or(|(one, other)| one == other)
+}
+
+/// Whether a line of pg_hba.conf admits TCP clients by where they come from.
+fn trusts_address(line: &str, loopback_counts: bool) -> bool {
+    let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
+    let [kind, _, _, address, rest @ ..] = words.as_slice() else { return false };
+    let is_loopback = address.starts_with("127.") || ["::1", "::1/128", "localhost"].contains(address);
+    kind.starts_with("host") && (loopback_counts || !is_loopback) && rest.iter().any(|w| ["trust", "ident"].contains(w))
+}
+
+/// Reads `pgbouncer`.
+pub(super) fn pgbouncer(section: &Section<'_>) -> Option<PgBouncer> {
+    if !section.present() {
+        return None;
+    }
+    let entries = section.section("databases").entries().filter_map(|(name, options)| {
+        let options =
+            database(name, options).inspect_err(|why| section.problem("databases", &format!("{name:?} {why}")));
+        Some((name.clone(), Secret::new(options.ok()?)))
+    });
+    let file = section.path("databases_file");
+    match (section.section("databases").entries().next(), &file) {
+        (Some(_), None) => section.missing("databases_file"),
+        (None, Some(_)) => section.missing("databases"),
+        _ => {}
+    }
+    Some(PgBouncer {
+        databases: entries.collect(),
+        databases_file: file.unwrap_or_default(),
+        host: section.text_or_default("host"),
+        port: number(section, "port"),
+        username: section.text_or_default("username"),
+        password: section.text("password").map(Secret::new),
+        pause_timeout: Duration::from_secs(number(section, "pause_timeout")),
+        resume_timeout: Duration::from_secs(number(section, "resume_timeout")),
+    })
+}
+
+/// The options of a database, if they and its name make exactly one line of pgbouncer.ini.
+fn database<'a>(name: &str, options: &'a Value) -> Result<&'a str, &'static str> {
+    let is_plain =
+        (1..64).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+    if name == "pgbouncer" || !is_plain && name != "*" {
+        return Err("is no usable name: take * or up to 63 letters, digits, _, - and ., but not pgbouncer");
+    }
+    let options = if options.is_null() { Some("") } else { options.as_str().map(str::trim) };
+    let options = options.filter(|text| !text.contains(char::is_control));
+    let options = options.ok_or("needs its options as one line of text, such as \"dbname=app pool_size=20\"")?;
+    let mut keys = options.rsplit('=').skip(1).filter_map(|before| before.split_whitespace().last());
+    if keys.any(|key| ["host", "port"].contains(&key)) {
+        return Err("has host or port: leave them out, the agent sets them");
+    }
+    Ok(options)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::config_tests::{settings_with, with};
+    use serde_json::json;
+
+    #[test]
+    fn bad_values_are_refused_with_advice() {
+        let pools = |databases| json!({"pgbouncer": {"databases_file": "/f", "databases": databases}});
+        for (given, advice) in [
+            (json!({"proxy": {"primary_listen": "5000"}}), "<HOST>:<PORT>"),
+            (json!({"proxy": {"primary_listen": "*:5432"}}), "postgresql.listen has the port"),
+            (json!({"proxy": {"replica_listen": "localhost:8008"}}), "restapi.listen has the port"),
+            (json!({"proxy": {"primary_listen": "*:1", "replica_listen": "*:1"}}), "primary_listen has the port"),
+            (json!({"proxy": {"primary_listen": "*:1", "proxy_protocol": "v2"}}), "use_proxy_address"),
+            (json!({"proxy": {"max_lag": -1}}), "0 or more"),
+            (json!({"proxy": {"balance": "random"}}), "least_connections"),
+            (json!({"pgbouncer": {"databases": {"a": ""}}}), "databases_file is missing"),
+            (pools(json!({"a b": ""})), "no usable name"),
+            (pools(json!({"a": "password=hidden\n[users]"})), "one line"),
+            (pools(json!({"a": "password=hidden host = x"})), "leave them out"),
+        ] {
+            let error = with(given).unwrap_err().to_string();
+            assert!(error.contains(advice) && !error.contains("hidden"), "{error}");
+        }
+        assert_eq!(settings_with(pools(json!({"*": "", "a": "dbname=host"}))).pgbouncer.unwrap().databases.len(), 2);
+        let proxy = settings_with(json!({"proxy": {"primary_listen": "10.0.0.1:8008", "max_lag": "1kB"}})).proxy;
+        assert_eq!(proxy.max_lag, Some(1024));
+    }
+
+    #[test]
+    fn trust_that_clients_of_the_proxy_could_use_is_warned_of() {
+        for (line, allow_loopback, expected) in [
+            ("host replication all 10.0.0.0/8 trust", false, true),
+            ("hostssl all all 10.0.0.0 255.0.0.0 ident", false, true),
+            ("host all all 127.0.0.1/32 trust", false, false),
+            ("host all all 127.0.0.1/32 trust", true, true),
+            ("host trust all all md5 # trust", true, false),
+            ("local all all trust", true, false),
+        ] {
+            let proxy = json!({"primary_listen": "*:5000", "allow_loopback": allow_loopback});
+            let (_, warnings) = with(json!({"proxy": proxy, "postgresql": {"pg_hba": [line]}})).unwrap();
+            assert_eq!(warnings.iter().any(|text| text.contains(line)), expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! A PgBouncer beside each member.
+
+use super::{Background, client, psql, query, reached, reload, wait_metric};
+use crate::harness::process::{self, Program, free_ports, give_to_postgres};
+use crate::harness::{Cluster, NodeOptions, as_postgres};
+use serde_json::json;
+
+const PROGRAM: &str = "/usr/sbin/pgbouncer";
+/// A name that the console takes only in quotes. The second member serves it by the fallback database.
+const DB: &str = "My-App";
+
+fn start(test: &str, count: usize, pause_timeout: u32) -> Option<(Cluster, Vec<u16>, Vec<Program>)> {
+    if !std::path::Path::new(PROGRAM).exists() {
+        process::without("pgbouncer");
+        return None;
+    }
+    let mut cluster = Cluster::new(test)?;
+    let (ports, mut poolers) = (free_ports(count), Vec::new());
+    for (n, port) in ports.iter().enumerate() {
+        let dir = cluster.dir.join(format!("pgbouncer-{n}"));
+        let ini = format!(
+            "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\npool_mode = transaction\n\
+             auth_type = md5\nauth_file = users\nadmin_users = postgres\nserver_login_retry = 1\n%include databases\n"
+        );
+        std::fs::create_dir(&dir).unwrap();
+        for (name, text) in [("ini", ini.as_str()), ("users", "\"postgres\" \"super\"\n"), ("databases", "")] {
+            std::fs::write(dir.join(name), text).unwrap();
+        }
+        give_to_postgres(&dir);
+        let mut command = as_postgres(PROGRAM);
+        command.arg("ini").current_dir(&dir);
+        poolers.push(Program::start(command, &dir.join("log")));
+        let databases =
+            if n == 1 { json!({"*": "dbname=postgres"}) } else { json!({DB: "dbname=postgres", "postgres": ""}) };
+        let section = json!({"port": port, "username": "postgres", "password": "super", "databases": databases,
+            "databases_file": dir.join("databases"), "pause_timeout": pause_timeout, "resume_timeout": 90});
+        let login = json!({"authentication": {"username": "u", "password": "p"}});
+        // The test itself calls only the first two.
+        let restapi = if n == 2 { login.clone() } else { json!({}) };
+        cluster.add(NodeOptions::new(n).with(json!({"pgbouncer": section, "ctl": login, "restapi": restapi})));
+        cluster.wait_leader(40);
+    }
+    cluster.wait_streaming(count - 1, 60);
+    cluster.wait_running();
+    wait_reaching(&cluster, &ports, 0);
+    Some((cluster, ports, poolers))
+}
+
+fn wait_reaching(cluster: &Cluster, ports: &[u16], node: usize) {
+    cluster.wait("the pools to follow", 30, || ports.iter().all(|port| reached(cluster, *port, DB) == Ok(node)));
+}
+
+#[test]
+fn no_transaction_fails_at_a_planned_stop() {
+    let Some((mut cluster, ports, _poolers)) = start("pools", 3, 30) else { return };
+    cluster.nodes[0].sql("CREATE TABLE t (port int)").unwrap();
+    let script = cluster.dir.join("script");
+    std::fs::write(&script, "BEGIN;\nINSERT INTO t VALUES (:port);\n\\sleep 20 ms\nCOMMIT;\n").unwrap();
+    // One client each: pgbench ends with the first error.
+    let load = |port: &u16| {
+        let mut command = client("pgbench", *port, DB);
+        command.args(["-n", "-T", "900", "-D", &format!("port={port}"), "-f"]).arg(&script);
+        Background::start(&cluster, command)
+    };
+    let mut loads: Vec<Background> = ports.iter().map(load).collect();
+    let all_write = |cluster: &Cluster, loads: &mut [Background]| {
+        let leader = &cluster.nodes[cluster.wait_leader(30)];
+        leader.sql("DELETE FROM t").unwrap();
+        cluster.wait("writes through each pool", 30, || {
+            for load in &mut *loads {
+                assert_eq!(load.program.ended(), None, "{}\n{}", process::tail(&load.log, 20), cluster.logs());
+            }
+            leader.sql("SELECT count(DISTINCT port) FROM t") == Ok(loads.len().to_string())
+        });
+        cluster.leader().unwrap()
+    };
+    all_write(&cluster, &mut loads);
+    cluster.switch_over(0, 1);
+    all_write(&cluster, &mut loads);
+    assert_eq!(cluster.nodes[1].send("POST", "/restart", &json!({})).code, 200);
+    all_write(&cluster, &mut loads);
+    cluster.wait_streaming(2, 60);
+    // The agent that ends waits only some seconds for the next primary, so its own clients may fail on a busy machine.
+    loads.remove(1);
+    assert_eq!(cluster.nodes[1].stop(), 0);
+    assert_ne!(all_write(&cluster, &mut loads), 1);
+    assert!(query(ports[1], "pgbouncer", "RESUME").contains("not paused"));
+}
+
+#[test]
+fn nothing_holds_up_a_switchover_and_no_pool_stays_paused() {
+    let Some((mut cluster, ports, poolers)) = start("pools-faults", 2, 1) else { return };
+    // A long transaction in one PgBouncer, and the other one frozen.
+    let (sleeper, _) = Background::sleeper(&cluster, ports[1], DB);
+    poolers[0].signal("STOP");
+    cluster.switch_over(0, 1);
+    sleeper.ends_with(&cluster, "terminating connection");
+    assert!(cluster.nodes[0].log().contains("The pools of postgres-1 are not idle"));
+    poolers[0].signal("CONT");
+    wait_reaching(&cluster, &ports, 1);
+    cluster.wait_streaming(1, 60);
+
+    // The candidate fails, and its agent dies with its pools paused.
+    let gate = "sh -c 'touch promoting; while test -e promoting; do sleep 0.1; done; exit 1'";
+    reload(&cluster.nodes[0], &json!({"postgresql": {"pre_promote": gate}, "tags": {"gate": 1}}));
+    cluster.wait("the reload", 20, || cluster.nodes[0].get("/patroni").json()["tags"]["gate"] == 1);
+    let promoting = cluster.dir.join("promoting");
+    cluster.wait("the promotion to begin", 60, || {
+        cluster.nodes[1].send("POST", "/switchover", &json!({"leader": "postgres-1", "candidate": "postgres-0"}));
+        promoting.exists()
+    });
+    let waiters =
+        [ports[0], ports[1]].map(|port| Background::start(&cluster, psql(port, DB, "SELECT txid_current(), 'done'")));
+    wait_metric(&cluster, 0, "pgbouncer_paused", "", 1);
+    reload(&cluster.nodes[0], &json!({"postgresql": {"pre_promote": "false"}}));
+    cluster.nodes[0].kill_agent();
+    std::fs::remove_file(promoting).unwrap();
+    cluster.nodes[0].start();
+    waiters.into_iter().for_each(|waiter| waiter.ends_with(&cluster, "|done"));
+    wait_reaching(&cluster, &ports, 1);
+}
+
+#[test]
+fn pools_leave_a_lost_primary() {
+    let Some((mut cluster, ports, _poolers)) = start("pools-lost", 2, 1) else { return };
+    // No guard: it would close the connections of the lost primary.
+    reload(&cluster.nodes[0], &json!({"watchdog": {"mode": "off"}}));
+    wait_metric(&cluster, 0, "guard_armed", "", 0);
+    let (sleeper, backend) = Background::sleeper(&cluster, ports[1], DB);
+    super::lose_host(&mut cluster, 0, backend);
+    sleeper.ends_with(&cluster, "connection to server was lost");
+    wait_reaching(&cluster, &ports[1..], 1);
+    assert!(cluster.nodes[1].log().contains("closing the connections of My-App"), "{}", cluster.logs());
+}
