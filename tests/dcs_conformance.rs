@@ -45,6 +45,8 @@ mod test_settings;
 mod watch_cases;
 #[path = "dcs_conformance/zookeeper.rs"]
 mod zookeeper;
+#[path = "dcs_conformance/zookeeper_access.rs"]
+mod zookeeper_access;
 
 use bench::{BUDGET, EtcdBench, MemoryBench};
 use patroni::clock::Clock;

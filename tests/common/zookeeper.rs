@@ -7,10 +7,15 @@ use std::time::Duration;
 
 pub const JAR: &str = "/usr/share/java/zookeeper.jar";
 
-/// The arguments of `java` for a server with this `zoo.cfg`.
+/// The arguments of `java` for a server with this `zoo.cfg`. `PATRONI_TEST_ZOOKEEPER_CLASSPATH` names another version.
 pub fn arguments(dir: &Path) -> Vec<String> {
     let main = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
-    let options = ["-Xmx128m", "-XX:+UseSerialGC", "-Dzookeeper.forceSync=no", "-cp", JAR, main];
+    let server = std::env::var("PATRONI_TEST_ZOOKEEPER_CLASSPATH").unwrap_or_else(|_| JAR.to_owned());
+    // TLS needs parts of Netty that Debian's library does not name.
+    let netty =
+        ["codec", "resolver", "transport-native-unix-common"].map(|n| format!(":/usr/share/java/netty-{n}.jar"));
+    let path = server + &netty.concat();
+    let options = ["-Xmx128m", "-XX:+UseSerialGC", "-Dzookeeper.forceSync=no", "-cp", &path, main];
     options.into_iter().map(str::to_owned).chain([dir.join("zoo.cfg").display().to_string()]).collect()
 }
 
@@ -94,6 +99,13 @@ impl Client {
             return Ok(Vec::new());
         };
         Ok((0..u32::from_be_bytes(*count)).map(|_| first_text(&mut rest)).collect())
+    }
+
+    /// Replaces the permissions of a node.
+    pub fn set_acl(&mut self, path: &str, bits: i32, scheme: &str, id: &str) -> Result<()> {
+        let acl = [&1_i32.to_be_bytes()[..], &bits.to_be_bytes(), &text(scheme), &text(id)].concat();
+        assert_eq!(self.ask(7, &[&text(path), &acl, &(-1_i32).to_be_bytes()])?.0, 0, "{path}");
+        Ok(())
     }
 
     pub fn delete(&mut self, path: &str) -> Result<()> {

@@ -154,3 +154,20 @@ async fn logins_and_certificates_are_shown_and_taken_up_anew() {
     soon(async { while a.renew_leader(BUDGET).await.is_err() {} }).await;
     assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
 }
+
+// rows: DCS-20
+#[tokio::test]
+async fn an_answer_that_was_lost_is_found_out() {
+    let Some(bench) = Etcd2Bench::start().await else { return };
+    let proxy = crate::proxy::Proxy::start(bench.server.host()).await;
+    let mut settings = bench.settings("lost", "a");
+    settings.store = etcd::section("etcd", &EtcdSettings { use_proxies: true, ..etcd::store(&[proxy.host()]) });
+    settings.global.ttl = Duration::from_secs(60);
+    let a = patroni::dcs::connect(&settings, Clock::system()).unwrap();
+    proxy.lose_answer_to("PUT /v2/keys/service/lost/leader");
+    a.acquire_leader(BUDGET).await.unwrap();
+    assert!(proxy.has_lost_it());
+    proxy.lose_answer_to("7123456789");
+    a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
+    assert!(proxy.has_lost_it());
+}

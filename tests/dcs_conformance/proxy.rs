@@ -1,4 +1,4 @@
-//! A way to etcd on which answers can be lost.
+//! A way to a store on which answers can be lost.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,6 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 #[derive(Default)]
 struct Shared {
     swallow: AtomicBool,
+    /// A text in the next request whose answer is lost.
+    marker: Mutex<Option<&'static str>>,
     /// Everything that the server has answered and the client received.
     answers: Mutex<Vec<u8>>,
 }
@@ -41,6 +43,16 @@ impl Proxy {
         self.shared.swallow.store(on, Ordering::SeqCst);
     }
 
+    /// The next request with this text arrives, and its connection ends in the place of the answer.
+    pub fn lose_answer_to(&self, text: &'static str) {
+        *self.shared.marker.lock().unwrap() = Some(text);
+    }
+
+    /// Whether that request has come.
+    pub fn has_lost_it(&self) -> bool {
+        self.shared.marker.lock().unwrap().is_none()
+    }
+
     /// Whether this text was part of an answer.
     pub fn has_carried(&self, text: &str) -> bool {
         self.shared.answers.lock().unwrap().windows(text.len()).any(|part| part == text.as_bytes())
@@ -50,14 +62,25 @@ impl Proxy {
 async fn carry(client: TcpStream, server: TcpStream, shared: Arc<Shared>) {
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
-    let there = async { drop(tokio::io::copy(&mut from_client, &mut to_server).await) };
+    let is_marked = AtomicBool::new(false);
+    let there = async {
+        let mut chunk = vec![0; 16384];
+        while let Ok(n @ 1..) = from_client.read(&mut chunk).await {
+            let is_in_chunk = |text: &mut &str| chunk[..n].windows(text.len()).any(|part| part == text.as_bytes());
+            is_marked.fetch_or(shared.marker.lock().unwrap().take_if(is_in_chunk).is_some(), Ordering::SeqCst);
+            if to_server.write_all(&chunk[..n]).await.is_err() {
+                return;
+            }
+        }
+    };
     let back = async {
         let mut chunk = vec![0; 16384];
         let mut broken = false;
         while let Ok(n) = from_server.read(&mut chunk).await {
             // A stream that lost a part is of no use any more.
             broken |= shared.swallow.load(Ordering::SeqCst);
-            if n == 0 || !broken && to_client.write_all(&chunk[..n]).await.is_err() {
+            if n == 0 || is_marked.load(Ordering::SeqCst) || !broken && to_client.write_all(&chunk[..n]).await.is_err()
+            {
                 return;
             }
             if !broken {

@@ -29,6 +29,11 @@ pub struct Server {
 impl Server {
     /// `None` when there is no ZooKeeper to start.
     pub fn start() -> Option<Self> {
+        Self::with(&[])
+    }
+
+    /// The same with more lines in `zoo.cfg`. In an ensemble it is server 1.
+    pub fn with(lines: &[String]) -> Option<Self> {
         if !std::path::Path::new(JAR).exists() {
             crate::skip::without("zookeeper");
             return None;
@@ -36,6 +41,9 @@ impl Server {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1)[0];
         client::configure(dir.path(), port);
+        let mut file = std::fs::File::options().append(true).open(dir.path().join("zoo.cfg")).unwrap();
+        write!(file, "\n{}", lines.join("\n")).unwrap();
+        std::fs::write(dir.path().join("myid"), "1").unwrap();
         let server = Self { child: spawn(dir.path()), dir, port };
         server.wait_until_ready();
         Some(server)
@@ -65,6 +73,10 @@ impl Server {
         format!("127.0.0.1:{}", self.port)
     }
 
+    pub fn client(&self) -> Client {
+        Client::connect(self.port).unwrap()
+    }
+
     pub fn signal(&self, name: &str) {
         crate::signal::kill(name, self.child.id());
     }
@@ -87,7 +99,7 @@ impl Drop for Server {
 
 fn spawn(dir: &std::path::Path) -> Child {
     let mut command = Command::new("java");
-    command.args(client::arguments(dir));
+    command.arg("-Dreadonlymode.enabled=true").args(client::arguments(dir));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
@@ -107,6 +119,11 @@ fn connect(name: &'static str, section: &Value, scope: &str, member: Option<(&st
     let settings = settings(name, section, scope, member);
     let connect = if member.is_some() { patroni::dcs::connect } else { patroni::dcs::connect_without_session };
     connect(&settings, Clock::system()).unwrap()
+}
+
+/// A member whose session outlasts any test.
+pub fn member(section: &Value, scope: &str, name: &str) -> Arc<dyn Dcs> {
+    connect("zookeeper", section, scope, Some((name, Duration::from_secs(300))))
 }
 
 pub struct ZooKeeperBench(pub Server);
@@ -221,4 +238,45 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     soon(a.changed()).await;
     a.renew_leader(BUDGET).await.unwrap();
     assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+}
+
+// rows: DCS-25, DCS-26
+#[tokio::test]
+async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
+    let Some(server) = Server::start() else { return };
+    let ports = free_ports(5);
+    // One server of two has no majority.
+    let peer = |n: usize| format!("server.{n}=127.0.0.1:{}:{}", ports[2 * n - 1], ports[2 * n]);
+    let options = "initLimit=10\nsyncLimit=5".to_owned();
+    let read_only = Server::with(&[options, peer(1), peer(2)]).unwrap();
+    assert!(read_only.mode().unwrap().contains("Mode: read-only"));
+    let stale = member(&json!({"hosts": read_only.host()}), "alone", "b").load(Duration::from_secs(1)).await;
+    assert!(matches!(stale, Err(DcsError::Unreachable(_))), "{stale:?}");
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let others = [format!("127.0.0.1:{}", ports[0]), silent.local_addr().unwrap().to_string(), read_only.host()];
+    for (number, other) in others.iter().enumerate() {
+        // The name decides at which server a member begins.
+        for name in ["a", "b"] {
+            let dcs = member(&json!({"hosts": [other, server.host()]}), &format!("{name}{number}"), name);
+            dcs.acquire_leader(BUDGET).await.unwrap();
+            assert!(dcs.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+        }
+    }
+}
+
+// rows: DCS-26
+#[tokio::test]
+async fn an_answer_that_was_lost_is_found_out() {
+    let Some(server) = Server::start() else { return };
+    let proxy = crate::proxy::Proxy::start(server.host()).await;
+    let a = member(&json!({"hosts": proxy.host()}), "lost", "a");
+    a.touch_member(&data("x"), BUDGET).await.unwrap();
+    proxy.lose_answer_to("/lost/leader");
+    a.acquire_leader(BUDGET).await.unwrap();
+    assert!(proxy.has_lost_it());
+    proxy.lose_answer_to("7123456789");
+    a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
+    assert!(proxy.has_lost_it());
+    let cluster = a.load(BUDGET).await.unwrap();
+    assert!(cluster.system_id().is_some() && cluster.leader.is_some_and(|leader| leader.own_session));
 }

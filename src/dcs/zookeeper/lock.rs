@@ -28,7 +28,7 @@ impl ZooKeeperStore {
         let _writing = self.watcher.writing("leader");
         // Whoever does not lead has given its last sign of life a cycle ago, and the lease would be shorter by that. A connection
         // that takes the session up again is one that the leading server hears of at once.
-        let held = self.lease.open(left()).await?;
+        let held = self.lease.ask(Effect::Read, Patience::Budget, left(), &[]).await?.held;
         if self.clock.mono().since(held.connection.known_alive_at()) > held.identity.timeout / PINGS {
             self.lease.reconnect();
         }

@@ -55,11 +55,11 @@ pub(super) fn connect(
     let options = Options::of(store);
     // Members begin at different servers.
     let start = role.name().unwrap_or_default().bytes().map(usize::from).sum();
-    let servers = Servers::new(&options, start, clock.clone())
+    let keys = place.keys().below(&options.chroot);
+    let servers = Servers::new(&options, keys.prefix().trim_end_matches('/'), start, clock.clone())
         .map_err(|error| ConnectError::Invalid(format!("{}: {error}", store.name())))?;
     let servers = Arc::new(servers);
     let session = |purpose| Arc::new(Session::new(Arc::clone(&servers), purpose, place.ttl, clock.clone()));
-    let keys = place.keys().below(&options.chroot);
     Ok(Box::new(ZooKeeperStore {
         data: session(Purpose::Data),
         lease: session(Purpose::Lease),
@@ -177,6 +177,9 @@ fn revision(transaction: i64) -> Revision {
 fn of_refusal(refusal: Refusal) -> DcsError {
     match refusal {
         Refusal::NoAuth => DcsError::Refused("ZooKeeper: no permission".to_owned()),
+        Refusal::InvalidAcl => {
+            DcsError::Refused("ZooKeeper rejects set_acls: check its schemes and principals".to_owned())
+        }
         refusal => DcsError::Unknown(format!("ZooKeeper: {refusal}")),
     }
 }

@@ -152,6 +152,8 @@ pub(super) enum Refusal {
     SessionExpired,
     #[error("no permission")]
     NoAuth,
+    #[error("the permissions are invalid")]
+    InvalidAcl,
     #[error("ZooKeeper error {0}")]
     Other(i32),
 }
@@ -166,6 +168,7 @@ impl Refusal {
             -110 => Self::NodeExists,
             -111 => Self::NotEmpty,
             -112 | -118 => Self::SessionExpired,
+            -114 => Self::InvalidAcl,
             code => Self::Other(code),
         })
     }
@@ -217,6 +220,11 @@ impl Reply {
 
     pub fn refusal(&self) -> Option<Refusal> {
         Refusal::of(self.error)
+    }
+
+    /// Whether a request, or a part of a transaction, was refused for lack of permission.
+    pub fn is_denied(&self) -> bool {
+        self.transaction_refusal() == Some(Refusal::NoAuth)
     }
 
     /// The answer to `exists`, or to `set`.

@@ -3,6 +3,7 @@
 use super::connection::{Connection, Identity, OpenError, Stream};
 use super::exhibitor::Exhibitor;
 use super::options::Options;
+use super::protocol::{Reply, Request};
 use crate::clock::Clock;
 use crate::dcs::failover::Rotation;
 use crate::dcs::{countdown, locked};
@@ -24,6 +25,8 @@ const CLOSE_AFTER_MS: u32 = 2000;
 /// One address of a name may lead nowhere.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Versions count up from 0, and -1 stands for any.
+const NO_SUCH_VERSION: i32 = -2;
 
 /// What is shown to a server.
 struct Access {
@@ -42,19 +45,30 @@ impl Access {
     }
 }
 
+/// How a connection was made.
+#[derive(Clone)]
+pub(super) struct Route {
+    pub server: String,
+    /// The login or the certificates of the last reload did not work.
+    pub is_former_access: bool,
+}
+
 pub(super) struct Servers {
+    /// The folder of the cluster.
+    root: String,
     clock: Clock,
     names: Names,
     rotation: Mutex<Rotation>,
     exhibitor: Option<Exhibitor>,
-    /// The newest first. The former one is used until a server has taken the new one.
+    /// The newest first. The former one is used until the new one has worked.
     accesses: Mutex<Vec<Arc<Access>>>,
 }
 
 impl Servers {
     /// Begins with the server at `start` (any number).
-    pub fn new(options: &Options, start: usize, clock: Clock) -> Result<Self, TlsError> {
+    pub fn new(options: &Options, root: &str, start: usize, clock: Clock) -> Result<Self, TlsError> {
         Ok(Self {
+            root: root.to_owned(),
             names: Names::system(clock.clone()),
             rotation: Mutex::new(Rotation::new(options.hosts.clone(), start)),
             exhibitor: options.exhibitor.clone().map(|settings| Exhibitor::new(settings, clock.clone())),
@@ -75,8 +89,8 @@ impl Servers {
             .first()
             .is_none_or(|present| present.tls != access.tls || present.options.logins != access.options.logins);
         if is_new {
-            accesses.truncate(1);
-            accesses.insert(0, Arc::new(access));
+            let proven = accesses.pop();
+            *accesses = std::iter::once(Arc::new(access)).chain(proven).collect();
         }
         Ok(is_new)
     }
@@ -103,7 +117,7 @@ impl Servers {
         wanted: &Identity,
         pings_in_timeout: u32,
         budget: Duration,
-    ) -> Result<(Connection, Identity), OpenError> {
+    ) -> Result<(Connection, Identity, Route), OpenError> {
         let left = countdown(&self.clock, budget);
         if self.rotation().is_empty() {
             self.look_up(budget / 2).await;
@@ -115,18 +129,23 @@ impl Servers {
         for (at, access) in accesses.iter().enumerate() {
             let opening = async {
                 let stream = self.stream(&server, access).await?;
-                Connection::open(stream, wanted, &access.options.logins, pings_in_timeout, self.clock.clone()).await
+                let logins = &access.options.logins;
+                let open = Connection::open(stream, wanted, logins, pings_in_timeout, self.clock.clone()).await?;
+                if at + 1 < accesses.len() {
+                    self.check_permission(&open.0).await?;
+                }
+                Ok(open)
             };
             match timeout(left(), opening).await {
-                Ok(Ok(open)) => {
+                Ok(Ok((connection, identity))) => {
                     if at == 0 {
-                        locked(&self.accesses).retain(|known| Arc::ptr_eq(known, access));
+                        self.forget_older_than(access);
                     } else {
                         tracing::error!(
                             "ZooKeeper does not take the new login or certificates, and is asked as before: {last:?}"
                         );
                     }
-                    return Ok(open);
+                    return Ok((connection, identity, Route { server, is_former_access: at > 0 }));
                 }
                 Ok(Err(OpenError::Expired)) => return Err(OpenError::Expired),
                 Ok(Err(OpenError::Failed(text))) => last = OpenError::Failed(format!("{server}: {text}")),
@@ -140,6 +159,24 @@ impl Servers {
         self.names.doubt();
         self.rotation().failed(&server);
         Err(last)
+    }
+
+    /// A server accepts any password, so only requests tell whether a login is the right one. The write changes nothing: its
+    /// permission is checked before its version.
+    async fn check_permission(&self, connection: &Connection) -> Result<(), OpenError> {
+        let requests = [Request::get(&self.root), Request::set(&self.root, "", Some(NO_SUCH_VERSION))];
+        if connection.ask(&requests).await.map_err(OpenError::Failed)?.iter().any(Reply::is_denied) {
+            return Err(OpenError::Denied(format!("no permission for {}", self.root)));
+        }
+        Ok(())
+    }
+
+    /// A reload may have brought a newer one meanwhile, which stays.
+    fn forget_older_than(&self, access: &Arc<Access>) {
+        let mut accesses = locked(&self.accesses);
+        if let Some(at) = accesses.iter().position(|known| Arc::ptr_eq(known, access)) {
+            accesses.truncate(at + 1);
+        }
     }
 
     async fn stream(&self, server: &str, access: &Access) -> Result<Stream, OpenError> {

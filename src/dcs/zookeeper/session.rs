@@ -2,7 +2,7 @@
 
 use super::connection::{Connection, Identity, OpenError};
 use super::protocol::{Refusal, Reply, Request};
-use super::servers::Servers;
+use super::servers::{Route, Servers};
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Effect, Next, Patience};
 use crate::dcs::{DcsError, Lease, countdown};
@@ -29,6 +29,7 @@ pub(super) const PINGS: u32 = 10;
 pub(super) struct Held {
     pub connection: Arc<Connection>,
     pub identity: Identity,
+    route: Route,
     /// The time-out that was asked for.
     asked: Duration,
 }
@@ -112,12 +113,12 @@ impl Session {
         let pings = if self.purpose == Purpose::Lease { PINGS } else { 3 };
         loop {
             match self.servers.connect(&wanted, pings, left()).await {
-                Ok((connection, identity)) => {
+                Ok((connection, identity, route)) => {
                     if self.purpose == Purpose::Data {
                         connection.keep_for_ever();
                     }
                     self.id.store(identity.id, Ordering::Release);
-                    let open = Held { connection: Arc::new(connection), identity, asked };
+                    let open = Held { connection: Arc::new(connection), identity, route, asked };
                     *held = Some(open.clone());
                     return Ok(open);
                 }
@@ -174,24 +175,26 @@ impl Session {
         let held = self.connected(time).await?;
         let replies = match timeout(left(), held.connection.ask(requests)).await {
             Ok(Ok(replies)) => replies,
-            Ok(Err(reason)) => return Err(self.lost(reason)),
+            Ok(Err(reason)) => return Err(self.lost(&held, reason)),
             Err(_) => {
                 held.connection.abandon("the server does not answer");
-                return Err(self.lost("ZooKeeper does not answer".to_owned()));
+                return Err(self.lost(&held, "ZooKeeper does not answer".to_owned()));
             }
         };
         if replies.iter().any(|reply| reply.refusal() == Some(Refusal::SessionExpired)) {
             held.connection.abandon("the session has expired");
             return Err(Failure::NotSent("the session in ZooKeeper has expired".to_owned()));
         }
+        // The permissions may have passed to the new login by now. Others of these requests may have been carried out.
+        if held.route.is_former_access && replies.iter().any(Reply::is_denied) {
+            held.connection.abandon("the former login has no permission");
+            return Err(Failure::Lost("ZooKeeper: no permission".to_owned()));
+        }
         Ok((replies, held))
     }
 
-    fn lost(&self, reason: String) -> Failure {
-        let mut rotation = self.servers.rotation();
-        if let Some(server) = rotation.current().map(str::to_owned) {
-            rotation.failed(&server);
-        }
+    fn lost(&self, held: &Held, reason: String) -> Failure {
+        self.servers.rotation().failed(&held.route.server);
         Failure::Lost(reason)
     }
 

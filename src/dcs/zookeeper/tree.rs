@@ -152,12 +152,17 @@ impl ZooKeeperStore {
         }
     }
 
-    /// Makes the folders above a node, as far as they are missing. What is refused shows with the node itself.
+    /// Makes the folders above a node, as far as they are missing.
     pub(super) async fn make_parents(&self, path: &str, budget: Duration) -> Result<(), DcsError> {
         let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0);
         let folders: Vec<&str> = ends.filter_map(|at| path.get(..at)).collect();
         let make = folders.iter().map(|folder| Request::create(folder, "", &self.permissions, false));
-        self.data.ask(Effect::Read, Patience::Budget, budget, &make.collect::<Vec<_>>()).await.map(|_| ())
+        let answer = self.data.ask(Effect::Read, Patience::Budget, budget, &make.collect::<Vec<_>>()).await?;
+        // A folder that exists may be refused as well. The deepest one whose parent exists tells why the others are missing.
+        match answer.replies.iter().map(Reply::refusal).rfind(|refusal| *refusal != Some(Refusal::NoNode)).flatten() {
+            None | Some(Refusal::NodeExists) => Ok(()),
+            Some(refusal) => Err(of_refusal(refusal)),
+        }
     }
 
     pub(super) async fn remove(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {

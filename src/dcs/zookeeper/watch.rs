@@ -37,6 +37,13 @@ struct State {
     pause: Duration,
 }
 
+impl State {
+    async fn back_off(&mut self) {
+        self.pause = (self.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
+        sleep(self.pause).await;
+    }
+}
+
 pub(super) struct Watcher {
     /// As the server knows them.
     keys: Keys,
@@ -116,8 +123,7 @@ impl Watcher {
                 Ok(held) => held,
                 Err(error) => {
                     tracing::debug!("watch: {error}");
-                    state.pause = (state.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
-                    sleep(state.pause).await;
+                    state.back_off().await;
                     continue;
                 }
             };
@@ -135,6 +141,8 @@ impl Watcher {
                 Err(reason) => {
                     held.connection.abandon(&reason);
                     self.lost.notify_one();
+                    // A watch that is refused is refused on the next connection, too.
+                    state.back_off().await;
                     continue;
                 }
             }
