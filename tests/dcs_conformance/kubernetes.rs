@@ -2,6 +2,9 @@
 //!
 //! A process has one `KUBECONFIG`, so the tests with our own server run in a second one.
 
+#[path = "kubernetes_services.rs"]
+mod services;
+
 use crate::bench::{self, BUDGET, Bench, TTL, conflict, of_group, soon};
 use crate::kube_api::{KubeApi, joined};
 use crate::{cases, group_cases, test_settings, watch_cases};
@@ -253,6 +256,19 @@ fn a_slow_server_costs_no_lock() {
     });
 }
 
+/// The budget has three tries, and the answer takes longer than any of them.
+// rows: K8S-08
+#[test]
+fn an_answer_counts_after_the_next_try_has_begun() {
+    with_members("an_answer_counts_after_the_next_try_has_begun", async |a, _| {
+        a.acquire_leader(BUDGET).await.unwrap();
+        order("delay/4000").await;
+        let (lease, _) = tokio::try_join!(a.renew_leader(BUDGET), a.load_now(BUDGET)).unwrap();
+        let left = lease.until.since(Clock::system().mono());
+        assert!(left + Duration::from_secs(4) <= TTL, "the lease counts from the try that was answered: {left:?}");
+    });
+}
+
 async fn client() -> kube::Client {
     let options = kube::config::KubeConfigOptions::default();
     kube::Client::try_from(kube::Config::from_kubeconfig(&options).await.unwrap()).unwrap()
@@ -262,12 +278,20 @@ impl KubernetesBench {
     async fn new(use_endpoints: bool) -> Self {
         let bench = Self { use_endpoints, client: client().await };
         for (name, _) in cases::ALL.iter().chain(watch_cases::ALL).chain(group_cases::ALL) {
-            let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": bench.namespace(name)}});
-            let request = hyper::Request::post("/api/v1/namespaces").header("content-type", "application/json");
-            // It may be there from the last time. Our own API server knows all namespaces.
-            drop(bench.client.request_text(request.body(body.to_string().into_bytes()).unwrap()).await);
+            bench.make_namespace(name).await;
         }
         bench
+    }
+
+    async fn make_namespace(&self, scope: &str) {
+        let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.namespace(scope)}});
+        let request = hyper::Request::post("/api/v1/namespaces").header("content-type", "application/json");
+        // It may be there from the last time. Our own API server knows all namespaces.
+        drop(self.client.request_text(request.body(body.to_string().into_bytes()).unwrap()).await);
+    }
+
+    async fn object(&self, scope: &str, path: &str) -> Option<Value> {
+        ask(&self.client, &self.namespace(scope), "GET", path, Value::Null).await
     }
 
     /// Each case has pods of its own; the neighbour `SCOPEx` is in the same namespace.

@@ -8,6 +8,7 @@ use crate::dcs::failover::{Attempts, Effect, Next, Patience, Rotation};
 use crate::dcs::{DcsError, locked};
 use crate::net::http::full_text;
 use crate::types::Mono;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::{BodyExt, Limited};
 use hyper::Method;
 use hyper::body::Bytes;
@@ -69,7 +70,7 @@ pub(super) struct Answer {
     body: Bytes,
     /// The moment before this very request was sent.
     pub sent: Mono,
-    /// An earlier try of this call got no answer: what is found in the store may be its work.
+    /// Another try of this call got no answer: what is found in the store may be its work.
     pub perhaps_done_before: bool,
 }
 
@@ -128,6 +129,9 @@ impl Caller {
 
     /// Sends a request until it is answered or the budget is spent; with `also_again`, answers with these codes are no answers.
     /// Each try asks for its own message, since a renewal tells the time.
+    ///
+    /// A try that has used up its share of the budget stays open beside the next one, and the first answer counts. So a slow
+    /// server has the whole budget, and a silent one costs only a share.
     pub(super) async fn ask(
         &self,
         effect: Effect,
@@ -141,21 +145,36 @@ impl Caller {
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
         };
+        let mut open = FuturesUnordered::new();
         loop {
-            let time = match attempts.next(self.clock.mono()) {
-                Next::GiveUp => {
+            let now = self.clock.mono();
+            let (wait, asked) = match attempts.next(now) {
+                Next::GiveUp if open.is_empty() => {
                     let text = format!("Kubernetes API is not responding properly: {last}");
                     return Err(bad_end(lost, text, DcsError::Unreachable));
                 }
-                Next::Pause(time) => {
-                    sleep(time).await;
+                // The open tries end with the budget.
+                Next::GiveUp => (budget, None),
+                Next::Pause(time) => (time, None),
+                Next::Try(share) => {
+                    open.push(self.one_try(attempts.remaining(now), also_again, request()));
+                    (share, locked(&self.rotation).current().map(str::to_owned))
+                }
+            };
+            let end = tokio::select! {
+                biased;
+                Some(end) = open.next() => end,
+                () = sleep(wait) => {
+                    if let Some(server) = asked {
+                        self.leave(&server);
+                    }
                     continue;
                 }
-                Next::Try(time) => time,
             };
-            last = match self.one_try(time, also_again, &request()).await {
-                Ok(answer) => return Ok(Answer { perhaps_done_before: lost, ..answer }),
-                Err(Failure::Refused(text)) => return Err(bad_end(lost, text, DcsError::Refused)),
+            let unanswered = lost || !open.is_empty();
+            last = match end {
+                Ok(answer) => return Ok(Answer { perhaps_done_before: unanswered, ..answer }),
+                Err(Failure::Refused(text)) => return Err(bad_end(unanswered, text, DcsError::Refused)),
                 Err(Failure::NotDone(text)) => text,
                 Err(Failure::Lost(text)) => {
                     lost = true;
@@ -172,7 +191,7 @@ impl Caller {
         }
     }
 
-    async fn one_try(&self, time: Duration, also_again: &[u16], request: &Request) -> Result<Answer, Failure> {
+    async fn one_try(&self, time: Duration, also_again: &[u16], request: Request) -> Result<Answer, Failure> {
         let sent = self.clock.mono();
         let mut server = String::new();
         let exchange = async {

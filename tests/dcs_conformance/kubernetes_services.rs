@@ -1,0 +1,62 @@
+//! What members on Endpoints do for the services of Kubernetes.
+
+use super::{KubernetesBench, has_run_elsewhere, in_runtime};
+use crate::bench::{BUDGET, Bench, data};
+use patroni::clock::Clock;
+use patroni::config::Store;
+use serde_json::{Value, json};
+
+// rows: K8S-09
+#[test]
+fn the_endpoints_lead_to_the_leader() {
+    if has_run_elsewhere("services::the_endpoints_lead_to_the_leader") {
+        return;
+    }
+    in_runtime(async {
+        let (bench, scope) = (KubernetesBench::new(true).await, "subsets");
+        bench.make_namespace(scope).await;
+        let ports = json!([{"name": "postgresql", "port": 6432, "protocol": "TCP"}]);
+        for (name, ip) in [("a", "10.0.0.1"), ("b", "10.0.0.2")] {
+            bench.put(&format!("/service/{scope}/members/{name}"), "{}").await;
+            let section = json!({
+                "labels": {"application": "patroni"}, "use_endpoints": true, "pod_ip": ip, "ports": ports,
+                "namespace": bench.namespace(scope),
+            });
+            let mut settings = bench.settings(scope, name);
+            settings.store = Store::new("kubernetes", section.as_object().cloned().unwrap());
+            let dcs = patroni::dcs::connect(&settings, Clock::system()).unwrap();
+            dcs.load(BUDGET).await.unwrap();
+            dcs.acquire_leader(BUDGET).await.unwrap();
+            dcs.renew_leader(BUDGET).await.unwrap();
+            let subsets = async || bench.object(scope, "endpoints/subsets").await.unwrap()["subsets"].clone();
+            let held = subsets().await;
+            let reference = &held[0]["addresses"][0]["targetRef"];
+            assert_eq!(held, json!([{"addresses": [{"ip": ip, "targetRef": reference}], "ports": ports}]));
+            let pod = bench.object(scope, &format!("pods/{name}")).await.unwrap();
+            assert_eq!((&reference["name"], &reference["uid"]), (&json!(name), &pod["metadata"]["uid"]));
+            dcs.release_leader(BUDGET).await.unwrap();
+            assert_eq!(subsets().await, Value::Null);
+        }
+    });
+}
+
+// rows: K8S-10
+#[test]
+fn a_headless_service_keeps_the_endpoints_of_the_configuration() {
+    if has_run_elsewhere("services::a_headless_service_keeps_the_endpoints_of_the_configuration") {
+        return;
+    }
+    in_runtime(async {
+        for use_endpoints in [true, false] {
+            let bench = KubernetesBench::new(use_endpoints).await;
+            bench.make_namespace("kept").await;
+            // The second member finds it made.
+            for name in ["a", "b"] {
+                bench.session("kept", name, BUDGET).touch_member(&data("x"), BUDGET).await.unwrap();
+                let service = bench.object("kept", "services/kept-config").await;
+                let spec = service.map(|service| json!([service["spec"]["clusterIP"], service["spec"]["selector"]]));
+                assert_eq!(spec, use_endpoints.then(|| json!(["None", null])));
+            }
+        }
+    });
+}
