@@ -72,6 +72,17 @@ fn manifests_fit_the_types_of_the_api() {
     }
 }
 
+/// At each start the controller manager deletes Endpoints without a service. It overwrites those whose service has a selector.
+// rows: K8S-10
+#[test]
+fn all_endpoints_of_the_cluster_have_a_service() {
+    let all = manifests();
+    for name in ["demo", "demo-config", "demo-sync", "demo-failover"] {
+        let service = all.iter().find(|(_, value)| value["kind"] == "Service" && value["metadata"]["name"] == name);
+        assert!(service.is_some_and(|(_, service)| service["spec"]["selector"].is_null()), "{name}");
+    }
+}
+
 /// A member starts with the file of the ConfigMap and the variables of the StatefulSet, without a warning.
 #[test]
 fn the_agent_takes_the_configuration_of_the_manifests() {

@@ -4,7 +4,7 @@
 # The manifests are those of ../kubernetes, once for each group.
 #
 # Another name of the cluster: replace "demo" here, in all folders below, and in ../kubernetes.
-# One more worker: copy worker-2 and change the number of its group in it; name the folder here, and add a patch for its service.
+# One more worker: copy worker-2 and change the number of its group in it; name the folder here, and add the patches for its services.
 # Another database: PATRONI_CITUS_DATABASE in the folders of all groups, before the cluster is made.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -19,14 +19,32 @@ images:
 - name: patroni
   newName: patroni-citus
   newTag: latest
-# The Endpoints with the configuration of group 1 are `demo-1-config`, and their service needs the same name.
+# The Endpoints of group 1 are `demo-1-config`, `demo-1-sync` and `demo-1-failover`, and their services need the same names.
 patches:
 - target: {kind: Service, name: demo-config-0}
   options: {allowNameChange: true}
   patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-0-config"}]'
+- target: {kind: Service, name: demo-sync-0}
+  options: {allowNameChange: true}
+  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-0-sync"}]'
+- target: {kind: Service, name: demo-failover-0}
+  options: {allowNameChange: true}
+  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-0-failover"}]'
 - target: {kind: Service, name: demo-config-1}
   options: {allowNameChange: true}
   patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-1-config"}]'
+- target: {kind: Service, name: demo-sync-1}
+  options: {allowNameChange: true}
+  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-1-sync"}]'
+- target: {kind: Service, name: demo-failover-1}
+  options: {allowNameChange: true}
+  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-1-failover"}]'
 - target: {kind: Service, name: demo-config-2}
   options: {allowNameChange: true}
   patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-2-config"}]'
+- target: {kind: Service, name: demo-sync-2}
+  options: {allowNameChange: true}
+  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-2-sync"}]'
+- target: {kind: Service, name: demo-failover-2}
+  options: {allowNameChange: true}
+  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-2-failover"}]'

@@ -49,6 +49,24 @@ metadata:
 spec:
   clusterIP: None
 ---
+# demo-sync: the same for the list of synchronous standbys.
+apiVersion: v1
+kind: Service
+metadata:
+  name: demo-sync
+  labels: {application: patroni, cluster-name: demo}
+spec:
+  clusterIP: None
+---
+# demo-failover: the same for a scheduled switchover.
+apiVersion: v1
+kind: Service
+metadata:
+  name: demo-failover
+  labels: {application: patroni, cluster-name: demo}
+spec:
+  clusterIP: None
+---
 # A drain of nodes takes one member at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
