@@ -23,6 +23,7 @@ mod kube_api;
 mod lost_store;
 mod maintenance;
 mod metrics;
+mod move_store;
 mod operate;
 mod python;
 mod rejoin;

@@ -9,14 +9,14 @@ mod way;
 pub use http::request;
 pub use node::{Node, NodeOptions};
 pub use process::{as_postgres, kill, missing, pg_bin};
-pub use store::is_embedded;
+pub use store::{Store, is_embedded};
 pub use way::Way;
 
 use process::{deadline, kill_everything_below};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use store::{Store, is_consul, is_zookeeper};
+use store::{is_consul, is_zookeeper};
 
 /// A directory, a store, and members.
 pub struct Cluster {

@@ -3,7 +3,7 @@
 //! beside up to two agents, and each agent brings one more.
 
 use super::http::request;
-use super::process::{Program, as_postgres, free_ports, give_to_postgres, use_kubeconfig};
+use super::process::{Program, as_postgres, free_ports, give_to_postgres, missing, use_kubeconfig, without};
 use crate::kube_api::KubeApi;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -65,6 +65,8 @@ pub struct Store {
     dir: PathBuf,
     programs: Vec<Program>,
     place: Place,
+    /// An etcd is asked by its API of version 2.
+    version_2: bool,
 }
 
 enum Place {
@@ -97,9 +99,20 @@ impl Store {
             let ports = free_ports(2);
             Place::Etcd(ports[0], ports[1])
         };
-        let mut store = Self { dir: dir.to_owned(), programs: Vec::new(), place };
+        let mut store = Self { dir: dir.to_owned(), programs: Vec::new(), place, version_2: is_version_2() };
         store.start_again();
         store
+    }
+
+    /// Starts an etcd for `etcd3`, whichever store is tested. `None` (with a message) where there is none.
+    pub fn start_etcd3(dir: &Path) -> Option<Self> {
+        if let Some(program) = missing(&["etcd"]) {
+            without(program);
+            return None;
+        }
+        let ports = free_ports(2);
+        let programs = vec![start_etcd(dir, ports[0], ports[1])];
+        Some(Self { dir: dir.to_owned(), programs, place: Place::Etcd(ports[0], ports[1]), version_2: false })
     }
 
     /// Starts it on the data that it has left.
@@ -150,7 +163,7 @@ impl Store {
             Place::Consul(port) => ("consul", json!({"host": format!("127.0.0.1:{port}")})),
             Place::ZooKeeper(port) => ("zookeeper", json!({"hosts": [format!("127.0.0.1:{port}")]})),
             Place::Etcd(client, _) => {
-                let section = if is_version_2() { "etcd" } else { "etcd3" };
+                let section = if self.version_2 { "etcd" } else { "etcd3" };
                 (section, json!({"host": format!("127.0.0.1:{client}")}))
             }
             Place::Raft(nodes) => {
@@ -165,7 +178,7 @@ impl Store {
         match &self.place {
             Place::Consul(port) => consul::read(*port, prefix),
             Place::ZooKeeper(port) => zookeeper::read(*port, prefix),
-            Place::Etcd(client, _) if is_version_2() => read_version_2(*client, prefix),
+            Place::Etcd(client, _) if self.version_2 => read_version_2(*client, prefix),
             Place::Etcd(client, _) => read_etcd(*client, prefix),
             Place::Raft(nodes) => read_embedded(&guest(nodes.clone(), None), prefix, TIMEOUT),
             Place::Kubernetes(api) => Some(api.keys().into_iter().filter(|(key, _)| key.starts_with(prefix)).collect()),
@@ -178,7 +191,7 @@ impl Store {
             Place::Kubernetes(_) => panic!("a test that deletes keys is not for Kubernetes"),
             Place::Consul(port) => consul::delete(*port, prefix),
             Place::ZooKeeper(port) => zookeeper::delete(*port, prefix),
-            Place::Etcd(client, _) if is_version_2() => {
+            Place::Etcd(client, _) if self.version_2 => {
                 // The root itself cannot be deleted.
                 let prefix = if prefix == "/" { "/service" } else { prefix.trim_end_matches('/') };
                 let reply = request(*client, "DELETE", &format!("/v2/keys{prefix}?recursive=true"), None);
