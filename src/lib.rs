@@ -3,7 +3,7 @@
 //! The crate is built in floors; a module uses what stands below it and never what stands above it
 //! (`tests/floors.rs` reads the `use` lines and fails otherwise). From the ground up:
 //! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`],
-//! [`postgres`], [`fencing`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
+//! [`postgres`], [`fencing`]; [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used))]
 
@@ -19,6 +19,7 @@ pub mod config;
 pub mod ctl;
 pub mod dcs;
 pub mod demo;
+pub mod diagnosis;
 pub mod fencing;
 pub mod ha;
 pub mod logging;

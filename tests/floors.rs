@@ -23,7 +23,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("dcs", &["types", "clock", "sys", "net", "config", "cluster"]),
     ("postgres", &["types", "clock", "sys", "net", "config", "cluster"]),
     ("fencing", &["types", "clock", "sys", "config", "cluster"]),
-    ("api", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs"]),
+    ("diagnosis", &["types", "net", "config", "cluster", "ha", "dcs"]),
+    ("api", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "diagnosis"]),
     ("clients", &["types", "clock", "net", "config", "cluster", "postgres", "api"]),
     (
         "actors",
@@ -32,7 +33,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "clients",
         ],
     ),
-    ("ctl", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "postgres"]),
+    ("ctl", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "postgres", "diagnosis"]),
     ("setup", &["types", "clock", "sys", "net", "config", "logging", "cluster", "dcs", "postgres"]),
     ("demo", &["types", "clock", "sys", "config", "cluster", "dcs", "ctl"]),
 ];

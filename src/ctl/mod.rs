@@ -8,10 +8,8 @@ mod complete;
 mod console;
 mod context;
 mod diff;
-mod doctor;
 mod edit;
 mod error;
-mod explain;
 mod groups;
 mod log;
 mod output;
@@ -24,7 +22,6 @@ mod setup;
 mod sql_value;
 mod table;
 mod topology;
-mod units;
 mod usage;
 mod watch;
 

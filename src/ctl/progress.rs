@@ -3,8 +3,8 @@
 use super::ask;
 use super::context::Context;
 use super::groups::Clusters;
-use super::units::bytes;
 use crate::cluster::{Member, PgState, Progress};
+use crate::diagnosis::units::bytes;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::time::Duration;

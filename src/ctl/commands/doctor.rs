@@ -1,18 +1,17 @@
 //! `patronictl doctor`.
 
-use crate::cluster::{CertificateFile, Checkup, Cluster, Member};
+use crate::cluster::{CertificateFile, Cluster, Member};
 use crate::config::Global;
 use crate::ctl::CtlError;
 use crate::ctl::args::{Doctor, ReportFormat};
-use crate::ctl::ask::{self, Answer, TIMEOUT};
+use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
-use crate::ctl::doctor::{ClusterReport, Grade, MemberReport, examine, no_report, report, text, worst};
+use crate::diagnosis::answer::has_answered;
+use crate::diagnosis::doctor::{ClusterReport, Grade, MemberReport, examine, no_report, report, text, worst};
 use crate::ha::candidacy::succession;
 use crate::net::tls::{Holds, expiry, shown_expiry};
-use crate::types::Wall;
 use futures_util::future::join_all;
-use jiff::SignedDuration;
 use serde_json::Map;
 use std::time::Duration;
 
@@ -72,23 +71,13 @@ async fn gather<'c>(context: &Context<'_>, cluster: &'c Cluster, store: Duration
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, answer)| answer.peer(m.name.as_str())).collect();
     let nothing = Map::new();
     let (global, complaints) = Global::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
-    let member_report =
-        |(member, ((status, look), shown)): (&'c Member, ((&Answer, &Answer), Option<CertificateFile>))| {
-            let checkup: Option<Checkup> = look.read();
-            MemberReport {
-                member,
-                status: match &status.result {
-                    Ok(_) => status.read().ok_or_else(|| "its answer is no status".to_owned()),
-                    Err(reason) => Err(reason.clone()),
-                },
-                clock: checkup.as_ref().map(|c| exact(look, c.time)).or_else(|| by_date(status)),
-                checkup,
-                shown,
-            }
-        };
+    let member_report = |(member, ((status, checkup), shown))| MemberReport {
+        shown,
+        ..MemberReport::new(member, status, Some(checkup))
+    };
     ClusterReport {
         succession: succession(cluster, &global, None, &peers)
-            .with_answers(|name| ask::has_answered(&members, &statuses, name)),
+            .with_answers(|name| has_answered(&members, &statuses, name)),
         members: members.iter().copied().zip(statuses.iter().zip(&checkups).zip(shown)).map(member_report).collect(),
         cluster,
         expected: None,
@@ -114,21 +103,6 @@ async fn shown_certificate(member: &Member) -> Option<CertificateFile> {
     Some(CertificateFile { setting, path: address.to_owned(), expires, error })
 }
 
-/// A clock that showed `time` between question and answer, less ours: at least and at most so many seconds.
-fn exact(answer: &Answer, time: Wall) -> (f64, f64) {
-    let apart = |ours: Wall| time.duration_since(ours).as_secs_f64();
-    (apart(answer.answered), apart(answer.asked))
-}
-
-/// The same by the header `Date`, which has whole seconds.
-fn by_date(answer: &Answer) -> Option<(f64, f64)> {
-    let date = answer.result.as_ref().ok()?.header("date")?;
-    let time = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
-    let (least, _) = exact(answer, time);
-    let (_, most) = exact(answer, time.checked_add(SignedDuration::from_secs(1)).ok()?);
-    Some((least, most))
-}
-
 /// Those that this program shows to members.
 fn own_certificates(context: &Context<'_>) -> Vec<CertificateFile> {
     let file = |(setting, path): (&str, &std::path::PathBuf)| {
@@ -141,30 +115,4 @@ fn own_certificates(context: &Context<'_>) -> Vec<CertificateFile> {
     let ctl = context.ctl();
     let files = [("ctl.certfile", &ctl.certfile), ("ctl.cacert", &ctl.cacert)];
     files.into_iter().filter_map(|(setting, path)| Some(file((setting, path.as_ref()?)))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::net::http::HttpResponse;
-
-    fn answer(date: &str) -> Answer {
-        let headers = vec![("date".to_owned(), date.to_owned())];
-        Answer {
-            result: Ok(HttpResponse { status: 200, headers, body: Vec::new() }),
-            asked: "2026-05-01T12:00:00.2Z".parse().unwrap(),
-            answered: "2026-05-01T12:00:00.7Z".parse().unwrap(),
-        }
-    }
-
-    #[test]
-    fn clocks_are_known_within_the_time_of_a_question() {
-        let close = |(least, most): (f64, f64), wanted: (f64, f64)| {
-            assert!((least - wanted.0).abs() < 1e-6 && (most - wanted.1).abs() < 1e-6, "{least} {most}");
-        };
-        close(exact(&answer(""), "2026-05-01T12:00:00.5Z".parse().unwrap()), (-0.2, 0.3));
-        close(by_date(&answer("Fri, 01 May 2026 12:00:00 GMT")).unwrap(), (-0.7, 0.8));
-        close(by_date(&answer("Fri, 01 May 2026 12:01:00 GMT")).unwrap(), (59.3, 60.8));
-        assert_eq!(by_date(&answer("yesterday")), None);
-    }
 }

@@ -6,8 +6,9 @@ use crate::ctl::CtlError;
 use crate::ctl::args::{Explain, ReportFormat};
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
-use crate::ctl::explain::{ClusterExplanation, MemberExplanation};
 use crate::ctl::groups::Clusters;
+use crate::diagnosis::answer::{Answer, has_answered};
+use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
 use crate::ha::candidacy::succession;
 use serde_json::{Map, Value};
 
@@ -73,7 +74,7 @@ async fn explain<'a>(
         tokio::join!(ask::all(context, &members, "patroni", TIMEOUT), ask::all(context, &members, "explain", TIMEOUT));
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, answer)| answer.peer(m.name.as_str())).collect();
     let leader = members.iter().position(|m| Some(&m.name) == cluster.leader_name());
-    let position = leader.and_then(|at| statuses.get(at)).and_then(ask::Answer::location);
+    let position = leader.and_then(|at| statuses.get(at)).and_then(Answer::location);
     let nothing = Map::new();
     let (global, _) = Global::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
     let chosen = |explained: &MemberExplanation<'_>| wanted.is_none_or(|name| explained.member.name == name);
@@ -89,7 +90,7 @@ async fn explain<'a>(
         cluster,
         members: stories.filter(chosen).collect(),
         succession: succession(cluster, &global, position, &peers)
-            .with_answers(|name| ask::has_answered(&members, &statuses, name)),
+            .with_answers(|name| has_answered(&members, &statuses, name)),
         now: context.local_now(),
     }
 }

@@ -3,7 +3,7 @@
 use crate::ctl::CtlError;
 use crate::ctl::args::Version;
 use crate::ctl::context::{Context, QUICK};
-use crate::ctl::units::server_version;
+use crate::diagnosis::units::server_version;
 use hyper::Method;
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! Who leads, who is there, who could take over, who lags.
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
-use crate::ctl::explain::reason;
-use crate::ctl::units::{bytes, server_version};
+use crate::diagnosis::explain::reason;
+use crate::diagnosis::units::{bytes, server_version};
 use crate::ha::candidacy::Standstill;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -135,19 +135,7 @@ impl ClusterExplanation<'_> {
     /// What the loss of the leader would bring.
     fn prospects(&self) -> Vec<String> {
         let succession = &self.succession;
-        let mut lines: Vec<String> = Vec::new();
-        lines.push(match (&succession.standstill, &succession.next) {
-            (None, Some(next)) => format!("{next} would take over."),
-            (Some(Standstill::Paused), Some(next)) => {
-                format!("Nobody would take over, since the cluster is paused; by hand {next} could.")
-            }
-            (Some(Standstill::Alone), _) => "Nobody would take over: there is no other member.".to_owned(),
-            (Some(Standstill::NoQuorum { votes, quorum }), _) => format!(
-                "Nobody would take over: {votes} of the synchronous members could vote, {} are needed.",
-                u64::from(*quorum) + 1
-            ),
-            _ => "Nobody would take over: no member is fit to.".to_owned(),
-        });
+        let mut lines = vec![successor(succession)];
         for Candidate { name, obstacle, position } in &succession.candidates {
             let place = position.filter(|p| p.0 > 0).map_or(String::new(), |p| format!(" (has WAL up to {p})"));
             lines.push(match obstacle {
@@ -155,17 +143,7 @@ impl ClusterExplanation<'_> {
                 Some(obstacle) => format!("{name} could not{place}: {}.", reason(*obstacle)),
             });
         }
-        if succession.commits_are_safe {
-            lines.push("No acknowledged commit would be lost: commits wait for a synchronous standby.".to_owned());
-            if let Some(missing) = succession.missing {
-                lines.push(format!("WAL that nobody was told to be committed would be lost: {}.", bytes(missing)));
-            }
-        } else if let Some(missing) = succession.missing {
-            lines.push(format!(
-                "Lost would be {} of WAL by what is known now (replication is asynchronous).",
-                bytes(missing)
-            ));
-        }
+        lines.extend(loss(succession));
         lines
     }
 
@@ -176,6 +154,41 @@ impl ClusterExplanation<'_> {
     fn moment(&self, at: Wall) -> String {
         at.to_zoned(self.now.time_zone().clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
+}
+
+/// Who would take over, or why nobody would.
+#[must_use]
+pub fn successor(succession: &Succession) -> String {
+    match (&succession.standstill, &succession.next) {
+        (None, Some(next)) => format!("{next} would take over."),
+        (Some(Standstill::Paused), Some(next)) => {
+            format!("Nobody would take over, since the cluster is paused; by hand {next} could.")
+        }
+        (Some(Standstill::Alone), _) => "Nobody would take over: there is no other member.".to_owned(),
+        (Some(Standstill::NoQuorum { votes, quorum }), _) => format!(
+            "Nobody would take over: {votes} of the synchronous members could vote, {} are needed.",
+            u64::from(*quorum) + 1
+        ),
+        _ => "Nobody would take over: no member is fit to.".to_owned(),
+    }
+}
+
+/// What a failover would lose.
+#[must_use]
+pub fn loss(succession: &Succession) -> Vec<String> {
+    let mut lines = Vec::new();
+    if succession.commits_are_safe {
+        lines.push("No acknowledged commit would be lost: commits wait for a synchronous standby.".to_owned());
+        if let Some(missing) = succession.missing {
+            lines.push(format!("WAL that nobody was told to be committed would be lost: {}.", bytes(missing)));
+        }
+    } else if let Some(missing) = succession.missing {
+        lines.push(format!(
+            "Lost would be {} of WAL by what is known now (replication is asynchronous).",
+            bytes(missing)
+        ));
+    }
+    lines
 }
 
 /// Facts that are worth a line of their own.

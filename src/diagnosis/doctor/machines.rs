@@ -2,8 +2,8 @@
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::{CertificateFile, Checkup, Disk, SlotUse};
-use crate::ctl::units::{bytes, span};
 use crate::dcs::StoreServer;
+use crate::diagnosis::units::{bytes, span};
 use std::time::Duration;
 
 /// Seconds by which clocks may differ.

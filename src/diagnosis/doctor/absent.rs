@@ -2,7 +2,7 @@
 
 use super::{ClusterReport, Findings, Grade};
 use crate::cluster::slot_name;
-use crate::ctl::units::span;
+use crate::diagnosis::units::span;
 use std::collections::BTreeMap;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {

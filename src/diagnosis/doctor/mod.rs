@@ -5,6 +5,7 @@ mod machines;
 mod members;
 mod settings;
 
+use super::answer::{Answer, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
 use crate::config::Global;
 use crate::dcs::StoreServer;
@@ -94,7 +95,23 @@ pub struct MemberReport<'a> {
     pub clock: Option<(f64, f64)>,
 }
 
-impl MemberReport<'_> {
+impl<'a> MemberReport<'a> {
+    /// Reads the member's answers to GET /patroni and GET /doctor.
+    #[must_use]
+    pub fn new(member: &'a Member, status: &Answer, doctor: Option<&Answer>) -> Self {
+        let checkup: Option<Checkup> = doctor.and_then(Answer::read);
+        Self {
+            member,
+            status: match &status.result {
+                Ok(_) => status.read().ok_or_else(|| "its answer is no status".to_owned()),
+                Err(reason) => Err(reason.clone()),
+            },
+            clock: doctor.zip(checkup.as_ref()).map(|(answer, c)| exact(answer, c.time)).or_else(|| by_date(status)),
+            checkup,
+            shown: None,
+        }
+    }
+
     fn name(&self) -> &str {
         self.member.name.as_str()
     }

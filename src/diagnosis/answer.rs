@@ -1,0 +1,94 @@
+//! The answer of a member's REST API.
+
+use crate::cluster::{Member, PeerStatus};
+use crate::net::http::HttpResponse;
+use crate::types::Wall;
+use jiff::SignedDuration;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// What came of a question.
+#[derive(Clone)]
+pub struct Answer {
+    /// The answer, or why there is none.
+    pub result: Result<HttpResponse, String>,
+    /// The wall clock when the question was sent and when the answer was there.
+    pub asked: Wall,
+    /// See [`Answer::asked`].
+    pub answered: Wall,
+}
+
+impl Answer {
+    /// The body, when it has this form; `None` too of members that do not know the question.
+    #[must_use]
+    pub fn read<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.result.as_ref().ok()?.body).ok()
+    }
+
+    /// The body as the status of a member in the leader race.
+    #[must_use]
+    pub fn peer(&self, name: &str) -> PeerStatus {
+        let body = self.result.as_ref().ok().map(|answer| answer.body.as_slice());
+        let parsed = body.and_then(|body| PeerStatus::parse(name, body, self.answered));
+        parsed.unwrap_or_else(|| PeerStatus::unreachable(name))
+    }
+
+    /// Whether an agent has answered, whatever it said.
+    #[must_use]
+    pub fn is_there(&self) -> bool {
+        self.result.is_ok()
+    }
+
+    /// Where a primary writes, by its status.
+    #[must_use]
+    pub fn location(&self) -> Option<crate::types::Lsn> {
+        let status: Value = self.read()?;
+        status.get("xlog")?.get("location")?.as_u64().map(crate::types::Lsn)
+    }
+}
+
+/// Whether the member with this name is among those that have answered.
+#[must_use]
+pub fn has_answered(members: &[&Member], answers: &[Answer], name: &str) -> bool {
+    members.iter().zip(answers).any(|(member, answer)| member.name == name && answer.is_there())
+}
+
+/// A clock that showed `time` between question and answer, less ours: at least and at most so many seconds.
+pub(super) fn exact(answer: &Answer, time: Wall) -> (f64, f64) {
+    let apart = |ours: Wall| time.duration_since(ours).as_secs_f64();
+    (apart(answer.answered), apart(answer.asked))
+}
+
+/// The same by the header `Date`, which has whole seconds.
+pub(super) fn by_date(answer: &Answer) -> Option<(f64, f64)> {
+    let date = answer.result.as_ref().ok()?.header("date")?;
+    let time = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
+    let (least, _) = exact(answer, time);
+    let (_, most) = exact(answer, time.checked_add(SignedDuration::from_secs(1)).ok()?);
+    Some((least, most))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(date: &str) -> Answer {
+        let headers = vec![("date".to_owned(), date.to_owned())];
+        Answer {
+            result: Ok(HttpResponse { status: 200, headers, body: Vec::new() }),
+            asked: "2026-05-01T12:00:00.2Z".parse().unwrap(),
+            answered: "2026-05-01T12:00:00.7Z".parse().unwrap(),
+        }
+    }
+
+    #[test]
+    fn clocks_are_known_within_the_time_of_a_question() {
+        let close = |(least, most): (f64, f64), wanted: (f64, f64)| {
+            assert!((least - wanted.0).abs() < 1e-6 && (most - wanted.1).abs() < 1e-6, "{least} {most}");
+        };
+        close(exact(&answer(""), "2026-05-01T12:00:00.5Z".parse().unwrap()), (-0.2, 0.3));
+        close(by_date(&answer("Fri, 01 May 2026 12:00:00 GMT")).unwrap(), (-0.7, 0.8));
+        close(by_date(&answer("Fri, 01 May 2026 12:01:00 GMT")).unwrap(), (59.3, 60.8));
+        assert_eq!(by_date(&answer("yesterday")), None);
+    }
+}
