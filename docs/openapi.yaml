@@ -19,6 +19,8 @@ tags:
     description: What the agent and the store know.
   - name: operations
     description: Changes.
+  - name: ui
+    description: The page and its data, unless `restapi.ui` is off. The form of the data may change with the page.
 paths:
   /:
     &leader_check
@@ -522,6 +524,86 @@ paths:
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {description: 'Heard'}
   /mpp: *worker_event
+  /ui:
+    get:
+      tags: [ui]
+      summary: The page
+      responses:
+        '200':
+          description: One HTML document
+          headers:
+            Content-Security-Policy: {schema: {type: string}}
+  /ui/state:
+    get:
+      tags: [ui]
+      summary: Members, candidates and findings of the whole cluster
+      responses:
+        '200':
+          description: The cluster as this member sees it
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [scope, name, time, groups]
+                properties:
+                  scope: {type: string}
+                  name: {type: string, description: This member}
+                  group: {description: Its Citus group or null}
+                  time: {type: integer, description: Milliseconds since the epoch}
+                  login: {type: boolean, description: A login is configured}
+                  store_failed: {type: boolean}
+                  store_seen: {description: When the store was last read or null}
+                  groups: {type: array, items: {type: object}, description: One entry without Citus}
+        default: {description: '429: too many requests are open'}
+  /ui/member:
+    get:
+      tags: [ui]
+      summary: What another member reads for its /ui/state
+      responses:
+        '200': {description: 'The status of /patroni; under `ui` the lease, the last decision and the synchronous settings'}
+  /ui/history:
+    get:
+      tags: [ui]
+      summary: One member's events, lag and lease of the last day
+      parameters:
+        - &ui_member {name: member, in: query, schema: {type: string}, description: Without it this member}
+        - &ui_group {name: group, in: query, schema: {type: integer}, description: Its Citus group}
+      responses:
+        '200':
+          description: Oldest first
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [revision, events, samples]
+                properties:
+                  revision: {type: integer, description: Changes with each event}
+                  events: {type: array, items: {type: object}}
+                  samples: {type: array, items: {type: object}}
+        default: {description: '404: no such member; 429: too many requests are open; 502: no history from that member'}
+  /ui/login:
+    post:
+      tags: [ui]
+      summary: Checks whether this client may act; starts no session
+      parameters:
+        - &ui_header {name: X-Patroni-UI, in: header, required: true, schema: {type: string}}
+      responses:
+        '200': {description: It may}
+        '403': &ui_refused {description: 'No login is configured, or origin, address or certificate are refused'}
+        default: {description: '401, without a challenge: wrong password'}
+  /ui/action:
+    post:
+      tags: [ui]
+      summary: Passes the body to an endpoint of a member, after the checks of /ui/login
+      parameters:
+        - {name: endpoint, in: query, required: true, schema: {enum: [switchover, restart, reinitialize, config]}}
+        - *ui_member
+        - *ui_group
+        - *ui_header
+      responses:
+        '200': {description: Done}
+        '403': *ui_refused
+        default: {description: 'What the endpoint answers; or 400: no such endpoint, 404: no such member, 502: no answer'}
 components:
   parameters:
     Lag:

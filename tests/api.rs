@@ -20,6 +20,8 @@ mod strangers;
 mod test_settings;
 #[path = "api/tls.rs"]
 mod tls;
+#[path = "api/ui.rs"]
+mod ui;
 
 use client::{Reply, send};
 use fixture::{object, snapshot, standby_snapshot};

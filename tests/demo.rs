@@ -153,6 +153,8 @@ fn a_whole_cluster_comes_and_goes() {
         members.iter().partition(|member| sql(member, "SELECT pg_is_in_recovery()") == "f");
     assert_eq!((leaders.len(), standbys.len()), (1, 2));
     assert_eq!(sql(leaders[0], "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"), "1");
+    let messages = demo.errors();
+    assert!(messages.lines().next().is_some_and(|line| line.ends_with("/ui")), "the page comes first: {messages}");
     demo.stop();
     assert_eq!(demo.lines.iter().count(), 0, "one line and no more");
 }

@@ -17,6 +17,7 @@ pub mod snapshot;
 pub mod status;
 mod stream;
 mod tls;
+pub mod ui;
 
 pub use facts::Facts;
 pub use listen::{bind_all, same_port};
@@ -25,15 +26,17 @@ pub use routes::{ROUTES, bodies};
 pub use server::ServerHandle;
 pub use snapshot::Snapshot;
 
-use crate::cluster::{Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, WorkerEvent};
+use crate::cluster::{Checkup, Cluster, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, WorkerEvent};
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, Request};
+use crate::net::HttpResponse;
 use crate::types::Lsn;
 use async_trait::async_trait;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
+use ui::history::{Event, History, Latest};
 
 /// What handlers may ask of the agent. Implemented over actors' addresses; a fake in tests.
 #[async_trait]
@@ -86,6 +89,44 @@ pub trait Gateway: Send + Sync {
 
     /// Reload of the local configuration (POST /reload, SIGHUP): returns at once.
     fn reload(&self);
+
+    /// This member's events and samples of the last day; never waits.
+    fn history(&self) -> History {
+        History::default()
+    }
+
+    /// What the last cycle found; never waits.
+    fn latest(&self) -> Latest {
+        Latest::default()
+    }
+
+    /// Adds an event to the history.
+    fn record(&self, _event: Event) {}
+
+    /// Reads all groups of a Citus cluster. `None`: there are none, or the store does not answer.
+    async fn load_groups(&self) -> Option<Groups> {
+        None
+    }
+
+    /// Sends a request to another member.
+    async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String> {
+        Err(format!("no client for {}", request.url))
+    }
+}
+
+/// A request to another member's REST API.
+#[derive(Clone, Default)]
+pub struct MemberRequest {
+    /// The HTTP method.
+    pub method: &'static str,
+    /// The whole address.
+    pub url: String,
+    /// Further headers.
+    pub headers: Vec<(&'static str, String)>,
+    /// The body.
+    pub body: String,
+    /// For the whole exchange.
+    pub timeout: Duration,
 }
 
 /// What a member says to a primary without a store.

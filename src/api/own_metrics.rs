@@ -58,7 +58,7 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// First parts of paths that are a label's value of their own; anything else is `other`, so that no client can make
 /// series without end.
-const ENDPOINTS: [&str; 38] = [
+const ENDPOINTS: [&str; 39] = [
     "patroni",
     "metrics",
     "primary",
@@ -97,6 +97,7 @@ const ENDPOINTS: [&str; 38] = [
     "mpp",
     "doctor",
     "explain",
+    "ui",
 ];
 
 const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];

@@ -111,6 +111,7 @@ async fn show(
     etcd: Option<&Path>,
     screen: &mut Screen,
 ) -> Result<(), DemoError> {
+    screen.say(&format!("Watch it at {}/ui", first_api(plan)))?;
     screen.say(&format!("Starting a cluster of {} in {}", plan.members.len(), place.dir.display()))?;
     let mut crew = Crew::new(place, plan, program)?;
     crew.start(etcd)?;
@@ -157,6 +158,10 @@ fn first(plan: &Plan) -> &str {
     plan.members.first().map_or("", |member| member.name.as_str())
 }
 
+fn first_api(plan: &Plan) -> String {
+    plan.members.first().map(plan::Member::api_url).unwrap_or_default()
+}
+
 fn open_store(config: &Path) -> Result<Arc<dyn Dcs>, DemoError> {
     let failed = |error: &dyn std::fmt::Display| DemoError::Store(error.to_string());
     let config = CtlConfig::load(Some(config), Vec::new(), None, dcs::STORES).map_err(|error| failed(&error))?;
@@ -178,9 +183,9 @@ fn patronictl(program: &Path, place: &Place, plan: &Plan) -> Result<String, Demo
 }
 
 fn connections(plan: &Plan, place: &Place, ctl: &str) -> String {
-    let api = plan.members.first().map(plan::Member::api_url).unwrap_or_default();
+    let api = first_api(plan);
     format!(
-        "\nConnect:\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\nLogs: {}/*.log. Ctrl-C stops everything.\n",
+        "\nConnect:\n  {api}/ui\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\nLogs: {}/*.log. Ctrl-C stops everything.\n",
         plan.primary_url(),
         place.dir.display()
     )

@@ -2,7 +2,8 @@
 
 use super::fixture::{NOW, cluster, primary_status, standby_status};
 use async_trait::async_trait;
-use patroni::api::{Gateway, Snapshot, Verdict};
+use patroni::api::ui::history::Event;
+use patroni::api::{Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
 use patroni::cluster::{
     Checkup, Cluster, Failover, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
@@ -10,6 +11,7 @@ use patroni::cluster::{
 use patroni::dcs::{DcsError, FailoverRequest};
 use patroni::ha::explanation::Explanation;
 use patroni::ha::{Answer, AnswerKind, Request};
+use patroni::net::HttpResponse;
 use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,6 +39,8 @@ pub struct State {
     pub explanation: Option<Explanation>,
     pub checkup: Checkup,
     pub progress: Option<Progress>,
+    pub member_requests: Vec<MemberRequest>,
+    pub events: Vec<Event>,
 }
 
 pub fn answer(kind: AnswerKind, text: &str) -> Answer {
@@ -69,6 +73,8 @@ impl Fake {
             calls: Vec::new(),
             explanation: None,
             progress: None,
+            member_requests: Vec::new(),
+            events: Vec::new(),
             checkup: Checkup {
                 time: clock.wall(),
                 store_seconds: Some(0.01),
@@ -102,6 +108,15 @@ impl Gateway for Fake {
             std::future::pending::<()>().await;
         }
         Some(Arc::new(if role == Role::Primary { primary_status() } else { standby_status() }))
+    }
+
+    fn record(&self, event: Event) {
+        self.with(|s| s.events.push(event));
+    }
+
+    async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String> {
+        self.with(|s| s.member_requests.push(request));
+        Ok(HttpResponse { status: 200, headers: Vec::new(), body: b"{}".to_vec() })
     }
 
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {

@@ -4,6 +4,7 @@ use super::client::{Reply, raw, send};
 use super::fixture::{object, snapshot, standby_snapshot};
 use super::gateway::{Fake, answer};
 use super::start;
+use super::ui::LOGGED_IN;
 use patroni::api::{ROUTES, Snapshot, Verdict};
 use patroni::cluster::{PeerStatus, PgState, Progress, Role, SyncState, Work};
 use patroni::config::settings::{BasicAuth, Secret, SynchronousMode};
@@ -223,7 +224,9 @@ fn every_answer_is_described_and_every_description_is_true() {
         for operation in &operations {
             for body in bodies(operation, &document) {
                 let fresh = fake.with(|s| (s.cluster.clone(), s.written_failover.take())).0;
-                let reply = send(server.addresses()[0], &operation.method, &operation.path, body.as_deref(), &[]);
+                let headers = if operation.path.starts_with("/ui/") { &LOGGED_IN[..] } else { &[] };
+                let path = operation.path.replace("/ui/action", "/ui/action?endpoint=restart");
+                let reply = send(server.addresses()[0], &operation.method, &path, body.as_deref(), headers);
                 fake.with(|s| s.cluster = fresh);
                 let what = format!("agent {number}: {} {body:?}", operation.name());
                 check(&document, operation, &reply, &what);
@@ -238,7 +241,7 @@ fn every_answer_is_described_and_every_description_is_true() {
     for operation in &operations {
         let name = operation.name();
         if let Some(Value::Object(responses)) = operation.described.get("responses") {
-            for code in responses.keys().map(|code| code.parse::<u16>().unwrap()) {
+            for code in responses.keys().filter(|code| *code != "default").map(|code| code.parse::<u16>().unwrap()) {
                 let seen_here = seen.get(&name).is_some_and(|codes| codes.contains(&code));
                 match code {
                     408 => {}

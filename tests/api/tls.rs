@@ -244,3 +244,25 @@ fn only_the_configured_ciphers_are_spoken() {
     let tcp = TcpStream::connect(server.addresses()[0]).unwrap();
     assert!(connector.build().connect("localhost", tcp).is_err());
 }
+
+#[test]
+fn actions_of_the_page_need_the_certificate_of_the_viewer() {
+    use patroni::config::settings::BasicAuth;
+    let authority = Authority::new();
+    let (client, _) = authority.issue("client", 3, None);
+    let login = Some(BasicAuth { username: "u".into(), password: Secret::new("p") });
+    let (server, _) =
+        authority.server(|r| (r.verify_client, r.authentication) = (VerifyClient::Optional, login)).unwrap();
+    let forwarded = |certificate| vec!["X-Patroni-Client-Address: 127.0.0.1", certificate];
+    for (path, crt, mut headers, code) in [
+        ("/ui/login", None, vec![], 403),
+        ("/ui/login", Some(client.as_path()), vec![], 200),
+        ("/restart", None, forwarded("X-Patroni-Client-Certificate: true"), 403),
+        ("/restart", Some(&client), forwarded("X-Patroni-Client-Certificate: false"), 403),
+        ("/restart", Some(&client), forwarded("X-Patroni-Client-Certificate: true"), 200),
+    ] {
+        headers.extend(super::ui::LOGGED_IN);
+        let stream = authority.connect(server.addresses()[0], crt).unwrap();
+        assert_eq!(Reply::parse(&talk(stream, &request("POST", path, None, &headers))).code, code, "{headers:?}");
+    }
+}

@@ -39,4 +39,5 @@ mod storage;
 mod surroundings;
 mod switchover;
 mod sync;
+mod ui;
 mod watchdog;

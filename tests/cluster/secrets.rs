@@ -83,7 +83,9 @@ fn passwords_are_in_no_log_key_answer_or_server_file() {
     cluster.wait_streaming(1, 60);
     for node in &cluster.nodes {
         assert_eq!(node.send("POST", "/reload", &json!({})).code, 401);
-        for path in ["/", "/patroni", "/cluster", "/config", "/history", "/metrics", "/failsafe"] {
+        for path in
+            ["/", "/patroni", "/cluster", "/config", "/history", "/metrics", "/failsafe", "/ui/state", "/ui/history"]
+        {
             assert_eq!(secrets_in(node.get(path).body.as_bytes()), Vec::<&str>::new(), "{path}");
         }
     }

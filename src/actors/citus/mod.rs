@@ -10,7 +10,7 @@ use crate::actors::messages::{LocalReread, SettingsChanged};
 use crate::actors::peers::{PeerTransport, UseTransport};
 use crate::api::Snapshot;
 use crate::clock::Clock;
-use crate::cluster::{PgState, Role, WorkerChange, WorkerEvent};
+use crate::cluster::{Groups, PgState, Role, WorkerChange, WorkerEvent};
 use crate::config::{Citus, Settings};
 use crate::dcs::AllGroups;
 use crate::postgres::PostgresControl;
@@ -45,6 +45,14 @@ pub struct HearWorker {
     pub event: WorkerEvent,
     /// Answered when clients are held up, or go on.
     pub done: oneshot::Sender<()>,
+}
+
+/// Read the clusters of all groups (from the REST API).
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct ReadGroups {
+    /// Dropped when the store does not answer.
+    pub answer: oneshot::Sender<Groups>,
 }
 
 /// What both halves work with.
@@ -121,6 +129,20 @@ impl Handler<AnnounceChange> for CitusManager {
             }
             if message.done.send(()).is_err() {
                 tracing::debug!("the job that announced {} was cancelled", message.change.as_str());
+            }
+        });
+    }
+}
+
+impl Handler<ReadGroups> for CitusManager {
+    type Result = ();
+
+    fn handle(&mut self, message: ReadGroups, _: &mut Self::Context) {
+        let store = Arc::clone(&self.shared.groups);
+        let budget = self.shared.snapshots.borrow().settings.global.retry_timeout;
+        actix::spawn(async move {
+            if let Ok(groups) = store.load(budget).await {
+                drop(message.answer.send(groups));
             }
         });
     }

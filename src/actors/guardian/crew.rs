@@ -180,6 +180,7 @@ impl Crew {
             peers: helpers.peers.clone().recipient(),
             pools: clients.clone().recipient(),
             reload: config.clone().recipient(),
+            groups: helpers.citus.as_ref().map(|manager| manager.clone().recipient()),
             citus: helpers.citus.as_ref().map(|manager| manager.clone().recipient()),
         }
     }

@@ -248,7 +248,8 @@ fn assemble(
         &snapshots,
     );
     let (lines, line_ends) = watch::channel(Crew::rest_lines(&session, &helpers, &coordinator, &config, &clients));
-    let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress()));
+    let (journal, history) = journal.with_history(snapshots.clone());
+    let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
         .start();

@@ -2,17 +2,24 @@
 //!
 //! In memory a bounded ring of the cycles in which something happened, each with the quiet one before it, and the latest
 //! cycle. With `PATRONI_JOURNAL_DIR` set they are also written to `patroni.journal` there (two files of 10 MB).
+//! The [`recorder`] keeps a summary of the last day for the page at /ui.
 
+mod events;
 pub mod explain;
+mod history_file;
+pub mod recorder;
 pub mod replay;
 
+use crate::api::Snapshot;
 use crate::ha::{Command, Finish, View};
+use recorder::Recorder;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use tokio::sync::watch;
 
 /// The environment variable that names the directory of the journal's files.
 pub const DIRECTORY_VARIABLE: &str = "PATRONI_JOURNAL_DIR";
@@ -63,6 +70,8 @@ pub struct Journal {
     /// The latest record is not in the ring.
     latest_is_quiet: bool,
     file: Option<SyncSender<Arc<str>>>,
+    directory: Option<PathBuf>,
+    recorder: Option<Arc<Recorder>>,
 }
 
 impl Journal {
@@ -86,11 +95,21 @@ impl Journal {
                 }
             }
         })?;
-        Ok(Self { file: Some(sender), ..Self::default() })
+        Ok(Self { file: Some(sender), directory: Some(directory.to_owned()), ..Self::default() })
+    }
+
+    /// Also keeps the history of the page at /ui, beginning with what earlier runs have written.
+    #[must_use]
+    pub fn with_history(self, snapshots: watch::Receiver<Arc<Snapshot>>) -> (Self, Arc<Recorder>) {
+        let recorder = Recorder::open(self.directory.as_deref(), snapshots);
+        (Self { recorder: Some(Arc::clone(&recorder)), ..self }, recorder)
     }
 
     /// Takes a cycle in.
     pub fn record(&mut self, record: Record) {
+        if let Some(recorder) = &self.recorder {
+            recorder.cycle(self.latest.as_ref(), &record);
+        }
         if self.latest.as_ref().is_some_and(|before| record.is_quiet_after(before)) {
             self.latest_is_quiet = true;
             self.latest = Some(record);

@@ -1,26 +1,30 @@
 //! What the REST API may ask of the agent, over messages: usable from the API's own threads.
 
+use super::member_client::MemberClient;
 use super::recovery_progress;
-use crate::actors::citus::HearWorker;
+use crate::actors::citus::{HearWorker, ReadGroups};
 use crate::actors::client_manager::PausePools;
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{ReadStore, StoreWrite, WriteStore};
 use crate::actors::journal::explain;
+use crate::actors::journal::recorder::Recorder;
 use crate::actors::messages::{Ask, AskStatus, HearPrimary, Told};
 use crate::actors::monitor::checkup::AskCheckup;
 use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
-use crate::api::{Gateway, Snapshot, Verdict};
+use crate::api::ui::history::{Event, History, Latest};
+use crate::api::{Gateway, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup, WorkerChange,
-    WorkerEvent,
+    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
+    WorkerChange, WorkerEvent,
 };
 use crate::config::Global;
 use crate::config::settings::WatchdogMode;
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, AnswerKind, Request};
+use crate::net::HttpResponse;
 use crate::sys::watchdog::Standing;
 use actix::Recipient;
 use async_trait::async_trait;
@@ -69,6 +73,8 @@ pub struct Lines {
     pub pools: Recipient<PausePools>,
     /// Citus manager, where there is one.
     pub citus: Option<Recipient<HearWorker>>,
+    /// Citus manager: the clusters of all groups.
+    pub groups: Option<Recipient<ReadGroups>>,
 }
 
 /// The gateway.
@@ -79,6 +85,8 @@ pub struct RestGateway {
     /// The monitor's last answer: many checks at once do not each wake the main thread.
     told: Mutex<Option<Told>>,
     progress: watch::Receiver<Option<Progress>>,
+    recorder: Arc<Recorder>,
+    members: MemberClient,
 }
 
 impl RestGateway {
@@ -89,8 +97,9 @@ impl RestGateway {
         snapshots: watch::Receiver<Arc<Snapshot>>,
         lines: watch::Receiver<Lines>,
         progress: watch::Receiver<Option<Progress>>,
+        recorder: Arc<Recorder>,
     ) -> Self {
-        Self { clock, snapshots, lines, told: Mutex::default(), progress }
+        Self { clock, snapshots, lines, told: Mutex::default(), progress, recorder, members: MemberClient::default() }
     }
 
     fn lines(&self) -> Lines {
@@ -199,6 +208,28 @@ impl Gateway for RestGateway {
         self.lines().journal.do_send(ReadJournal { answer });
         // Read here, on the API's own thread: the coordinator must not wait for it.
         explain::explain(&within(JOURNAL_TIMEOUT, lines).await?)
+    }
+
+    fn history(&self) -> History {
+        self.recorder.history()
+    }
+
+    fn latest(&self) -> Latest {
+        self.recorder.latest()
+    }
+
+    fn record(&self, event: Event) {
+        self.recorder.event(event);
+    }
+
+    async fn load_groups(&self) -> Option<Groups> {
+        let (answer, groups) = oneshot::channel();
+        self.lines().groups?.do_send(ReadGroups { answer });
+        within(self.global().retry_timeout + SLACK, groups).await
+    }
+
+    async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String> {
+        self.members.send(&self.snapshot().settings, request).await
     }
 
     fn progress(&self) -> Option<Progress> {

@@ -8,6 +8,7 @@ mod reinitialize;
 mod restart;
 mod switchover;
 mod table;
+mod ui;
 
 pub use table::ROUTES;
 
@@ -26,6 +27,7 @@ use super::allowlist::Allowlist;
 use super::allowlist::MembersCount;
 use super::call::{self, Body, Target};
 use super::tls::Secured;
+use super::ui::collect::Collector;
 use super::{Facts, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
 use crate::cluster::WorkerEvent;
 use crate::config::settings::RestApi;
@@ -48,12 +50,18 @@ const GATEWAY_SLACK: Duration = Duration::from_millis(10);
 /// How long the coordinator may take to note a request that needs no work.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Headers that describe the viewer for whom a member forwards an action. They can only restrict access.
+const CLIENT_ADDRESS: &str = "x-patroni-client-address";
+const CLIENT_CERTIFICATE: &str = "x-patroni-client-certificate";
+
 /// What handlers share.
 pub struct App {
     /// The agent.
     pub gateway: Arc<dyn Gateway>,
     /// Memory of the allow-list.
     pub allowlist: Allowlist,
+    /// The data of the page.
+    pub ui: Arc<Collector>,
 }
 
 /// What one handler works with.
@@ -110,7 +118,7 @@ impl Call<'_> {
     /// Named handlers, then health checks (API-37 to API-40).
     async fn dispatch(&self, payload: web::Payload) -> Result<Reply, Refusal> {
         let method = self.request.method().as_str();
-        match (table::find(method, self.target.endpoint()), method) {
+        match (table::find(method, &self.target, self.snapshot.settings.restapi.ui), method) {
             (Some(route), _) => self.handle(route, payload).await,
             (None, "GET") => {
                 let facts = self.facts(TIMEOUT).await;
@@ -125,7 +133,8 @@ impl Call<'_> {
     }
 
     async fn handle(&self, route: Route, payload: web::Payload) -> Result<Reply, Refusal> {
-        match route {
+        let reply = match route {
+            Route::Ui(route) => Ok(Box::pin(ui::handle(self, route, payload)).await),
             Route::Liveness => Ok(Reply::bare(health::liveness(&self.snapshot, self.now()))),
             Route::Readiness => Ok(self.readiness().await),
             Route::Status => {
@@ -166,7 +175,9 @@ impl Call<'_> {
                 self.authorize(MembersCount::AsConfigured).await?;
                 self.worker_event(payload).await
             }
-        }
+        }?;
+        ui::record_refusal(self, route, &reply);
+        Ok(reply)
     }
 
     /// Events of Citus workers: nobody listens unless this member coordinates such a cluster (API-35, CIT-07).
@@ -218,14 +229,26 @@ impl Call<'_> {
         call::read_json(self.request, payload, body).await
     }
 
-    async fn authorize(&self, members: MembersCount) -> Result<(), Refusal> {
+    fn header(&self, name: &str) -> Option<&str> {
+        self.request.headers().get(name)?.to_str().ok()
+    }
+
+    fn client(&self) -> Client {
         let authorization = self.request.headers().get(header::AUTHORIZATION);
-        let client = Client {
+        Client {
             address: self.request.peer_addr().map(|a| a.ip()),
             certificate: self.request.conn_data::<Secured>().is_some_and(|s| s.certificate),
             authorization: authorization.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()),
-        };
-        access::check(&client, &self.app.allowlist, &self.snapshot, members).await
+        }
+    }
+
+    async fn authorize(&self, members: MembersCount) -> Result<(), Refusal> {
+        let client = self.client();
+        access::check(&client, &self.app.allowlist, &self.snapshot, members).await?;
+        let Some(address) = self.header(CLIENT_ADDRESS) else { return Ok(()) };
+        let certificate = self.header(CLIENT_CERTIFICATE) == Some("true");
+        let viewer = Client { address: address.parse().ok(), certificate, ..client };
+        access::check(&viewer, &self.app.allowlist, &self.snapshot, members).await
     }
 
     /// Hands a request to the coordinator.

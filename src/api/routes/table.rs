@@ -1,6 +1,8 @@
 //! The handlers that have a name: method and first part of the path (API-40). Everything else that is read with GET, HEAD
 //! or OPTIONS is a health check, and other methods are not known.
 
+use crate::api::call::Target;
+
 /// A handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -50,10 +52,29 @@ pub enum Route {
     Sigterm,
     /// POST /citus, POST /mpp
     WorkerEvent,
+    /// The page and its data.
+    Ui(Ui),
 }
 
-/// Method, first part of the path, handler.
-pub const ROUTES: [(&str, &str, Route); 24] = [
+/// A handler that `restapi.ui` switches off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ui {
+    /// GET /ui
+    Page,
+    /// GET /ui/state
+    State,
+    /// GET /ui/member
+    Member,
+    /// GET /ui/history
+    History,
+    /// POST /ui/login
+    Login,
+    /// POST /ui/action
+    Action,
+}
+
+/// Method, first part of the path (for the page the whole path), handler.
+pub const ROUTES: [(&str, &str, Route); 30] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -78,10 +99,20 @@ pub const ROUTES: [(&str, &str, Route); 24] = [
     ("POST", "sigterm", Route::Sigterm),
     ("POST", "citus", Route::WorkerEvent),
     ("POST", "mpp", Route::WorkerEvent),
+    ("GET", "ui", Route::Ui(Ui::Page)),
+    ("GET", "ui/state", Route::Ui(Ui::State)),
+    ("GET", "ui/member", Route::Ui(Ui::Member)),
+    ("GET", "ui/history", Route::Ui(Ui::History)),
+    ("POST", "ui/login", Route::Ui(Ui::Login)),
+    ("POST", "ui/action", Route::Ui(Ui::Action)),
 ];
 
-/// The handler of this name, if there is one.
+/// The handler of this request, if there is one. `ui`: the page is served.
 #[must_use]
-pub fn find(method: &str, endpoint: &str) -> Option<Route> {
-    ROUTES.iter().find(|(m, e, _)| *m == method && *e == endpoint).map(|(_, _, route)| *route)
+pub fn find(method: &str, target: &Target, ui: bool) -> Option<Route> {
+    let fits = |name: &str, route: &Route| match route {
+        Route::Ui(_) => ui && name == target.path.trim_matches('/'),
+        _ => name == target.endpoint(),
+    };
+    ROUTES.iter().find(|(m, name, route)| *m == method && fits(name, route)).map(|(_, _, route)| *route)
 }

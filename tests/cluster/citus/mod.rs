@@ -229,3 +229,15 @@ fn clients_are_let_go_when_no_primary_comes_back() {
     // What was there before is there again.
     groups.wait_table(10, &["0 primary 0", "1 primary 1"]);
 }
+
+#[test]
+fn the_page_shows_all_groups() {
+    let Some(mut browser) = super::ui::browser::Browser::start() else { return };
+    let Some(groups) = Groups::start("citus-ui", &[0, 1]) else { return };
+    browser.open(&super::ui::page(&groups.cluster.nodes[0]));
+    browser.see(".group[data-key='0']", "Coordinator");
+    browser.see(".group[data-key='1'] .member.leader", "postgres-1");
+    browser.see("#events", "postgres-1 makes a new cluster");
+    browser.see("#session", "Read-only");
+    browser.check_layout("citus", "dark");
+}

@@ -1,0 +1,150 @@
+//! Keeps the history of the page at /ui. The REST API reads it directly, so it is there when the HA loop hangs.
+
+use super::history_file::{self, Line};
+use super::{Record, events};
+use crate::api::Snapshot;
+use crate::api::ui::history::{Event, History, Latest};
+use crate::cluster::Cluster;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// Without an event, samples are written after this many cycles.
+const CYCLES_PER_WRITE: u64 = 60;
+/// Lines that may wait for a disk that hangs or fails.
+const MAX_UNWRITTEN: usize = 256;
+
+/// The history of one agent.
+#[derive(Debug)]
+pub struct Recorder {
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    path: Option<PathBuf>,
+    /// Never held during I/O.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    history: History,
+    latest: Latest,
+    /// The store as last read.
+    cluster: Option<Arc<Cluster>>,
+    unwritten: Vec<Line>,
+    writing: bool,
+    failure_logged: bool,
+}
+
+impl Recorder {
+    pub(super) fn open(journal_dir: Option<&Path>, snapshots: watch::Receiver<Arc<Snapshot>>) -> Arc<Self> {
+        let path = history_file::path(journal_dir, &snapshots.borrow().settings.postgresql.data_dir);
+        let history = path.as_deref().and_then(|path| history_file::load(path).ok()).unwrap_or_default();
+        Arc::new(Self { snapshots, path, state: Mutex::new(State { history, ..State::default() }) })
+    }
+
+    /// Events and samples of the last day.
+    pub fn history(&self) -> History {
+        self.state().history.clone()
+    }
+
+    /// What the last cycle found.
+    pub fn latest(&self) -> Latest {
+        let state = self.state();
+        Latest { revision: state.history.revision, ..state.latest.clone() }
+    }
+
+    /// Records an event that no cycle knows of.
+    pub fn event(self: &Arc<Self>, event: Event) {
+        self.add([Line::Event(Box::new(event))], true);
+    }
+
+    pub(super) fn cycle(self: &Arc<Self>, before: Option<&Record>, record: &Record) {
+        let view = &record.view;
+        let mut found = Vec::new();
+        let mut state = self.state();
+        if let Ok(cluster) = &view.cluster
+            && let Some(earlier) = state.cluster.replace(Arc::clone(cluster))
+        {
+            found = events::observed(&earlier, cluster, view.wall);
+        }
+        found.extend(events::notices(before, record));
+        if let Some(decision) = events::decision(before, record) {
+            found.push(decision.clone());
+            state.latest.decision = Some(decision);
+        }
+        state.latest.store_failed = view.cluster.is_err();
+        drop(state);
+        let write = !found.is_empty() || view.cycle.is_multiple_of(CYCLES_PER_WRITE);
+        let lines = found.into_iter().map(|event| Line::Event(Box::new(event)));
+        self.add(lines.chain([Line::Sample(events::sample(view))]), write);
+    }
+
+    fn add(self: &Arc<Self>, lines: impl IntoIterator<Item = Line>, write: bool) {
+        if !self.snapshots.borrow().settings.restapi.ui {
+            return;
+        }
+        let mut state = self.state();
+        for line in lines {
+            line.add_to(&mut state.history);
+            if state.unwritten.len() < MAX_UNWRITTEN {
+                state.unwritten.push(line);
+            }
+        }
+        if write && !state.writing {
+            // A thread of its own, because the disk may hang. It ends when all is written.
+            let this = Arc::clone(self);
+            state.writing = std::thread::Builder::new().name("history".to_owned()).spawn(move || this.write()).is_ok();
+        }
+    }
+
+    fn write(&self) {
+        let Some(path) = &self.path else { return };
+        loop {
+            let mut lines = std::mem::take(&mut self.state().unwritten);
+            let result = history_file::append(path, &lines);
+            let mut state = self.state();
+            match &result {
+                // The bootstrap has not made the directory yet.
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    lines.append(&mut state.unwritten);
+                    lines.truncate(MAX_UNWRITTEN);
+                    state.unwritten = lines;
+                }
+                Err(error) if !std::mem::replace(&mut state.failure_logged, true) => tracing::info!(
+                    "the history of /ui will not survive a restart: {}: {error}; set {} to a writable directory",
+                    path.display(),
+                    super::DIRECTORY_VARIABLE
+                ),
+                _ => {}
+            }
+            if result.is_err() || state.unwritten.is_empty() {
+                state.writing = false;
+                return;
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::journal::replay::tests::record;
+    use crate::ha::Outcome;
+
+    #[test]
+    fn the_history_obeys_restapi_ui_and_needs_no_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        for ui in [true, false] {
+            let mut snapshot = crate::api::fixture::snapshot();
+            Arc::make_mut(&mut snapshot.settings).restapi.ui = ui;
+            let recorder =
+                Recorder::open(Some(&directory.path().join("missing")), watch::channel(Arc::new(snapshot)).1);
+            recorder.cycle(None, &record(1, Outcome::Ok));
+            assert_eq!(recorder.history() != History::default(), ui);
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The page at /ui, its data, and the actions of its buttons.
+
+use super::table::{Route, Ui};
+use super::{CLIENT_ADDRESS, CLIENT_CERTIFICATE, Call, Refusal};
+use crate::api::allowlist::MembersCount;
+use crate::api::call::Body;
+use crate::api::ui::collect::{Destination, own_status};
+use crate::api::ui::history::{Event, Kind};
+use crate::api::ui::{origin, page};
+use crate::api::{MemberRequest, Reply};
+use actix_web::web::Payload;
+use serde_json::Value;
+use std::time::Duration;
+
+/// A member goes on with an action that takes longer.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The endpoints that the page may call, with their methods.
+const ACTIONS: [(&str, &str, Route); 4] = [
+    ("switchover", "POST", Route::Switchover),
+    ("restart", "POST", Route::Restart),
+    ("reinitialize", "POST", Route::Reinitialize),
+    ("config", "PATCH", Route::PatchConfig),
+];
+
+/// Answers a request below /ui.
+pub async fn handle(call: &Call<'_>, route: Ui, payload: Payload) -> Reply {
+    let result = match route {
+        Ui::Page => Ok(page::reply(&call.snapshot)),
+        Ui::Member => Ok(Reply::json(200, &own_status(call.app.gateway.as_ref()).await)),
+        Ui::State => state(call).await,
+        Ui::History => history(call).await,
+        Ui::Login => authorize(call).await.map(|()| Reply::text(200, "logged in")),
+        Ui::Action => action(call, payload).await,
+    };
+    let mut reply = result.unwrap_or_else(|refusal| *refusal);
+    // Sentences may hold the names of members.
+    if reply.content_type == Some("text/html") {
+        reply.content_type = Some("text/plain; charset=utf-8");
+    }
+    // After a challenge the browser would store the password, and add it to requests that other sites make.
+    reply.headers.retain(|(name, _)| *name != "WWW-Authenticate");
+    let headers = [
+        ("Cache-Control", "no-store"),
+        ("X-Content-Type-Options", "nosniff"),
+        ("Cross-Origin-Resource-Policy", "same-origin"),
+    ];
+    reply.headers.extend(headers.map(|(name, value)| (name, value.to_owned())));
+    reply
+}
+
+/// Puts a request that was authorized and not carried out on the time line.
+pub fn record_refusal(call: &Call<'_>, route: Route, reply: &Reply) {
+    let what = match route {
+        Route::Switchover => "could not do a switchover",
+        Route::Failover => "could not do a failover",
+        Route::Restart => "could not do a restart",
+        Route::Reinitialize => "could not reinitialize",
+        _ => return,
+    };
+    if reply.code >= 400 {
+        let gateway = &call.app.gateway;
+        gateway.record(Event::new(
+            gateway.clock().wall(),
+            Kind::Refusal,
+            &call.snapshot.settings.name,
+            what,
+            &reply.body,
+        ));
+    }
+}
+
+fn refuse(code: u16, text: impl Into<String>) -> Refusal {
+    Box::new(Reply::text(code, text))
+}
+
+fn busy() -> Refusal {
+    refuse(429, "too many viewers: try again, or open the page of another member")
+}
+
+fn json_reply(body: String) -> Reply {
+    Reply { content_type: Some("application/json"), ..Reply::text(200, body) }
+}
+
+async fn state(call: &Call<'_>) -> Result<Reply, Refusal> {
+    let _permit = call.app.ui.admit().ok_or_else(busy)?;
+    call.app.ui.overview().await.map(json_reply).ok_or_else(busy)
+}
+
+async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
+    let _permit = call.app.ui.admit().ok_or_else(busy)?;
+    match call.app.ui.history(destination(call).await?).await.map(|answer| answer.result) {
+        Some(Ok(answer)) if answer.status == 200 => Ok(json_reply(answer.text())),
+        _ => Err(refuse(502, "that member does not answer, or keeps no history")),
+    }
+}
+
+/// The member that the parameters `member` and `group` name; without them, this one.
+async fn destination(call: &Call<'_>) -> Result<Destination, Refusal> {
+    let unknown = || refuse(404, "no such member: check the parameters member and group");
+    let group = call.target.parameter("group").map(str::parse).transpose().map_err(|_| unknown())?;
+    let name = call.target.parameter("member").unwrap_or(&call.snapshot.settings.name);
+    call.app.ui.find(group, name).await.ok_or_else(unknown)
+}
+
+async fn authorize(call: &Call<'_>) -> Result<(), Refusal> {
+    if call.snapshot.settings.restapi.authentication.is_none() {
+        return Err(refuse(403, "the page is read-only: set restapi.authentication to allow actions"));
+    }
+    if !origin::is_own_page(|name| call.header(name)) {
+        return Err(refuse(403, "only this member's own page may send this request; a proxy must pass Host on"));
+    }
+    call.authorize(MembersCount::AsConfigured).await
+}
+
+async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    authorize(call).await?;
+    let known = ACTIONS.into_iter().find(|(endpoint, ..)| call.target.parameter("endpoint") == Some(endpoint));
+    let (endpoint, method, route) =
+        known.ok_or_else(|| refuse(400, "endpoint must be switchover, restart, reinitialize or config"))?;
+    let origin = match destination(call).await? {
+        Destination::Local => return call.handle(route, payload).await,
+        Destination::Remote(origin) => {
+            origin.ok_or_else(|| refuse(502, "the store has no usable api_url for that member"))?
+        }
+    };
+    let body = Value::Object(call.json(payload, Body::Optional).await?).to_string();
+    // The other member checks the viewer's password, address and certificate against its own settings.
+    let client = call.client();
+    let headers = vec![
+        ("Authorization", client.authorization.unwrap_or_default()),
+        ("Content-Type", "application/json".to_owned()),
+        (CLIENT_ADDRESS, call.address_text()),
+        (CLIENT_CERTIFICATE, client.certificate.to_string()),
+    ];
+    let url = format!("{origin}/{endpoint}");
+    tracing::info!("forwarding {method} {url} for {}", call.address_text());
+    match call.app.gateway.ask_member(MemberRequest { method, url, headers, body, timeout: ACTION_TIMEOUT }).await {
+        Ok(answer) if matches!(answer.status, 401 | 403) => {
+            Err(refuse(403, format!("that member refused the request ({}): log in at {origin}/ui", answer.text())))
+        }
+        Ok(answer) => Ok(Reply::text(answer.status, answer.text())),
+        Err(reason) => Err(refuse(502, format!("{reason}; check the state of that member before you try again"))),
+    }
+}

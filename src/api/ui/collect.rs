@@ -1,0 +1,215 @@
+//! Asks the members for what the page shows. Only a viewer's request starts any work here.
+
+use super::cache::{Cache, Timing};
+use super::{origin, overview};
+use crate::api::{Facts, Gateway, MemberRequest, facts, status};
+use crate::cluster::{Cluster, Groups, Member};
+use crate::diagnosis::answer::Answer;
+use crate::net::HttpResponse;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Requests for data that may be open at once. The other connections stay free for health checks.
+const MAX_REQUESTS: usize = 64;
+/// A member has as long to answer as in the leader race.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+const DOCTOR_TIMEOUT: Duration = Duration::from_secs(10);
+const SERVER_AGE: Duration = Duration::from_millis(100);
+const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Keeps the status requests of a large cluster to 40 a second.
+const AGE_PER_MEMBER: Duration = Duration::from_millis(25);
+
+const OVERVIEW: Timing = timing(200, 4000, 4000);
+const STATUS: Timing = timing(200, 2200, 150);
+const GROUPS: Timing = timing(1000, 1000, 100);
+const DOCTOR: Timing = timing(15_000, 300, 0);
+const HISTORY: Timing = timing(300, 2200, 2200);
+
+const fn timing(max_age: u64, first_wait: u64, wait: u64) -> Timing {
+    Timing {
+        max_age: Duration::from_millis(max_age),
+        first_wait: Duration::from_millis(first_wait),
+        wait: Duration::from_millis(wait),
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Question {
+    Status,
+    Doctor,
+    History,
+}
+
+/// Where a request about a member goes.
+#[derive(Clone, Debug)]
+pub enum Destination {
+    /// This agent.
+    Local,
+    /// The origin of another one; `None`: the store has no usable address.
+    Remote(Option<String>),
+}
+
+/// The data of the page.
+pub struct Collector {
+    gateway: Arc<dyn Gateway>,
+    requests: Semaphore,
+    overview: Cache<String>,
+    groups: Cache<Option<Arc<Groups>>>,
+    answers: Cache<Answer>,
+}
+
+impl Collector {
+    pub fn new(gateway: Arc<dyn Gateway>) -> Arc<Self> {
+        let clock = gateway.clock().clone();
+        Arc::new(Self {
+            gateway,
+            requests: Semaphore::new(MAX_REQUESTS),
+            overview: Cache::new(clock.clone()),
+            groups: Cache::new(clock.clone()),
+            answers: Cache::new(clock),
+        })
+    }
+
+    /// `None`: too many requests are open.
+    pub fn admit(&self) -> Option<SemaphorePermit<'_>> {
+        self.requests.try_acquire().ok()
+    }
+
+    /// The body of GET /ui/state.
+    pub async fn overview(self: &Arc<Self>) -> Option<String> {
+        let this = Arc::clone(self);
+        self.overview.get("", OVERVIEW, async move { this.collect().await.to_string() }).await
+    }
+
+    /// A member's answer to GET /ui/history.
+    pub async fn history(&self, destination: Destination) -> Option<Answer> {
+        self.ask(destination, Question::History, HISTORY).await
+    }
+
+    /// Looks a member up in the store's view, so that no client chooses the address of a request.
+    pub async fn find(&self, group: Option<u32>, name: &str) -> Option<Destination> {
+        let group = group.or(self.own_group());
+        if self.is_local(group, name) {
+            return Some(Destination::Local);
+        }
+        let (_, cluster) = self.clusters().await.0.into_iter().find(|(number, _)| *number == group)?;
+        Some(self.destination(group, cluster.member(name)?))
+    }
+
+    async fn collect(&self) -> Value {
+        let (clusters, complete) = self.clusters().await;
+        let count: usize = clusters.iter().map(|(_, cluster)| cluster.members.len()).sum();
+        let max_age = STATUS.max_age.max(AGE_PER_MEMBER * u32::try_from(count).unwrap_or(u32::MAX));
+        let groups = clusters.iter().map(|(group, cluster)| self.group(*group, cluster, Timing { max_age, ..STATUS }));
+        let groups = join_all(groups).await;
+        let snapshot = self.gateway.snapshot();
+        let settings = &snapshot.settings;
+        let is_expired = Facts::new(Arc::clone(&snapshot), None, self.gateway.clock().mono()).cluster.is_none();
+        json!({
+            "scope": settings.scope,
+            "name": settings.name,
+            "group": self.own_group(),
+            "time": self.gateway.clock().wall().as_millisecond(),
+            "login": settings.restapi.authentication.is_some(),
+            "store_failed": is_expired || !complete || self.gateway.latest().store_failed,
+            "store_seen": snapshot.dcs_last_seen.map(|at| at.as_millisecond()),
+            "groups": groups,
+        })
+    }
+
+    async fn group(&self, group: Option<u32>, cluster: &Cluster, status: Timing) -> Value {
+        let all = |question, timing| {
+            join_all(cluster.members.iter().map(move |m| self.ask(self.destination(group, m), question, timing)))
+        };
+        let (statuses, checkups) = tokio::join!(all(Question::Status, status), all(Question::Doctor, DOCTOR));
+        let now = self.gateway.clock().wall();
+        let late = || Answer { result: Err("no answer in time".to_owned()), asked: now, answered: now };
+        let statuses: Vec<Answer> = statuses.into_iter().map(|answer| answer.unwrap_or_else(late)).collect();
+        overview::group(group, cluster, &statuses, &checkups, now)
+    }
+
+    /// The clusters by Citus group, and whether these are all. The own one is that of the last cycle: viewers must not
+    /// delay the session that renews the leader key.
+    async fn clusters(&self) -> (Vec<(Option<u32>, Arc<Cluster>)>, bool) {
+        let (own, gateway) = (self.own_group(), Arc::clone(&self.gateway));
+        let groups = match own {
+            Some(_) => self.groups.get("", GROUPS, async move { gateway.load_groups().await.map(Arc::new) }).await,
+            None => None,
+        };
+        let groups = groups.flatten();
+        let others = groups.iter().flat_map(|groups| groups.iter()).filter(|(group, _)| Some(**group) != own);
+        let mut clusters: Vec<_> = others.map(|(group, cluster)| (Some(*group), Arc::new(cluster.clone()))).collect();
+        clusters.extend(self.gateway.snapshot().cluster.as_ref().map(|(cluster, _)| (own, Arc::clone(cluster))));
+        clusters.sort_by_key(|(group, _)| *group);
+        (clusters, own.is_none() || groups.is_some())
+    }
+
+    fn own_group(&self) -> Option<u32> {
+        self.gateway.snapshot().settings.citus.as_ref().map(|citus| citus.group)
+    }
+
+    fn is_local(&self, group: Option<u32>, name: &str) -> bool {
+        group == self.own_group() && self.gateway.snapshot().settings.name == name
+    }
+
+    fn destination(&self, group: Option<u32>, member: &Member) -> Destination {
+        if self.is_local(group, member.name.as_str()) {
+            return Destination::Local;
+        }
+        Destination::Remote(member.data.api_url.as_deref().and_then(origin::of_api_url))
+    }
+
+    async fn ask(&self, destination: Destination, question: Question, timing: Timing) -> Option<Answer> {
+        let key = format!("{destination:?} {question:?}");
+        self.answers.get(&key, timing, fetch(Arc::clone(&self.gateway), destination, question)).await
+    }
+}
+
+async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, question: Question) -> Answer {
+    let asked = gateway.clock().wall();
+    let result = match destination {
+        Destination::Local => {
+            let body = match question {
+                Question::Status => serde_json::to_vec(&own_status(gateway.as_ref()).await),
+                Question::Doctor => serde_json::to_vec(&gateway.checkup().await),
+                Question::History => serde_json::to_vec(&gateway.history()),
+            };
+            body.map(|body| HttpResponse { status: 200, headers: Vec::new(), body }).map_err(|error| error.to_string())
+        }
+        Destination::Remote(Some(origin)) => {
+            let (path, timeout) = match question {
+                // An agent without the page takes this path for a health check, and answers with its plain status.
+                Question::Status => ("ui/member", MEMBER_TIMEOUT),
+                Question::Doctor => ("doctor", DOCTOR_TIMEOUT),
+                Question::History => ("ui/history", MEMBER_TIMEOUT),
+            };
+            let url = format!("{origin}/{path}");
+            gateway.ask_member(MemberRequest { method: "GET", url, timeout, ..MemberRequest::default() }).await
+        }
+        Destination::Remote(None) => Err("the store has no usable api_url for it".to_owned()),
+    };
+    Answer { result, asked, answered: gateway.clock().wall() }
+}
+
+/// The body of GET /ui/member: the status of GET /patroni, and under `ui` what only the page needs.
+pub async fn own_status(gateway: &dyn Gateway) -> Value {
+    let mut server = None;
+    if facts::may_answer(gateway.snapshot().server.state) {
+        let answer = gateway.live_status(SERVER_AGE, SERVER_TIMEOUT);
+        server = tokio::time::timeout(SERVER_TIMEOUT * 2, answer).await.unwrap_or_default();
+    }
+    let facts =
+        Facts { progress: gateway.progress(), ..Facts::new(gateway.snapshot(), server, gateway.clock().mono()) };
+    let mut status = status::status(&facts);
+    let ui = json!({
+        "latest": gateway.latest(),
+        "lease": facts.snapshot.lease_until.map(|until| until.since(facts.now).as_secs()),
+        "synchronous_standby_names": facts.status.as_ref().map(|s| &s.synchronous_standby_names),
+        "synchronous_commit": facts.status.as_ref().map(|s| &s.synchronous_commit),
+    });
+    status.insert("ui".to_owned(), ui);
+    Value::Object(status)
+}

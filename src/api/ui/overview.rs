@@ -1,0 +1,186 @@
+//! One cluster or Citus group as the page shows it. No I/O.
+//!
+//! Fields are picked one by one: connection strings and the values of parameters may hold passwords.
+
+use super::origin;
+use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus};
+use crate::config::Global;
+use crate::diagnosis::answer::{Answer, has_answered};
+use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
+use crate::diagnosis::explain;
+use crate::ha::candidacy::{Succession, succession};
+use crate::ha::sync::{appearance, names};
+use crate::types::{Lsn, Wall};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The status of each member that answers, by name.
+type Statuses<'a> = BTreeMap<&'a str, Value>;
+
+/// `answers` and `checkups` are in the order of `cluster.members`.
+pub fn group(
+    number: Option<u32>,
+    cluster: &Cluster,
+    answers: &[Answer],
+    checkups: &[Option<Answer>],
+    now: Wall,
+) -> Value {
+    let members: Vec<_> = cluster.members.iter().collect();
+    let named = || members.iter().map(|member| member.name.as_str()).zip(answers);
+    let statuses: Statuses = named().filter_map(|(name, answer)| Some((name, Value::Object(answer.read()?)))).collect();
+    let peers: Vec<PeerStatus> = named().map(|(name, answer)| answer.peer(name)).collect();
+    let leader = cluster.leader_name().and_then(|name| statuses.get(name.as_str())).unwrap_or(&Value::Null);
+    let written = leader["xlog"]["location"].as_u64().or(leader["xlog"]["received_location"].as_u64()).map(Lsn);
+    let position = written.unwrap_or(cluster.last_lsn());
+    let (global, complaints) = Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
+    let reports = members.iter().zip(answers).zip(checkups).map(|((member, answer), checkup)| {
+        MemberReport::new(member, answer, checkup.as_ref().filter(|_| answer.is_there()))
+    });
+    let report = ClusterReport {
+        succession: succession(cluster, &global, written, &peers)
+            .with_answers(|name| has_answered(&members, answers, name)),
+        members: reports.collect(),
+        cluster,
+        global,
+        complaints,
+        expected: None,
+        store: Duration::ZERO,
+        store_server: None,
+        own_certificates: Vec::new(),
+        now,
+    };
+    let mut findings = doctor::examine(&report);
+    // This one is about the connection of patronictl to the store.
+    findings.retain(|finding| finding.check != "store" || finding.member.is_some());
+    for (member, _) in members.iter().zip(checkups).filter(|(_, c)| !c.as_ref().is_some_and(Answer::is_there)) {
+        let own =
+            findings.iter_mut().filter(|f| f.check == "machine" && f.member.as_deref() == Some(member.name.as_str()));
+        own.for_each(|finding| (finding.grade, finding.text) = (Grade::Unknown, "not looked at yet".to_owned()));
+    }
+    let view = ClusterView::of(cluster);
+    let shown = |view| member(view, cluster, &statuses, &report.succession, position, now);
+    json!({
+        "group": number,
+        "leader": cluster.leader_name(),
+        "position": position.0,
+        "paused": view.pause,
+        "ttl": report.global.ttl.as_secs(),
+        "loop_wait": report.global.loop_wait.as_secs(),
+        "maximum_lag": report.global.maximum_lag_on_failover,
+        "scheduled_switchover": view.scheduled_switchover.as_ref().map(|s| json!({"at": s.at, "to": s.to})),
+        "commits": commits(leader),
+        "next": report.succession.next,
+        "successor": explain::successor(&report.succession),
+        "loss": loss(&report.succession, leader),
+        "members": view.members.iter().map(shown).collect::<Vec<_>>(),
+        "findings": findings,
+    })
+}
+
+fn loss(succession: &Succession, leader: &Value) -> Vec<String> {
+    let commits_are_safe = succession.commits_are_safe && local_commit(leader).is_none();
+    explain::loss(&Succession { commits_are_safe, ..succession.clone() })
+}
+
+fn member(
+    view: &MemberView,
+    cluster: &Cluster,
+    statuses: &Statuses<'_>,
+    succession: &Succession,
+    position: Lsn,
+    now: Wall,
+) -> Value {
+    let status = statuses.get(view.name.as_str()).unwrap_or(&Value::Null);
+    let xlog = &status["xlog"];
+    let replayed = xlog["replayed_location"].as_u64().map(Lsn);
+    let lag = replayed.filter(|_| !view.is_leader()).map(|replayed| position.ahead_of(replayed));
+    let last_commit = xlog["replayed_timestamp"].as_str().and_then(|text| text.parse::<Wall>().ok());
+    let lag_seconds =
+        lag.and_then(|lag| if lag == 0 { Some(0) } else { Some(now.duration_since(last_commit?).as_secs().max(0)) });
+    let sender = sender(&view.name, statuses);
+    let tags = MemberTags(view.tags.clone());
+    let wanted = tags.replicatefrom().filter(|name| cluster.member(name).is_some());
+    let upstream = sender.map(|(name, _)| name).or(wanted).or(cluster.leader_name().map(|name| name.as_str()));
+    let candidate = succession.candidates.iter().find(|candidate| candidate.name == view.name);
+    json!({
+        "name": view.name,
+        "role": view.role,
+        "server_role": status["role"].as_str(),
+        "state": status["replication_state"].as_str().or(status["state"].as_str()).unwrap_or(&view.state),
+        "reachable": !status.is_null(),
+        "origin": view.api_url.as_deref().and_then(origin::of_api_url),
+        "host": view.host,
+        "port": view.port,
+        "timeline": status["timeline"].as_u64().or(view.timeline.map(|timeline| timeline.0.into())),
+        "lsn": xlog["location"].as_u64().map(Lsn).or(replayed).map(|lsn| lsn.to_string()),
+        "lag": lag,
+        "lag_seconds": lag_seconds,
+        "upstream": upstream.filter(|_| !view.is_leader()),
+        "sync_state": sender.and_then(|(_, row)| row["sync_state"].as_str()),
+        "obstacle": candidate.and_then(|candidate| candidate.obstacle).map(explain::reason),
+        "pending_restart": status["pending_restart"] == true,
+        "scheduled_restart": view.scheduled_restart.as_ref().map(|restart| &restart.schedule),
+        "progress": status["progress"],
+        "tags": view.tags,
+        "lease": status["ui"]["lease"].as_u64(),
+        "latest": status["ui"]["latest"],
+    })
+}
+
+/// The rows of `pg_stat_replication` in a status.
+fn standbys(status: &Value) -> impl Iterator<Item = &Value> {
+    status["replication"].as_array().into_iter().flatten()
+}
+
+/// The member that sends WAL to this one, and the row that says so.
+fn sender<'a>(name: &str, statuses: &'a Statuses<'_>) -> Option<(&'a str, &'a Value)> {
+    statuses.iter().find_map(|(sender, status)| {
+        let listed = appearance::listed(name, serde_json::from_value(status["server_version"].clone()).ok());
+        Some((*sender, standbys(status).find(|row| row["application_name"] == listed)?))
+    })
+}
+
+/// The leader's `synchronous_commit`, if it lets commits return without a standby.
+fn local_commit(leader: &Value) -> Option<&str> {
+    leader["ui"]["synchronous_commit"].as_str().filter(|level| matches!(*level, "off" | "local"))
+}
+
+/// What commits wait for, according to the primary's PostgreSQL. The `sync` key may say something else during a change.
+fn commits(leader: &Value) -> Value {
+    let verdict = |grade: Grade, title: &str, text: &str| json!({"grade": grade, "title": title, "text": text});
+    if leader["role"] == "standby_leader" {
+        return verdict(Grade::Ok, "Read-only", "This is a standby cluster.");
+    }
+    if leader["xlog"]["location"].is_null() {
+        return verdict(Grade::Critical, "No primary answers", "No member answers as a primary with the leader key.");
+    }
+    let synchronous = standbys(leader).filter(|row| row["sync_state"] == "sync" || row["sync_state"] == "quorum");
+    let synchronous: Vec<&str> = synchronous.filter_map(|row| row["application_name"].as_str()).collect();
+    let (present, list) = (synchronous.len(), synchronous.join(", "));
+    let listed = leader["ui"]["synchronous_standby_names"].as_str().and_then(|text| names::parse(text).ok());
+    match (listed.map(|listed| listed.num), local_commit(leader)) {
+        (Some(0), _) => verdict(Grade::Ok, "Asynchronous", "Commits wait for no standby."),
+        (_, Some(level)) => verdict(
+            Grade::Warning,
+            "Asynchronous",
+            &format!("Commits wait for no standby: synchronous_commit is {level}."),
+        ),
+        (Some(needed), _) if present < needed => {
+            let text = format!("Commits hang. Synchronous standbys connected: {present} of {needed}.");
+            verdict(Grade::Critical, "Commits are blocked", &text)
+        }
+        (Some(needed), _) if present > needed => {
+            verdict(Grade::Ok, "Quorum", &format!("Commits wait for any {needed} of {list}."))
+        }
+        (Some(_), _) => verdict(Grade::Ok, "Synchronous", &format!("Commits wait for {list}.")),
+        (None, _) if present > 0 => verdict(Grade::Ok, "Synchronous", &format!("Synchronous standbys: {list}.")),
+        (None, _) => {
+            verdict(Grade::Unknown, "No synchronous standby", "The leader's agent does not say whether one is needed.")
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "overview_tests.rs"]
+mod tests;
