@@ -119,6 +119,7 @@ def start_members(program, sections):
                 'data_dir': os.path.abspath(f'n{n}'), 'pgpass': os.path.abspath(f'pgpass{n}'),
                 'authentication': {'superuser': {'username': 'postgres'}, 'replication': {'username': 'replicator', 'password': 'x'}},
                 'pg_hba': ['host all,replication all 127.0.0.1/32 trust'],
+                'basebackup': {'checkpoint': 'fast'},
                 'parameters': {'unix_socket_directories': os.getcwd()}},
             **more}
         agents.append(spawn(f'n{n}', program, write(f'n{n}.yml', json.dumps(config))))
