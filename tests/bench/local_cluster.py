@@ -113,7 +113,7 @@ def start_members(program, sections):
         config = {
             'scope': 'bench', 'name': f'n{n}', 'etcd3': {'host': '127.0.0.1:2379'},
             'restapi': {'listen': api, 'connect_address': api},
-            'bootstrap': {'dcs': {'postgresql': {'use_pg_rewind': True}}, 'initdb': ['data-checksums', 'no-locale']},
+            'bootstrap': {'dcs': {'postgresql': {'use_pg_rewind': True}}, 'initdb': [{'encoding': 'UTF8'}, 'data-checksums', 'no-locale']},
             'postgresql': {
                 'listen': server, 'connect_address': server,
                 'data_dir': os.path.abspath(f'n{n}'), 'pgpass': os.path.abspath(f'pgpass{n}'),
@@ -132,13 +132,14 @@ def start_members(program, sections):
 def start_haproxy(count):
     """With the health checks of this project's haproxy.cfg."""
     lines = ['global', 'maxconn 1000', 'listen primary', 'mode tcp', f'bind 127.0.0.1:{HAPROXY_PORT}', 'retries 2',
+             'log stdout format raw daemon notice',
              'timeout connect 4s', 'timeout client 30m', 'timeout server 30m', 'timeout check 5s',
              'option httpchk OPTIONS /primary', 'http-check expect status 200',
              'default-server inter 1s fall 2 rise 1 on-marked-down shutdown-sessions']
     lines += [f'server n{n} 127.0.0.1:{5500 + n} check port {8100 + n}' for n in range(count)]
     haproxy = spawn('haproxy', 'haproxy', '-f', write('haproxy.cfg', '\n'.join(lines) + '\n'))
     # Every server counts as up until its first check.
-    wait_for('health checks', lambda: open('haproxy.log').read().count('is DOWN') >= count - 1)
+    wait_for('health checks', lambda: all(f'n{n} is DOWN' in open('haproxy.log').read() for n in range(1, count)))
     wait_writable(HAPROXY_PORT)
     return haproxy
 
