@@ -110,7 +110,10 @@ impl Knowledge {
         self.handover = self.handover.as_ref().filter(goes_on).cloned();
         let published = self.snapshot.cluster.as_ref().map(|(cluster, _)| cluster.last_lsn());
         let position = leader.and_then(|leader| self.data(leader).xlog_location).max(published).unwrap_or_default();
-        let others = self.members.iter().filter(|member| leader.is_none_or(|leader| leader.name != member.name));
+        // A server that is being bootstrapped may look like a replica, and its pg_hba.conf trusts its own machine.
+        let bootstraps = self.snapshot.cluster.as_ref().is_some_and(|(c, _)| c.initialize.as_deref() == Some(""));
+        let others =
+            self.members.iter().filter(|member| !bootstraps && leader.is_none_or(|leader| leader.name != member.name));
         Routes {
             members: self.members.iter().map(Server::of).collect(),
             leader: leader.map(Server::of),

@@ -140,7 +140,8 @@ fn a_handover_ends_with_news_of_a_primary_or_with_its_time() {
 
 #[test]
 fn replicas_qualify_by_state_lag_and_tags() {
-    let rows: [(&str, Change, usize); 7] = [
+    let rows: [(&str, Change, usize); 8] = [
+        ("a bootstrap", |c| c.read().initialize = Some(String::new()), 0),
         ("at the limit", |c| c.settings().proxy.max_lag = Some(1000), 1),
         ("beyond it", |c| c.settings().proxy.max_lag = Some(999), 0),
         ("no position", |c| c.read().members[2].data.replay_lsn = None, 0),

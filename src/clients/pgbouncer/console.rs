@@ -15,21 +15,38 @@ const FALLBACK: &str = "*";
 /// The options may hold passwords. PgBouncer may run as another user of the agent's group.
 const FILE_MODE: u32 = 0o640;
 
-struct Console(TextSession);
+/// One connection, opened by the first command. Once PgBouncer has not answered, later commands fail too: a RESUME must not
+/// get through where the RELOAD before it did not.
+pub struct Console<'a> {
+    config: &'a PgBouncer,
+    session: Option<Result<TextSession, String>>,
+}
 
-impl Console {
-    async fn open(config: &PgBouncer) -> Result<Self, String> {
+impl<'a> Console<'a> {
+    pub fn new(config: &'a PgBouncer) -> Self {
+        Self { config, session: None }
+    }
+
+    async fn log_in(config: &PgBouncer) -> Result<TextSession, String> {
         let port = config.port.to_string();
         let login = [("host", &*config.host), ("port", &port), ("user", &config.username), ("dbname", "pgbouncer")];
         let password = config.password.as_ref().map(|password| ("password", password.reveal()));
         let conn: Conninfo = login.into_iter().chain(password).map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         let session = TextSession::open_with(&conn, &[("application_name", "Patroni")], TIMEOUT).await;
-        session.map(Self).map_err(|error| error.message.lines().next().unwrap_or_default().to_owned())
+        session.map_err(|error| error.message.lines().next().unwrap_or_default().to_owned())
     }
 
     async fn run(&mut self, command: &str) -> Result<Answer, String> {
-        let answer =
-            timeout(TIMEOUT, self.0.run(command)).await.map_err(|_| format!("{command}: no answer in time"))?;
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => Self::log_in(self.config).await,
+        };
+        let session = self.session.insert(session).as_mut().map_err(|error| error.clone())?;
+        let Ok(answer) = timeout(TIMEOUT, session.run(command)).await else {
+            let error = format!("{command}: no answer in time");
+            self.session = Some(Err(error.clone()));
+            return Err(error);
+        };
         answer.map_err(|error| format!("{command}: {error}"))
     }
 
@@ -76,14 +93,13 @@ pub async fn pause(config: &PgBouncer) -> Result<(), String> {
     };
     // A connection each, so that a long transaction in one database does not keep the others from pausing.
     let paused = commands.iter().map(|command| async move {
-        Console::open(config).await?.0.run(command).await.map(drop).map_err(|error| format!("{command}: {error}"))
+        Console::log_in(config).await?.run(command).await.map(drop).map_err(|error| format!("{command}: {error}"))
     });
     join_all(paused).await.into_iter().collect()
 }
 
-/// Resumes what is paused. Returns whether anything was.
-pub async fn resume(config: &PgBouncer) -> Result<bool, String> {
-    let mut console = Console::open(config).await?;
+/// Resumes what is paused of the databases of `config`. Returns whether anything was.
+pub async fn resume(console: &mut Console<'_>, config: &PgBouncer) -> Result<bool, String> {
     let mut resumed = has_fallback(config) && console.resume_all().await?;
     for [name, paused] in console.show("DATABASES", ["name", "paused"]).await? {
         if paused == "1" && manages(config, &name) {
@@ -95,9 +111,8 @@ pub async fn resume(config: &PgBouncer) -> Result<bool, String> {
 }
 
 /// Closes all connections of these databases, which leaves them paused.
-pub async fn kill(config: &PgBouncer, databases: &[String]) -> Result<(), String> {
-    let mut console = Console::open(config).await?;
-    if has_fallback(config) {
+pub async fn kill(console: &mut Console<'_>, databases: &[String]) -> Result<(), String> {
+    if has_fallback(console.config) {
         // KILL is refused while the whole PgBouncer is paused.
         console.resume_all().await?;
     }
@@ -108,10 +123,10 @@ pub async fn kill(config: &PgBouncer, databases: &[String]) -> Result<(), String
 }
 
 /// Points the databases to a server. Returns those that still have a client on the server before it.
-pub async fn point(config: &PgBouncer, (host, port): &(String, u16)) -> Result<Vec<String>, String> {
+pub async fn point(console: &mut Console<'_>, (host, port): &(String, u16)) -> Result<Vec<String>, String> {
+    let config = console.config;
     // The file comes first: a PgBouncer that is down reads it when it starts.
     write_file(config, host, *port).await?;
-    let mut console = Console::open(config).await?;
     let before = console.show("DATABASES", ["name", "host", "port"]).await?;
     console.run("RELOAD").await?;
     // Older versions answer RELOAD with success whatever came of it.

@@ -7,6 +7,7 @@ use super::routes::{Handover, Routes, Server};
 use crate::config::Settings;
 use crate::config::settings::PgBouncer;
 use crate::types::Mono;
+use console::Console;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -68,8 +69,7 @@ impl Manager {
     /// Pauses the pools, and returns when the hand-over has ended. A PAUSE that times out still holds new transactions back.
     async fn pause(&mut self, handover: &Handover, config: &PgBouncer) {
         info!("Pausing PgBouncer: {} is about to stop", handover.leader);
-        self.to_resume = Some(config.clone());
-        self.show_paused(true);
+        self.note_paused(config);
         let mut ended = std::pin::pin!(async {
             if self.routes.wait_for(|now| now.handover.as_ref() != Some(handover)).await.is_err() {
                 // The router is gone, and the thread is about to start anew.
@@ -90,56 +90,66 @@ impl Manager {
         ended.await;
     }
 
-    /// Points the pools to the primary and resumes them. They are resumed even where they cannot be pointed.
+    /// Points the pools to the primary and resumes them. They are resumed even where the file cannot be written or loaded.
     async fn update(&mut self, routes: &Routes) {
         self.primary = routes.primary().cloned().or(self.primary.take());
-        let config = local(&routes.settings);
-        let pointed = self.point(config).await;
-        let resumed = self.resume(config).await;
+        let Some(config) = local(&routes.settings) else { return self.release().await };
+        let mut console = Console::new(config);
+        let pointed = self.point(&mut console, config).await;
+        let resumed = self.resume(&mut console).await;
         let error = pointed.and(resumed).err();
-        if config.is_some() {
-            metrics::gauge!(IN_SYNC).set(u8::from(error.is_none()));
-        }
+        metrics::gauge!(IN_SYNC).set(u8::from(error.is_none()));
         if let Some(error) = error.as_ref().filter(|_| error != self.last_error) {
             warn!("PgBouncer could not be updated, trying again each second: {error}");
         }
         self.last_error = error;
     }
 
-    async fn point(&mut self, config: Option<&PgBouncer>) -> Result<(), String> {
-        let wanted = config.cloned().zip(self.primary.clone());
+    async fn point(&mut self, console: &mut Console<'_>, config: &PgBouncer) -> Result<(), String> {
+        let Some(primary) = &self.primary else { return Ok(()) };
+        let wanted = Some((config.clone(), primary.clone()));
         if wanted == self.applied {
             return Ok(());
         }
         let before = self.applied.take();
-        if let Some((config, primary)) = &wanted {
-            let address = primary.address.as_ref().ok_or_else(|| format!("{} has no usable conn_url", primary.name))?;
-            let stuck = console::point(config, address).await?;
-            info!("PgBouncer points to {}", primary.name);
-            // Queries to a lost host would keep their places in the pool until TCP gives up.
-            if !stuck.is_empty() && before.is_none_or(|(_, before)| before.name != primary.name) {
-                warn!("PgBouncer still waits for the former primary: closing the connections of {}", stuck.join(", "));
-                self.to_resume.get_or_insert_with(|| config.clone());
-                console::kill(config, &stuck).await?;
-            }
+        let address = primary.address.as_ref().ok_or_else(|| format!("{} has no usable conn_url", primary.name))?;
+        let stuck = console::point(console, address).await?;
+        info!("PgBouncer points to {}", primary.name);
+        // Queries to a lost host would keep their places in the pool until TCP gives up.
+        if !stuck.is_empty() && before.is_none_or(|(_, before)| before.name != primary.name) {
+            warn!("PgBouncer still waits for the former primary: closing the connections of {}", stuck.join(", "));
+            self.note_paused(config);
+            console::kill(console, &stuck).await?;
         }
         self.applied = wanted;
         Ok(())
     }
 
-    async fn resume(&mut self, config: Option<&PgBouncer>) -> Result<(), String> {
+    async fn resume(&mut self, console: &mut Console<'_>) -> Result<(), String> {
         let Some(paused) = &self.to_resume else { return Ok(()) };
-        // A reload may have corrected the login, or changed the databases since they were paused.
-        let console = PgBouncer { databases: paused.databases.clone(), ..config.unwrap_or(paused).clone() };
-        match console::resume(&console).await {
-            Ok(true) => info!("Resumed PgBouncer"),
-            Ok(false) => {}
-            Err(error) if config.is_some() => return Err(error),
-            Err(error) => warn!("PgBouncer is no longer configured and could not be resumed: {error}"),
+        if console::resume(console, paused).await? {
+            info!("Resumed PgBouncer");
         }
         self.to_resume = None;
         self.show_paused(false);
         Ok(())
+    }
+
+    /// No PgBouncer is configured. One that was gets a last RESUME.
+    async fn release(&mut self) {
+        if let Some(former) = self.to_resume.clone()
+            && let Err(error) = self.resume(&mut Console::new(&former)).await
+        {
+            warn!("PgBouncer is no longer configured and could not be resumed: {error}");
+            self.show_paused(false);
+        }
+        (self.to_resume, self.applied, self.last_error) = (None, None, None);
+    }
+
+    /// A reload may have changed the databases since an earlier pause, so they add up.
+    fn note_paused(&mut self, config: &PgBouncer) {
+        self.to_resume.get_or_insert_with(|| config.clone()).databases.extend(config.databases.clone());
+        self.show_paused(true);
     }
 
     fn show_paused(&self, paused: bool) {

@@ -89,7 +89,7 @@ fn no_transaction_fails_at_a_planned_stop() {
 
 #[test]
 fn nothing_holds_up_a_switchover_and_no_pool_stays_paused() {
-    let Some((mut cluster, ports, poolers)) = start("pools-faults", 2, 1) else { return };
+    let Some((mut cluster, ports, poolers)) = start("pools-faults", 2, 3) else { return };
     // A long transaction in one PgBouncer, and the other one frozen.
     let (sleeper, _) = Background::sleeper(&cluster, ports[1], DB);
     poolers[0].signal("STOP");
