@@ -5,7 +5,13 @@ use crate::cluster::{Failover, Member};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::DemoteMode;
+use crate::ha::sync::appearance::Changed;
 use crate::ha::{Command, Rule};
+use std::time::Duration;
+
+/// Standbys connect to a restarted primary within `wal_retrieve_retry_interval`, which is 5 s by default.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+const RECONNECT_LOOK: Duration = Duration::from_millis(250);
 
 /// The leader's part (9.2), after its lock was renewed: begins a demotion, or clears a request that cannot be met.
 pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
@@ -26,12 +32,31 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
             }
         }
     }
+    if awaits_reconnection(cycle, &key) {
+        cycle.wake_within(RECONNECT_LOOK);
+        return Ok(None);
+    }
     if begin(cycle, &key, action, bare)? {
         return Ok(Some(Rule::DemotingFor(action.to_owned())));
     }
     cycle.info("Cleaning up failover key");
     clear(cycle, &key);
     Ok(None)
+}
+
+/// Whether the primary has just been started and the successor does not stream from it yet. A standby that is not connected
+/// during the shutdown misses the last WAL: those commits would be lost, and this server would need a rewind.
+fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
+    let view = cycle.view;
+    let Some(status) = view.status.as_ref().filter(|status| !status.in_recovery) else { return false };
+    let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
+    let is_successor = |name: &str| match candidates::named(key.candidate.as_deref()) {
+        Some(candidate) => name == candidate,
+        None => cycle.cluster.member(name).is_some_and(|member| !member.data.tags.nofailover()),
+    };
+    let mut streaming = status.replication.iter().filter(|row| row.state == "streaming");
+    view.now.since(view.server.state_since) < RECONNECT_TIMEOUT
+        && !streaming.any(|row| is_successor(renamed.member(&row.application_name)))
 }
 
 fn begin(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Result<bool, Stop> {

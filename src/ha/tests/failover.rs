@@ -125,3 +125,24 @@ fn a_scheduled_switchover_has_its_window() {
         "it waits for the end of the pause"
     );
 }
+
+#[test]
+fn after_a_restart_a_switchover_waits_until_the_successor_streams() {
+    for (running_for, candidate, streaming, waits) in [
+        (1, Some("b"), None, true),
+        (1, Some("b"), Some("c"), true),
+        (1, Some("b"), Some("b"), false),
+        (1, None, Some("pg_receivewal"), true),
+        (1, None, Some("c"), false),
+        // A standby in a cascade never connects to the primary.
+        (6, Some("b"), None, false),
+    ] {
+        let mut view = leading().failover(Some("a"), candidate);
+        view.server.state_since = view.now - secs(running_for);
+        let row = |name: &str| standby(name, "async", 1000);
+        view.status.as_mut().unwrap().replication = streaming.into_iter().map(row).collect();
+        let (sentence, job) = if waits { (STAYS, None) } else { ("switchover: demoting myself", Some(JobKind::Stop)) };
+        let course = does(view, both(), sentence, job);
+        assert!(!course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })), "the key stays");
+    }
+}
