@@ -14,11 +14,11 @@ demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync"
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/patroni" demo $(DEMO)
 
 test: ## Everything that guards a change: formatting, lints, unit tests, simulation, real clusters
-	@scripts/install-deps build postgres etcd consul zookeeper network
+	@scripts/install-deps
 	@scripts/test
 
 test-full: ## The same, 20,000 simulated hours, all faults, and real clusters on PostgreSQL 13, 17 and 18
-	@scripts/install-deps build postgres etcd consul zookeeper network
+	@scripts/install-deps
 	@PATRONI_SIM_HOURS=$${PATRONI_SIM_HOURS:-20000} PATRONI_TEST_FULL=1 scripts/test
 
 test-image: ## Images, compose demonstrations and the Debian package on a Docker engine, from this working tree

@@ -95,8 +95,11 @@ impl PostgresControl for Server {
     }
 
     async fn claim_data_dir(&self) -> Result<(), PgError> {
-        self.instance.claim.engage(&self.instance.settings().name);
-        self.instance.claim.hold(&self.instance.data_dir())
+        let (claim, settings, data_dir) = (&self.instance.claim, self.instance.settings(), self.instance.data_dir());
+        let address = crate::types::address::netloc(&settings.postgresql.connect_address, settings.postgresql.port);
+        claim.engage(&settings.name);
+        claim.extend_to_other_hosts(&data_dir, &address.unwrap_or_default());
+        claim.hold(&data_dir)
     }
 
     async fn look(&self) -> ServerFacts {

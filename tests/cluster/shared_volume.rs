@@ -1,8 +1,10 @@
 //! Two members with one data directory: containers that share a volume see none of each other's processes.
 
-use super::harness::process::can_make_containers;
+use super::harness::process::{can_make_containers, give_to_postgres, missing, without};
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 #[test]
@@ -44,4 +46,51 @@ fn a_data_directory_has_one_agent_and_one_server() {
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(cluster.nodes[1].sql("SELECT count(*) FROM t").unwrap(), "2");
     assert_eq!(cluster.nodes[0].stop(), 0);
+}
+
+/// A mount of a folder whose locks no other mount sees, like NFS with `nolock` on one of several hosts.
+struct Mount(PathBuf);
+
+impl Mount {
+    fn new(volume: &Path, at: PathBuf) -> Option<Self> {
+        std::fs::create_dir(&at).unwrap();
+        let mut bindfs = Command::new("bindfs");
+        let status = bindfs.args(["-o", "attr_timeout=0,entry_timeout=0"]).arg(volume).arg(&at).status().unwrap();
+        status.success().then_some(Self(at))
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
+    }
+}
+
+#[test]
+fn a_heartbeat_stands_in_for_locks_that_other_hosts_do_not_see() {
+    if let Some(program) = missing(&["bindfs"]) {
+        return without(program);
+    }
+    if !can_make_containers() {
+        return;
+    }
+    let Some(mut cluster) = Cluster::new("no-locks") else { return };
+    let volume = cluster.dir.join("volume");
+    std::fs::create_dir(&volume).unwrap();
+    give_to_postgres(&volume);
+    let mounts = ["one", "two"].map(|host| Mount::new(&volume, cluster.dir.join(host)));
+    for (number, mount) in mounts.iter().enumerate() {
+        let Some(mount) = mount else { return eprintln!("skipped: FUSE cannot be mounted here") };
+        cluster.prepare(NodeOptions::new(number).with(json!({"postgresql": {"data_dir": mount.0.join("data")}})));
+    }
+    cluster.nodes[0].start();
+    cluster.wait_leader(120);
+    cluster.nodes[1].start_in_container();
+    let owner = "Waiting: the data directory is in use by postgres-0 on host ";
+    cluster.wait("the second one to wait", 30, || cluster.nodes[1].log().contains(owner));
+    assert!(cluster.nodes[1].log().contains("has not changed for 20 s"), "{}", cluster.logs());
+    cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    cluster.wait("the second one to take over", 90, || cluster.nodes[1].is_writable());
+    assert_eq!(cluster.nodes[1].sql("SELECT count(*) FROM t").unwrap(), "1");
 }

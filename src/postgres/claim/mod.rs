@@ -3,11 +3,17 @@
 //!
 //! The agent holds a lock in the data directory. While there is none, or it is being replaced, the lock is on a file beside it, and
 //! on the directory itself where that is a mount point: then only the directory is what others see, too. The server holds another
-//! lock, as its standard input: it outlives an agent that is killed.
+//! lock, as its standard input: it outlives an agent that is killed. Where other hosts do not see locks, a heartbeat file stands in
+//! for them.
 
+mod heartbeat;
+mod mounts;
+
+use crate::clock::Clock;
 use crate::postgres::PgError;
 use crate::postgres::files::{behind_link, data_file_mode};
 use crate::sys::{file_lock, has_as_input};
+use heartbeat::Heartbeat;
 use rustix::fs::{AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags};
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File, OpenOptions};
@@ -37,6 +43,7 @@ pub struct Claim {
     beside: RefCell<Option<File>>,
     /// Nothing in the data directory can be locked, and that was said.
     without: Cell<bool>,
+    heartbeat: RefCell<Option<Heartbeat>>,
 }
 
 enum Attempt {
@@ -54,6 +61,15 @@ impl Claim {
         self.owner.replace(Some(format!("{member} on host {host} (pid {})", std::process::id())));
     }
 
+    /// Extends the claim to hosts that do not see the locks of this one. `address`: where they reach this member's server.
+    pub fn extend_to_other_hosts(&self, data_dir: &Path, address: &str) {
+        let text = format!("{}\n{address}", self.owner.borrow().as_deref().unwrap_or_default());
+        let (inside, beside) = places(data_dir);
+        if let Some(scope) = mounts::lock_scope(&inside) {
+            self.heartbeat.borrow_mut().get_or_insert_with(|| Heartbeat::new(data_dir, &beside, &scope, text));
+        }
+    }
+
     /// Holds the directory as it is now.
     ///
     /// # Errors
@@ -62,6 +78,15 @@ impl Claim {
         if self.owner.borrow().is_none() {
             return Ok(());
         }
+        let mut heartbeat = self.heartbeat.borrow_mut();
+        let Some(heartbeat) = heartbeat.as_mut() else { return self.take_locks(data_dir) };
+        let now = Clock::system().mono();
+        heartbeat.refuse_others(now)?;
+        self.take_locks(data_dir)?;
+        heartbeat.start(now)
+    }
+
+    fn take_locks(&self, data_dir: &Path) -> Result<(), PgError> {
         let (inside, beside) = places(data_dir);
         for _ in 0..TRIES {
             // Whoever replaces the directory holds the file beside it. One that nobody holds was left by a crash.
