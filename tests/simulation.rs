@@ -72,6 +72,7 @@ fn options(seed: u64, length: Duration) -> Options {
         standby: StandbyLife::Never,
         synchronous: seed % 2 == 1,
         returns_only: false,
+        short_leases: false,
     }
 }
 
@@ -122,7 +123,7 @@ fn report(seed: u64, outcome: &Outcome) -> String {
 // rows: SYNC-03, SYNC-09, SYNC-14, SYNC-21
 #[test]
 fn clusters_survive_what_befalls_them() {
-    survive(3, options);
+    survive(2, options);
 }
 
 /// Guards outlive their agents; every fourth cluster is in fail-safe mode, the others are synchronous at times or never.
@@ -134,7 +135,14 @@ fn guarded(seed: u64, length: Duration) -> Options {
 // rows: QUIRK-18
 #[test]
 fn clusters_with_guards_never_have_two_servers_that_accept_writes() {
-    let totals = survive(1, guarded);
+    let totals = survive(6, guarded);
+    assert!(totals.guarded > 0, "no guard had anything to do");
+}
+
+/// An hour of these has ten times the cycles of the others.
+#[test]
+fn clusters_with_short_leases_keep_the_same_promises() {
+    let totals = survive(15, |seed, length| Options { short_leases: true, ..guarded(seed, length) });
     assert!(totals.guarded > 0, "no guard had anything to do");
 }
 
@@ -151,13 +159,13 @@ fn failsafe(seed: u64, length: Duration) -> Options {
 // rows: FSM-03, FSM-07, FSM-08, FSM-12
 #[test]
 fn clusters_in_failsafe_mode_survive_outages_of_the_store() {
-    survive(1, failsafe);
+    survive(6, failsafe);
 }
 
 // rows: STBY-01, STBY-04, STBY-07, STBY-08, STBY-11, HA-24, BOOT-19
 #[test]
 fn standby_clusters_have_no_primary_and_turn_into_primary_clusters_and_back() {
-    let totals = survive(1, turning);
+    let totals = survive(6, turning);
     assert!(totals.turns > 0, "the clusters hardly turned");
 }
 
@@ -167,15 +175,15 @@ fn turning(seed: u64, length: Duration) -> Options {
     Options { standby, ..options(seed, length) }
 }
 
-/// Lives through so many sixths of all hours.
-fn survive(sixths: u64, options: fn(u64, Duration) -> Options) -> Totals {
+/// Lives through all hours divided by `divisor`.
+fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     if let Some(seed) = number("PATRONI_SIM_SEED") {
         let (mut totals, outcome) = (Totals::default(), life(options(seed, LIFE)));
         totals.add(&outcome);
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
         return totals;
     }
-    let hours = number("PATRONI_SIM_HOURS").unwrap_or(DEFAULT_HOURS) * sixths / 6;
+    let hours = number("PATRONI_SIM_HOURS").unwrap_or(DEFAULT_HOURS) / divisor;
     let lives = (hours * 3600).div_ceil(LIFE.as_secs());
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let first = number("PATRONI_SIM_FROM").unwrap_or(0).min(lives);

@@ -21,6 +21,8 @@ use tokio::sync::oneshot;
 const START_PAUSE: Duration = Duration::from_secs(5);
 /// Pause after a change, in which further ones coalesce.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
+/// The client has to see its own time-out: only then does it turn to another server.
+const OWN_TIMEOUT_FIRST: Duration = Duration::from_millis(20);
 
 /// Read the store now, on behalf of the REST API.
 #[derive(Debug, Message)]
@@ -238,7 +240,7 @@ async fn load_now(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsEr
 /// The store keeps to its budget and does not panic, by contract; this is for the case that it does not keep to it.
 async fn within<T>(budget: Duration, verb: impl Future<Output = Result<T, DcsError>>) -> Result<T, DcsError> {
     let late = || DcsError::Unknown(format!("no answer from the store within {} s", budget.as_secs_f32()));
-    match tokio::time::timeout(budget, AssertUnwindSafe(verb).catch_unwind()).await {
+    match tokio::time::timeout(budget + OWN_TIMEOUT_FIRST, AssertUnwindSafe(verb).catch_unwind()).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(DcsError::Unknown("the client of the store has broken down".to_owned())),
         Err(_) => Err(late()),

@@ -213,6 +213,9 @@ pub struct MemberData {
     pub pause: Option<bool>,
     /// The guard process, where one is to be used; a field of our own, which other agents pass over.
     pub guard: Option<GuardState>,
+    /// `Some(true)`: `short_leases` is on, and this member supports it. Also a field of our own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub short_leases: Option<bool>,
 }
 
 /// A member of the cluster.

@@ -55,6 +55,7 @@ impl MemberData {
             scheduled_restart: typed(get("scheduled_restart")),
             pause: get("pause").is_some_and(truth).then_some(true),
             guard: typed(get("guard")),
+            short_leases: get("short_leases").is_some_and(truth).then_some(true),
         }
     }
 
@@ -81,6 +82,7 @@ impl MemberData {
         put(&mut fields, "scheduled_restart", self.scheduled_restart.as_ref());
         put(&mut fields, "pause", self.pause.as_ref());
         put(&mut fields, "guard", self.guard.as_ref());
+        put(&mut fields, "short_leases", self.short_leases.as_ref());
         compact(&Value::Object(fields))
     }
 }

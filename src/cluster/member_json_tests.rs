@@ -40,6 +40,7 @@ fn full() -> MemberData {
         }),
         pause: Some(true),
         guard: None,
+        short_leases: None,
     }
 }
 

@@ -199,3 +199,22 @@ fn what_members_will_not_obey_is_known_before() {
     assert!(lines.len() == 2 && lines[0].starts_with("synchronous_mode='quorm'"), "{lines:?}");
     assert!(lines[1].ends_with("did you mean synchronous_mode?"), "{lines:?}");
 }
+
+#[test]
+fn short_leases_lower_the_bounds_and_keep_patronis_beside_them() {
+    let times = |global: &Global| [global.ttl, global.loop_wait, global.retry_timeout].map(|time| time.as_secs());
+    for (dynamic, usual, short, warnings) in [
+        (json!({"ttl": 3, "loop_wait": 1, "retry_timeout": 1}), [20, 1, 3], None, 2),
+        (json!({"short_leases": true, "ttl": 3, "loop_wait": 1, "retry_timeout": 1}), [20, 1, 3], Some([3, 1, 1]), 0),
+        (json!({"short_leases": "on", "ttl": 1, "loop_wait": 1, "retry_timeout": 0}), [20, 1, 3], Some([3, 1, 1]), 2),
+        (json!({"short_leases": true, "ttl": 5}), [20, 1, 9], Some([5, 1, 2]), 1),
+        (json!({"short_leases": true}), [30, 10, 10], Some([30, 10, 10]), 0),
+    ] {
+        let (global, said) = Global::of_dynamic(dynamic.as_object().unwrap());
+        assert_eq!(
+            (times(&global), global.shortened().as_ref().map(times), said.len()),
+            (usual, short, warnings),
+            "{dynamic}"
+        );
+    }
+}

@@ -1,13 +1,13 @@
 //! The dynamic configuration's values for the rules (CFG-06 to CFG-17): defaults, bounds, timing rule.
 
 use super::keys::Rule;
-use super::keys::dynamic::{KEYS, STRICT_PLACEHOLDER};
+use super::keys::dynamic::{KEYS, SHORT_LEASES, STRICT_PLACEHOLDER, with_short_leases};
 use super::known;
 use super::layers::Local;
 use super::loose::{parse_bool, parse_int};
 use super::python;
 use super::reader::{Problems, Section};
-use super::settings::{Global, SynchronousMode};
+use super::settings::{Global, SynchronousMode, Timing};
 use super::standby_cluster::StandbyCluster;
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -24,17 +24,21 @@ pub(super) fn read(
     strict_placeholder: bool,
     warnings: &mut Vec<String>,
 ) -> Global {
-    let mut reader = Reader { dynamic, warnings };
-    let (ttl, loop_wait, retry_timeout) = timing(&mut reader);
-    let seconds = |number: i64| Duration::from_secs(u64::try_from(number).unwrap_or(0));
+    let mut reader = Reader { dynamic, warnings, short_leases: false };
+    reader.short_leases = reader.switch(SHORT_LEASES);
+    let wanted = timing(&mut reader);
+    // What Patroni makes of the same values. It is in force until all members support short leases.
+    let Timing { ttl, loop_wait, retry_timeout } =
+        timing(&mut Reader { dynamic, warnings: &mut Vec::new(), short_leases: false });
     let stop_timeout = reader.integer("primary_stop_timeout");
     let use_slots = reader.mapping("postgresql").and_then(|pg| pg.get("use_slots"));
     let use_slots = use_slots.is_none_or(|value| parse_bool(value).unwrap_or(false));
     let switch = |key: &str| postgresql.raw(key).is_some_and(|value| parse_bool(value).unwrap_or(python::truth(value)));
     Global {
-        ttl: seconds(ttl),
-        loop_wait: seconds(loop_wait),
-        retry_timeout: seconds(retry_timeout),
+        ttl,
+        loop_wait,
+        retry_timeout,
+        short_leases: reader.short_leases.then_some(wanted),
         maximum_lag_on_failover: reader.integer("maximum_lag_on_failover").unsigned_abs(),
         maximum_lag_on_syncnode: u64::try_from(reader.integer("maximum_lag_on_syncnode"))
             .ok()
@@ -95,34 +99,40 @@ impl Global {
     }
 }
 
+fn seconds(number: i64) -> Duration {
+    Duration::from_secs(u64::try_from(number).unwrap_or(0))
+}
+
 /// ttl, loop_wait and retry_timeout within their bounds and the timing rule (CFG-09).
-fn timing(reader: &mut Reader<'_>) -> (i64, i64, i64) {
+fn timing(reader: &mut Reader<'_>) -> Timing {
     let loop_wait = reader.integer("loop_wait");
     let retry_timeout = reader.integer("retry_timeout");
     let ttl = reader.integer("ttl");
     let two_retries = retry_timeout.saturating_mul(2);
-    if two_retries.saturating_add(MIN_LOOP_WAIT) > ttl {
+    let (loop_wait, retry_timeout) = if two_retries.saturating_add(MIN_LOOP_WAIT) > ttl {
         let shorter = (ttl - MIN_LOOP_WAIT) / 2;
         reader.warnings.push(format!(
             "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl}. Adjusting loop_wait from \
              {loop_wait} to {MIN_LOOP_WAIT} and retry_timeout from {retry_timeout} to {shorter}"
         ));
-        (ttl, MIN_LOOP_WAIT, shorter)
+        (MIN_LOOP_WAIT, shorter)
     } else if two_retries.saturating_add(loop_wait) > ttl {
         let shorter = ttl - two_retries;
         reader.warnings.push(format!(
             "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl} and \
              retry_timeout={retry_timeout}. Adjusting loop_wait from {loop_wait} to {shorter}"
         ));
-        (ttl, shorter, retry_timeout)
+        (shorter, retry_timeout)
     } else {
-        (ttl, loop_wait, retry_timeout)
-    }
+        (loop_wait, retry_timeout)
+    };
+    Timing { ttl: seconds(ttl), loop_wait: seconds(loop_wait), retry_timeout: seconds(retry_timeout) }
 }
 
 struct Reader<'a> {
     dynamic: &'a Map<String, Value>,
     warnings: &'a mut Vec<String>,
+    short_leases: bool,
 }
 
 impl Reader<'_> {
@@ -134,7 +144,8 @@ impl Reader<'_> {
             return 0;
         };
         let default = row.default.and_then(|text| text.parse().ok()).unwrap_or_default();
-        let Rule::Number { min, unit, .. } = row.rule else { return default };
+        let rule = if self.short_leases { with_short_leases(row) } else { row.rule };
+        let Rule::Number { min, unit, .. } = rule else { return default };
         let least = min.unwrap_or(i64::MIN);
         let found = row.names().find_map(|key| Some((key, self.dynamic.get(key)?)));
         let Some((key, value)) = found.filter(|(_, value)| !value.is_null()) else { return default };

@@ -21,6 +21,7 @@ pub mod rewind;
 pub mod rule;
 mod rules;
 pub mod sentence;
+pub mod short_leases;
 mod slot_plan;
 pub mod sync;
 pub mod upstream;

@@ -2,10 +2,19 @@
 
 use std::time::Duration;
 
-/// What is kept of a lease: the fence fires this long before its end (2 s, or a tenth of a short one).
+/// The shortest `ttl` of Patroni. Anything below it is a short lease.
+pub const USUAL_MIN_TTL: Duration = Duration::from_secs(20);
+
+/// A wait that suits the usual leases, shortened in proportion for a short one.
+#[must_use]
+pub fn scaled(wait: Duration, ttl: Duration) -> Duration {
+    if ttl < USUAL_MIN_TTL { wait.mul_f64(ttl.div_duration_f64(USUAL_MIN_TTL)) } else { wait }
+}
+
+/// What is kept of a lease: the fence fires this long before its end (2 s, or a fifth of a short one).
 #[must_use]
 pub fn margin(ttl: Duration) -> Duration {
-    Duration::from_secs(2).min(ttl / 10)
+    Duration::from_secs(2).min(ttl / 5)
 }
 
 /// What a fast stop gets before the fence fires: a tenth of the lease, 3 s at most.

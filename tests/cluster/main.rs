@@ -33,6 +33,7 @@ mod roles;
 mod secrets;
 mod service;
 mod shared_volume;
+mod short_leases;
 mod slots;
 mod standby_cluster;
 mod storage;

@@ -40,14 +40,17 @@ pub struct Make {
     /// Whether the guard watches over the agent.
     pub guard: bool,
     pub failsafe: bool,
+    /// Seconds; below 20 with `short_leases`.
+    pub ttl: u64,
     /// The agent's program when it is not ours: it gets no settings that only ours knows.
     pub program: Option<PathBuf>,
 }
 
 impl Make {
-    /// Our agent as it is recommended.
+    /// Our agent as it is recommended. `PATRONI_FAULTS_TTL` may name a short lease.
     pub fn ours(mode: Mode) -> Self {
-        Self { mode, guard: true, failsafe: false, program: None }
+        let ttl = std::env::var("PATRONI_FAULTS_TTL").map_or(20, |text| text.parse().unwrap());
+        Self { mode, guard: true, failsafe: false, ttl, program: None }
     }
 
     /// Ours without anything that watches over it.
@@ -151,7 +154,7 @@ impl Cluster {
             },
             "bootstrap": {
                 "dcs": {
-                    "ttl": 20, "loop_wait": 2, "retry_timeout": 3,
+                    "ttl": self.make.ttl, "loop_wait": 2, "retry_timeout": 3,
                     "synchronous_mode": self.make.mode.setting(),
                     "failsafe_mode": self.make.failsafe,
                     "postgresql": {"use_pg_rewind": true, "parameters": {"max_connections": 200, "wal_keep_size": "64MB"}},
@@ -179,6 +182,10 @@ impl Cluster {
                 "pg_hba": ["local all all trust", "host replication replicator all md5", "host all all all md5"],
             },
         });
+        if self.make.ttl < 20 {
+            let timing = json!({"short_leases": true, "loop_wait": 1, "retry_timeout": (self.make.ttl - 1) / 2});
+            config["bootstrap"]["dcs"].as_object_mut().unwrap().extend(timing.as_object().cloned().unwrap());
+        }
         let (name_of_store, store) = store::section(number, &Disk::Store.below(&dir));
         config[name_of_store] = store;
         config["watchdog"] = if self.make.guard { json!({"driver": "guard"}) } else { json!({"mode": "off"}) };
@@ -230,6 +237,12 @@ impl Cluster {
         if is_embedded() { self.kill_agent(node) } else { self.nodes[node].server = None }
     }
 
+    /// Sends a signal to all servers of the store.
+    pub fn signal_store(&self, signal: &str) {
+        let pids: Vec<u32> = self.nodes.iter().filter_map(|node| Some(node.server.as_ref()?.pid())).collect();
+        signal_all(&pids, signal);
+    }
+
     /// For so long each order of etcd to put its data on the disk takes as long.
     pub fn hang_disk_of_etcd(&mut self, node: usize, time: Duration) {
         let pid = self.nodes[node].server.as_ref().unwrap().pid().to_string();
@@ -269,7 +282,7 @@ impl Cluster {
         }
     }
 
-    fn postmaster(&self, node: usize) -> Option<u32> {
+    pub fn postmaster(&self, node: usize) -> Option<u32> {
         let text = std::fs::read_to_string(self.nodes[node].data_dir.join("postmaster.pid")).ok()?;
         text.lines().next()?.trim().parse().ok()
     }

@@ -16,6 +16,8 @@ pub enum Fault {
     PostmasterKilled,
     AgentAndPostmasterKilled,
     NodeKilled,
+    PowerLost,
+    PowerLostWithStoreLeader,
     NodeFrozen,
     ServerFrozen,
     DiskFull,
@@ -75,9 +77,9 @@ impl Fault {
         Self::StoreLeaderKilled,
         Self::StoreStopped,
     ];
+    /// Those that need etcd, and have tests of their own.
+    const SPECIAL: [Self; 3] = [Self::StoreDiskHangs, Self::PowerLost, Self::PowerLostWithStoreLeader];
     /// Those that are about agents that keep the store themselves.
-    /// What a server of etcd does when its disk hangs; too slow and too special for every mode.
-    const SPECIAL: [Self; 1] = [Self::StoreDiskHangs];
     const EMBEDDED: [Self; 5] = [
         Self::StandbyAgentsKilled,
         Self::AllAgentsKilled,
@@ -105,6 +107,8 @@ impl Fault {
             Self::PostmasterKilled => "postmaster killed",
             Self::AgentAndPostmasterKilled => "agent and postmaster killed",
             Self::NodeKilled => "node killed",
+            Self::PowerLost => "power lost",
+            Self::PowerLostWithStoreLeader => "power lost where etcd is led",
             Self::NodeFrozen => "node frozen and thawed",
             Self::ServerFrozen => "PostgreSQL frozen and thawed",
             Self::DiskFull => "disk full on the primary",
@@ -136,6 +140,8 @@ impl Fault {
             | Self::AgentFrozen
             | Self::AgentAndPostmasterKilled
             | Self::NodeKilled
+            | Self::PowerLost
+            | Self::PowerLostWithStoreLeader
             | Self::NodeFrozen
             | Self::CutFromStore
             | Self::CutOff
@@ -185,6 +191,14 @@ impl Fault {
                 cluster.kill_postmaster(leader);
             }
             Self::NodeKilled => cluster.kill_node(leader),
+            Self::PowerLost | Self::PowerLostWithStoreLeader => {
+                store::lead_at(if self == Self::PowerLost { standby } else { leader });
+                // An election prolongs all leases until their next renewal. The rest is a random moment of the cycle.
+                std::thread::sleep(Duration::from_millis(fastrand::u64(3000..4000)));
+                // A host without power resets no connection of the other nodes.
+                cluster.network.cut(leader, Cut::Nodes);
+                cluster.kill_node(leader);
+            }
             Self::NodeFrozen => cluster.signal_node(leader, "STOP"),
             Self::ServerFrozen => cluster.signal_server(leader, "STOP"),
             Self::DiskFull => cluster.fill_disk(leader, Disk::Data),
@@ -245,6 +259,10 @@ impl Fault {
             Self::AgentKilled | Self::AgentAndPostmasterKilled | Self::StoreFileLost => cluster.start_agent(node),
             Self::AgentFrozen => cluster.signal_agent(node, "CONT"),
             Self::NodeKilled | Self::StandbyKilled => cluster.start_node(node),
+            Self::PowerLost | Self::PowerLostWithStoreLeader => {
+                cluster.network.heal(node);
+                cluster.start_node(node);
+            }
             Self::NodeFrozen => cluster.signal_node(node, "CONT"),
             Self::ServerFrozen => cluster.signal_server(node, "CONT"),
             Self::DiskFull => cluster.empty_disk(node, Disk::Data),

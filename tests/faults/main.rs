@@ -30,5 +30,6 @@ mod record;
 mod runs;
 mod scenario;
 mod servers;
+mod soak;
 mod store;
 mod workload;

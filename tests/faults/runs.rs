@@ -50,6 +50,21 @@ fn a_few_faults_do_no_harm() {
     none_does_harm("faults", Make::ours(Mode::Synchronous), faults);
 }
 
+/// What ends with a lease, where that lasts 3 s. Without `PATRONI_TEST_FULL` in one mode.
+#[test]
+fn the_shortest_lease_gives_no_second_primary() {
+    if is_embedded() || !servers::have_leases() {
+        return;
+    }
+    let faults =
+        [Fault::PowerLost, Fault::PowerLostWithStoreLeader, Fault::ServerFrozen, Fault::AgentFrozen, Fault::CutOff];
+    let modes = [Mode::Synchronous, Mode::Asynchronous, Mode::Quorum];
+    let count = if std::env::var_os("PATRONI_TEST_FULL").is_some() { modes.len() } else { 1 };
+    for mode in modes.into_iter().take(count) {
+        none_does_harm(&format!("faults-short-{mode:?}"), Make { ttl: 3, ..Make::ours(mode) }, &faults);
+    }
+}
+
 #[test]
 fn no_fault_does_harm_without_synchronous_standbys() {
     if full() {

@@ -223,6 +223,7 @@ fn report(make: &Make, outcome: &Outcome) {
         "embedded_store": is_embedded(),
         "failsafe": make.failsafe,
         "guard": make.guard,
+        "ttl": make.ttl,
         "fault": outcome.trouble,
         "moved": outcome.moved,
         "outage": seconds(outcome.outage),

@@ -51,17 +51,20 @@ pub fn leader() -> Option<usize> {
 
 /// Sees to it that etcd is led by another node than this one, and says by which.
 pub fn lead_elsewhere(node: usize) -> usize {
-    let status = |node| call(node, STORE_PORT, "POST", "/v3/maintenance/status", Some(&json!({})));
-    if leader() == Some(node) {
-        let other = status((node + 1) % NODES)["header"]["member_id"].clone();
-        call(node, STORE_PORT, "POST", "/v3/maintenance/transfer-leadership", Some(&json!({ "targetID": other })));
-    }
+    let other = leader().filter(|leader| *leader != node).unwrap_or((node + 1) % NODES);
+    lead_at(other);
+    other
+}
+
+/// Sees to it that etcd is led by this node.
+pub fn lead_at(node: usize) {
+    let id = call(node, STORE_PORT, "POST", "/v3/maintenance/status", Some(&json!({})))["header"]["member_id"].clone();
     let deadline = super::process::deadline(10);
-    loop {
-        if let Some(leader) = leader().filter(|leader| *leader != node) {
-            return leader;
+    while leader() != Some(node) {
+        assert!(std::time::Instant::now() < deadline, "etcd is still not led by node {node}");
+        if let Some(from) = leader() {
+            call(from, STORE_PORT, "POST", "/v3/maintenance/transfer-leadership", Some(&json!({ "targetID": id })));
         }
-        assert!(std::time::Instant::now() < deadline, "etcd is still led by node {node}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

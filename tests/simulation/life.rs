@@ -51,6 +51,8 @@ pub struct Options {
     pub standby: StandbyLife,
     /// Nothing else befalls it but that old primaries come back.
     pub returns_only: bool,
+    /// Short leases come and go.
+    pub short_leases: bool,
 }
 
 /// Whether members have guards.
@@ -102,6 +104,7 @@ pub struct Cluster {
     pub operator: Arc<dyn Dcs>,
     pub options: Options,
     pub sync: Cell<SyncWish>,
+    pub short_ttl: Cell<Option<u64>>,
     slowest_heal: RefCell<Duration>,
 }
 
@@ -129,6 +132,7 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
             clients,
             options,
             sync: Cell::new(NO_SYNC),
+            short_ttl: Cell::new(None),
             slowest_heal: RefCell::default(),
         });
         cluster.live().await
@@ -164,6 +168,11 @@ impl Cluster {
         }
         while self.world.now() < end && self.world.lock().violations.is_empty() {
             self.wait(5_000, 60_000).await;
+            if self.options.short_leases && self.world.lock().rng.u32(0..3) == 0 {
+                self.change_ttl().await;
+                // What comes next may fall into the change.
+                self.wait(0, 4_000).await;
+            }
             self.episode().await;
         }
         steps.abort();

@@ -7,7 +7,6 @@ use patroni::config::settings::{Bootstrap, SynchronousMode};
 use patroni::config::{Global, Settings, StandbyCluster};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The dynamic configuration of a primary cluster, or of a standby cluster.
 pub fn dynamic_for(standby: bool) -> Map<String, Value> {
@@ -31,6 +30,12 @@ pub fn failsafe() -> Map<String, Value> {
     let mut data = dynamic();
     data.insert("failsafe_mode".to_owned(), true.into());
     data
+}
+
+/// Asks for leases of so many seconds.
+pub fn shorten(data: &mut Map<String, Value>, ttl: u64) {
+    let timing = json!({"short_leases": true, "ttl": ttl, "loop_wait": 1, "retry_timeout": (ttl - 1) / 2});
+    data.extend(timing.as_object().cloned().unwrap());
 }
 
 /// What the operator wants of synchronous replication.
@@ -84,11 +89,12 @@ impl SyncWish {
 
 fn global(data: &Map<String, Value>) -> Global {
     let sync = SyncWish::of(data);
-    let seconds = |key: &str, usual: u64| Duration::from_secs(data.get(key).and_then(Value::as_u64).unwrap_or(usual));
+    let Global { ttl, loop_wait, retry_timeout, short_leases, .. } = Global::of_dynamic(data).0;
     Global {
-        ttl: seconds("ttl", 30),
-        loop_wait: seconds("loop_wait", 10),
-        retry_timeout: seconds("retry_timeout", 10),
+        ttl,
+        loop_wait,
+        retry_timeout,
+        short_leases,
         failsafe_mode: data.get("failsafe_mode").and_then(Value::as_bool).unwrap_or(false),
         pause: data.get("pause").and_then(Value::as_bool).unwrap_or(false),
         use_pg_rewind: true,

@@ -160,7 +160,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
         let monitor = PostgresMonitor::new(control.clone(), clock.clone(), supervisor.clone().recipient()).start();
         let peers = Peers::new(clock.clone(), Arc::new(ModelPeers { world: Arc::clone(&world), node })).start();
         config.do_send(Subscribers {
-            all: vec![supervisor.clone().recipient()],
+            all: vec![supervisor.clone().recipient(), session.clone().recipient()],
             local_only: Vec::new(),
             reread: Vec::new(),
         });

@@ -83,11 +83,22 @@ impl Cluster {
         let section = self.world.lock().standby.section;
         let mut data = if self.options.failsafe { failsafe() } else { dynamic_for(section) };
         self.sync.get().into_config(&mut data);
+        if let Some(ttl) = self.short_ttl.get() {
+            super::model_config::shorten(&mut data, ttl);
+        }
         if self.options.synchronous {
             // The rules of the mode, not the lag, decide who may lead.
             data.insert("maximum_lag_on_failover".to_owned(), (1_u64 << 30).into());
         }
         data
+    }
+
+    /// Another length of the leases, at run time: mostly a short one.
+    pub async fn change_ttl(&self) {
+        let ttl = self.world.lock().rng.choice([Some(3), Some(3), Some(3), Some(5), Some(10), None]).flatten();
+        self.short_ttl.set(ttl);
+        self.world.log(format!("operator wants a short ttl of {ttl:?}"));
+        self.operator.write_config(&self.config(), None, BUDGET).await.unwrap();
     }
 
     /// Another synchronous mode, at run time.

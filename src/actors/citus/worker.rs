@@ -32,7 +32,7 @@ pub(super) async fn announce(shared: &Shared, change: WorkerChange) {
         change,
         group: shared.citus.group,
         leader: settings.name.clone(),
-        timeout: settings.global.ttl,
+        timeout: settings.global.usual_ttl(),
         cooldown: settings.global.retry_timeout,
     };
     let patience = if change == WorkerChange::BeforeDemote { event.timeout } else { BRIEF };

@@ -44,6 +44,8 @@ pub struct ApplyDynamic {
     pub ticket: Ticket,
     /// The value of `config`.
     pub data: Map<String, Value>,
+    /// Why `short_leases` cannot be in force, if so.
+    pub against_short_leases: Option<String>,
     /// To whom.
     pub reply: Recipient<DynamicApplied>,
 }
@@ -89,6 +91,8 @@ pub struct ConfigStore {
     waiting: VecDeque<Work>,
     subscribers: Subscribers,
     unsaved: bool,
+    /// All members support short leases.
+    short_leases: bool,
 }
 
 enum Work {
@@ -101,7 +105,21 @@ impl ConfigStore {
     /// A store of these layers. `unsaved`: the cache file does not hold the dynamic configuration in force.
     #[must_use]
     pub fn new(source: Box<dyn ConfigSource>, unsaved: bool) -> Self {
-        Self { source: Some(source), waiting: VecDeque::new(), subscribers: Subscribers::default(), unsaved }
+        Self {
+            source: Some(source),
+            waiting: VecDeque::new(),
+            subscribers: Subscribers::default(),
+            unsaved,
+            short_leases: false,
+        }
+    }
+
+    fn in_force(&self, source: &dyn ConfigSource) -> Arc<Settings> {
+        let settings = source.settings();
+        match settings.global.shortened().filter(|_| self.short_leases) {
+            Some(global) => Arc::new(Settings { global, ..Settings::clone(&settings) }),
+            None => settings,
+        }
     }
 
     fn work(&mut self, work: Work, ctx: &mut Context<Self>) {
@@ -139,10 +157,19 @@ impl ConfigStore {
             false
         });
         self.unsaved |= changed;
-        let settings = source.settings();
+        let wanted = source.settings().global.short_leases.is_some();
+        let short_leases = wanted && message.against_short_leases.is_none();
+        let switched = std::mem::replace(&mut self.short_leases, short_leases) != short_leases;
+        let settings = self.in_force(source);
+        let ttl = settings.global.ttl.as_secs();
+        match message.against_short_leases {
+            Some(reason) if wanted => tracing::info!("Short leases are not in force, ttl is {ttl}: {reason}"),
+            None if wanted && switched => tracing::info!("Short leases are in force, ttl is {ttl}"),
+            _ => {}
+        }
         let dynamic = source.dynamic();
         message.reply.do_send(DynamicApplied { ticket: message.ticket, settings: settings.clone(), dynamic });
-        if changed {
+        if changed || switched {
             tell(&self.subscribers.all, &settings);
         }
     }
@@ -150,7 +177,7 @@ impl ConfigStore {
     fn reloaded(&mut self, source: &dyn ConfigSource, result: Result<bool, String>) {
         match result {
             Ok(true) => {
-                let settings = source.settings();
+                let settings = self.in_force(source);
                 tell(&self.subscribers.all, &settings);
                 tell(&self.subscribers.local_only, &settings);
             }

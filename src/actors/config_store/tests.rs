@@ -115,7 +115,12 @@ impl Rig {
     fn apply(&self, index: usize, key: &str) {
         let data = [(key.to_owned(), Value::Bool(true))].into_iter().collect();
         let ticket = Ticket { cycle: 1, index };
-        self.store.do_send(ApplyDynamic { ticket, data, reply: self.probe.clone().recipient() });
+        self.store.do_send(ApplyDynamic {
+            ticket,
+            data,
+            against_short_leases: None,
+            reply: self.probe.clone().recipient(),
+        });
     }
 
     async fn applied(&mut self) -> (usize, bool) {

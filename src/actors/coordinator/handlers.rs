@@ -7,8 +7,9 @@ use crate::actors::messages::{
     ApiServed, Ask, ClusterLoaded, Executed, Observed, ServerMoved, SettingsChanged, StatusAnswered, Ticket, Wake,
 };
 use crate::actors::watchdog::WatchdogChanged;
-use crate::cluster::ClusterConfig;
-use crate::ha::{Answer, AnswerKind, Request, ServerReport, StoreFailure};
+use crate::cluster::Cluster;
+use crate::config::keys::dynamic::SHORT_LEASES;
+use crate::ha::{Answer, AnswerKind, Request, ServerReport, StoreFailure, short_leases};
 use actix::{AsyncContext, Context, Handler};
 use std::time::Duration;
 
@@ -17,14 +18,19 @@ const CONFIGURE_BUDGET: Duration = Duration::from_secs(2);
 
 impl Coordinator {
     /// Gives a dynamic configuration that is new to the config store. Whether its answer must be awaited.
-    fn offer_config(&mut self, config: Option<&ClusterConfig>, ticket: Ticket, ctx: &mut Context<Self>) -> bool {
-        let Some(config) = config.filter(|c| !c.data.is_empty() && self.config_applied.as_ref() != Some(c)) else {
+    fn offer_config(&mut self, cluster: &Cluster, ticket: Ticket, ctx: &mut Context<Self>) -> bool {
+        let Some(config) = cluster.config.as_ref().filter(|c| !c.data.is_empty()) else { return false };
+        let obstacle =
+            |_| short_leases::obstacle(cluster, &self.settings.name, self.settings.store.name(), &self.watchdog);
+        let against_short_leases = config.data.get(SHORT_LEASES).and_then(obstacle);
+        if self.config_applied.as_ref().is_some_and(|(key, against)| key == config && *against == against_short_leases)
+        {
             return false;
-        };
-        self.config_offered = Some(config.clone());
+        }
+        self.config_offered = Some((config.clone(), against_short_leases.clone()));
         self.deadline(ticket, CONFIGURE_BUDGET, ctx);
         let reply = ctx.address().recipient();
-        self.partners.config.do_send(ApplyDynamic { ticket, data: config.data.clone(), reply });
+        self.partners.config.do_send(ApplyDynamic { ticket, data: config.data.clone(), against_short_leases, reply });
         true
     }
 
@@ -49,7 +55,7 @@ impl Handler<ClusterLoaded> for Coordinator {
             Ok(cluster) => {
                 self.publisher.cluster(cluster.clone(), self.clock.mono(), self.clock.wall());
                 let ticket = Ticket { cycle: msg.ticket.cycle, index: CONFIGURE };
-                self.offer_config(cluster.config.as_ref(), ticket, ctx)
+                self.offer_config(cluster, ticket, ctx)
             }
             Err(_) => false,
         };

@@ -31,6 +31,11 @@ pub(super) fn for_others(usual: Duration, left: Option<Duration>) -> Duration {
     for_renewal(usual, left.map(|left| left / 2))
 }
 
+/// The budget of a step on the server, or of a question to other members, under a short lease. Several may follow each other.
+pub(super) fn for_step(usual: Duration, left: Option<Duration>) -> Duration {
+    left.map_or(usual, |left| usual.min((left / 3).max(QUICK)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

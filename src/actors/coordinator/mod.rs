@@ -133,9 +133,10 @@ pub struct Coordinator {
     /// Under which the REST API really is reached.
     api_url: String,
     dynamic: Arc<Map<String, Value>>,
-    /// The `config` key that the config store has acknowledged, and the one it was given last.
-    config_applied: Option<ClusterConfig>,
-    config_offered: Option<ClusterConfig>,
+    /// The `config` key that the config store has acknowledged, and the one it was given last, each with what
+    /// stood against short leases.
+    config_applied: Option<(ClusterConfig, Option<String>)>,
+    config_offered: Option<(ClusterConfig, Option<String>)>,
     watchdog: WatchdogReport,
     memory: Memory,
     /// Ended jobs of reports that came too late: they are handed over once only.

@@ -13,6 +13,7 @@ use crate::cluster::Role;
 use crate::config::settings::SynchronousMode;
 use crate::ha::{Command, Finish, MAX_ROUNDS, Me, Outcome, Round, ServerReport, StoreFailure, View};
 use crate::types::Mono;
+use crate::types::lease::scaled;
 use actix::{AsyncContext, Context};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -54,7 +55,7 @@ impl Coordinator {
         let store_budget = self.read_budget(now);
         self.deadline(load, store_budget, ctx);
         self.deadline(observe, LOCAL_BUDGET, ctx);
-        self.deadline(status, STATUS_BUDGET, ctx);
+        self.deadline(status, self.settings.global.between_renewals(STATUS_BUDGET), ctx);
         let reply = ctx.address();
         self.partners.load.do_send(LoadCluster {
             ticket: load,
@@ -89,7 +90,8 @@ impl Coordinator {
     /// What is left of the right to lead of a server that accepts writes, for questions to the store: in fail-safe mode
     /// the members have to be asked after it.
     fn lease_left(&self, now: Mono) -> Option<Duration> {
-        let calls = if self.settings.global.failsafe_mode { FAILSAFE_BUDGET } else { Duration::ZERO };
+        let global = &self.settings.global;
+        let calls = if global.failsafe_mode { scaled(FAILSAFE_BUDGET, global.ttl) } else { Duration::ZERO };
         self.left_but(calls, now)
     }
 
@@ -109,6 +111,12 @@ impl Coordinator {
                 lease_budget::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
             }
             (Route::Store, _) => lease_budget::for_others(usual, self.lease_left(self.clock.mono())),
+            // A job is started at once, or in the place of another when the lease is lost anyway.
+            (_, Command::StartJob(_) | Command::CancelJob) | (Route::Watchdog, _) => usual,
+            // The usual budget of one step is longer than a whole short lease.
+            _ if self.settings.global.has_short_lease() => {
+                lease_budget::for_step(usual, self.lease_left(self.clock.mono()))
+            }
             _ => usual,
         }
     }
@@ -399,7 +407,9 @@ impl Coordinator {
         }
         let now = self.clock.mono();
         let leads = self.memory.leads_until().is_some_and(|until| until > now);
-        let due = self.schedule.after_cycle(now, self.settings.global.loop_wait, leads, wake_in);
+        let global = &self.settings.global;
+        let period = if leads { global.between_renewals(global.loop_wait) } else { global.loop_wait };
+        let due = self.schedule.after_cycle(now, period, leads, wake_in);
         if due.overrun {
             tracing::warn!(target: "patroni.__main__", "Loop time exceeded, rescheduling immediately.");
         }

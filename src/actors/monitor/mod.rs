@@ -113,7 +113,12 @@ impl Handler<QueryStatus> for PostgresMonitor {
     type Result = ();
 
     fn handle(&mut self, message: QueryStatus, context: &mut Self::Context) {
-        self.join(context).cycles.push(message);
+        let cycles = &mut self.join(context).cycles;
+        cycles.push(message);
+        if cycles.len() > 1 {
+            // An earlier cycle has given up waiting. The supervisor probes the port from now on.
+            self.supervisor.do_send(StatusSeen { answered: false });
+        }
     }
 }
 

@@ -85,7 +85,9 @@ impl Handler<Execute> for Peers {
         let (transport, clock) = (self.transport.clone(), self.clock.clone());
         actix::spawn(async move {
             let outcome = match &msg.command {
-                Command::PollPeers(members) => Outcome::Peers(poll(transport.as_ref(), &clock, members).await),
+                Command::PollPeers(members) => {
+                    Outcome::Peers(poll_within(transport.as_ref(), &clock, members, msg.budget).await)
+                }
                 Command::PollPeersAndLost { members, lost } => {
                     Outcome::Peers(poll_and_glance(transport.as_ref(), &clock, members, lost).await)
                 }
@@ -126,6 +128,20 @@ impl Handler<UseTransport> for Peers {
 
 async fn poll(transport: &dyn PeerTransport, clock: &Clock, members: &[(String, String)]) -> Vec<PeerStatus> {
     join_all(members.iter().map(|(name, url)| ask(transport, clock, name, url))).await
+}
+
+/// With a budget below [`POLL_TIMEOUT`] one silent member must not cost the answers of the others.
+async fn poll_within(
+    transport: &dyn PeerTransport,
+    clock: &Clock,
+    members: &[(String, String)],
+    budget: Duration,
+) -> Vec<PeerStatus> {
+    let asked = members.iter().map(async |(name, url)| {
+        let answer = tokio::time::timeout(budget, ask(transport, clock, name, url)).await;
+        answer.unwrap_or_else(|_| PeerStatus::unreachable(name))
+    });
+    join_all(asked).await
 }
 
 /// Asks all, and waits for one of them, `lost`, only as long as the others take and [`GLANCE`] more.

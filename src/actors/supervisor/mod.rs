@@ -123,8 +123,11 @@ impl Handler<Observe> for PostgresSupervisor {
                     server.observe().await;
                 }
             };
-            if timeout(LOOK_TIMEOUT, seen).await.is_err() {
-                warn!("no news of the server within {} s", LOOK_TIMEOUT.as_secs());
+            // A short lease is renewed by the last facts of a running server: a slow disk must not use it up.
+            let runs = server.state() == crate::cluster::PgState::Running;
+            let limit = if runs { server.settings().global.between_renewals(LOOK_TIMEOUT) } else { LOOK_TIMEOUT };
+            if timeout(limit, seen).await.is_err() {
+                warn!("no news of the server within {} s", limit.as_secs_f32());
             }
             if server.was_looked_at() {
                 message.reply.do_send(Observed { ticket: message.ticket, report: server.take_report() });

@@ -24,6 +24,14 @@ pub const KEYS: &[Key] = &[
     )
     .checked()
     .default("10"),
+    key(
+        SHORT_LEASES,
+        FLAG,
+        "lets `ttl` go down to 3 and `retry_timeout` to 1, while all members support it: see \
+         [short leases](operate.md#short-leases)",
+    )
+    .checked()
+    .default("false"),
     key("maximum_lag_on_failover", bytes(0), "bytes that a standby may be behind and still take over")
         .checked()
         .default("1048576"),
@@ -91,6 +99,19 @@ pub const KEYS: &[Key] = &[
     key("ignore_slots", TEXTS, "slots that are left alone: those that agree with all that an item says")
         .values("a list of mappings with `name`, `type`, `database`, `plugin`"),
 ];
+
+/// The key that lowers the bounds of the timing.
+pub const SHORT_LEASES: &str = "short_leases";
+
+/// The rule of a row where [`SHORT_LEASES`] is on.
+#[must_use]
+pub fn with_short_leases(row: &Key) -> Rule {
+    match row.name {
+        "ttl" => seconds(3),
+        "retry_timeout" => seconds(1),
+        _ => row.rule,
+    }
+}
 
 /// Dynamic, local or in the environment.
 pub const STRICT_PLACEHOLDER: Key = key(

@@ -1,6 +1,7 @@
 //! What the rules are told by the dynamic configuration.
 
 use crate::config::standby_cluster::StandbyCluster;
+use crate::types::lease::USUAL_MIN_TTL;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -14,6 +15,9 @@ pub struct Global {
     pub loop_wait: Duration,
     /// `retry_timeout`: budget of one store operation.
     pub retry_timeout: Duration,
+    /// `short_leases`: what takes the place of these three while all members support it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub short_leases: Option<Timing>,
     /// `maximum_lag_on_failover`, bytes.
     pub maximum_lag_on_failover: u64,
     /// `maximum_lag_on_syncnode`, bytes; `None` when it is off (-1 or 0).
@@ -59,7 +63,40 @@ pub struct Global {
     pub ignore_slots: Vec<Value>,
 }
 
+/// `ttl`, `loop_wait` and `retry_timeout`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timing {
+    pub ttl: Duration,
+    pub loop_wait: Duration,
+    pub retry_timeout: Duration,
+}
+
 impl Global {
+    /// These values with the timing of `short_leases` in force; `None`: it is off.
+    #[must_use]
+    pub fn shortened(&self) -> Option<Self> {
+        let Timing { ttl, loop_wait, retry_timeout } = self.short_leases?;
+        Some(Self { ttl, loop_wait, retry_timeout, ..self.clone() })
+    }
+
+    /// `ttl` within Patroni's bounds: for time-outs that must not shrink with a short lease.
+    #[must_use]
+    pub fn usual_ttl(&self) -> Duration {
+        self.ttl.max(USUAL_MIN_TTL)
+    }
+
+    /// Limits a wait between two renewals to a sixth of a short lease. With the usual leases it stays as it is.
+    #[must_use]
+    pub fn between_renewals(&self, wait: Duration) -> Duration {
+        if self.has_short_lease() { wait.min(self.ttl / 6) } else { wait }
+    }
+
+    /// Whether a `ttl` below Patroni's bounds is in force.
+    #[must_use]
+    pub fn has_short_lease(&self) -> bool {
+        self.short_leases.is_some() && self.ttl < USUAL_MIN_TTL
+    }
+
     /// Strict synchronous replication that never lets any standby at all stand in for those that it knows.
     #[must_use]
     pub fn keeps_sync_names(&self) -> bool {

@@ -3,6 +3,7 @@
 
 use super::checks::{self, Complaint};
 use super::probe::Surroundings;
+use crate::config::keys::dynamic::{SHORT_LEASES, with_short_leases};
 use crate::config::keys::{Key, Kind, Presence, ROOT, Rule, Spelling};
 use crate::config::{loose, python};
 use serde_json::{Map, Value};
@@ -192,7 +193,9 @@ fn section(rows: &[Key], map: &Map<String, Value>, around: &Surroundings<'_>) ->
 }
 
 fn one(row: &Key, map: &Map<String, Value>, around: &Surroundings<'_>) -> Outcome {
+    let short_leases = map.get(SHORT_LEASES).and_then(loose::parse_bool) == Some(true);
     let outcome = match map.get(row.name) {
+        Some(value) if short_leases => check(with_short_leases(row), value, around),
         Some(value) => check(row.rule, value, around),
         None if matches!(row.rule, Rule::Programs) => check(row.rule, &Value::String(String::new()), around),
         None => {

@@ -17,11 +17,10 @@ const TURNS: usize = 3;
 
 /// What a look at the leader key showed.
 enum Holder {
-    Nobody,
     /// Our name, bound to our lease.
     Us,
-    /// Our name, bound to another lease.
-    OurName,
+    /// Our name, bound to another lease, in this version of the key. Version 0: there is no key.
+    Unbound(i64),
     Other(String),
 }
 
@@ -58,10 +57,9 @@ impl Etcd3Store {
                 Holder::Us if proven => return Ok(held.lease()),
                 Holder::Us => {}
                 Holder::Other(other) => return Err(held_by(&other)),
-                Holder::Nobody | Holder::OurName => match self.rebind_leader(name, &held, left()).await {
+                Holder::Unbound(version) => match self.rebind_leader(name, version, &held, left()).await {
                     Ok(true) if proven => return Ok(held.lease()),
-                    Ok(true) => {}
-                    Ok(false) => return Err(DcsError::Conflict("somebody else took the leader lock".to_owned())),
+                    Ok(_) => {}
                     Err(CallError::LeaseNotFound) => self.session.lost(held.id),
                     Err(CallError::Dcs(error)) => return Err(error),
                 },
@@ -107,20 +105,14 @@ impl Etcd3Store {
         Ok(ours.then(|| held.is_proven_by(&reply)))
     }
 
-    /// Binds the key to our lease if it has our name, creates it if there is none. `false`: somebody else holds it.
-    async fn rebind_leader(&self, name: &str, held: &Held, budget: Duration) -> Result<bool, CallError> {
+    /// Binds this version of the key to our lease. `false`: the key has changed. Without the version a request that arrives late
+    /// could bind the key to a former lease, which ends sooner than the one that the primary relies on.
+    async fn rebind_leader(&self, name: &str, version: i64, held: &Held, budget: Duration) -> Result<bool, CallError> {
         let key = self.keys.key("leader");
-        let put = || TxnOp::put(key.clone(), name, Some(PutOptions::new().with_lease(held.id)));
-        let create = Txn::new().when([Compare::create_revision(key.clone(), CompareOp::Equal, 0)]).and_then([put()]);
         let txn = Txn::new()
-            .when([Compare::value(key.clone(), CompareOp::Equal, name)])
-            .and_then([put()])
-            .or_else([TxnOp::txn(create)]);
-        let reply = self.txn(Patience::Budget, budget, txn).await?;
-        let created = || {
-            reply.response.op_responses().iter().any(|r| matches!(r, TxnOpResponse::Txn(inner) if inner.succeeded()))
-        };
-        Ok(reply.response.succeeded() || created())
+            .when([Compare::mod_revision(key.clone(), CompareOp::Equal, version)])
+            .and_then([TxnOp::put(key, name, Some(PutOptions::new().with_lease(held.id)))]);
+        Ok(self.txn(Patience::Budget, budget, txn).await?.response.succeeded())
     }
 
     /// Who holds the lock, and whether that proves the keep-alive before it.
@@ -145,10 +137,10 @@ impl Etcd3Store {
 
 fn holder_of(kv: Option<&KeyValue>, name: &str, lease: i64) -> Holder {
     match kv {
-        None => Holder::Nobody,
+        None => Holder::Unbound(0),
         Some(kv) if kv.value() != name.as_bytes() => Holder::Other(String::from_utf8_lossy(kv.value()).into_owned()),
         Some(kv) if kv.lease() == lease => Holder::Us,
-        Some(_) => Holder::OurName,
+        Some(kv) => Holder::Unbound(kv.mod_revision()),
     }
 }
 

@@ -2,6 +2,7 @@
 //! every node, so there is neither clock nor chance here.
 
 use super::protocol::{Action, Applied, Change, Command, Expect, Item, Kind, Refusal, SessionLife};
+use crate::types::lease::USUAL_MIN_TTL;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -45,6 +46,10 @@ impl State {
             return outcome.clone();
         }
         if let Some(SessionLife { id, ttl_ms }) = command.session {
+            // A renewal of a short lease that arrives late must not cut the longer one after it short.
+            let is_short = u128::from(ttl_ms) < USUAL_MIN_TTL.as_millis();
+            let before = self.sessions.get(&id).filter(|_| is_short);
+            let ttl_ms = before.map_or(ttl_ms, |before| before.ttl_ms.max(ttl_ms));
             self.sessions.insert(id, SessionRecord { ttl_ms, heard: index });
         }
         let outcome = self.act(command);

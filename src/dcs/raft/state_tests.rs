@@ -161,3 +161,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_late_renewal_of_a_short_lease_does_not_shorten_the_session() {
+    let mut state = State::default();
+    for (index, (ttl_ms, kept)) in (1..).zip([(3_000, 3_000), (30_000, 30_000), (3_000, 30_000), (20_000, 20_000)]) {
+        let session = Some(SessionLife { id: 7, ttl_ms });
+        state.apply(index, &Command { id: index, writer: 1, session, action: Action::KeepAlive }).unwrap();
+        assert_eq!(state.sessions().next().unwrap().1.ttl_ms, kept, "renewal {index}");
+    }
+}

@@ -12,6 +12,7 @@ use crate::dcs::failover::Patience;
 use crate::dcs::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown, locked};
 use crate::types::Mono;
+use crate::types::lease::USUAL_MIN_TTL;
 use async_trait::async_trait;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -196,7 +197,10 @@ impl KeyValueStore for RaftStore {
     }
 
     fn set_ttl(&self, ttl: Duration) {
-        self.ttl.store(milliseconds(ttl), Ordering::Release);
+        // The store does not make a short lease of a session that it has.
+        if self.ttl.swap(milliseconds(ttl), Ordering::AcqRel) > milliseconds(ttl) && ttl < USUAL_MIN_TTL {
+            self.session.store(fastrand::u64(1..), Ordering::Release);
+        }
     }
 
     async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {

@@ -13,7 +13,7 @@ pub(super) fn remember(cycle: &mut Cycle<'_>) {
     let Ok(cluster) = &cycle.view.cluster else { return };
     cycle.memory.failsafe.members.clone_from(&cluster.failsafe);
     if cycle.memory.failsafe.promised_until.is_none() {
-        cycle.memory.failsafe.promised_until = Some(cycle.view.now + cycle.view.global.ttl);
+        cycle.memory.failsafe.promised_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
     }
 }
 

@@ -82,7 +82,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
         if cycle.memory.pre_promote_failed {
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.pre_promote_failed = false;
-            cycle.memory.no_race_until = Some(cycle.view.now + cycle.view.global.ttl);
+            cycle.memory.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
             cycle.release(None)?;
             return Ok(Rule::PromotionCancelled);
         }

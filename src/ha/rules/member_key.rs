@@ -4,7 +4,7 @@ use crate::PATRONI_VERSION;
 use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
 use crate::ha::cycle::Cycle;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, JobKind, Rule};
+use crate::ha::{Command, JobKind, Rule, short_leases};
 use crate::types::Timeline;
 
 /// The command to write it; `None` when the store is silent.
@@ -18,6 +18,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
     let view = cycle.view;
     let pending = &view.server.pending_restart;
     let awaits_checkpoint = cycle.facts.is_leader && cycle.memory.rewind != RewindState::Checkpoint;
+    let supports = || short_leases::own_obstacle(&view.me.store, &view.watchdog).is_none();
     let mut data = MemberData {
         conn_url: Some(view.me.conn_url.clone()),
         api_url: Some(view.me.api_url.clone()),
@@ -32,6 +33,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         scheduled_restart: cycle.memory.scheduled_restart.as_ref().map(|s| s.data.clone()),
         pause: cycle.facts.paused.then_some(true),
         guard: Some(view.watchdog.guard).filter(|guard| *guard != GuardState::Off),
+        short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {

@@ -4,6 +4,7 @@ use super::{candidates, comparison, failover, failsafe, full_disk, leader, repli
 use crate::cluster::{Failover, NodeStatus};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
 use crate::ha::{Command, Rule};
+use crate::types::lease::scaled;
 use std::time::Duration;
 
 /// Positions of others that are older than this are asked for again before a promotion.
@@ -38,7 +39,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 
 /// What the others said holds no longer when the store took its time to give the key: somebody may have led in between.
 fn is_still_first(cycle: &mut Cycle<'_>, lease: Lease) -> Result<bool, Stop> {
-    let fresh = lease.took <= ANSWERS_HOLD;
+    let fresh = lease.took <= scaled(ANSWERS_HOLD, cycle.view.global.ttl);
     if fresh || cycle.facts.is_primary || candidates::request(&cycle.cluster).is_some() {
         return Ok(true);
     }

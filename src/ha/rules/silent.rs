@@ -30,9 +30,10 @@ fn lease_left(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let other_terms = global.failsafe_mode || global.standby_cluster.is_some() || cycle.view.watchdog.resets;
     let until = cycle.memory.lease_until.filter(|_| !other_terms)?;
     let reserve = lease::margin(global.ttl) + lease::stop_reserve(global.ttl);
-    let left = until.since(cycle.view.now).saturating_sub(reserve).checked_sub(ASK_AGAIN)?;
+    let ask_again = lease::scaled(ASK_AGAIN, global.ttl);
+    let left = until.since(cycle.view.now).saturating_sub(reserve).checked_sub(ask_again)?;
     // In the middle of a cycle the answer that did not come has taken time that this view does not know of.
-    let pause = if cycle.view.cluster.is_ok() { Duration::ZERO } else { ASK_AGAIN };
+    let pause = if cycle.view.cluster.is_ok() { Duration::ZERO } else { ask_again };
     cycle.wake_within(pause);
     Some(left)
 }

@@ -12,7 +12,7 @@ use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{Archiving, DemoteMode, Demotion, StartEvent};
 use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Level, Rule, upstream};
-use crate::types::Lsn;
+use crate::types::{Lsn, lease};
 use std::time::Duration;
 
 /// How long others are given to take a released key before this member comes back.
@@ -151,7 +151,7 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         mode: if immediate { StopMode::Immediate } else { StopMode::Fast },
         checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
-            true if gives_no_answer(cycle) => Some(SILENT_STOP_TIMEOUT),
+            true if gives_no_answer(cycle) => Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl)),
             true => Some(cycle.view.global.retry_timeout),
             false => stop_timeout(cycle),
         },

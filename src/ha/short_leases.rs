@@ -1,0 +1,54 @@
+//! When `short_leases` is in force: every member says in its key that it supports them.
+//!
+//! Safety does not rest on this agreement, since each leader keeps the lease that it has asked for itself.
+
+use super::WatchdogReport;
+use crate::cluster::{Cluster, GuardState};
+
+/// Stores that end a lease after a few seconds, and where a late renewal cannot shorten a longer lease that came after it.
+const STORES: [&str; 2] = ["etcd3", "raft"];
+
+/// Why this member does not support short leases, if so.
+#[must_use]
+pub fn own_obstacle(store: &str, watchdog: &WatchdogReport) -> Option<String> {
+    if !STORES.contains(&store) {
+        return Some(format!("they need the store {}, not {store}", STORES.join(" or ")));
+    }
+    // A device counts in whole seconds, and would reset the machine for each late renewal.
+    let uses_device = watchdog.resets || watchdog.wanted && watchdog.guard == GuardState::Off;
+    uses_device.then(|| "this member does not use the guard (watchdog.driver: guard)".to_owned())
+}
+
+/// Why the cluster cannot have short leases now, if so.
+#[must_use]
+pub fn obstacle(cluster: &Cluster, me: &str, store: &str, watchdog: &WatchdogReport) -> Option<String> {
+    own_obstacle(store, watchdog).or_else(|| {
+        let other = cluster.members.iter().find(|member| member.name != me && member.data.short_leases.is_none())?;
+        Some(format!("member {} does not support them", other.name.as_str()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ha::testing::*;
+
+    #[test]
+    fn one_member_without_support_is_enough_against_them() {
+        let off = WatchdogReport::default();
+        let device = WatchdogReport { wanted: true, ..off };
+        let guard = WatchdogReport { guard: GuardState::Idle, ..device };
+        for (store, watchdog, other_supports, expected) in [
+            ("etcd3", guard, true, ""),
+            ("raft", off, true, ""),
+            ("consul", guard, true, "they need the store etcd3 or raft, not consul"),
+            ("etcd3", device, true, "this member does not use the guard (watchdog.driver: guard)"),
+            ("etcd3", guard, false, "member b does not support them"),
+        ] {
+            let view = view().member("a", 1).member("b", 1).cluster_with(|cluster| {
+                cluster.members.last_mut().unwrap().data.short_leases = other_supports.then_some(true);
+            });
+            assert_eq!(obstacle(&view.cluster.unwrap(), "a", store, &watchdog).unwrap_or_default(), expected);
+        }
+    }
+}

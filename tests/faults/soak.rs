@@ -1,0 +1,60 @@
+//! How often a healthy primary steps down while etcd and its own server stall now and then. A measurement:
+//!
+//!     PATRONI_FAULTS_TTL=3 PATRONI_FAULTS_MINUTES=60 cargo test --test faults soak -- --ignored --nocapture
+
+use super::cluster::{Cluster, Make, Mode};
+use super::store;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// A name, and what is done to a cluster that this node leads.
+type Disturbance = (&'static str, fn(&mut Cluster, usize));
+
+/// Each of them happens once a minute.
+const DISTURBANCES: [Disturbance; 4] = [
+    ("etcd's leader killed", |cluster, primary| {
+        let node = store::leader().unwrap_or(primary);
+        cluster.kill_store(node);
+        sleep(Duration::from_secs(5));
+        cluster.start_store(node);
+    }),
+    ("disk of etcd's leader stalls for 1 s", |cluster, primary| {
+        cluster.hang_disk_of_etcd(store::leader().unwrap_or(primary), Duration::from_secs(1));
+    }),
+    ("etcd answers 0.3 s late", |cluster, _| {
+        for _ in 0..15 {
+            cluster.signal_store("STOP");
+            sleep(Duration::from_millis(300));
+            cluster.signal_store("CONT");
+            sleep(Duration::from_millis(20));
+        }
+    }),
+    ("PostgreSQL stalls for 1.5 s", |cluster, primary| {
+        cluster.signal_server(primary, "STOP");
+        sleep(Duration::from_millis(1500));
+        cluster.signal_server(primary, "CONT");
+    }),
+];
+
+#[test]
+#[ignore = "a measurement of an hour"]
+fn step_downs_of_a_healthy_primary() {
+    let minutes = std::env::var("PATRONI_FAULTS_MINUTES").map_or(60, |text| text.parse().unwrap());
+    let Some(mut cluster) = Cluster::start("faults-soak", Make::ours(Mode::Asynchronous)) else { return };
+    let mut step_downs = DISTURBANCES.map(|(name, _)| (name, 0));
+    for minute in 1..=minutes {
+        for ((_, disturb), (_, count)) in DISTURBANCES.iter().zip(&mut step_downs) {
+            let end = Instant::now() + Duration::from_secs(15);
+            cluster.wait_healthy(120);
+            let mut primary = 0;
+            cluster.wait("a leader", 30, || cluster.leader().inspect(|node| primary = *node).is_some());
+            // With new WAL the members write to etcd, which then needs its disk.
+            super::workload::ask(&cluster.ways(primary).socket, "SELECT txid_current()::text");
+            let postmaster = cluster.postmaster(primary);
+            disturb(&mut cluster, primary);
+            sleep(end.saturating_duration_since(Instant::now()));
+            *count += u32::from(cluster.postmaster(primary) != postmaster);
+        }
+        println!("ttl {}, {minute} minutes, step-downs: {step_downs:?}", cluster.make.ttl);
+    }
+}
