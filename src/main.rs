@@ -26,13 +26,14 @@ use std::time::Duration;
 
 /// Configuration, name, system identifier, start (PROC-04).
 const FAILED: u8 = 1;
-/// The log cannot be written (LOG-08).
 /// What the log gets to write its last lines.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the embedded store's node gets to close its files.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Recorded cycles came out differently.
 const DIFFERENT: u8 = 3;
+/// When the start is over, as a rule.
+const SETTLED_AFTER: Duration = Duration::from_secs(30);
 /// Threads for files and name lookups, which may block.
 const BLOCKING_THREADS: usize = 4;
 
@@ -232,12 +233,17 @@ fn say_without_waiting(text: String) {
 
 /// Runs the agent on this thread until it ends; its exit code.
 fn run_system(config: Config, configfile: Option<&Path>, log: &Logging) -> anyhow::Result<i32> {
+    let pages = sys::ProgramPages::find();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().max_blocking_threads(BLOCKING_THREADS).thread_keep_alive(sys::BLOCKING_KEPT);
     // Never dropped: that would wait for threads that a name service or a dead disk may hold for ever.
     let runtime: &'static tokio::runtime::Runtime = Box::leak(Box::new(builder.build()?));
     // One that is there from the start: see `BLOCKING_KEPT`.
     runtime.spawn_blocking(|| {});
+    runtime.spawn(async {
+        tokio::time::sleep(SETTLED_AFTER).await;
+        pages.release();
+    });
     let system = actix::System::with_tokio_rt(|| runtime);
     let blueprint = blueprint(config, configfile, log)?;
     Ok(system.block_on(run(blueprint))?)

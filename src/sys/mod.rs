@@ -11,6 +11,7 @@ pub mod notify;
 mod owner;
 mod pidfd;
 mod process;
+mod program_pages;
 mod run;
 pub mod terminal;
 mod user;
@@ -23,6 +24,7 @@ pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
     has_as_input, is_suspended, kernel_name, process_stats, server_processes, start_epoch, stat, umask,
 };
+pub use program_pages::ProgramPages;
 pub use run::{find_program, find_program_in, output};
 pub use user::{Account, account, user_name};
 
