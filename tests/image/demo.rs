@@ -117,7 +117,6 @@ impl Drop for Demo {
 
 // rows: EXT-05, EXT-08
 #[test]
-#[ignore = "builds images: make test-image"]
 fn a_killed_leader_comes_back_by_itself_and_who_joins_may_lead() {
     if super::engine::is_missing() {
         return;
