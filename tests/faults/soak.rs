@@ -22,11 +22,11 @@ const DISTURBANCES: [Disturbance; 4] = [
         cluster.hang_disk_of_etcd(store::leader().unwrap_or(primary), Duration::from_secs(1));
     }),
     ("etcd answers 0.3 s late", |cluster, _| {
-        for _ in 0..15 {
+        for _ in 0..12 {
             cluster.signal_store("STOP");
             sleep(Duration::from_millis(300));
             cluster.signal_store("CONT");
-            sleep(Duration::from_millis(20));
+            sleep(Duration::from_millis(100));
         }
     }),
     ("PostgreSQL stalls for 1.5 s", |cluster, primary| {

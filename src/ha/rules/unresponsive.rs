@@ -5,6 +5,7 @@ use crate::cluster::Readiness;
 use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Step};
 use crate::ha::memory::DemoteMode;
+use crate::types::lease;
 
 /// Remembers when the server gave a sign of life last. An error is one too: a server that refuses our query (a wrong
 /// password, no connection left) may serve everybody else.
@@ -24,7 +25,9 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 /// it is stopped for somebody else.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     let since = cycle.memory.last_sign.unwrap_or(cycle.view.now);
-    let patience = cycle.view.global.ttl;
+    let global = &cycle.view.global;
+    // Cycles beside a silent server are slow, and the stop takes one more: under a short lease that counts.
+    let patience = if global.has_short_lease() { global.ttl - lease::margin(global.ttl) } else { global.ttl };
     let left = patience.saturating_sub(cycle.view.now.since(since));
     if cycle.facts.paused || !demote::gives_no_answer(cycle) {
         return Ok(Rule::ServerSilent);
