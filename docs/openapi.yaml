@@ -271,6 +271,7 @@ paths:
                   scope: {type: string}
                   time: {type: string, format: date-time, description: The agent's clock}
                   store_seconds: {type: [number, 'null'], description: How long a read of the store took; null if it failed}
+                  store_slowest_seconds: {type: [number, 'null'], description: The slowest request to the store in the last one to two hours}
                   watchdog_required: {type: boolean}
                   watchdog_failed: {type: boolean}
                   watchdog_unstoppable: {type: boolean, description: 'Nothing can disarm the device (nowayout)'}

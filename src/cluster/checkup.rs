@@ -11,6 +11,9 @@ pub struct Checkup {
     pub time: Wall,
     /// Seconds that a read of the store took just now; `None`: it failed.
     pub store_seconds: Option<f64>,
+    /// Seconds of the slowest request to the store in the last one to two hours.
+    #[serde(default)]
+    pub store_slowest_seconds: Option<f64>,
     /// `watchdog.mode` is `required`.
     pub watchdog_required: bool,
     /// A required watchdog cannot be used.

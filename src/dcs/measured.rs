@@ -7,13 +7,37 @@ use crate::config::Store;
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
 use serde_json::{Map, Value};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Requests by `operation` and `result`: `ok`, `conflict`, `unreachable`, `unknown`, `refused`, `abandoned`.
 pub const REQUESTS: &str = "patroni_dcs_requests_total";
 /// Seconds that a request took, by `operation`, however it ended.
 pub const DURATION: &str = "patroni_dcs_request_duration_seconds";
+
+/// Like the metrics it belongs to the process, and outlives a client that is made anew.
+static SLOWEST: Mutex<Slowest> = Mutex::new(Slowest([(0, 0.0); 2]));
+
+/// For two successive hours: the hour's number, and the seconds of its slowest request.
+struct Slowest([(u64, f64); 2]);
+
+impl Slowest {
+    fn note(&mut self, now: Mono, seconds: f64) {
+        let (hour, [_, last]) = (now.0.as_secs() / 3600, self.0);
+        self.0 = if last.0 == hour { [self.0[0], (hour, last.1.max(seconds))] } else { [last, (hour, seconds)] };
+    }
+
+    fn recent(&self, now: Mono) -> Option<f64> {
+        let recent = self.0.iter().filter(|(hour, seconds)| hour + 1 >= now.0.as_secs() / 3600 && *seconds > 0.0);
+        recent.map(|(_, seconds)| *seconds).reduce(f64::max)
+    }
+}
+
+/// Seconds of the slowest request to the store in this hour and the one before, however it ended.
+#[must_use]
+pub fn slowest_recent(now: Mono) -> Option<f64> {
+    super::locked(&SLOWEST).recent(now)
+}
 
 /// The same store, measured.
 pub struct Measured {
@@ -57,6 +81,7 @@ struct Stopwatch<'a> {
 impl Drop for Stopwatch<'_> {
     fn drop(&mut self) {
         let took = self.clock.mono().since(self.started).as_secs_f64();
+        super::locked(&SLOWEST).note(self.clock.mono(), took);
         metrics::counter!(REQUESTS, "operation" => self.operation, "result" => self.result).increment(1);
         metrics::histogram!(DURATION, "operation" => self.operation).record(took);
     }
@@ -173,5 +198,23 @@ impl Dcs for Measured {
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {
         self.inner.server(budget).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_request_is_remembered_until_the_next_hour_is_over() {
+        let at = |minutes| Mono(Duration::from_mins(minutes));
+        let mut slowest = Slowest([(0, 0.0); 2]);
+        assert_eq!(slowest.recent(at(0)), None);
+        for (minute, seconds, expected) in
+            [(1, 2.0, 2.0), (2, 0.1, 2.0), (61, 0.5, 2.0), (121, 0.1, 0.5), (400, 0.2, 0.2)]
+        {
+            slowest.note(at(minute), seconds);
+            assert_eq!(slowest.recent(at(minute)), Some(expected), "minute {minute}");
+        }
     }
 }

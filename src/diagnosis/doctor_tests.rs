@@ -41,6 +41,7 @@ fn checkup() -> Checkup {
     Checkup {
         time: wall(),
         store_seconds: Some(0.01),
+        store_slowest_seconds: None,
         watchdog_required: false,
         watchdog_unstoppable: false,
         watchdog_failed: false,
@@ -413,4 +414,20 @@ fn the_worst_finding_gives_the_exit_code_and_the_first_line() {
         (&json["code"], &json["grade"], &json["checks"][0]["grade"]),
         (&json!(2), &json!("critical"), &json!("critical"))
     );
+}
+
+#[test]
+fn short_leases_are_checked_against_members_and_store() {
+    let slow = |w: &mut ClusterReport<'_>| w.members[0].checkup.as_mut().unwrap().store_slowest_seconds = Some(1.2);
+    assert!(sick(slow).is_empty());
+    for (ttl, is_too_short) in [(4, true), (5, false)] {
+        let found = sick(|w| {
+            slow(w);
+            let dynamic = serde_json::json!({"short_leases": true, "ttl": ttl});
+            w.global = crate::config::Global::of_dynamic(dynamic.as_object().unwrap()).0;
+        });
+        let has = |text: &str| found.iter().any(|line| line.contains(text));
+        assert!(has("WARNING ttl a: it does not support short_leases, so ttl is 20"), "{found:?}");
+        assert_eq!(has("took 1.200 s, which allows a ttl of 5 or more"), is_too_short, "{found:?}");
+    }
 }

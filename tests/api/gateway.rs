@@ -78,6 +78,7 @@ impl Fake {
             checkup: Checkup {
                 time: clock.wall(),
                 store_seconds: Some(0.01),
+                store_slowest_seconds: None,
                 watchdog_required: false,
                 watchdog_unstoppable: false,
                 watchdog_failed: false,

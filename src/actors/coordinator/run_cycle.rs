@@ -410,7 +410,8 @@ impl Coordinator {
         let global = &self.settings.global;
         let period = if leads { global.between_renewals(global.loop_wait) } else { global.loop_wait };
         let due = self.schedule.after_cycle(now, period, leads, wake_in);
-        if due.overrun {
+        let took = now.since(self.publisher.last_start());
+        if due.overrun && (period == global.loop_wait || took >= global.loop_wait) {
             tracing::warn!(target: "patroni.__main__", "Loop time exceeded, rescheduling immediately.");
         }
         self.plan(due.at, wake_in.is_some(), ctx);

@@ -250,6 +250,7 @@ impl Gateway for RestGateway {
         let snapshot = self.snapshot();
         Checkup {
             store_seconds,
+            store_slowest_seconds: crate::dcs::measured::slowest_recent(self.clock.mono()),
             watchdog_required: snapshot.settings.watchdog.mode == WatchdogMode::Required,
             watchdog_failed: snapshot.watchdog_failed,
             watchdog_unstoppable: snapshot.settings.watchdog.mode != WatchdogMode::Off

@@ -1,6 +1,7 @@
 //! `patronictl doctor`: checks of a cluster, from what the store and the members have told. No I/O here.
 
 mod absent;
+mod leases;
 mod machines;
 mod members;
 mod settings;
@@ -157,6 +158,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     members::examine(report, &mut findings);
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
+    leases::examine(report, &mut findings);
     settings::examine(report, &mut findings);
     let mut all = findings.0;
     all.sort_by_key(|finding| std::cmp::Reverse(finding.grade));
