@@ -142,7 +142,7 @@ fn clusters_with_guards_never_have_two_servers_that_accept_writes() {
 /// An hour of these has ten times the cycles of the others.
 #[test]
 fn clusters_with_short_leases_keep_the_same_promises() {
-    let totals = survive(15, |seed, length| Options { short_leases: true, ..guarded(seed, length) });
+    let totals = survive(30, |seed, length| Options { short_leases: true, ..guarded(seed, length) });
     assert!(totals.guarded > 0, "no guard had anything to do");
 }
 

@@ -6,6 +6,10 @@ use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The first status query of a server includes connecting and logging in.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent's state at one moment.
 #[derive(Clone, Debug)]
@@ -183,4 +187,25 @@ impl Facts {
 #[must_use]
 pub fn may_answer(state: PgState) -> bool {
     matches!(state, PgState::Running | PgState::Restarting | PgState::Starting)
+}
+
+/// How long to wait for a server that has been in this state for `age`. One that has just come up has no earlier answer that could
+/// stand in, so it would be shown without timeline and position although clients reach it.
+pub(super) fn status_patience(usual: Duration, state: PgState, age: Duration) -> Duration {
+    if state == PgState::Running && age >= FIRST_ANSWER_TIMEOUT { usual } else { usual.max(FIRST_ANSWER_TIMEOUT) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_that_comes_up_is_waited_for() {
+        let ms = Duration::from_millis;
+        for (state, age, patience) in
+            [(PgState::Starting, 5000, 1000), (PgState::Running, 200, 1000), (PgState::Running, 1000, 30)]
+        {
+            assert_eq!(status_patience(ms(30), state, ms(age)), ms(patience), "{state} for {age} ms");
+        }
+    }
 }

@@ -58,7 +58,7 @@ pub fn snapshot() -> Snapshot {
         lease_until: Some(NOW + Duration::from_secs(20)),
         server: ServerReport {
             state: PgState::Running,
-            state_since: NOW,
+            state_since: Mono::default(),
             role: Role::Primary,
             facts: ServerFacts {
                 at: NOW,

@@ -215,7 +215,9 @@ impl Call<'_> {
     /// The agent's state, with an answer of the server if it gives one in time.
     async fn facts(&self, patience: Duration) -> Facts {
         let gateway = &self.app.gateway;
-        let status = if facts::may_answer(self.snapshot.server.state) {
+        let server = &self.snapshot.server;
+        let status = if facts::may_answer(server.state) {
+            let patience = facts::status_patience(patience, server.state, self.now().since(server.state_since));
             let answer = gateway.live_status(STATUS_AGE, patience);
             tokio::time::timeout(patience + GATEWAY_SLACK, answer).await.unwrap_or_default()
         } else {
