@@ -4,6 +4,8 @@
 
 use super::WatchdogReport;
 use crate::cluster::{Cluster, GuardState};
+use crate::config::Global;
+use std::time::Duration;
 
 /// Stores that end a lease after a few seconds, and where a late renewal cannot shorten a longer lease that came after it.
 const STORES: [&str; 2] = ["etcd3", "raft"];
@@ -26,6 +28,13 @@ pub fn obstacle(cluster: &Cluster, me: &str, store: &str, watchdog: &WatchdogRep
         let other = cluster.members.iter().find(|member| member.name != me && member.data.short_leases.is_none())?;
         Some(format!("member {} does not support them", other.name.as_str()))
     })
+}
+
+/// The `ttl` of a cluster, for a reader of the store that is no member.
+#[must_use]
+pub fn ttl_in_force(cluster: &Cluster, global: &Global) -> Duration {
+    let supported = cluster.members.iter().all(|member| member.data.short_leases.is_some());
+    global.short_leases.filter(|_| supported).map_or(global.ttl, |timing| timing.ttl)
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ pub fn group(
         "leader": cluster.leader_name(),
         "position": position.0,
         "paused": view.pause,
-        "ttl": report.global.ttl.as_secs(),
+        "ttl": crate::ha::short_leases::ttl_in_force(report.cluster, &report.global).as_secs(),
         "loop_wait": report.global.loop_wait.as_secs(),
         "maximum_lag": report.global.maximum_lag_on_failover,
         "scheduled_switchover": view.scheduled_switchover.as_ref().map(|s| json!({"at": s.at, "to": s.to})),
