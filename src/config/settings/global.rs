@@ -82,7 +82,7 @@ impl Global {
     /// `ttl` within Patroni's bounds: for time-outs that must not shrink with a short lease.
     #[must_use]
     pub fn usual_ttl(&self) -> Duration {
-        self.ttl.max(USUAL_MIN_TTL)
+        if self.has_short_lease() { USUAL_MIN_TTL } else { self.ttl }
     }
 
     /// Limits a wait between two renewals to a sixth of a short lease. With the usual leases it stays as it is.
