@@ -1,5 +1,6 @@
 //! How the API is reached: the service account of a pod, or a kubeconfig.
 
+use super::connector::{certified_name, connector};
 use super::options::Options;
 use crate::clock::Clock;
 use crate::net::Names;
@@ -96,10 +97,10 @@ impl Access {
         }
         let mut config = self.config.clone();
         if server != self.server() {
-            config.tls_server_name = config.tls_server_name.or_else(|| config.cluster_url.host().map(bare));
+            config.tls_server_name = certified_name(&config);
             config.cluster_url = server.parse().map_err(|error| format!("{server}: {error}"))?;
         }
-        let client = build(&config, self.names.clone()).map_err(|error| full_text(&error))?;
+        let client = build(&config, self.names.clone()).map_err(|error| full_text(&*error))?;
         clients.insert(server.to_owned(), client.clone());
         Ok(client)
     }
@@ -118,13 +119,8 @@ fn read_token(file: &Path) -> Result<HeaderValue, String> {
     Ok(value)
 }
 
-/// An IPv6 address without its brackets.
-fn bare(host: &str) -> String {
-    host.trim_start_matches('[').trim_end_matches(']').to_owned()
-}
-
-fn build(config: &Config, names: Names) -> Result<Client, kube::Error> {
-    let connector = config.openssl_https_connector_with_connector(tcp_connector(names, CONNECT_TIMEOUT))?;
+fn build(config: &Config, names: Names) -> Result<Client, tower::BoxError> {
+    let connector = connector(config, tcp_connector(names, CONNECT_TIMEOUT))?;
     let http: legacy::Client<_, kube::client::Body> =
         legacy::Client::builder(TokioExecutor::new()).pool_max_idle_per_host(2).build(connector);
     let http = http.map_err(tower::BoxError::from);

@@ -5,6 +5,7 @@
 
 mod access;
 mod caller;
+mod connector;
 mod groups;
 mod lock;
 mod member;
