@@ -82,7 +82,8 @@ fn room(directory: &Path) -> std::io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Numbers of the segments between two positions that are not in the directory, and the size of a segment.
+/// Numbers of the segments between two positions that are not in the directory, and the size of a segment. The segment of `to`,
+/// where replay stands, is left to the WAL receiver: a copy would replace the file that it writes to.
 fn missing(wal: &Path, from: Lsn, to: Lsn) -> std::io::Result<(Vec<u64>, u64)> {
     let names: Vec<String> = fs::read_dir(wal)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -90,7 +91,7 @@ fn missing(wal: &Path, from: Lsn, to: Lsn) -> std::io::Result<(Vec<u64>, u64)> {
     let segment = names.iter().find(|name| is_segment(name)).ok_or(std::io::ErrorKind::NotFound)?;
     let size = fs::metadata(wal.join(segment))?.len().max(1 << 20);
     let there: BTreeSet<u64> = by_number(names.iter().map(String::as_str), size).into_keys().collect();
-    Ok(((from.0 / size..=to.0 / size).filter(|number| !there.contains(number)).collect(), size))
+    Ok(((from.0 / size..to.0 / size).filter(|number| !there.contains(number)).collect(), size))
 }
 
 fn is_segment(name: &str) -> bool {
@@ -160,6 +161,9 @@ async fn write(mut file: File, text: String) -> std::io::Result<Written> {
 
 /// It was archived by the leader: its mark keeps this server from doing it again after a promotion.
 fn install(file: &File, temporary: &Path, wal: &Path, place: &PathBuf, mode: u32) -> std::io::Result<()> {
+    if place.try_exists()? {
+        return fs::remove_file(temporary);
+    }
     file.sync_all()?;
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let mark = wal.join("archive_status").join(format!("{name}.done"));
@@ -191,6 +195,19 @@ mod tests {
         assert_eq!(missing(4093, 4096), (vec![4093, 4095], SIZE));
         assert_eq!(missing(4096, 4096).0, [0; 0]);
         assert_eq!(missing(4097, 4096).0, [0; 0], "a slot that is ahead needs nothing yet");
+        let at_boundary = super::missing(wal.path(), Lsn(4096 * SIZE), Lsn(4097 * SIZE)).unwrap();
+        assert_eq!(at_boundary.0, [0; 0], "the WAL receiver is about to make that segment");
+    }
+
+    #[test]
+    fn a_segment_that_the_server_has_made_meanwhile_is_not_replaced() {
+        let wal = tempfile::tempdir().unwrap();
+        let [temporary, place] = [TEMPORARY, "000000010000000000000008"].map(|name| wal.path().join(name));
+        fs::create_dir(wal.path().join("archive_status")).unwrap();
+        fs::write(&place, "received").unwrap();
+        install(&File::create(&temporary).unwrap(), &temporary, wal.path(), &place, 0o600).unwrap();
+        assert_eq!(fs::read_to_string(&place).unwrap(), "received");
+        assert!(!temporary.exists());
     }
 
     #[test]
