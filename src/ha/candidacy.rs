@@ -86,6 +86,8 @@ pub struct Terms {
     optime: Lsn,
     allowed_lag: u64,
     timeline: Timeline,
+    /// Where `timeline` begins, if a standby at that position counts as being on it.
+    switch_point: Option<Lsn>,
     check_timeline: bool,
     standby_cluster: bool,
 }
@@ -94,7 +96,10 @@ impl Terms {
     /// The terms by the store and the dynamic settings.
     #[must_use]
     pub fn new(cluster: &Cluster, global: &Global) -> Self {
+        let strict = global.check_timeline || global.synchronous_mode != SynchronousMode::Off;
+        let last_switch = cluster.history.as_ref().and_then(|history| history.lines.last());
         Self {
+            switch_point: last_switch.filter(|_| !strict).map(|line| line.lsn),
             optime: cluster.last_lsn(),
             allowed_lag: global.maximum_lag_on_failover,
             timeline: cluster.timeline(),
@@ -107,6 +112,21 @@ impl Terms {
     #[must_use]
     pub fn is_lagging(&self, position: Lsn) -> bool {
         self.optime.ahead_of(position) > self.allowed_lag
+    }
+
+    /// The timeline that counts for a standby. One that stands exactly where the cluster's timeline begins, and has its history
+    /// file, is on that timeline: it lacks WAL like any standby that lags, and its promotion begins the timeline after.
+    #[must_use]
+    pub fn timeline_of(&self, replayed: Timeline, position: Lsn, on_disk: Option<Timeline>) -> Timeline {
+        let is_parent = replayed.0.checked_add(1) == Some(self.timeline.0);
+        let is_at_start = is_parent && self.switch_point == Some(position) && on_disk == Some(self.timeline);
+        if is_at_start { self.timeline } else { replayed }
+    }
+
+    /// [`Self::timeline_of`] another member.
+    #[must_use]
+    pub fn timeline_of_peer(&self, peer: &PeerStatus) -> Option<Timeline> {
+        peer.timeline.map(|replayed| self.timeline_of(replayed, peer.position, peer.newest_timeline))
     }
 
     /// Why this member would not lead, if so. With `reached` it must have received this position; otherwise it must not
@@ -127,7 +147,7 @@ impl Terms {
             }
             _ => {}
         }
-        let (own, cluster) = (peer.timeline.unwrap_or_default(), self.timeline);
+        let (own, cluster) = (self.timeline_of_peer(peer).unwrap_or_default(), self.timeline);
         let behind =
             own.0 == 0 && self.check_timeline || own.0 > 0 && own < cluster && (self.check_timeline || !chosen);
         (behind && !self.standby_cluster).then_some(Obstacle::OldTimeline { own, cluster })

@@ -56,7 +56,11 @@ pub(super) fn poll_with(
         Outcome::Peers(answers) => answers,
         _ => Vec::new(),
     };
-    let answer = |m: &Member| answers.iter().find(|p| m.name == p.name.as_str()).cloned();
+    let terms = terms(cycle);
+    let answer = |m: &Member| {
+        let peer = answers.iter().find(|p| m.name == p.name.as_str())?;
+        Some(PeerStatus { timeline: terms.timeline_of_peer(peer), ..peer.clone() })
+    };
     Ok(members.iter().map(|m| answer(m).unwrap_or_else(|| PeerStatus::unreachable(m.name.as_str()))).collect())
 }
 
@@ -134,6 +138,6 @@ fn may_take_over(cycle: &mut Cycle<'_>, peer: &PeerStatus, reached: Option<Lsn>,
 }
 
 /// What this cluster asks of whoever takes over.
-fn terms(cycle: &Cycle<'_>) -> Terms {
+pub(super) fn terms(cycle: &Cycle<'_>) -> Terms {
     Terms::new(&cycle.cluster, &cycle.view.global)
 }

@@ -1,6 +1,6 @@
 //! On which timeline I am, and who has been on a newer one: positions on different timelines cannot be compared.
 
-use super::sync;
+use super::{candidates, sync};
 use crate::cluster::{PeerStatus, Role};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, Outcome};
@@ -48,7 +48,8 @@ fn ask(cycle: &mut Cycle<'_>) -> Result<Option<Timeline>, Stop> {
         return Ok(None);
     }
     cycle.memory.last_timeline = Some(timeline);
-    Ok(Some(timeline))
+    let position = cycle.facts.position.unwrap_or_default();
+    Ok(Some(candidates::terms(cycle).timeline_of(timeline, position, cycle.view.server.facts.newest_timeline)))
 }
 
 /// My timeline, to be compared with those of these members; the server is asked when one of them seems to be ahead. `None`:

@@ -215,3 +215,22 @@ fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vot
     assert_eq!(run(&newer, &ask(1, Some(2))).sentence(), NOT_FIRST);
     assert_eq!(run(&newer, &ask(1, None)).sentence(), NOT_FIRST);
 }
+
+// rows: RACE-05
+#[test]
+fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
+    let standby = |switch_point, on_disk| {
+        let cluster = cluster().history(&[(1, switch_point)]);
+        cluster.change(|v| v.server.facts.newest_timeline = Some(Timeline(on_disk)))
+    };
+    let own = || world().change(|w| w.own_timeline = Some(1));
+    does(standby(1000, 2), own(), WON, Some(JobKind::Promote));
+    // The last leader's server does not start.
+    does(standby(1000, 2), own().peer(down("b", Some(2))), WON, Some(JobKind::Promote));
+    says(standby(1000, 2), own().peer(on(2, peer("b", 1100))), NOT_FIRST);
+    says(standby(1000, 2).change(|v| v.global.check_timeline = true), own(), NOT_FIRST);
+    says(standby(1000, 2).change(|v| v.global.synchronous_mode = On), own(), NOT_FIRST);
+    for (switch_point, on_disk) in [(1000, 1), (1000, 3), (999, 2), (1001, 2)] {
+        says(standby(switch_point, on_disk), own(), NOT_FIRST);
+    }
+}
