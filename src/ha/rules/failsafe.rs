@@ -4,7 +4,7 @@
 use super::{candidates, retention};
 use crate::cluster::{Cluster, FailsafeCall, Member, MemberData, PgState, Revision, Role};
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, Level, Outcome};
+use crate::ha::{Command, JobKind, Level, Outcome};
 use indexmap::IndexMap;
 
 /// The store was read: the map in it counts, and a process that reads it for the first time cannot know what an earlier one
@@ -21,6 +21,12 @@ pub(super) fn remember(cycle: &mut Cycle<'_>) {
 pub(super) fn publish(cycle: &mut Cycle<'_>) {
     end(cycle);
     if !cycle.view.global.failsafe_mode {
+        return;
+    }
+    // Clients take a change of the map as the word of a running primary. The former map is safe for as long as it names me.
+    let job = cycle.view.server.job.as_ref().map(|running| running.job.kind());
+    let promotes = !cycle.facts.is_primary && (job == Some(JobKind::Promote) || cycle.role == Role::Promoted);
+    if promotes && cycle.cluster.failsafe.as_ref().is_some_and(|map| map.contains_key(cycle.me())) {
         return;
     }
     let mut map: IndexMap<String, String> = IndexMap::new();

@@ -179,6 +179,11 @@ fn the_leader_writes_down_who_may_lead() {
     assert_eq!(written(&run(&leader(&[]).change(|v| v.global.failsafe_mode = false), &world())), None);
     let standby = on(view().member("b", 900).leader("b"), &[]);
     assert_eq!(written(&run(&standby, &world())), None);
+    // during a promotion only to name myself
+    for (names, writes) in [(["a"], false), (["b"], true)] {
+        let promoted = on(view().member("b", 900).leader("a"), &names).change(|v| v.server.role = Role::Promoted);
+        assert_eq!(written(&run(&promoted, &world())).is_some(), writes);
+    }
 }
 
 // rows: FSM-07, FSM-08, RACE-01
