@@ -161,7 +161,23 @@ pub struct AskStatus {
 }
 
 /// What the server told of itself, and when.
-pub type Told = (Arc<NodeStatus>, Mono);
+#[derive(Clone, Debug)]
+pub struct Told {
+    /// The answer.
+    pub status: Arc<NodeStatus>,
+    /// When it came.
+    pub at: Mono,
+    /// A server that stops or crashes ends its sessions before its postmaster exits.
+    pub session_end: crate::postgres::SessionEnd,
+}
+
+impl Told {
+    /// Whether it may be repeated without a new query.
+    #[must_use]
+    pub fn is_fresh(&self, now: Mono, max_age: Duration) -> bool {
+        now.since(self.at) <= max_age && !self.session_end.has_come()
+    }
+}
 
 /// Whether the server answered the last status query (from the postgres monitor to the supervisor, after each).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]

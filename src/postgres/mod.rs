@@ -17,6 +17,7 @@ pub mod slots;
 #[cfg(test)]
 mod test_settings;
 
+pub use connection::session::SessionEnd;
 pub use server::Server;
 
 use crate::cluster::{
@@ -126,6 +127,11 @@ pub trait PostgresControl {
 
     /// The status query (3 s to connect, 2 s for the statement, one more try).
     async fn status(&self) -> Result<NodeStatus, PgError>;
+
+    /// The end of the session that has answered the last status query.
+    fn status_session(&self) -> SessionEnd {
+        SessionEnd::default()
+    }
 
     /// `server_version` of the running server, as the last connection to it told; `None`: there was none yet.
     fn told_version(&self) -> Option<PgVersion> {

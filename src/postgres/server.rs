@@ -128,6 +128,10 @@ impl PostgresControl for Server {
         }
     }
 
+    fn status_session(&self) -> super::SessionEnd {
+        self.connection.heartbeat_end().unwrap_or_default()
+    }
+
     async fn status(&self) -> Result<NodeStatus, PgError> {
         let result = self.status.status().await;
         self.instance.remember_status(result.as_ref().ok().cloned());

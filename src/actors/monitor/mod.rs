@@ -127,10 +127,8 @@ impl Handler<AskStatus> for PostgresMonitor {
 
     fn handle(&mut self, message: AskStatus, context: &mut Self::Context) {
         let now = self.clock.mono();
-        if let Some((status, at)) = &self.last
-            && now.since(*at) <= message.max_age
-        {
-            return give(message.answer, Some((Arc::clone(status), *at)));
+        if self.last.as_ref().is_some_and(|last| last.is_fresh(now, message.max_age)) {
+            return give(message.answer, self.last.clone());
         }
         if self.is_silent(now) {
             return give(message.answer, None);
@@ -162,7 +160,11 @@ impl Handler<Queried> for PostgresMonitor {
         self.last = match message.0 {
             Ok(status) => {
                 self.complaint = None;
-                Some((Arc::new(status), self.clock.mono()))
+                Some(Told {
+                    status: Arc::new(status),
+                    at: self.clock.mono(),
+                    session_end: self.control.status_session(),
+                })
             }
             Err(error) => {
                 self.complain(&error.to_string());
@@ -170,7 +172,7 @@ impl Handler<Queried> for PostgresMonitor {
             }
         };
         self.supervisor.do_send(StatusSeen { answered: self.last.is_some() });
-        let status = self.last.as_ref().map(|(status, _)| Arc::clone(status));
+        let status = self.last.as_ref().map(|last| Arc::clone(&last.status));
         for question in waiting.cycles {
             let status = status.as_deref().cloned();
             question.reply.do_send(StatusAnswered { ticket: question.ticket, status });

@@ -33,6 +33,10 @@ fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
         };
         assert!(ask(SECOND).await.unwrap().is_some());
         assert_eq!(stage.postgres.called(), ["status"]);
+        // An answer does not outlive its session.
+        stage.postgres.session.take();
+        assert!(ask(SECOND).await.unwrap().is_some());
+        assert_eq!(stage.postgres.called(), ["status", "status"]);
         sleep(2 * SECOND).await;
         // Frozen: the last answer is better than none.
         stage.postgres.status_takes.set(3600 * SECOND);

@@ -2,6 +2,7 @@
 
 use super::member_client::MemberClient;
 use super::recovery_progress;
+use super::shared_reads::SharedReads;
 use crate::actors::citus::{HearWorker, ReadGroups};
 use crate::actors::client_manager::PausePools;
 use crate::actors::config_store::ReloadLocal;
@@ -87,6 +88,7 @@ pub struct RestGateway {
     progress: watch::Receiver<Option<Progress>>,
     recorder: Arc<Recorder>,
     members: MemberClient,
+    reads: SharedReads<Result<Arc<Cluster>, DcsError>>,
 }
 
 impl RestGateway {
@@ -99,7 +101,16 @@ impl RestGateway {
         progress: watch::Receiver<Option<Progress>>,
         recorder: Arc<Recorder>,
     ) -> Self {
-        Self { clock, snapshots, lines, told: Mutex::default(), progress, recorder, members: MemberClient::default() }
+        Self {
+            clock,
+            snapshots,
+            lines,
+            told: Mutex::default(),
+            progress,
+            recorder,
+            members: MemberClient::default(),
+            reads: SharedReads::new(),
+        }
     }
 
     fn lines(&self) -> Lines {
@@ -157,19 +168,17 @@ impl Gateway for RestGateway {
         let known = self.told().clone();
         // Clients wait for the end of a promotion: an answer from before it is too old at any age.
         let promoted = matches!(self.snapshot().server.role, Role::Promoted | Role::Primary);
-        let outdated = promoted && known.as_ref().is_some_and(|(status, _)| status.in_recovery);
+        let outdated = promoted && known.as_ref().is_some_and(|known| known.status.in_recovery);
         let max_age = if outdated { Duration::ZERO } else { max_age };
-        if let Some((status, at)) = known
-            && self.clock.mono().since(at) <= max_age
-        {
-            return Some(status);
+        if let Some(known) = known.as_ref().filter(|known| known.is_fresh(self.clock.mono(), max_age)) {
+            return Some(Arc::clone(&known.status));
         }
         let (answer, status) = oneshot::channel();
         self.lines().status.do_send(AskStatus { max_age, patience, answer });
         match within(patience + STATUS_SLACK, status).await {
             Some(told) => {
                 self.told().clone_from(&told);
-                told.map(|(status, _)| status)
+                told.map(|told| told.status)
             }
             // The monitor itself is silent: what the last cycle saw is the last that is known, for a while.
             None => {
@@ -182,9 +191,12 @@ impl Gateway for RestGateway {
 
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {
         let budget = self.global().retry_timeout;
-        let (answer, result) = oneshot::channel();
-        self.lines().read.do_send(ReadStore { budget, answer });
-        within(budget + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
+        let read = async {
+            let (answer, result) = oneshot::channel();
+            self.lines().read.do_send(ReadStore { budget, answer });
+            within(budget + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
+        };
+        self.reads.share(read).await
     }
 
     async fn request(&self, request: Request) -> Answer {

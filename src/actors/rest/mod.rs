@@ -4,4 +4,5 @@ pub mod gateway;
 mod member_client;
 mod recovery_progress;
 pub mod server;
+mod shared_reads;
 pub mod snapshot_publisher;

@@ -39,6 +39,8 @@ pub struct ScriptedPostgres {
     pub pre_promote: RefCell<Result<Duration, PgError>>,
     pub status: RefCell<Result<NodeStatus, PgError>>,
     pub status_takes: Cell<Duration>,
+    /// Replacing it ends the session of the status query.
+    pub session: RefCell<std::sync::Arc<()>>,
     pub slots_take: Cell<Duration>,
     pub advances_take: Cell<Duration>,
     pub config_changed: Cell<bool>,
@@ -71,6 +73,7 @@ impl ScriptedPostgres {
             promote_takes: Cell::new(Duration::from_millis(300)),
             pre_promote: RefCell::new(Ok(Duration::ZERO)),
             status: RefCell::new(Ok(NodeStatus::default())),
+            session: RefCell::default(),
             status_takes: Cell::new(Duration::from_millis(5)),
             slots_take: Cell::new(Duration::from_millis(5)),
             advances_take: Cell::default(),
@@ -163,6 +166,10 @@ impl PostgresControl for ScriptedPostgres {
     async fn exited(&self, postmaster: Postmaster) {
         let mut alive = self.alive.subscribe();
         alive.wait_for(|now| *now != Some(postmaster)).await.unwrap();
+    }
+
+    fn status_session(&self) -> crate::postgres::SessionEnd {
+        crate::postgres::SessionEnd::with(&self.session.borrow())
     }
 
     async fn status(&self) -> Result<NodeStatus, PgError> {

@@ -3,15 +3,32 @@
 use super::{Call, Refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
 use crate::cluster::{Cluster, ClusterView, HistoryLine};
+use crate::types::Mono;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Counters and histograms take ten times as long to render as all else of /metrics. Requests within this time share them.
+const COUNTERS_AGE: Duration = Duration::from_millis(20);
+
+/// What was rendered last.
+#[derive(Default)]
+pub struct Rendered {
+    cluster: Mutex<Option<(Arc<Cluster>, Reply)>>,
+    counters: Mutex<Option<(Mono, String)>>,
+}
 
 /// GET /cluster: the members, from a fresh read.
 pub async fn cluster(call: &Call<'_>) -> Result<Reply, Refusal> {
     let cluster = load(call).await?;
-    let mut view = ClusterView::of(&cluster).to_json();
-    view.insert("scope".to_owned(), json!(call.snapshot.settings.scope));
-    Ok(Reply::json(200, &view))
+    let mut last = call.app.rendered.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+    last.take_if(|(rendered, _)| !Arc::ptr_eq(rendered, &cluster));
+    let (_, reply) = last.get_or_insert_with(|| {
+        let mut view = ClusterView::of(&cluster).to_json();
+        view.insert("scope".to_owned(), json!(call.snapshot.settings.scope));
+        (cluster, Reply::json(200, &view))
+    });
+    Ok(reply.clone())
 }
 
 /// GET /explain: what the last cycle of this member decided, and why.
@@ -44,8 +61,12 @@ pub async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
 }
 
 /// GET /metrics.
-pub fn metrics(facts: &Facts) -> Reply {
-    Reply { content_type: Some("text/plain"), ..Reply::text(200, metrics::render(facts) + &own_metrics::render()) }
+pub fn metrics(call: &Call<'_>, facts: &Facts) -> Reply {
+    let page = metrics::render(facts);
+    let mut last = call.app.rendered.counters.lock().unwrap_or_else(PoisonError::into_inner);
+    last.take_if(|(at, _)| facts.now.since(*at) >= COUNTERS_AGE);
+    let (_, counters) = last.get_or_insert_with(|| (facts.now, own_metrics::render()));
+    Reply { content_type: Some("text/plain"), ..Reply::text(200, page + counters) }
 }
 
 /// Reads the store now.

@@ -62,6 +62,8 @@ pub struct App {
     pub allowlist: Allowlist,
     /// The data of the page.
     pub ui: Arc<Collector>,
+    /// Bodies that many requests share.
+    pub rendered: info::Rendered,
 }
 
 /// What one handler works with.
@@ -147,7 +149,7 @@ impl Call<'_> {
             Route::Cluster => info::cluster(self).await,
             Route::History => info::history(self).await,
             Route::Config => config::get(self).await,
-            Route::Metrics => Ok(info::metrics(&self.facts(TIMEOUT).await)),
+            Route::Metrics => Ok(info::metrics(self, &self.facts(TIMEOUT).await)),
             Route::FailsafeMembers => Ok(failsafe::get(self)),
             Route::Doctor => Ok(info::doctor(self).await),
             Route::Explain => Ok(info::explain(self).await),

@@ -3,12 +3,15 @@
 use super::conninfo::{Conninfo, add_user};
 use super::listening::Listening;
 use super::options::SessionOptions;
-use super::session::{Row, Session, checkpoint_by};
+use super::session::{Row, Session, SessionEnd, checkpoint_by};
 use super::sql_error::{SqlError, Stage};
+use crate::cluster::Postmaster;
+use crate::config::Settings;
 use crate::postgres::instance::Instance;
 use crate::types::PgVersion;
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tracing::info;
@@ -57,11 +60,20 @@ pub async fn checkpoint(instance: &Instance, patience: Duration) -> Result<(), S
     checkpoint_by(&conninfo(instance), false, patience).await
 }
 
+/// The session for monitoring.
+struct Heartbeat {
+    session: Rc<Session>,
+    /// Other options need another session.
+    opened_with: Conninfo,
+    /// What the options were last derived from. That reads files, so it is done again only when these change.
+    settings: Arc<Settings>,
+    postmaster: Option<Postmaster>,
+}
+
 /// The long-lived connection to the own server.
 pub struct LocalConnection {
     instance: Rc<Instance>,
-    /// The session for monitoring and the options it was opened with: other options need another session.
-    heartbeat: Mutex<Option<(Conninfo, Rc<Session>)>>,
+    heartbeat: Mutex<Option<Heartbeat>>,
     told_version: Cell<Option<PgVersion>>,
 }
 
@@ -86,21 +98,29 @@ impl LocalConnection {
 
     /// The session for monitoring; opened anew when there is none, or it broke, or the connection options changed.
     pub async fn heartbeat(&self) -> Result<Rc<Session>, SqlError> {
-        let conn = conninfo(&self.instance);
         let mut kept = self.heartbeat.lock().await;
-        if let Some((opened_with, session)) = &*kept
-            && *opened_with == conn
-            && !session.is_closed()
-        {
-            return Ok(Rc::clone(session));
+        let (settings, postmaster) = (self.instance.settings(), self.instance.postmaster.get());
+        if let Some(open) = kept.as_mut().filter(|open| !open.session.is_closed()) {
+            let is_unchanged = Arc::ptr_eq(&open.settings, &settings) && open.postmaster == postmaster;
+            if is_unchanged || open.opened_with == conninfo(&self.instance) {
+                (open.settings, open.postmaster) = (settings, postmaster);
+                return Ok(Rc::clone(&open.session));
+            }
         }
+        let conn = conninfo(&self.instance);
         *kept = None;
         // Said of a connection that is there: a server that is down or starts is asked in each cycle.
         let session = Rc::new(Session::open(&conn, &SessionOptions::short("heartbeat").untracked()).await?);
         info!("establishing a new patroni heartbeat connection to postgres");
         self.told_version.set(Some(session.version()));
-        *kept = Some((conn, Rc::clone(&session)));
+        *kept = Some(Heartbeat { session: Rc::clone(&session), opened_with: conn, settings, postmaster });
         Ok(session)
+    }
+
+    /// The end of the present session for monitoring.
+    #[must_use]
+    pub fn heartbeat_end(&self) -> Option<SessionEnd> {
+        self.heartbeat.try_lock().ok()?.as_ref().map(|open| open.session.end())
     }
 
     /// Runs a short statement on the session for monitoring; a broken session is forgotten.
@@ -115,7 +135,7 @@ impl LocalConnection {
     pub async fn forget_broken(&self, session: &Rc<Session>, error: Option<&SqlError>) {
         if error.is_some_and(|e| matches!(e.stage, Stage::Lost | Stage::TimedOut)) {
             let mut kept = self.heartbeat.lock().await;
-            if kept.as_ref().is_some_and(|(_, held)| Rc::ptr_eq(held, session)) {
+            if kept.as_ref().is_some_and(|open| Rc::ptr_eq(&open.session, session)) {
                 *kept = None;
             }
         }

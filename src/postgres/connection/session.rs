@@ -9,6 +9,7 @@ use super::wire::{Endpoint, endpoints};
 use crate::types::PgVersion;
 use std::cell::Cell;
 use std::future::Future;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -20,11 +21,30 @@ const GRACE: Duration = Duration::from_millis(500);
 /// How long a session that is no longer needed may take to say goodbye.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Tells any thread whether a session has ended. The default one never does.
+#[derive(Clone, Debug, Default)]
+pub struct SessionEnd(Option<Weak<()>>);
+
+impl SessionEnd {
+    /// Of a session that ends when this token is dropped.
+    #[must_use]
+    pub fn with(token: &Arc<()>) -> Self {
+        Self(Some(Arc::downgrade(token)))
+    }
+
+    /// Whether its connection is closed.
+    #[must_use]
+    pub fn has_come(&self) -> bool {
+        self.0.as_ref().is_some_and(|token| token.strong_count() == 0)
+    }
+}
+
 /// An open session. Dropping it closes it.
 pub struct Session {
     client: tokio_postgres::Client,
     tls: Tls,
     version: PgVersion,
+    end: SessionEnd,
     statement_timeout: Duration,
     /// Tells the driver to end: with a message at once, without (dropped) after a goodbye.
     closer: Cell<Option<oneshot::Sender<()>>>,
@@ -49,18 +69,24 @@ impl Session {
             }
             Err(last)
         };
-        let (client, closer, version) = match timeout(patience, connecting).await {
+        let (client, closer, version, end) = match timeout(patience, connecting).await {
             Ok(opened) => opened?,
             Err(_) => return Err(SqlError::new(Stage::Connect, "timeout expired")),
         };
         let closer = Cell::new(Some(closer));
-        Ok(Self { client, tls, version, statement_timeout: options.statement_timeout, closer })
+        Ok(Self { client, tls, version, end, statement_timeout: options.statement_timeout, closer })
     }
 
     /// `server_version` of the server.
     #[must_use]
     pub fn version(&self) -> PgVersion {
         self.version
+    }
+
+    /// Its end, for other threads.
+    #[must_use]
+    pub fn end(&self) -> SessionEnd {
+        self.end.clone()
     }
 
     /// Whether the session cannot be used any more.
@@ -143,7 +169,7 @@ impl Row {
     }
 }
 
-type Opened = (tokio_postgres::Client, oneshot::Sender<()>, PgVersion);
+type Opened = (tokio_postgres::Client, oneshot::Sender<()>, PgVersion, SessionEnd);
 
 async fn open_once(config: &tokio_postgres::Config, tls: &Tls) -> Result<Opened, SqlError> {
     let (client, connection) =
@@ -151,8 +177,13 @@ async fn open_once(config: &tokio_postgres::Config, tls: &Tls) -> Result<Opened,
     let version = connection.parameter("server_version").and_then(PgVersion::from_full);
     let version = version.ok_or_else(|| SqlError::new(Stage::Connect, "the server does not tell its version"))?;
     let (closer, closed) = oneshot::channel();
-    tokio::spawn(drive(connection, closed));
-    Ok((client, closer, version))
+    let token = Arc::new(());
+    let end = SessionEnd::with(&token);
+    tokio::spawn(async move {
+        drive(connection, closed).await;
+        drop(token);
+    });
+    Ok((client, closer, version, end))
 }
 
 /// Moves the messages of one connection until it ends or its session is dropped.
