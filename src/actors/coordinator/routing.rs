@@ -72,12 +72,13 @@ pub(super) fn route(command: &Command) -> Route {
 /// writes one try of it.
 pub(super) fn budget(command: &Command, global: &Global) -> Duration {
     match command {
-        Command::ReloadCluster | Command::AcquireLeader | Command::RenewLeader | Command::Initialize { .. } => {
-            global.retry_timeout
-        }
+        Command::ReloadCluster
+        | Command::AcquireLeader
+        | Command::RenewLeader
+        | Command::ReleaseLeader { .. }
+        | Command::Initialize { .. } => global.retry_timeout,
         Command::TouchMember(_)
         | Command::WriteStatus(_)
-        | Command::ReleaseLeader { .. }
         | Command::CancelInitialize
         | Command::WriteConfig { .. }
         | Command::WriteFailover { .. }
@@ -142,6 +143,7 @@ mod tests {
         for seconds in [3, 10, 100] {
             let global = Global { retry_timeout: Duration::from_secs(seconds), ..Global::default() };
             assert_eq!(budget(&command, &global), Duration::from_millis(4_200));
+            assert_eq!(budget(&Command::ReleaseLeader { optime: None }, &global), global.retry_timeout);
             assert_eq!(budget(&Command::ReloadCluster, &global), global.retry_timeout);
         }
     }
