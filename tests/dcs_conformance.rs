@@ -15,6 +15,8 @@ mod consul;
 mod etcd;
 #[path = "dcs_conformance/etcd2.rs"]
 mod etcd2;
+#[path = "dcs_conformance/etcd_cache.rs"]
+mod etcd_cache;
 #[path = "dcs_conformance/etcd_faults.rs"]
 mod etcd_faults;
 #[path = "dcs_conformance/etcd_renewal.rs"]

@@ -41,7 +41,7 @@ async fn goes_on(dcs: &dyn Dcs, revision: Revision) {
 async fn held(dcs: &dyn Dcs) -> Revision {
     dcs.renew_leader(BUDGET).await.unwrap();
     dcs.touch_member(&data("x"), BUDGET).await.unwrap();
-    let leader = dcs.load(BUDGET).await.unwrap().leader.unwrap();
+    let leader = dcs.load_now(BUDGET).await.unwrap().leader.unwrap();
     assert!(leader.own_session, "{leader:?}");
     leader.revision
 }
@@ -58,7 +58,7 @@ async fn pass(time: Duration) {
 /// All connections end, and new ones are made.
 async fn reconnected(server: &mut Server, dcs: &dyn Dcs) {
     server.kill();
-    assert!(dcs.load(Duration::from_millis(500)).await.is_err());
+    assert!(dcs.load_now(Duration::from_millis(500)).await.is_err());
     server.restart().await;
     let_in(dcs).await;
 }
@@ -75,7 +75,7 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     let login = |user: &str, password: &str| with_login(&[server.host()], user, password);
     let dcs = member("a", login("one", "old"));
     dcs.acquire_leader(BUDGET).await.unwrap();
-    let revision = dcs.load(BUDGET).await.unwrap().leader.unwrap().revision;
+    let revision = dcs.load_now(BUDGET).await.unwrap().leader.unwrap().revision;
     // Opens the watch, which goes on over all that follows.
     assert!(tokio::time::timeout(Duration::from_millis(200), dcs.changed()).await.is_err());
 
@@ -112,7 +112,7 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     pass(TTL / 5).await;
     goes_on(&*dcs, revision).await;
     root.user_delete("two").await.unwrap();
-    let refused = dcs.load(Duration::from_secs(3)).await;
+    let refused = dcs.load_now(Duration::from_secs(3)).await;
     assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
 }
 
@@ -207,7 +207,7 @@ async fn renewed_certificates_are_taken_up() {
     // Nobody may think of a reload until the old ones have run out.
     client_certificate(dir.path(), "four");
     server.kill();
-    assert!(dcs.load(Duration::from_millis(500)).await.is_err());
+    assert!(dcs.load_now(Duration::from_millis(500)).await.is_err());
     server.restart().await;
     // While etcd elects a leader nothing new is taken up, and the old ones are used once more.
     root("get /service");

@@ -74,6 +74,7 @@ impl Handler<DynamicApplied> for Coordinator {
         // Also when it comes late: settings are in force when they are in force.
         self.config_applied = self.config_offered.clone();
         self.dynamic = msg.dynamic;
+        self.me = None;
         self.settings = msg.settings.clone();
         self.publisher.settings(msg.settings);
         self.shorten_lease();
@@ -197,6 +198,7 @@ impl Handler<SettingsChanged> for Coordinator {
 
     fn handle(&mut self, msg: SettingsChanged, ctx: &mut Self::Context) {
         self.settings = msg.0.clone();
+        self.me = None;
         self.publisher.settings(msg.0);
         self.shorten_lease();
         self.handle(Wake::Request, ctx);

@@ -14,9 +14,12 @@ fn primary(mut report: ServerReport) -> ServerReport {
 fn questions_of_a_primary_end_before_its_lease_and_those_of_a_standby_have_their_time() {
     use crate::config::settings::SynchronousMode::{Off, On};
     // An asynchronous primary has to know soon that a store which was quick is not.
-    for (primary_runs, mode, read, renewal) in
-        [(true, On, 2_500, 5_000), (true, Off, 1_000, 5_000), (false, Off, 10_000, 10_000)]
-    {
+    for (primary_runs, mode, took, read, renewal) in [
+        (true, On, 0, 2_500, 5_000),
+        (true, Off, 0, 1_000, 1_000),
+        (true, Off, 300, 1_000, 5_000),
+        (false, Off, 0, 10_000, 10_000),
+    ] {
         on_paused_clock(async move {
             let mut rig = rig_of(leader, Box::new(NoFence), settings(|s| s.global.synchronous_mode = mode));
             if primary_runs {
@@ -25,7 +28,8 @@ fn questions_of_a_primary_end_before_its_lease_and_those_of_a_standby_have_their
             rig.gather().await;
             let renew = rig.command().await;
             assert_eq!(renew.budget, Duration::from_secs(10), "no lease is at stake yet");
-            answer(&renew, Outcome::leased(rig.clock.mono() + Duration::from_secs(20)));
+            let until = rig.clock.mono() + Duration::from_secs(20);
+            answer(&renew, Outcome::Leased { until, took: Duration::from_millis(took) });
             for _ in 0..2 {
                 let command = rig.command().await;
                 answer(&command, Outcome::Ok);

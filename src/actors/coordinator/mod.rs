@@ -150,6 +150,10 @@ pub struct Coordinator {
     store_silent: bool,
     /// The store answered the last cycle at once.
     store_was_quick: bool,
+    /// The same for the last renewal. A read that a watch has answered says nothing of the store.
+    renewal_was_quick: bool,
+    /// Kept while this postmaster answers and the settings stay, because making it reads files.
+    me: Option<(Postmaster, crate::ha::Me)>,
     /// The server accepts writes, or may do so soon.
     may_write: bool,
     /// The primary without a store that called last.
@@ -208,6 +212,8 @@ impl Coordinator {
             fenced_in: false,
             store_silent: false,
             store_was_quick: false,
+            renewal_was_quick: false,
+            me: None,
             may_write: false,
             caller: None,
             position: None,

@@ -105,7 +105,10 @@ impl Coordinator {
         let usual = budget(command, &self.settings.global);
         match (route(command), command) {
             (Route::Store, Command::RenewLeader) => {
-                lease_budget::for_renewal(usual, self.lease_left(self.clock.mono()))
+                let now = self.clock.mono();
+                let glance = self.renewal_was_quick && self.has_to_know_soon(now);
+                let usual = if glance { usual.min(lease_budget::GLANCE) } else { usual };
+                lease_budget::for_renewal(usual, self.lease_left(now))
             }
             (_, Command::CallFailsafe { .. }) => {
                 lease_budget::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
@@ -185,7 +188,7 @@ impl Coordinator {
             cycle: number,
             now: self.clock.mono(),
             wall: self.clock.wall(),
-            me: Me { api_url: self.api_url.clone(), ..me(&self.settings, &self.dynamic) },
+            me: self.me(status.is_some()),
             global: self.settings.global.clone(),
             cluster,
             server,
@@ -198,6 +201,15 @@ impl Coordinator {
             done: Vec::new(),
         };
         self.ask_rules(Box::new(view), ctx);
+    }
+
+    fn me(&mut self, server_answers: bool) -> Me {
+        let running = self.postmaster.filter(|_| server_answers);
+        let kept = self.me.take().filter(|(postmaster, _)| Some(*postmaster) == running);
+        let me = kept.map_or_else(|| me(&self.settings, &self.dynamic), |(_, me)| me);
+        let shown = Me { api_url: self.api_url.clone(), ..me.clone() };
+        self.me = running.map(|postmaster| (postmaster, me));
+        shown
     }
 
     /// Looks at the server beside the questions of the open cycle, which may be waiting for a silent store: the fence
@@ -303,6 +315,10 @@ impl Coordinator {
             Outcome::Cluster(cluster) => Some(cluster.clone()),
             _ => None,
         };
+        if matches!(cycle.awaited(index), Some(Command::RenewLeader)) {
+            self.renewal_was_quick = matches!(outcome, Outcome::Leased { took, .. } if took < lease_budget::QUICK);
+            self.store_was_quick &= matches!(outcome, Outcome::Leased { .. });
+        }
         let progress = cycle.outcome(index, outcome);
         if progress == Progress::Stray {
             metrics::counter!(own_metrics::LATE_ANSWERS).increment(1);

@@ -1,6 +1,7 @@
 //! Requests with rotation of endpoints, retries, logins and deadlines.
 
 use super::accesses::Accesses;
+use super::cache::Cache;
 use super::discovery::Discovery;
 use super::error::Failure;
 use crate::clock::Clock;
@@ -73,12 +74,14 @@ struct Known {
 
 pub(super) struct Caller {
     accesses: Accesses,
+    /// Here, because every request that fails clears it.
+    cache: Mutex<Cache>,
     clock: Clock,
     rotation: Mutex<Rotation>,
     known: Mutex<HashMap<String, Known>>,
     guard: Mutex<TermGuard>,
     discovery: Option<Discovery>,
-    /// Rung when an endpoint was left, and once a cycle.
+    /// Rung when an endpoint has answered or was left.
     bell: tokio::sync::Notify,
     /// What the servers have said of themselves.
     server: Mutex<Option<StoreServer>>,
@@ -103,9 +106,16 @@ struct Course {
 }
 
 impl Caller {
-    pub(super) fn new(accesses: Accesses, clock: Clock, rotation: Rotation, discovery: Option<Discovery>) -> Self {
+    pub(super) fn new(
+        accesses: Accesses,
+        cache: Cache,
+        clock: Clock,
+        rotation: Rotation,
+        discovery: Option<Discovery>,
+    ) -> Self {
         Self {
             accesses,
+            cache: Mutex::new(cache),
             clock,
             rotation: Mutex::new(rotation),
             known: Mutex::default(),
@@ -139,6 +149,10 @@ impl Caller {
     /// What is known of the servers.
     pub(super) fn known_server(&self) -> MutexGuard<'_, Option<StoreServer>> {
         locked(&self.server)
+    }
+
+    pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {
+        locked(&self.cache)
     }
 
     pub(super) fn rotation(&self) -> MutexGuard<'_, Rotation> {
@@ -176,8 +190,9 @@ impl Caller {
             let Some(endpoint) = self.rotation().current().map(str::to_owned) else {
                 return Err(CallError::Dcs(DcsError::Unreachable("etcd3: no host is known".to_owned())));
             };
-            match self.one_try(&endpoint, time, &request, &mut course).await {
+            match self.one_try(&endpoint, time, &request, &mut course).await.inspect_err(|_| self.cache().clear()) {
                 Ok(reply) => {
+                    self.ring();
                     if course.first_failed.is_some_and(|failed| failed != endpoint) {
                         tracing::info!("Selected new etcd server {endpoint}");
                     }
@@ -310,7 +325,7 @@ impl Caller {
     }
 
     /// Ends the waits of [`Self::rung`].
-    pub(super) fn ring(&self) {
+    fn ring(&self) {
         self.bell.notify_waiters();
     }
 

@@ -270,7 +270,8 @@ mod tests {
         let records = Discovery { name_servers: Box::new(move || Ok(vec![server])), ..discovery(None) };
         let configured = Rotation::new(vec!["http://configured:1".into()], 0);
         let accesses = crate::dcs::etcd3::accesses::Accesses::new(access, "/leader".to_owned());
-        let caller = Caller::new(accesses, clock, configured, Some(records));
+        let cache = crate::dcs::etcd3::Cache::new(crate::cluster::Keys::new("s", "c"));
+        let caller = Caller::new(accesses, cache, clock, configured, Some(records));
         let fails = |_| async { Err::<etcd_client::GetResponse, _>(etcd_client::Error::InvalidArgs("no".into())) };
         for _ in 0..2 {
             let end = caller.call(Effect::Read, Patience::OneRound, Duration::from_secs(4), fails).await;

@@ -56,7 +56,10 @@ impl Etcd3Store {
             match holder {
                 Holder::Us if proven => return Ok(held.lease()),
                 Holder::Us => {}
-                Holder::Other(other) => return Err(held_by(&other)),
+                Holder::Other(other) => {
+                    self.caller.cache().clear();
+                    return Err(held_by(&other));
+                }
                 Holder::Unbound(version) => match self.rebind_leader(name, version, &held, left()).await {
                     Ok(true) if proven => return Ok(held.lease()),
                     Ok(_) => {}

@@ -1,6 +1,7 @@
 //! etcd by its version 3 API.
 
 mod accesses;
+mod cache;
 mod caller;
 mod channel;
 mod discovery;
@@ -24,17 +25,18 @@ use crate::net::Names;
 use crate::types::Mono;
 use accesses::Accesses;
 use async_trait::async_trait;
+use cache::{Cache, Item};
 use caller::Caller;
 pub(super) use discovery::Discovery;
 use endpoint::Access;
-use etcd_client::{Client, GetOptions, KeyValue};
+use etcd_client::{Client, GetOptions};
 use lock::plain;
 use session::Session;
 pub use settings::{EtcdSettings, KIND};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use watch::Watcher;
-use write::{revision_of, version};
+use write::{item, revision_of};
 
 /// The etcd cluster is asked for its members and its version anew after this (DCS-12).
 const LOOK_AROUND_EVERY: Duration = Duration::from_secs(300);
@@ -83,7 +85,13 @@ impl Etcd3Store {
         // Members begin at different hosts.
         let start = name.unwrap_or_default().bytes().map(usize::from).sum();
         Ok(Self {
-            caller: Arc::new(Caller::new(accesses, clock, Rotation::new(hosts, start), discovery)),
+            caller: Arc::new(Caller::new(
+                accesses,
+                Cache::new(keys.clone()),
+                clock,
+                Rotation::new(hosts, start),
+                discovery,
+            )),
             session: Session::new(place.ttl),
             seen: Mutex::default(),
             watcher: Watcher::new(keys.prefix()),
@@ -94,14 +102,13 @@ impl Etcd3Store {
         })
     }
 
-    fn entry(&self, kv: &KeyValue) -> Entry {
-        let lease = self.session.id();
-        Entry {
-            key: String::from_utf8_lossy(kv.key()).into_owned(),
-            value: kv.value().to_vec(),
-            revision: version(kv.mod_revision()),
-            own_session: lease != 0 && kv.lease() == lease,
-        }
+    fn entry(&self, item: Item) -> Entry {
+        let own_session = item.lease != 0 && item.lease == self.session.id();
+        Entry { key: item.key, value: item.value, revision: Revision(item.revision), own_session }
+    }
+
+    fn entries(&self, items: &[Item]) -> Vec<Entry> {
+        items.iter().map(|item| self.entry(item.clone())).collect()
     }
 
     /// Asks the etcd cluster for its members and its version, beside everything else, when it is time.
@@ -143,17 +150,31 @@ async fn find_members(caller: &Caller) {
 #[async_trait]
 impl KeyValueStore for Etcd3Store {
     async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+        let now = self.caller.clock().mono();
+        if self.session.allows_cached_reads(now)
+            && let Some(items) = self.caller.cache().items(now)
+        {
+            return Ok(self.entries(items));
+        }
+        self.read_now(budget).await
+    }
+
+    async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
         let prefix = self.keys.prefix();
+        let generation = self.caller.cache().generation();
         let before = locked(&self.seen).revision();
         let request = |mut client: Client| {
             let prefix = prefix.clone();
             async move { client.get(prefix, Some(GetOptions::new().with_prefix())).await }
         };
         let reply = self.caller.call(Effect::Read, Patience::Budget, budget, request).await.map_err(plain)?;
-        locked(&self.seen).note_read(before, revision_of(reply.response.header()));
-        self.caller.ring();
+        let revision = revision_of(reply.response.header());
+        locked(&self.seen).note_read(before, revision);
         self.look_around();
-        Ok(reply.response.kvs().iter().map(|kv| self.entry(kv)).collect())
+        let items: Vec<Item> = reply.response.kvs().iter().map(item).collect();
+        let entries = self.entries(&items);
+        self.caller.cache().fill(generation, items, revision, reply.sent);
+        Ok(entries)
     }
 
     async fn put(
@@ -203,7 +224,7 @@ impl KeyValueStore for Etcd3Store {
 
     async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
         let reply = self.read_lock(Patience::OneRound, budget).await?;
-        Ok(reply.response.kvs().first().map(|kv| self.entry(kv)))
+        Ok(reply.response.kvs().first().map(|kv| self.entry(item(kv))))
     }
 
     async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {

@@ -4,6 +4,7 @@ use super::caller::{CallError, Caller, Reply};
 use crate::dcs::failover::{Effect, Patience};
 use crate::dcs::{DcsError, Lease};
 use crate::types::Mono;
+use crate::types::lease::USUAL_MIN_TTL;
 use etcd_client::Error;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -64,6 +65,13 @@ impl Session {
 
     pub(super) fn id(&self) -> i64 {
         self.id.load(Ordering::Acquire)
+    }
+
+    /// Whether a cycle may go by the cache. A member that was suspended has not heard what became of its keys. A short lease has no
+    /// time for a renewal that fails and then a read that does.
+    pub(super) fn allows_cached_reads(&self, now: Mono) -> bool {
+        let is_safe = |held: &Held| held.ttl >= USUAL_MIN_TTL && now.since(held.renewed) < held.ttl * 2 / 3;
+        self.held.try_lock().is_ok_and(|held| held.as_ref().is_some_and(is_safe))
     }
 
     /// The next keep-alive grants a lease of this length instead. The old one is left to expire: keys that are still

@@ -1,9 +1,10 @@
-//! The watch on all keys of the cluster: it only wakes, what changed is then read anew.
+//! The watch on all keys of the cluster: it wakes the agent and keeps the cache up to date.
 
+use super::cache::Item;
 use super::caller::Caller;
 use super::endpoint::Access;
 use super::error::Failure;
-use super::write::version;
+use super::write::{item, version};
 use crate::dcs::key_value::{IsNews, Seen};
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
@@ -19,7 +20,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// A server that has been silent for so long is asked for a sign of life, and left when it gives none in time: a watch has
-/// no other way to notice that its server is gone. Cycles read often enough, as a rule, so that nothing has to be asked.
+/// no other way to notice that its server is gone. Cycles renew the lease often enough, as a rule, so that nothing has to be asked.
 const PROBE_AFTER: Duration = Duration::from_secs(12);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -78,6 +79,7 @@ impl Watcher {
                 // Revisions of the former store mean nothing in this one.
                 state.open = None;
                 (state.next, state.replaced) = (0, replaced);
+                caller.cache().reset();
             }
             let alarm = state.alarm.get_or_insert_with(|| Alarm::new(caller.clock().clone())).clone();
             let Some(open) = state.open.as_mut() else {
@@ -115,7 +117,10 @@ impl Watcher {
                 }
                 Turn::Message(Ok(Some(message))) => {
                     caller.heard(&open.endpoint);
-                    if take(&mut state, message.events(), &locked(seen), is_news) {
+                    let events: Vec<_> = message.events().iter().filter_map(change_of).collect();
+                    let news = take(&mut state, &events, &locked(seen), is_news);
+                    caller.cache().apply(events);
+                    if news {
                         return;
                     }
                     false
@@ -154,6 +159,7 @@ impl Watcher {
 
     /// Opens the watch. `true`: it was broken before, so there may be news.
     async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Seen>) -> bool {
+        caller.cache().set_watched(false);
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
         }
@@ -173,6 +179,8 @@ impl Watcher {
         let error = match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(stream)) => {
                 caller.heard(&endpoint);
+                // Without a first revision it is not known from when on it reports.
+                caller.cache().set_watched(start > 0);
                 state.open = Some(Open { endpoint, connection, stream, access });
                 return std::mem::take(&mut state.broken);
             }
@@ -196,21 +204,23 @@ impl Watcher {
     }
 }
 
+fn change_of(event: &Event) -> Option<(Change, Item)> {
+    let kv = event.kv()?;
+    let change = match event.event_type() {
+        EventType::Delete => Change::Deleted,
+        EventType::Put if kv.create_revision() == kv.mod_revision() => Change::Created,
+        EventType::Put => Change::Modified,
+    };
+    Some((change, item(kv)))
+}
+
 /// Whether any of the events is news.
-fn take(state: &mut State, events: &[Event], seen: &Seen, is_news: IsNews<'_>) -> bool {
+fn take(state: &mut State, events: &[(Change, Item)], seen: &Seen, is_news: IsNews<'_>) -> bool {
     state.pause = Duration::ZERO;
     let mut news = false;
-    for event in events {
-        let Some(kv) = event.kv() else { continue };
-        let revision = version(kv.mod_revision()).0;
-        state.next = state.next.max(revision + 1);
-        let change = match event.event_type() {
-            EventType::Delete => Change::Deleted,
-            EventType::Put if kv.create_revision() == kv.mod_revision() => Change::Created,
-            EventType::Put => Change::Modified,
-        };
-        let key = String::from_utf8_lossy(kv.key());
-        news |= seen.is_news(revision) && is_news(&key, change);
+    for (change, item) in events {
+        state.next = state.next.max(item.revision + 1);
+        news |= seen.is_news(item.revision) && is_news(&item.key, *change);
     }
     news
 }

@@ -1,6 +1,7 @@
 //! Writing keys, with and without conditions.
 
 use super::Etcd3Store;
+use super::cache::Item;
 use super::caller::{CallError, Reply};
 use super::lock::{found, not_done, plain};
 use super::session::KeepAlive;
@@ -8,7 +9,9 @@ use crate::cluster::Revision;
 use crate::dcs::failover::{Effect, Patience};
 use crate::dcs::key_value::{Expect, changed_by_other, refused_write};
 use crate::dcs::{DcsError, countdown, locked};
-use etcd_client::{Client, Compare, CompareOp, DeleteOptions, PutOptions, ResponseHeader, Txn, TxnOp, TxnResponse};
+use etcd_client::{
+    Client, Compare, CompareOp, DeleteOptions, KeyValue, PutOptions, ResponseHeader, Txn, TxnOp, TxnResponse,
+};
 use std::time::Duration;
 
 impl Etcd3Store {
@@ -24,7 +27,11 @@ impl Etcd3Store {
         };
         let reply = self.caller.call(Effect::Write, patience, budget, request).await?;
         if reply.response.succeeded() {
-            locked(&self.seen).note_own(revision_of(reply.response.header()));
+            let revision = revision_of(reply.response.header());
+            locked(&self.seen).note_own(revision);
+            self.caller.cache().note_write(revision);
+        } else {
+            self.caller.cache().clear();
         }
         Ok(reply)
     }
@@ -123,6 +130,15 @@ impl Etcd3Store {
             }
         }
         Err(DcsError::Unreachable("Our lease disappeared from Etcd again".to_owned()))
+    }
+}
+
+pub(super) fn item(kv: &KeyValue) -> Item {
+    Item {
+        key: String::from_utf8_lossy(kv.key()).into_owned(),
+        value: kv.value().to_vec(),
+        revision: version(kv.mod_revision()).0,
+        lease: kv.lease(),
     }
 }
 

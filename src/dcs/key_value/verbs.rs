@@ -246,7 +246,7 @@ impl Dcs for KeyValueDcs {
         }
         let left = countdown(&self.clock, budget);
         // A leader key that is still bound to the session would vanish with it.
-        let ended = match self.load(left()).await {
+        let ended = match self.load_now(left()).await {
             Ok(cluster) if cluster.leader.as_ref().is_some_and(|leader| leader.own_session) => {
                 return tracing::info!("The session holds the leader key still and is left to expire");
             }

@@ -4,6 +4,7 @@
 use super::values::readable;
 use crate::types::PgVersion;
 use crate::types::quantity::{parse_bool, parse_int, parse_real};
+use std::sync::LazyLock;
 
 const TEXT: &str = include_str!("catalogue.txt");
 /// A rule that holds for this major holds for later ones, too.
@@ -130,10 +131,19 @@ fn lines_of(name: &str) -> impl Iterator<Item = Line> {
             rule: words.next()?,
         })
     };
-    TEXT.lines().filter_map(move |line| {
-        let (known, rest) = line.split_once(' ')?;
-        if known.eq_ignore_ascii_case(name) { parse(rest) } else { None }
-    })
+    // A standby looks its recovery parameters up in each cycle.
+    static BY_NAME: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
+        let mut lines: Vec<_> = TEXT.lines().filter_map(|line| line.split_once(' ')).collect();
+        lines.sort_by(|a, b| compare_names(a.0, b.0));
+        lines
+    });
+    let first = BY_NAME.partition_point(|(known, _)| compare_names(known, name).is_lt());
+    let named = BY_NAME[first..].iter().take_while(move |(known, _)| known.eq_ignore_ascii_case(name));
+    named.filter_map(move |(_, rest)| parse(rest))
+}
+
+fn compare_names(a: &str, b: &str) -> std::cmp::Ordering {
+    a.bytes().map(|byte| byte.to_ascii_lowercase()).cmp(b.bytes().map(|byte| byte.to_ascii_lowercase()))
 }
 
 fn rule(name: &str, version: PgVersion) -> Option<&'static str> {

@@ -1,0 +1,156 @@
+//! The keys as they were read last, kept up to date by the watch, so that a quiet cycle needs no read.
+//!
+//! Only the positions that members publish are taken from the watch. Any other change, and any doubt, empties the cache. So every
+//! decision on who leads rests on a read to which a majority has consented.
+
+use crate::cluster::Keys;
+use crate::dcs::wake::Change;
+use crate::types::Mono;
+use std::time::Duration;
+
+/// Bounds the harm of a watch that loses events on a connection that works.
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// A key as etcd has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Item {
+    pub key: String,
+    pub value: Vec<u8>,
+    pub revision: u64,
+    pub lease: i64,
+}
+
+struct Contents {
+    items: Vec<Item>,
+    /// They are complete up to this revision.
+    revision: u64,
+    read_at: Mono,
+}
+
+pub(super) struct Cache {
+    keys: Keys,
+    contents: Option<Contents>,
+    is_watched: bool,
+    /// Counts the doubts, so that a read from before one is not kept.
+    generation: u64,
+    /// Contents before this revision lack something that this member has read or written.
+    needed: u64,
+    last_event: u64,
+}
+
+impl Cache {
+    pub(super) fn new(keys: Keys) -> Self {
+        Self { keys, contents: None, is_watched: false, generation: 0, needed: 0, last_event: 0 }
+    }
+
+    pub(super) fn items(&self, now: Mono) -> Option<&[Item]> {
+        let contents = self.contents.as_ref()?;
+        (contents.revision >= self.needed && now.since(contents.read_at) < MAX_AGE).then_some(&contents.items)
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Keeps a read that was sent in `generation`.
+    pub(super) fn fill(&mut self, generation: u64, items: Vec<Item>, revision: u64, read_at: Mono) {
+        let leader = self.keys.key("leader");
+        let is_current = self.is_watched && generation == self.generation && revision >= self.last_event;
+        let is_led = items.iter().any(|item| item.key == leader);
+        self.needed = self.needed.max(revision);
+        self.contents = (is_current && is_led).then_some(Contents { items, revision, read_at });
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.contents = None;
+        self.generation += 1;
+    }
+
+    /// The store was restored or made anew: its revisions begin again.
+    pub(super) fn reset(&mut self) {
+        self.clear();
+        (self.needed, self.last_event) = (0, 0);
+    }
+
+    pub(super) fn set_watched(&mut self, is_watched: bool) {
+        self.clear();
+        self.is_watched = is_watched;
+    }
+
+    pub(super) fn note_write(&mut self, revision: u64) {
+        self.needed = self.needed.max(revision);
+    }
+
+    /// Applies the events of one message. Those of a transaction share their revision and come together.
+    pub(super) fn apply(&mut self, events: Vec<(Change, Item)>) {
+        let known = self.contents.as_ref().map_or(0, |contents| contents.revision);
+        for (change, item) in events {
+            self.last_event = self.last_event.max(item.revision);
+            let Some(contents) = self.contents.as_mut().filter(|_| item.revision > known) else { continue };
+            let is_position = item.key == self.keys.key("status") || item.key.starts_with(&self.keys.key("members/"));
+            match contents.items.iter_mut().find(|old| old.key == item.key) {
+                Some(old) if is_position && change == Change::Modified => {
+                    contents.revision = item.revision;
+                    *old = item;
+                }
+                _ => self.contents = None,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Change::{Created, Deleted, Modified};
+
+    fn item(name: &str, revision: u64) -> Item {
+        Item { key: format!("/s/c/{name}"), value: Vec::new(), revision, lease: 0 }
+    }
+
+    fn read(cache: &mut Cache, generation: u64, revision: u64) {
+        let items = ["leader", "status", "members/a"].map(|name| item(name, 1));
+        cache.fill(generation, items.into(), revision, Mono::default());
+    }
+
+    fn event(cache: &mut Cache, change: Change, name: &str, revision: u64) {
+        cache.apply(vec![(change, item(name, revision))]);
+    }
+
+    /// The revisions of the keys after a read at revision 5 and these steps.
+    fn after(steps: &[fn(&mut Cache)]) -> Option<Vec<u64>> {
+        let mut cache = Cache::new(Keys::new("s", "c"));
+        cache.set_watched(true);
+        read(&mut cache, 1, 5);
+        steps.iter().for_each(|step| step(&mut cache));
+        assert_eq!(cache.items(Mono(MAX_AGE)), None);
+        cache.items(Mono::default()).map(|items| items.iter().map(|item| item.revision).collect())
+    }
+
+    #[test]
+    fn positions_come_from_the_watch() {
+        assert_eq!(after(&[|c| event(c, Deleted, "leader", 5)]), Some(vec![1, 1, 1]));
+        assert_eq!(after(&[|c| c.note_write(6), |c| event(c, Modified, "status", 6)]), Some(vec![1, 6, 1]));
+        let together: fn(&mut Cache) = |c| c.apply(["status", "members/a"].map(|n| (Modified, item(n, 6))).into());
+        assert_eq!(after(&[together]), Some(vec![1, 6, 6]));
+        assert_eq!(after(&[Cache::reset, |c| read(c, 2, 2)]), Some(vec![1, 1, 1]));
+    }
+
+    #[test]
+    fn anything_else_needs_a_read() {
+        assert_eq!(after(&[|c| event(c, Modified, "leader", 6)]), None);
+        assert_eq!(after(&[|c| event(c, Deleted, "members/a", 6)]), None);
+        assert_eq!(after(&[|c| event(c, Created, "members/b", 6)]), None);
+        assert_eq!(after(&[|c| c.note_write(6)]), None);
+        assert_eq!(after(&[|c| c.fill(1, vec![item("status", 1)], 6, Mono::default())]), None);
+        assert_eq!(after(&[|c| c.set_watched(false), |c| read(c, 2, 6)]), None);
+    }
+
+    #[test]
+    fn a_read_that_was_overtaken_is_not_kept() {
+        assert_eq!(after(&[Cache::clear, |c| read(c, 1, 6)]), None);
+        assert_eq!(after(&[|c| read(c, 1, 4)]), None);
+        let later: fn(&mut Cache) = |c| event(c, Modified, "status", 8);
+        assert_eq!(after(&[|c| event(c, Deleted, "leader", 7), |c| read(c, 1, 6), later]), None);
+    }
+}

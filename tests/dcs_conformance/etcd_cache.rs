@@ -1,0 +1,69 @@
+//! When a member of an etcd v3 cluster reads the store, and when its watch answers for it.
+
+use crate::bench::{BUDGET, data, soon};
+use crate::etcd::{Server, settings, store};
+use crate::proxy::Proxy;
+use patroni::clock::Clock;
+use patroni::dcs::{Dcs, connect};
+use std::sync::Arc;
+use std::time::Duration;
+
+const BRIEF: Duration = Duration::from_millis(500);
+
+/// A leader whose watch is open, and that has read the store since.
+async fn leader(proxy: &Proxy, other: &dyn Dcs, ttl: u64) -> Arc<dyn Dcs> {
+    let dcs = member(proxy.host(), "a", ttl);
+    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.load(BUDGET).await.unwrap();
+    other.touch_member(&data("first"), BUDGET).await.unwrap();
+    soon(dcs.changed()).await;
+    let watching = Arc::clone(&dcs);
+    tokio::spawn(async move {
+        loop {
+            watching.changed().await;
+        }
+    });
+    dcs.load(BUDGET).await.unwrap();
+    dcs
+}
+
+fn member(host: String, name: &str, ttl: u64) -> Arc<dyn Dcs> {
+    let mut etcd = store(&[host]);
+    etcd.use_proxies = true;
+    let mut settings = settings("demo", name, etcd);
+    settings.global.ttl = Duration::from_secs(ttl);
+    connect(&settings, Clock::system()).unwrap()
+}
+
+#[tokio::test]
+async fn a_quiet_cycle_needs_no_read_until_a_request_fails() {
+    for (ttl, is_cached) in [(60, true), (19, false)] {
+        let Some(server) = Server::start(&[]).await else { return };
+        let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
+        let dcs = leader(&proxy, &*other, ttl).await;
+        other.touch_member(&data("second"), BUDGET).await.unwrap();
+        soon(async {
+            while dcs.load(BUDGET).await.unwrap().member("b").unwrap().data.api_url.as_deref() != Some("second") {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+        proxy.swallow(true);
+        assert_eq!(dcs.load(BRIEF).await.is_ok(), is_cached);
+        assert!(dcs.renew_leader(BRIEF).await.is_err());
+        assert!(dcs.load(BRIEF).await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_member_reads_what_it_has_written() {
+    let Some(server) = Server::start(&[]).await else { return };
+    let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
+    let dcs = leader(&proxy, &*other, 60).await;
+    for round in 0..50 {
+        dcs.touch_member(&data(&round.to_string()), BUDGET).await.unwrap();
+        assert_eq!(dcs.load(BUDGET).await.unwrap().member("a").unwrap().data.api_url, Some(round.to_string()));
+    }
+    dcs.release_leader(BUDGET).await.unwrap();
+    assert!(dcs.load(BUDGET).await.unwrap().is_unlocked());
+}
