@@ -1,6 +1,8 @@
 //! How often a healthy primary steps down while etcd and its own server stall now and then. A measurement:
 //!
 //!     PATRONI_FAULTS_TTL=3 PATRONI_FAULTS_MINUTES=60 cargo test --test faults soak -- --ignored --nocapture
+//!
+//! `PATRONI_FAULTS_FAILSAFE=1` turns `failsafe_mode` on.
 
 use super::cluster::{Cluster, Make, Mode};
 use super::store;
@@ -40,7 +42,9 @@ const DISTURBANCES: [Disturbance; 4] = [
 #[ignore = "a measurement of an hour"]
 fn step_downs_of_a_healthy_primary() {
     let minutes = std::env::var("PATRONI_FAULTS_MINUTES").map_or(60, |text| text.parse().unwrap());
-    let Some(mut cluster) = Cluster::start("faults-soak", Make::ours(Mode::Asynchronous)) else { return };
+    let make =
+        Make { failsafe: std::env::var_os("PATRONI_FAULTS_FAILSAFE").is_some(), ..Make::ours(Mode::Asynchronous) };
+    let Some(mut cluster) = Cluster::start("faults-soak", make) else { return };
     let mut step_downs = DISTURBANCES.map(|(name, _)| (name, 0));
     for minute in 1..=minutes {
         for ((_, disturb), (_, count)) in DISTURBANCES.iter().zip(&mut step_downs) {
