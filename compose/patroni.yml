@@ -3,7 +3,7 @@
 scope: demo
 bootstrap:
   dcs:
-    # Quick ones: who is lost without a word is replaced after `ttl`, and 20 s is the least.
+    # Quick ones: who is lost without a word is replaced after `ttl`, and 20 s is the least without `short_leases`.
     ttl: 20
     loop_wait: 2
     retry_timeout: 3
