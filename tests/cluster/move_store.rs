@@ -94,3 +94,21 @@ fn to_etcd3_back_and_to_raft_without_a_restart() {
     cluster.switch_over_by_ctl(&switchover, || cluster.nodes[1].is_writable());
     cluster.wait("the other member to accept writes", 30, || cluster.writable() == [1]);
 }
+
+// rows: CFG-04
+#[test]
+fn an_agent_that_is_stopped_waits_for_a_slow_disk_to_save_the_pause() {
+    let Some(mut cluster) = Cluster::with_members("move-slow", 1) else { return };
+    let cache = cluster.nodes[0].data_dir.join("patroni.dynamic.json");
+    cluster.wait("the first save", 30, || cache.exists());
+    // A pipe in the place of the temporary file: opening it blocks until it is read, and then the save fails once.
+    let pipe = format!("{}.{}", cache.display(), cluster.nodes[0].agent.pid());
+    assert_eq!(shell(&cluster.dir, &format!("mkfifo -m 666 {pipe}")).0, 0);
+    set_pause(&cluster, true);
+    cluster.nodes[0].agent.signal("TERM");
+    cluster.wait("the last cycle", 30, || cluster.nodes[0].log().contains("due paused state"));
+    shell(&cluster.dir, &format!("sleep 1; timeout 5 cat {pipe}"));
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    let saved: Value = serde_json::from_slice(&std::fs::read(&cache).unwrap()).unwrap();
+    assert_eq!(saved["pause"], true, "{}", cluster.logs());
+}

@@ -8,6 +8,7 @@ use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler,
 use serde_json::{Map, Value};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// The layers of the configuration. Errors are texts for the log; after an error the former state holds.
 pub trait ConfigSource: Send {
@@ -72,6 +73,11 @@ pub struct ReloadLocal;
 #[rtype(result = "()")]
 pub struct DataDirSeen;
 
+/// Answers when all work that was asked for before is done.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Flush(pub oneshot::Sender<()>);
+
 /// Who is told of other settings.
 #[derive(Clone, Default, Message)]
 #[rtype(result = "()")]
@@ -99,6 +105,7 @@ enum Work {
     Reload,
     Save,
     Apply(ApplyDynamic),
+    Flush(Flush),
 }
 
 impl ConfigStore {
@@ -143,7 +150,14 @@ impl ConfigStore {
                     aside(source, |source| source.reload(), Self::reloaded, ctx);
                     return;
                 }
+                Some(Work::Flush(Flush(done))) => {
+                    // Nobody may wait any more.
+                    let _ = done.send(());
+                    self.source = Some(source);
+                }
+                Some(Work::Save) if !self.unsaved => self.source = Some(source),
                 Some(Work::Save) => {
+                    self.unsaved = false;
                     aside(source, |source| source.save_cache(), Self::saved, ctx);
                     return;
                 }
@@ -260,9 +274,18 @@ impl Handler<DataDirSeen> for ConfigStore {
     type Result = ();
 
     fn handle(&mut self, _msg: DataDirSeen, ctx: &mut Self::Context) {
-        if std::mem::take(&mut self.unsaved) {
+        // Whether there is anything to save is known only after the work that waits.
+        if !matches!(self.waiting.back(), Some(Work::Save)) {
             self.work(Work::Save, ctx);
         }
+    }
+}
+
+impl Handler<Flush> for ConfigStore {
+    type Result = ();
+
+    fn handle(&mut self, msg: Flush, ctx: &mut Self::Context) {
+        self.work(Work::Flush(msg), ctx);
     }
 }
 

@@ -10,7 +10,7 @@ pub use crew::StoreFactory;
 pub use start::{Blueprint, LocalChange, StartError, run};
 
 use super::client_manager::ReleasePools;
-use super::config_store::ReloadLocal;
+use super::config_store::{Flush, ReloadLocal};
 use super::coordinator::{AgentDone, LookAround, StopAgent};
 use super::messages::{LocalReread, SettingsChanged};
 use super::rest::server::StopRest;
@@ -31,6 +31,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 const LONGEST_CYCLE: Duration = Duration::from_secs(300);
 /// The REST server's end is not waited for longer.
 const REST_TIMEOUT: Duration = Duration::from_secs(5);
+/// For the cache of the dynamic configuration. A new store is filled from it, also with `pause`.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between the end of the lease and the end of a process whose coordinator is lost.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -228,12 +230,17 @@ impl Handler<AgentDone> for Guardian {
         let (done, gone) = oneshot::channel();
         self.crew.rest.do_send(StopRest { done });
         let released = self.crew.clients.send(ReleasePools);
+        let (done, saved) = oneshot::channel();
+        self.crew.config.do_send(Flush(done));
         let stopped = async move {
             if let Err(error) = released.await {
                 tracing::warn!("the client manager has broken down: {error}");
             }
             if tokio::time::timeout(REST_TIMEOUT, gone).await.is_err() {
                 tracing::warn!("the REST API did not stop in time");
+            }
+            if tokio::time::timeout(SAVE_TIMEOUT, saved).await.is_err() {
+                tracing::warn!("patroni.dynamic.json may be out of date: check the disk of the data directory");
             }
         };
         ctx.spawn(stopped.into_actor(self).map(move |(), act, _ctx| act.end(msg.0.code)));
