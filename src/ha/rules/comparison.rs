@@ -118,6 +118,7 @@ fn judge(cycle: &mut Cycle<'_>, peer: &PeerStatus, race: &Race) -> Judgement {
     if full || candidates::limitation(peer).is_some() {
         // Its server may only be starting.
         let comes_back = !peer.reachable && !peer.tags.nofailover();
+        let newer = newer || timelines::is_past_switch_point(cycle, peer);
         return if newer && comes_back && timelines::awaits(cycle, name) { Judgement::IsBetter } else { word };
     }
     if peer.in_recovery == Some(false) {

@@ -71,6 +71,16 @@ pub(super) fn mine(cycle: &mut Cycle<'_>, peers: &[PeerStatus]) -> Result<Option
     Ok(ask(cycle)?.or(known))
 }
 
+/// Whether this member may have commits of the timeline at whose start I stand. The leader that I saw last does not count: it has
+/// had its time to start.
+pub(super) fn is_past_switch_point(cycle: &Cycle<'_>, peer: &PeerStatus) -> bool {
+    let Some((replayed, position)) = cycle.memory.last_timeline.zip(cycle.facts.position) else { return false };
+    let counted = candidates::terms(cycle).timeline_of(replayed, position, cycle.view.server.facts.newest_timeline);
+    let last_leader = cycle.memory.last_led.as_ref().and_then(|cluster| cluster.leader_name());
+    let has_had_time = last_leader.is_some_and(|name| *name == peer.name.as_str());
+    counted != replayed && !has_had_time && !cycle.in_standby_cluster() && is_newer(cycle, peer, Some(replayed))
+}
+
 /// Whether somebody has led on a timeline after mine, as this member shows. Where commits are promised to survive, it is
 /// enough that it has heard of one.
 pub(super) fn is_newer(cycle: &Cycle<'_>, peer: &PeerStatus, mine: Option<Timeline>) -> bool {

@@ -225,8 +225,11 @@ fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
     };
     let own = || world().change(|w| w.own_timeline = Some(1));
     does(standby(1000, 2), own(), WON, Some(JobKind::Promote));
+    // Both were away, and the server of the one that led is still starting.
+    says(standby(1000, 2), own().peer(down("b", Some(2))), NOT_FIRST);
     // The last leader's server does not start.
-    does(standby(1000, 2), own().peer(down("b", Some(2))), WON, Some(JobKind::Promote));
+    let saw_it_lead = standby(1000, 2).change(|v| v.memory.last_led = cluster().leader("b").cluster.ok());
+    does(saw_it_lead, own().peer(down("b", Some(2))), WON, Some(JobKind::Promote));
     says(standby(1000, 2), own().peer(on(2, peer("b", 1100))), NOT_FIRST);
     says(standby(1000, 2).change(|v| v.global.check_timeline = true), own(), NOT_FIRST);
     says(standby(1000, 2).change(|v| v.global.synchronous_mode = On), own(), NOT_FIRST);
