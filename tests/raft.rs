@@ -10,6 +10,7 @@ mod raft {
     pub mod checker;
     pub mod client;
     pub mod disk;
+    pub mod heartbeats;
     pub mod life;
     pub mod log;
     pub mod membership;

@@ -76,6 +76,7 @@ fn raft(own: Option<String>, all: &[String], directory: &tempfile::TempDir) -> R
         pace: RaftPace {
             min_timeout: Duration::from_secs(4),
             max_timeout: Duration::from_secs(5),
+            slack: Duration::ZERO,
             ..RaftPace::default()
         },
     }

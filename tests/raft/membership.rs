@@ -181,7 +181,7 @@ fn no_hole_gets_into_a_log() {
         for (before, entries) in [(None, vec![entry(7)]), (Some(log_id(1, 1, 3)), vec![entry(4), entry(6)])] {
             let vote = Vote::new_committed(99, 1);
             let request = AppendEntriesRequest::<Types> { vote, prev_log_id: before, entries, leader_commit: None };
-            let content = serde_json::to_value(request).unwrap();
+            let content = serde_json::value::to_raw_value(&request).unwrap();
             let request = Request::Raft { target: status.node, call: "append".to_owned(), content };
             let answer = world.ask(&all[0], &all[0], &Question::new(BUDGET, request)).await.unwrap();
             assert!(matches!(answer, Answer::Failed(Failure::Refused(_))), "{answer:?}");

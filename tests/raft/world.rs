@@ -43,6 +43,7 @@ struct Parts {
     cut: BTreeSet<(String, String)>,
     weather: Weather,
     snapshot_every: u64,
+    raft_calls: u64,
 }
 
 pub fn address(number: usize) -> String {
@@ -61,6 +62,7 @@ impl World {
             cut: BTreeSet::new(),
             weather: Weather { loss: 0.0, delay: Duration::from_millis(5) },
             snapshot_every: 40,
+            raft_calls: 0,
         };
         let parts = Arc::new(Mutex::new(parts));
         Self { clock: Clock::tokio(Wall::UNIX_EPOCH), parts, ends: watch::Sender::new(()) }
@@ -137,6 +139,11 @@ impl World {
         self.parts().nodes.contains_key(address)
     }
 
+    /// How many calls openraft has made since this was asked last.
+    pub fn take_raft_calls(&self) -> u64 {
+        std::mem::take(&mut self.parts().raft_calls)
+    }
+
     pub fn set_weather(&self, weather: Weather) {
         self.parts().weather = weather;
     }
@@ -176,6 +183,7 @@ impl World {
 
     /// Asks a node from somewhere. Everything is written and read as on a real wire.
     pub async fn ask(&self, from: &str, to: &str, question: &Question) -> Result<Answer, TransportError> {
+        self.parts().raft_calls += u64::from(matches!(question.request, Request::Raft { .. }));
         let budget = question.budget();
         let question: Question = serde_json::from_str(&serde_json::to_string(question).unwrap()).unwrap();
         let begun = self.parts().lives.get(to).copied();

@@ -21,6 +21,7 @@ pub(super) struct Core {
     pub options: NodeOptions,
     pub clock: Clock,
     pub transport: Arc<dyn Transport>,
+    pub network: Network,
     pub node: NodeId,
     pub raft: Raft<Types>,
     pub replica: Arc<Replica>,
@@ -44,21 +45,37 @@ impl Core {
         let config = Arc::new(config(&options)?);
         let network = Network::new(Arc::clone(&transport), options.heartbeat);
         let node = storage.node();
-        let raft = Raft::new(node, config, network, storage.clone(), machine).await.map_err(|e| e.to_string())?;
+        let raft =
+            Raft::new(node, config, network.clone(), storage.clone(), machine).await.map_err(|e| e.to_string())?;
         // Its first answer means that it has read the file and told how it is.
         raft.is_initialized().await.map_err(|error| error.to_string())?;
-        let touch = Touch::new(clock.clone(), options.election.0, options.grace());
+        let touch = Touch::new(clock.clone(), &options, Arc::clone(&replica));
         let membership_turn = tokio::sync::Mutex::new(());
-        Ok(Self { options, clock, transport, node, raft, replica, touch, membership_turn, storage })
+        Ok(Self { options, clock, transport, network, node, raft, replica, touch, membership_turn, storage })
     }
 
     /// Waits for the end of openraft; returns its reason.
     pub async fn end(&self) -> String {
-        let mut metrics = self.raft.metrics();
-        let ended = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
-        match ended.as_ref().map(|metrics| &metrics.running_state) {
-            Ok(Err(reason)) => reason.to_string(),
-            _ => "it broke down".to_owned(),
+        // This channel closes with openraft. The one that has the reason changes with every heartbeat.
+        drop(self.raft.server_metrics().wait_for(|_| false).await);
+        match &self.raft.metrics().borrow().running_state {
+            Err(reason) => reason.to_string(),
+            Ok(()) => "it broke down".to_owned(),
+        }
+    }
+
+    pub async fn until_leader(&self) {
+        self.until(|state| state == ServerState::Leader).await;
+    }
+
+    pub async fn while_leader(&self) {
+        self.until(|state| state != ServerState::Leader).await;
+    }
+
+    async fn until(&self, is_wanted: fn(ServerState) -> bool) {
+        if self.raft.server_metrics().wait_for(|metrics| is_wanted(metrics.state)).await.is_err() {
+            // openraft has ended, which is noticed elsewhere.
+            std::future::pending::<()>().await;
         }
     }
 
@@ -148,8 +165,9 @@ fn config(options: &NodeOptions) -> Result<Config, String> {
     let config = Config {
         cluster_name: "patroni".to_owned(),
         enable_elect: false,
-        // openraft looks at its clock every one and a half of these, and sends its sign of life then.
-        heartbeat_interval: millis(options.heartbeat) * 2 / 3,
+        // Heartbeats are sent in `work.rs`. openraft still ticks by this interval, so it is the longest that is allowed.
+        enable_heartbeat: false,
+        heartbeat_interval: lease.saturating_sub(2),
         election_timeout_min: lease.saturating_sub(1),
         election_timeout_max: lease,
         install_snapshot_timeout: millis(SNAPSHOT_BUDGET),

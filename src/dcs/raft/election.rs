@@ -10,6 +10,7 @@
 
 use super::core::Core;
 use super::protocol::NodeId;
+use crate::sys::Alarm;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -26,16 +27,22 @@ pub(super) async fn elections(core: &Core) -> Infallible {
     let mut since = core.clock.mono();
     let mut ends = core.touch.ends();
     let mut soon = 0_u32;
+    let vote = || core.raft.server_metrics().borrow().vote;
+    let alarm = Alarm::new(core.clock.clone());
     loop {
-        let patience = if soon > 0 { core.options.heartbeat } else { patience(core) };
+        let share = fastrand::f64();
+        let mut vote_before = vote();
         let is_end = loop {
+            core.while_leader().await;
+            let patience = if soon > 0 { core.options.heartbeat } else { patience(core, share) };
             let silence = core.clock.mono().since(core.touch.last().map_or(since, |last| last.max(since)));
             let left = patience.saturating_sub(silence);
             if left.is_zero() {
                 break false;
             }
+            vote_before = vote();
             tokio::select! {
-                () = sleep(left) => {}
+                () = alarm.until(core.clock.mono() + left) => {}
                 Ok(()) = ends.changed() => {
                     sleep(NOTICING).await;
                     break true;
@@ -43,7 +50,9 @@ pub(super) async fn elections(core: &Core) -> Infallible {
             }
         };
         soon = if is_end { SOON } else { soon.saturating_sub(1) };
-        if core.is_voter() && !core.is_leader() && is_wanted(core, is_end).await && !core.touch.is_held() {
+        // Who stands right after voting for another node unseats it, and cannot win itself.
+        let is_settled = || core.touch.is_held() || soon == 0 && vote() != vote_before;
+        if core.is_voter() && !core.is_leader() && is_wanted(core, is_end).await && !is_settled() {
             since = core.clock.mono();
             // It fails only when openraft has ended, which is noticed elsewhere.
             if let Err(error) = core.raft.trigger().elect().await {
@@ -55,12 +64,12 @@ pub(super) async fn elections(core: &Core) -> Infallible {
 }
 
 /// How long this node waits for a leader this time: each another while, so that they do not stand against each other.
-fn patience(core: &Core) -> Duration {
+fn patience(core: &Core, share: f64) -> Duration {
     if core.membership().voter_ids().all(|id| id == core.node) {
         return Duration::ZERO;
     }
-    let (least, most) = core.options.election;
-    least + most.saturating_sub(least).mul_f64(fastrand::f64())
+    let (least, most) = (core.touch.lasts(), core.options.election.1);
+    least + most.saturating_sub(least).mul_f64(share)
 }
 
 /// Whether a majority is there without a leader, and would have this node. After a leader's end that is left to the election.

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 pub(super) async fn expiries(core: &Core) -> Infallible {
     let mut news = (core.replica.bell(), core.raft.server_metrics(), core.touch.times());
     loop {
+        core.until_leader().await;
         news.0.mark_unchanged();
         news.1.mark_unchanged();
         news.2.mark_unchanged();
@@ -25,7 +26,7 @@ pub(super) async fn expiries(core: &Core) -> Infallible {
             if let Some(next) = core.replica.next_deadline() {
                 wait = next.since(core.clock.mono());
             }
-        } else if core.is_leader() && core.touch.is_held() {
+        } else if core.touch.is_held() {
             let id = fastrand::u64(..);
             let command = Command { id, writer: 0, session: None, action: Action::Expire { sessions: overdue } };
             // What became of it shows in the state.

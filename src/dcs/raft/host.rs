@@ -190,12 +190,13 @@ impl Work {
         let options = NodeOptions {
             heartbeat: pace.heartbeat,
             election: (pace.min_timeout, pace.max_timeout),
+            slack: pace.slack,
             ..NodeOptions::new(self.address.clone(), partner_addrs.clone(), data_dir.clone())
         };
         match Node::open(options, self.clock.clone(), transport).await {
             Ok(node) => {
                 self.stand.send_replace(Stand::Open(Arc::clone(&node)));
-                listener.serve(node).await;
+                listener.serve(node.local()).await;
                 "nobody listens any more".to_owned()
             }
             Err(error) => error.to_string(),

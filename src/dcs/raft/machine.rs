@@ -8,6 +8,7 @@ use super::types::{Snapshot, Types};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
+use crate::types::lease::USUAL_MIN_TTL;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     BasicNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -71,6 +72,12 @@ impl Replica {
     /// Rings whenever something was carried out.
     pub fn bell(&self) -> watch::Receiver<()> {
         self.bell.subscribe()
+    }
+
+    /// Whether there are sessions, and none of them has a short lease.
+    pub fn has_long_leases(&self) -> bool {
+        let shortest = self.look(|state| state.sessions().map(|(_, record)| record.ttl_ms).min());
+        shortest.map(Duration::from_millis) >= Some(USUAL_MIN_TTL)
     }
 
     /// The next moment at which a session ends if it is not heard of.

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// [`Request::Raft::call`]: entries, or a sign of life.
 pub(super) const APPEND: &str = "append";
@@ -36,25 +37,32 @@ pub(super) struct SentSnapshot {
 #[derive(Clone)]
 pub(super) struct Network {
     transport: Arc<dyn Transport>,
-    /// Time between two tries to reach a node that does not answer.
-    pause: Duration,
+    /// Also the time between two tries to reach a node that does not answer.
+    heartbeat: Duration,
     /// How often in a row each address has not answered.
     silent: Arc<Mutex<BTreeMap<String, u32>>>,
+    faults: Arc<Notify>,
 }
 
 impl Network {
-    pub fn new(transport: Arc<dyn Transport>, pause: Duration) -> Self {
-        Self { transport, pause, silent: Arc::default() }
+    pub fn new(transport: Arc<dyn Transport>, heartbeat: Duration) -> Self {
+        Self { transport, heartbeat, silent: Arc::default(), faults: Arc::default() }
+    }
+
+    /// Returns when a call has failed since it returned last.
+    pub async fn fault(&self) {
+        self.faults.notified().await;
     }
 
     /// What came of asking a partner: said in the log once when it falls silent, and once when it is back.
     fn note(&self, address: &str, result: Result<(), &Fault>) {
         let mut silent = locked(&self.silent);
-        let times = silent.entry(address.to_owned()).or_default();
         match result {
-            Ok(()) if std::mem::take(times) >= SILENT => tracing::info!("{address} answers again"),
+            Ok(()) if silent.remove(address) >= Some(SILENT) => tracing::info!("{address} answers again"),
             Ok(()) => {}
             Err(fault) => {
+                self.faults.notify_one();
+                let times = silent.entry(address.to_owned()).or_default();
                 *times = times.saturating_add(1);
                 if *times == SILENT {
                     tracing::warn!("{address}, which keeps the store with this node, does not answer: {fault}");
@@ -108,10 +116,10 @@ impl Line {
         budget: Duration,
     ) -> Result<T, Fault> {
         let unfit = |error: serde_json::Error| Fault::Answer(error.to_string());
-        let content = serde_json::to_value(content).map_err(unfit)?;
+        let content = serde_json::value::to_raw_value(content).map_err(unfit)?;
         let question = Question::new(budget, Request::Raft { target: self.target, call: call.to_owned(), content });
         match self.network.transport.ask(&self.address, &question).await? {
-            Answer::Raft(content) => serde_json::from_value(content).map_err(unfit),
+            Answer::Raft(content) => serde_json::from_str(content.get()).map_err(unfit),
             Answer::Failed(failure) => Err(Fault::Answer(failure.to_string())),
             _ => Err(Fault::Answer("the answer is to another question".to_owned())),
         }
@@ -124,9 +132,10 @@ impl RaftNetwork<Types> for Line {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        Ok(self.ask(APPEND, &rpc, option.hard_ttl()).await?)
+        // A message that is lost must not hold up the next heartbeats.
+        Ok(self.ask(APPEND, &rpc, self.network.heartbeat * 2 / 3).await?)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<NodeId>, option: RPCOption) -> Result<VoteResponse<NodeId>, RpcError> {
@@ -149,6 +158,6 @@ impl RaftNetwork<Types> for Line {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.network.pause))
+        Backoff::new(std::iter::repeat(self.network.heartbeat))
     }
 }

@@ -107,6 +107,11 @@ impl Node {
         Ok(Arc::new(Self { host, runtime: Handle::current(), tasks: Mutex::new(tasks) }))
     }
 
+    /// The node for callers on its own runtime that set their own deadline. It saves a task and a timer for each question.
+    pub(super) fn local(&self) -> Arc<dyn Service> {
+        self.host.clone()
+    }
+
     /// Ends all that the node does. Its file may be opened again right after.
     pub async fn close(&self) {
         let mut tasks = std::mem::take(&mut *locked(&self.tasks));
@@ -157,8 +162,11 @@ impl Host {
             tracing::info!("The store's node on {} works again", self.path.display());
         }
     }
+}
 
-    async fn answer(&self, question: Question) -> Answer {
+#[async_trait]
+impl Service for Host {
+    async fn serve(&self, question: Question) -> Answer {
         let core = locked(&self.core).clone();
         match core {
             Ok(core) => core.answer(question).await,
@@ -174,7 +182,7 @@ impl Service for Node {
         let host = Arc::clone(&self.host);
         // Ends with this future if that is dropped.
         let mut task = JoinSet::new();
-        task.spawn_on(async move { host.answer(question).await }, &self.runtime);
+        task.spawn_on(async move { host.serve(question).await }, &self.runtime);
         match timeout(budget, task.join_next()).await {
             Ok(Some(Ok(answer))) => answer,
             Ok(_) => Answer::Failed(Failure::Unknown("the store's node has ended".to_owned())),

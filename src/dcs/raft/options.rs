@@ -16,6 +16,8 @@ pub struct NodeOptions {
     pub heartbeat: Duration,
     /// A leading node that is silent is replaced after a time between these two, each time another.
     pub election: (Duration, Duration),
+    /// Added to `heartbeat` and to the shorter time of `election` while all leases are long.
+    pub slack: Duration,
     /// So many changes are kept before they are replaced by a snapshot.
     pub snapshot_every: u64,
 }
@@ -30,6 +32,7 @@ impl NodeOptions {
             data_dir,
             heartbeat: Duration::from_millis(500),
             election: (Duration::from_millis(1500), Duration::from_millis(2500)),
+            slack: Duration::from_millis(500),
             snapshot_every: 1000,
         }
     }

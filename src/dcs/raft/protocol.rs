@@ -4,6 +4,7 @@
 //! members of two versions work together during an upgrade.
 
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use std::time::Duration;
 
 /// A node of the store. Drawn at random when its data directory is made, so a node that lost its disk is another node.
@@ -216,7 +217,7 @@ pub enum Request {
         /// Which call: `append`, `vote` or `snapshot`.
         call: String,
         /// The call's content.
-        content: serde_json::Value,
+        content: Box<RawValue>,
     },
 }
 
@@ -249,7 +250,7 @@ pub enum Answer {
     /// To [`Request::Join`] and [`Request::Remove`].
     Done,
     /// To [`Request::Raft`].
-    Raft(serde_json::Value),
+    Raft(Box<RawValue>),
     /// It was not done, or perhaps.
     Failed(Failure),
 }

@@ -8,7 +8,6 @@ use super::types::Types;
 use crate::types::Mono;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use serde::Serialize;
-use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -27,7 +26,7 @@ impl Core {
             Request::Raft { target, .. } if target != self.node => {
                 Answer::Failed(Failure::Refused(format!("node {target} is not here any more, {} is", self.node)))
             }
-            Request::Raft { call, content, .. } => self.raft(&call, content).await.unwrap_or_else(Answer::Failed),
+            Request::Raft { call, content, .. } => self.raft(&call, content.get()).await.unwrap_or_else(Answer::Failed),
             Request::Watch { prefix, after } => self.watch(&prefix, after, deadline).await,
             request => self.lead(request, question.forwarded, deadline).await.unwrap_or_else(Answer::Failed),
         }
@@ -38,11 +37,11 @@ impl Core {
     }
 
     /// A call of openraft on another node to the one here.
-    async fn raft(&self, call: &str, content: Value) -> Result<Answer, Failure> {
+    async fn raft(&self, call: &str, content: &str) -> Result<Answer, Failure> {
         let unfit = |error: serde_json::Error| Failure::Refused(format!("{call}: {error}"));
         match call {
             APPEND => {
-                let request: AppendEntriesRequest<Types> = serde_json::from_value(content).map_err(unfit)?;
+                let request: AppendEntriesRequest<Types> = serde_json::from_str(content).map_err(unfit)?;
                 // openraft looks in debug builds only. With a hole in its log a node would have a state that never was.
                 let first = request.prev_log_id.map_or(0, |id| id.index.wrapping_add(1));
                 if request.entries.iter().zip(0..).any(|(entry, place)| entry.log_id.index != first.wrapping_add(place))
@@ -55,9 +54,9 @@ impl Core {
                 }
                 told(answer)
             }
-            VOTE => told(self.raft.vote(serde_json::from_value(content).map_err(unfit)?).await),
+            VOTE => told(self.raft.vote(serde_json::from_str(content).map_err(unfit)?).await),
             SNAPSHOT => {
-                let SentSnapshot { vote, snapshot } = serde_json::from_value(content).map_err(unfit)?;
+                let SentSnapshot { vote, snapshot } = serde_json::from_str(content).map_err(unfit)?;
                 self.storage.expect_snapshot(&snapshot).map_err(|error| Failure::NotDone(error.to_string()))?;
                 told(self.raft.install_full_snapshot(vote, snapshot.into()).await)
             }
@@ -177,5 +176,5 @@ impl Core {
 
 fn told<T: Serialize, E: std::error::Error>(answer: Result<T, E>) -> Result<Answer, Failure> {
     let answer = answer.map_err(|error| Failure::NotDone(error.to_string()))?;
-    serde_json::to_value(answer).map(Answer::Raft).map_err(|error| Failure::NotDone(error.to_string()))
+    serde_json::value::to_raw_value(&answer).map(Answer::Raft).map_err(|error| Failure::NotDone(error.to_string()))
 }

@@ -42,6 +42,8 @@ pub struct RaftPace {
     pub min_timeout: Duration,
     /// `max_timeout`: a longer one always does.
     pub max_timeout: Duration,
+    /// Added to `heartbeat` and `min_timeout` while all leases are long. Zero where one of the three is configured.
+    pub slack: Duration,
 }
 
 impl Default for RaftPace {
@@ -50,6 +52,7 @@ impl Default for RaftPace {
             heartbeat: Duration::from_millis(500),
             min_timeout: Duration::from_millis(1500),
             max_timeout: Duration::from_millis(2500),
+            slack: Duration::from_millis(500),
         }
     }
 }
@@ -117,10 +120,13 @@ fn pace(section: &Section<'_>) -> RaftPace {
         Some(Seconds(time)) => time,
         None => default,
     };
+    let is_configured =
+        ["append_entries_period", "min_timeout", "max_timeout"].iter().any(|key| section.raw(key).is_some());
     let pace = RaftPace {
         heartbeat: time("append_entries_period", default.heartbeat),
         min_timeout: time("min_timeout", default.min_timeout),
         max_timeout: time("max_timeout", default.max_timeout),
+        slack: if is_configured { Duration::ZERO } else { default.slack },
     };
     let seconds = |time: Duration| time.as_secs_f64();
     if pace.min_timeout < pace.heartbeat.saturating_mul(3) {

@@ -70,5 +70,5 @@ async fn a_release_that_arrives_late_does_not_take_the_lock_that_was_got_again()
     store.renew_leader(BUDGET).await.unwrap();
     let late = locked(&slow.held_back).pop().unwrap();
     assert_eq!(slow.carry_out(&late), Err(Refusal::Changed));
-    assert!(store.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(store.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }

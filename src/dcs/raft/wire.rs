@@ -13,7 +13,7 @@ use crate::types::address::split_host_port;
 use async_trait::async_trait;
 use futures_util::{FutureExt, StreamExt};
 use serde::Serialize;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub struct Wire {
     security: Arc<Security>,
     names: Names,
     clock: Clock,
-    kept: Mutex<HashMap<String, Vec<Kept>>>,
+    kept: Mutex<BTreeMap<String, Vec<Kept>>>,
 }
 
 impl Wire {
@@ -53,7 +53,7 @@ impl Wire {
         Self { security, names: Names::system(clock.clone()), clock, kept: Mutex::default() }
     }
 
-    fn kept(&self) -> MutexGuard<'_, HashMap<String, Vec<Kept>>> {
+    fn kept(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Kept>>> {
         locked(&self.kept)
     }
 

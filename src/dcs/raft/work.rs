@@ -6,19 +6,43 @@ use super::expiry::expiries;
 use super::join_or_create::join_or_create;
 use super::membership::membership_changes;
 use super::watch_leader::watch_leader;
+use crate::sys::Alarm;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use std::convert::Infallible;
 use std::time::Duration;
 
 /// Ends when openraft does, with the reason.
 pub(super) async fn work(core: &Core) -> String {
+    // Unlike `select!`, this polls only the loop that was woken.
+    let mut loops = FuturesUnordered::from_iter([
+        heartbeats(core).boxed(),
+        feel_majority(core).boxed(),
+        elections(core).boxed(),
+        watch_leader(core).boxed(),
+        expiries(core).boxed(),
+        membership_changes(core).boxed(),
+        join_or_create(core).boxed(),
+    ]);
     tokio::select! {
         reason = core.end() => reason,
-        never = feel_majority(core) => match never {},
-        never = elections(core) => match never {},
-        never = watch_leader(core) => match never {},
-        never = expiries(core) => match never {},
-        never = membership_changes(core) => match never {},
-        never = join_or_create(core) => match never {},
+        Some(never) = loops.next() => match never {},
+    }
+}
+
+/// As the leader, sends heartbeats. openraft's own timer would wake the followers too, and twice for each.
+async fn heartbeats(core: &Core) -> Infallible {
+    let alarm = Alarm::new(core.clock.clone());
+    loop {
+        core.until_leader().await;
+        let due = core.clock.mono() + core.options.heartbeat;
+        tokio::select! {
+            () = alarm.until(due + core.touch.slack()) => {}
+            // Whoever has missed a heartbeat needs the next one in time.
+            () = core.network.fault() => alarm.until(due).await,
+        }
+        // It fails only when openraft has ended, which is noticed elsewhere.
+        drop(core.raft.trigger().heartbeat().await);
     }
 }
 
@@ -26,6 +50,7 @@ pub(super) async fn work(core: &Core) -> String {
 async fn feel_majority(core: &Core) -> Infallible {
     let mut metrics = core.raft.metrics();
     loop {
+        core.until_leader().await;
         let silence = metrics.borrow_and_update().millis_since_quorum_ack.map(Duration::from_millis);
         if let Some(silence) = silence {
             core.touch.felt(core.clock.mono() - silence);

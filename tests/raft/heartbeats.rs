@@ -1,0 +1,58 @@
+//! How often the leading node is heard, and how long it may be silent.
+
+use super::client::Client;
+use super::life::run;
+use super::world::{World, address};
+use patroni::dcs::raft::protocol::{Action, NodeStatus, SessionLife};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A quiet store with one session: the leader, and the addresses of the others.
+async fn quiet_store(world: &World, ttl_ms: u64) -> (NodeStatus, Vec<String>) {
+    let mut all: Vec<String> = (1..=3).map(address).collect();
+    for address in &all {
+        world.start(address, &all).await;
+    }
+    world.settled(&all, Duration::from_secs(20)).await;
+    let session = Some(SessionLife { id: 1, ttl_ms });
+    Client::new(world, &all, 0).act(session, Action::KeepAlive, Duration::from_secs(10)).await.unwrap().unwrap();
+    sleep(Duration::from_millis(fastrand::u64(3000..600))).await;
+    let status = world.status(&all[0]).await.unwrap();
+    let leader = &status.members.iter().find(|member| Some(member.node) == status.leader).unwrap().address;
+    all.retain(|address| address != leader);
+    (world.status(leader).await.unwrap(), all)
+}
+
+#[test]
+fn long_leases_need_half_the_heartbeats() {
+    for (ttl_ms, expected) in [(19_000, 38..=40), (20_000, 18..=20)] {
+        run(1, async |world| {
+            quiet_store(&world, ttl_ms).await;
+            world.take_raft_calls();
+            sleep(Duration::from_secs(10)).await;
+            let calls = world.take_raft_calls();
+            assert!(expected.contains(&calls), "{calls} calls with a ttl of {ttl_ms} ms");
+        });
+    }
+}
+
+#[test]
+fn a_leader_outlasts_a_lost_heartbeat_and_is_replaced_in_time_when_it_stays_silent() {
+    for seed in 0..60 {
+        run(seed, async |world| {
+            let (leader, others) = quiet_store(&world, if seed % 3 == 0 { 19_000 } else { 30_000 }).await;
+            let cut = || others.iter().for_each(|other| world.cut(&leader.address, other));
+            cut();
+            sleep(Duration::from_millis(800)).await;
+            world.mend();
+            for _ in 0..150 {
+                assert_eq!(world.status(&others[0]).await.unwrap().leader, Some(leader.node), "seed {seed}");
+                sleep(Duration::from_millis(20)).await;
+            }
+            cut();
+            sleep(Duration::from_millis(2600)).await;
+            let now = world.status(&others[0]).await.unwrap().leader;
+            assert!(now.is_some_and(|node| node != leader.node), "seed {seed}: {now:?}");
+        });
+    }
+}
