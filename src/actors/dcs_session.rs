@@ -230,11 +230,11 @@ impl Handler<LocalReread> for DcsSession {
 }
 
 async fn load(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-    within(budget, dcs.load(budget)).await.map(Arc::new)
+    within(budget, dcs.load(budget)).await
 }
 
 async fn load_now(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-    within(budget, dcs.load_now(budget)).await.map(Arc::new)
+    within(budget, dcs.load_now(budget)).await
 }
 
 /// The store keeps to its budget and does not panic, by contract; this is for the case that it does not keep to it.

@@ -106,7 +106,7 @@ impl Pass {
     fn advance(pass: &Rc<Self>, plan: SlotPlan) {
         let due = !plan.primary && plan.logical().next().is_some();
         pass.pending.replace(due.then_some(plan));
-        if pass.advancing.replace(true) {
+        if !due || pass.advancing.replace(true) {
             return;
         }
         let pass = Rc::clone(pass);

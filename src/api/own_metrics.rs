@@ -102,12 +102,12 @@ const ENDPOINTS: [&str; 39] = [
 
 const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];
 
-/// So many requests may pass before their durations are put into the buckets; until then each takes a few bytes.
+/// So many requests and cycles may pass before their durations are put into the buckets; until then each takes a few bytes.
 const TIDY_EVERY: u32 = 512;
 
 /// The recorder is the process's, as the `metrics` crate has it.
 static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
-static REQUESTS: AtomicU32 = AtomicU32::new(0);
+static RECORDED: AtomicU32 = AtomicU32::new(0);
 
 /// Counts from now on; every series carries the cluster's and the member's name. A second call changes nothing.
 ///
@@ -148,13 +148,10 @@ pub(super) fn request(method: &str, endpoint: &str, code: u16, seconds: f64) {
     metrics::counter!(REST_REQUESTS, "method" => method, "endpoint" => endpoint, "code" => code.to_string())
         .increment(1);
     metrics::histogram!(REST_DURATION, "endpoint" => endpoint).record(seconds);
-    if REQUESTS.fetch_add(1, Ordering::Relaxed) % TIDY_EVERY == TIDY_EVERY - 1 {
-        tidy();
-    }
+    tidy();
 }
 
-/// Counts a cycle that was ended by this rule after so many seconds, and puts all durations into their buckets: nothing
-/// piles up when nobody reads /metrics.
+/// Counts a cycle that was ended by this rule after so many seconds.
 pub fn cycle(rule: &str, seconds: f64) {
     metrics::counter!(CYCLES).increment(1);
     metrics::counter!(DECISIONS, "rule" => rule.to_owned()).increment(1);
@@ -170,8 +167,11 @@ pub(super) fn families() -> impl Iterator<Item = (&'static str, &'static str)> {
     counters.chain(gauges).chain(HISTOGRAMS.iter().map(|(name, ..)| (*name, "histogram")))
 }
 
+/// Puts the durations into their buckets now and then, so that nothing piles up when nobody reads /metrics.
 fn tidy() {
-    if let Some(recorder) = RECORDER.get() {
+    if RECORDED.fetch_add(1, Ordering::Relaxed) % TIDY_EVERY == TIDY_EVERY - 1
+        && let Some(recorder) = RECORDER.get()
+    {
         recorder.run_upkeep();
     }
 }

@@ -22,6 +22,9 @@ struct AsciiOnly;
 
 impl Formatter for AsciiOnly {
     fn write_string_fragment<W: ?Sized + Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
+        if fragment.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+            return writer.write_all(fragment.as_bytes());
+        }
         for c in fragment.chars() {
             if (' '..='~').contains(&c) {
                 writer.write_all(&[c as u8])?;

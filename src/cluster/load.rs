@@ -5,6 +5,7 @@ use crate::types::MemberName;
 use indexmap::IndexMap;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The clusters of a Citus cluster by group.
 pub type Groups = BTreeMap<u32, Cluster>;
@@ -27,8 +28,14 @@ impl Cluster {
     /// Patroni does not know.
     #[must_use]
     pub fn from_keys<'a>(keys: &Keys, entries: impl IntoIterator<Item = RawKey<'a>>) -> Self {
+        Self::default().with_keys(keys, entries)
+    }
+
+    /// The view after these keys were written. `optime/leader` counts unless `status` is among them.
+    #[must_use]
+    pub fn with_keys<'a>(self, keys: &Keys, entries: impl IntoIterator<Item = RawKey<'a>>) -> Self {
         let prefix = keys.prefix();
-        let mut cluster = Self::default();
+        let mut cluster = self;
         let mut legacy_optime = None;
         let mut has_status = false;
         for entry in entries {
@@ -45,9 +52,14 @@ impl Cluster {
                 "optime/leader" => legacy_optime = Some(Status::parse(entry.value)),
                 "failover" => cluster.failover = Some(Failover::parse(entry.revision, entry.value)),
                 "sync" => cluster.sync = SyncState::parse(Some(entry.revision), entry.value),
-                "history" => cluster.history = History::parse(entry.value),
+                "history" => cluster.history = History::parse(entry.value).map(Arc::new),
                 "failsafe" => cluster.failsafe = failsafe(entry.value),
-                other => cluster.members.extend(member(other, &entry)),
+                other => {
+                    if let Some(member) = member(other, &entry) {
+                        cluster.members.retain(|known| known.name != member.name);
+                        cluster.members.push(member);
+                    }
+                }
             }
         }
         if let Some(legacy) = legacy_optime.filter(|_| !has_status) {

@@ -57,6 +57,7 @@ pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// A version of one key, for compare-and-swap (etcd3: `mod_revision`). Opaque to all but its store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -100,8 +101,8 @@ pub struct Cluster {
     pub failover: Option<Failover>,
     /// `sync`; empty when the key is absent.
     pub sync: SyncState,
-    /// `history`.
-    pub history: Option<History>,
+    /// `history`. It grows with every failover, so successive reads share it.
+    pub history: Option<Arc<History>>,
     /// `failsafe`: member name to API address, when the value is an object.
     pub failsafe: Option<indexmap::IndexMap<String, String>>,
 }
@@ -141,7 +142,7 @@ impl Cluster {
     /// 0 when `history` is missing or unreadable.
     #[must_use]
     pub fn timeline(&self) -> Timeline {
-        self.history.as_ref().map_or(Timeline(0), History::next_timeline)
+        self.history.as_deref().map_or(Timeline(0), History::next_timeline)
     }
 
     /// The last position that the leader published.

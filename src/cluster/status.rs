@@ -56,6 +56,14 @@ impl Status {
         compact(&Value::Object(fields))
     }
 
+    /// Whether [`Self::to_json`] gives the same for both.
+    #[must_use]
+    pub fn has_same_json(&self, other: &Self) -> bool {
+        self.optime == other.optime
+            && self.slots.iter().flatten().eq(other.slots.iter().flatten())
+            && self.retain_slots.iter().flatten().eq(other.retain_slots.iter().flatten())
+    }
+
     /// What a partial update comes to: parts that `self` does not mention are those of `last` (DCS-33). An empty part
     /// is mentioned: it takes the old one away.
     #[must_use]

@@ -156,7 +156,7 @@ impl<'a> Context<'a> {
     /// The store does not answer.
     pub async fn load(&mut self, cluster: &str) -> Result<Cluster, CtlError> {
         let store = self.store(cluster)?;
-        store.load(self.setup.budget).await.map_err(store_error)
+        store.load(self.setup.budget).await.map(Arc::unwrap_or_clone).map_err(store_error)
     }
 
     /// Sends a request to a member.

@@ -129,7 +129,7 @@ fn history_is_printed_as_the_original_does() {
     };
     let first = line(1, 25_623_960, Some(("2026-05-29T04:00:00.123456+00:00", "b")));
     let lines = vec![first, line(2, 25_624_000, None)];
-    let cluster = Cluster { history: Some(History { lines }), ..Cluster::default() };
+    let cluster = Cluster { history: Some(History { lines }.into()), ..Cluster::default() };
     for (format, word) in
         [(Format::Pretty, "pretty"), (Format::Tsv, "tsv"), (Format::Json, "json"), (Format::Yaml, "yaml")]
     {

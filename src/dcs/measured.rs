@@ -89,11 +89,11 @@ impl Drop for Stopwatch<'_> {
 
 #[async_trait]
 impl Dcs for Measured {
-    async fn load(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         self.time("load", self.inner.load(budget)).await
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         self.time("load", self.inner.load_now(budget)).await
     }
 

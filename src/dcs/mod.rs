@@ -84,10 +84,10 @@ pub struct FailoverRequest {
 #[async_trait]
 pub trait Dcs: Send + Sync {
     /// Reads all keys of the cluster at once.
-    async fn load(&self, budget: Duration) -> Result<Cluster, DcsError>;
+    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError>;
 
     /// As [`Dcs::load`], and surely as new as this call: a store that keeps itself informed may answer that one by what it has heard.
-    async fn load_now(&self, budget: Duration) -> Result<Cluster, DcsError>;
+    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError>;
 
     /// Writes the member key, bound to the session. Skipped when neither value nor session changed.
     async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError>;

@@ -122,7 +122,7 @@ async fn show(
         for news in crew.check()? {
             screen.say(&news)?;
         }
-        let cluster: Option<Cluster> = store.load(STORE_BUDGET).await.ok();
+        let cluster: Option<Cluster> = store.load(STORE_BUDGET).await.ok().map(std::sync::Arc::unwrap_or_clone);
         let view = cluster.as_ref().map(ClusterView::of);
         let postmasters: Vec<_> = plan.members.iter().map(|member| scene::postmaster(&member.data_dir)).collect();
         let agents = crew.agents();

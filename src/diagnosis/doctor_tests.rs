@@ -188,7 +188,7 @@ fn members_whose_keys_have_expired_are_missed() {
         c.status.retain_slots = slots(&["a", "c_1"]);
         let line =
             r#"[[1,100,"no recovery target specified","2026-05-01T12:00:00+00:00","C-1"],[2,200,"none","","gone"]]"#;
-        c.history = crate::cluster::History::parse(line.as_bytes());
+        c.history = crate::cluster::History::parse(line.as_bytes()).map(Into::into);
         assert!(c.history.is_some());
     });
     assert_eq!(named, [kept("C-1")]);

@@ -23,7 +23,7 @@ fn cluster() -> Cluster {
         leader: Some(Leader { name: "a".into(), own_session: false, revision: Revision(1) }),
         status: Status { optime: Some(Lsn(5000)), ..Status::default() },
         members: ["a", "b", "c", "d"].map(|name| member(name, 0)).into(),
-        history: History::parse(br#"[[1,100,"x"],[2,200,"x"]]"#),
+        history: History::parse(br#"[[1,100,"x"],[2,200,"x"]]"#).map(Into::into),
         ..Cluster::default()
     }
 }

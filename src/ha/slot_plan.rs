@@ -252,7 +252,7 @@ pub fn slot_on_primary(cluster: &Cluster, name: &str, member_tags: &MemberTags) 
 pub fn needs_feedback(node: Node<'_>) -> bool {
     let global = &node.view.global;
     let possible = global.use_slots && global.standby_cluster.is_none() && node.facts.version_at_least(110_000);
-    possible && carries_logical(node, node.cluster.members.len())
+    possible && !global.slots.is_empty() && carries_logical(node, node.cluster.members.len())
 }
 
 /// `depth` bounds the way along the cascade.

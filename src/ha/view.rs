@@ -60,7 +60,7 @@ pub struct Me {
     /// There is a `bootstrap` section.
     pub may_bootstrap: bool,
     /// `bootstrap.dcs` or, later, the dynamic configuration last seen: what a leader writes when `config` is missing.
-    pub dynamic_config: serde_json::Map<String, serde_json::Value>,
+    pub dynamic_config: Arc<serde_json::Map<String, serde_json::Value>>,
     /// Some replica creation method works without a leader (`no_leader`).
     pub replica_method_without_leader: bool,
     /// A `pre_promote` script is configured.

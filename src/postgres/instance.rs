@@ -5,6 +5,7 @@ use crate::cluster::{NodeStatus, Postmaster};
 use crate::config::Settings;
 use crate::config::settings::PgUser;
 use crate::postgres::claim::Claim;
+use crate::sys::Process;
 use crate::types::PgVersion;
 use std::cell::{Cell, Ref, RefCell};
 use std::path::{Path, PathBuf};
@@ -21,6 +22,8 @@ pub struct Instance {
     program_version: RefCell<Option<(PathBuf, PgVersion)>>,
     /// The postmaster that was launched or seen last.
     pub postmaster: Cell<Option<Postmaster>>,
+    /// The process of the postmaster that was found last.
+    pub process: RefCell<Option<Process>>,
     /// The file system that the data directory was on when a copy was begun, until there is a server.
     pub copying_to: Cell<Option<u64>>,
     status: RefCell<Option<NodeStatus>>,
@@ -37,6 +40,7 @@ impl Instance {
             clock,
             program_version: RefCell::default(),
             postmaster: Cell::default(),
+            process: RefCell::default(),
             copying_to: Cell::default(),
             status: RefCell::default(),
             claim: Claim::default(),
@@ -120,7 +124,13 @@ impl Instance {
     /// Where the write-ahead log lies: `pg_wal`, before version 10 `pg_xlog`.
     #[must_use]
     pub fn wal_dir(&self) -> PathBuf {
-        let old = self.major_version().is_some_and(|v| !v.at_least(100_000));
+        self.wal_dir_of(self.major_version())
+    }
+
+    /// The same where the version has just been read.
+    #[must_use]
+    pub fn wal_dir_of(&self, version: Option<PgVersion>) -> PathBuf {
+        let old = version.is_some_and(|v| !v.at_least(100_000));
         self.data_dir().join(if old { "pg_xlog" } else { "pg_wal" })
     }
 

@@ -1,6 +1,7 @@
 //! One process, held so that its number can never come to mean another.
 
 use super::process::stat;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
@@ -52,6 +53,13 @@ impl Process {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         stat(self.pid).is_some_and(|s| s.start_ticks == self.start_ticks && !s.ended)
+    }
+
+    /// Whether it is this process and its pidfd says that it runs, which is cheaper than [`Self::is_alive`]. `false` proves nothing.
+    #[must_use]
+    pub fn is_running_as(&self, pid: i32, start_ticks: u64) -> bool {
+        let runs = |fd: &OwnedFd| poll(&mut [PollFd::new(fd, PollFlags::IN)], Some(&Timespec::default())) == Ok(0);
+        (self.pid, self.start_ticks) == (pid, start_ticks) && self.fd.as_ref().is_some_and(runs)
     }
 
     /// Sends a signal. `Ok(false)`: it had ended.
@@ -113,13 +121,14 @@ mod tests {
     #[tokio::test]
     async fn the_end_of_a_process_is_an_event() {
         let (mut child, process) = sleeper();
-        assert!(process.is_alive());
+        assert!(process.is_alive() && process.is_running_as(process.pid, process.start_ticks));
+        assert!(!process.is_running_as(process.pid, process.start_ticks + 1));
         let waiting = tokio::time::timeout(Duration::from_millis(20), process.exited());
         assert!(waiting.await.is_err());
         assert!(process.signal(Signal::KILL).unwrap());
         tokio::time::timeout(Duration::from_secs(10), process.exited()).await.unwrap();
         // Not reaped yet, and dead all the same.
-        assert!(!process.is_alive());
+        assert!(!process.is_alive() && !process.is_running_as(process.pid, process.start_ticks));
         child.wait().unwrap();
         assert!(!process.signal(Signal::KILL).unwrap());
         process.exited().await;

@@ -110,7 +110,7 @@ impl Case<'_> {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, watch).await.expect("the view never came to be as wanted")
+        Arc::unwrap_or_clone(tokio::time::timeout(TIMEOUT, watch).await.expect("the view never came to be as wanted"))
     }
 }
 

@@ -130,7 +130,7 @@ async fn the_lock_is_not_acquired_twice(case: &Case<'_>) {
     a.acquire_leader(BUDGET).await.unwrap();
     // Another process of the same name must go the way of renewal.
     conflict(again.acquire_leader(BUDGET).await);
-    let leader = again.load(BUDGET).await.unwrap().leader.unwrap();
+    let leader = again.load(BUDGET).await.unwrap().leader.clone().unwrap();
     assert!(leader.name == "a" && !leader.own_session);
 }
 
@@ -147,13 +147,13 @@ async fn a_lease_ends_after_the_time_to_live_not_before_the_request(case: &Case<
 async fn renewing_keeps_the_lock(case: &Case<'_>) {
     let (a, b) = (case.brief("a"), case.member("b"));
     a.acquire_leader(BUDGET).await.unwrap();
-    let revision = b.load(BUDGET).await.unwrap().leader.unwrap().revision;
+    let revision = b.load(BUDGET).await.unwrap().leader.clone().unwrap().revision;
     for _ in 0..16 {
         tokio::time::sleep(TTL / 8).await;
         a.renew_leader(BUDGET).await.unwrap();
     }
     // It was never written again.
-    assert_eq!(b.load(BUDGET).await.unwrap().leader.unwrap().revision, revision);
+    assert_eq!(b.load(BUDGET).await.unwrap().leader.clone().unwrap().revision, revision);
 }
 
 async fn renewing_after_the_lease_was_lost_creates_the_key_again(case: &Case<'_>) {
@@ -161,14 +161,14 @@ async fn renewing_after_the_lease_was_lost_creates_the_key_again(case: &Case<'_>
     a.acquire_leader(BUDGET).await.unwrap();
     case.until(&*b, |c| c.is_unlocked()).await;
     a.renew_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
 async fn renewing_takes_over_the_key_of_an_earlier_session(case: &Case<'_>) {
     let (old, new) = (case.brief("a"), case.member("a"));
     old.acquire_leader(BUDGET).await.unwrap();
     new.renew_leader(BUDGET).await.unwrap();
-    assert!(new.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.own_session));
+    assert!(new.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
     // The end of the old session takes nothing away.
     for _ in 0..8 {
         tokio::time::sleep(TTL / 4).await;
@@ -180,7 +180,7 @@ async fn renewing_when_another_holds_the_lock_is_a_conflict(case: &Case<'_>) {
     let (a, b) = (case.member("a"), case.member("b"));
     a.acquire_leader(BUDGET).await.unwrap();
     conflict(b.renew_leader(BUDGET).await);
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.name == "a"));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.name == "a"));
     // Also for one that held it and lost it meanwhile.
     case.put("leader", "c").await;
     conflict(a.renew_leader(BUDGET).await);
@@ -191,7 +191,7 @@ async fn renewing_without_a_key_creates_it(case: &Case<'_>) {
     a.acquire_leader(BUDGET).await.unwrap();
     case.delete("leader").await;
     a.renew_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
 async fn releasing_deletes_the_own_lock_only(case: &Case<'_>) {
@@ -207,7 +207,7 @@ async fn releasing_deletes_the_own_lock_only(case: &Case<'_>) {
 
 async fn releasing_one_version_spares_a_later_one(case: &Case<'_>) {
     let (a, b) = (case.member("a"), case.member("b"));
-    let version = || async { b.load(BUDGET).await.unwrap().leader.unwrap().revision };
+    let version = || async { b.load(BUDGET).await.unwrap().leader.clone().unwrap().revision };
     a.acquire_leader(BUDGET).await.unwrap();
     let first = version().await;
     a.renew_leader(BUDGET).await.unwrap();
@@ -246,7 +246,7 @@ async fn a_changed_time_to_live_takes_effect_and_loses_nothing(case: &Case<'_>) 
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     tokio::time::sleep(TTL * 2).await;
     let cluster = a.load(BUDGET).await.unwrap();
-    assert!(cluster.leader.is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
+    assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
     assert_eq!(cluster.members.len(), 1);
 }
 
@@ -291,7 +291,7 @@ async fn config_is_written_over_the_expected_version_only(case: &Case<'_>) {
     let a = case.ctl();
     let config = |ttl: u32| json!({ "ttl": ttl }).as_object().cloned().unwrap();
     a.write_config(&config(20), None, BUDGET).await.unwrap();
-    let revision = a.load(BUDGET).await.unwrap().config.unwrap().revision;
+    let revision = a.load(BUDGET).await.unwrap().config.clone().unwrap().revision;
     a.write_config(&config(21), Some(revision), BUDGET).await.unwrap();
     conflict(a.write_config(&config(22), Some(revision), BUDGET).await);
     assert_eq!(case.get("config").await.as_deref(), Some(r#"{"ttl":21}"#));
@@ -305,7 +305,7 @@ async fn config_keeps_the_order_of_its_keys(case: &Case<'_>) {
     let value = json!({"z": 1, "a": {"y": "é", "b": null}});
     a.write_config(value.as_object().unwrap(), None, BUDGET).await.unwrap();
     assert_eq!(case.get("config").await.as_deref(), Some(r#"{"z":1,"a":{"y":"\u00e9","b":null}}"#));
-    assert_eq!(Some(&a.load(BUDGET).await.unwrap().config.unwrap().data), value.as_object());
+    assert_eq!(Some(&a.load(BUDGET).await.unwrap().config.clone().unwrap().data), value.as_object());
 }
 
 async fn failover_is_written_emptied_and_protected(case: &Case<'_>) {
@@ -318,12 +318,12 @@ async fn failover_is_written_emptied_and_protected(case: &Case<'_>) {
     a.write_failover(&request, None, BUDGET).await.unwrap();
     let text = r#"{"leader":"a","member":"b","scheduled_at":"2030-01-01T00:00:00+00:00"}"#;
     assert_eq!(case.get("failover").await.as_deref(), Some(text));
-    let failover = a.load(BUDGET).await.unwrap().failover.unwrap();
+    let failover = a.load(BUDGET).await.unwrap().failover.clone().unwrap();
     assert!(failover.scheduled_at.is_some() && failover.candidate.as_deref() == Some("b"));
     a.write_failover(&FailoverRequest::default(), Some(failover.revision), BUDGET).await.unwrap();
     assert_eq!(case.get("failover").await.as_deref(), Some("{}"));
     conflict(a.write_failover(&request, Some(failover.revision), BUDGET).await);
-    assert!(a.load(BUDGET).await.unwrap().failover.is_some_and(|f| f.is_empty()));
+    assert!(a.load(BUDGET).await.unwrap().failover.as_ref().is_some_and(|f| f.is_empty()));
 }
 
 fn at(lsn: u64) -> Status {
@@ -400,7 +400,7 @@ async fn history_is_written(case: &Case<'_>) {
     let history = History::parse(text.as_bytes()).unwrap();
     a.write_history(&history, BUDGET).await.unwrap();
     assert_eq!(case.get("history").await.as_deref(), Some(text));
-    assert_eq!(a.load(BUDGET).await.unwrap().history, Some(history));
+    assert_eq!(a.load(BUDGET).await.unwrap().history, Some(history.into()));
 }
 
 async fn failsafe_is_written_once_and_again_when_it_is_gone(case: &Case<'_>) {
@@ -413,7 +413,7 @@ async fn failsafe_is_written_once_and_again_when_it_is_gone(case: &Case<'_>) {
     assert_eq!(case.get("failsafe").await, None);
     a.load(BUDGET).await.unwrap();
     a.write_failsafe(&map, BUDGET).await.unwrap();
-    assert_eq!(a.load(BUDGET).await.unwrap().failsafe.unwrap().len(), 1);
+    assert_eq!(a.load(BUDGET).await.unwrap().failsafe.clone().unwrap().len(), 1);
 }
 
 async fn removing_a_cluster_removes_all_of_it_and_nothing_else(case: &Case<'_>) {
@@ -495,5 +495,5 @@ async fn verbs_run_side_by_side(case: &Case<'_>) {
     let (one, two, three, four, five) = soon(all).await;
     assert!(one.is_ok() && two.is_ok() && three.is_ok() && four.is_ok() && five.is_ok());
     let cluster = a.load(BUDGET).await.unwrap();
-    assert!(cluster.leader.is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
+    assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
 }

@@ -249,7 +249,7 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     assert!(matches!(dead, Err(DcsError::Unreachable(_))), "{dead:?}");
     soon(async { tokio::join!(a.changed(), server.restart()) }).await;
     a.renew_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 /// Consul forgets a node whose agent leaves, and a server that the others cannot reach.
@@ -267,7 +267,7 @@ async fn a_node_that_consul_forgets_costs_no_lock() {
     nodes.sort_unstable();
     assert_eq!(nodes, ["n", "patroni-far-away"]);
     server.json("PUT", "/v1/catalog/deregister", &json!({"Node": "n"})).await;
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
     assert!(b.load(BUDGET).await.unwrap().leader.is_none());
 }
 
@@ -400,7 +400,7 @@ async fn tokens_and_certificates_are_shown_and_taken_up_anew() {
     let a = connect(&section(&token), "secure", Some(("a", ttl)));
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     a.acquire_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
     // A list without the keys that a token may not read is not an empty cluster.
     for (token, scope) in [(&Value::Null, "secure"), (&json!("unknown"), "secure"), (&token, "other")] {
         let refused = connect(&section(token), scope, None).load(BUDGET).await;

@@ -81,7 +81,7 @@ async fn nobody_releases_the_lock_in_the_place_of_a_lost_agent() {
     let settings = bench.settings("lost", "a");
     let agent = patroni::dcs::connect(&settings, Clock::system()).unwrap();
     agent.acquire_leader(BUDGET).await.unwrap();
-    let version = agent.load(BUDGET).await.unwrap().leader.unwrap().revision;
+    let version = agent.load(BUDGET).await.unwrap().leader.clone().unwrap().revision;
     // The next agent takes the key over.
     let next = patroni::dcs::connect(&settings, Clock::system()).unwrap();
     next.renew_leader(BUDGET).await.unwrap();
@@ -152,7 +152,7 @@ async fn logins_and_certificates_are_shown_and_taken_up_anew() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     done(&["--username", "root:secret", "user", "remove", "one"]);
     soon(async { while a.renew_leader(BUDGET).await.is_err() {} }).await;
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 // rows: DCS-20

@@ -106,7 +106,7 @@ async fn a_stopped_etcd_is_silent_and_works_again_when_it_goes_on() {
     }
     server.signal("CONT");
     dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.own_session));
+    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn the_return_of_etcd_wakes_and_nothing_was_lost() {
     let back = async { tokio::join!(dcs.changed(), server.restart()) };
     soon(back).await;
     dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.own_session));
+    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
 /// At its old addresses an etcd without its data has the old cluster id, and counts terms and revisions from the start.
@@ -300,7 +300,7 @@ async fn the_lock_outlives_elections_within_etcd() {
         let seen = dcs.load(BUDGET).await;
         servers[index].signal("CONT");
         assert!(lease.unwrap().until <= clock.mono() + TTL * 6);
-        assert!(seen.unwrap().leader.is_some_and(|l| l.own_session));
+        assert!(seen.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
     }
     // Two of three are needed.
     servers[0].signal("STOP");
@@ -337,7 +337,7 @@ async fn the_lock_outlives_the_end_of_a_lease_from_before_an_election() {
     dcs.touch_member(&data("x"), BUDGET).await.unwrap();
     client.lease_revoke(old).await.unwrap();
     let cluster = dcs.load(BUDGET).await.unwrap();
-    assert!(cluster.leader.is_some_and(|l| l.own_session) && cluster.members.len() == 1);
+    assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.len() == 1);
 }
 
 /// A member of etcd that does not lead.
@@ -381,7 +381,7 @@ async fn a_revoked_lease_is_replaced() {
     dcs.touch_member(&data("y"), BUDGET).await.unwrap();
     dcs.renew_leader(BUDGET).await.unwrap();
     let cluster = dcs.load(BUDGET).await.unwrap();
-    assert!(cluster.leader.is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
+    assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
     assert_eq!(cluster.members.len(), 1);
 }
 
@@ -465,7 +465,7 @@ async fn behind_client_certificates_a_login_is_made_when_etcd_begins_to_want_one
         assert!(etcdctl(step), "{step}");
     }
     dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.is_some_and(|l| l.own_session));
+    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
     full_round(&*dcs, BUDGET).await;
     // Who has no login is refused.
     let refused = member("b", tls(store(&[server.host()]))).load(BUDGET).await;

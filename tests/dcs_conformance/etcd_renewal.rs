@@ -41,7 +41,7 @@ async fn goes_on(dcs: &dyn Dcs, revision: Revision) {
 async fn held(dcs: &dyn Dcs) -> Revision {
     dcs.renew_leader(BUDGET).await.unwrap();
     dcs.touch_member(&data("x"), BUDGET).await.unwrap();
-    let leader = dcs.load_now(BUDGET).await.unwrap().leader.unwrap();
+    let leader = dcs.load_now(BUDGET).await.unwrap().leader.clone().unwrap();
     assert!(leader.own_session, "{leader:?}");
     leader.revision
 }
@@ -75,7 +75,7 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     let login = |user: &str, password: &str| with_login(&[server.host()], user, password);
     let dcs = member("a", login("one", "old"));
     dcs.acquire_leader(BUDGET).await.unwrap();
-    let revision = dcs.load_now(BUDGET).await.unwrap().leader.unwrap().revision;
+    let revision = dcs.load_now(BUDGET).await.unwrap().leader.clone().unwrap().revision;
     // Opens the watch, which goes on over all that follows.
     assert!(tokio::time::timeout(Duration::from_millis(200), dcs.changed()).await.is_err());
 

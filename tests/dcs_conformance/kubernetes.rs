@@ -464,11 +464,11 @@ struct InPod {
 
 #[async_trait]
 impl Dcs for InPod {
-    async fn load(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         self.dcs.load_now(budget).await
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         self.dcs.load_now(budget).await
     }
 

@@ -103,7 +103,7 @@ async fn python_members_and_we_understand_each_other() {
     assert_eq!((py.data.xlog_location, py.data.timeline), (Some(Lsn(77)), Some(Timeline(2))));
     assert_eq!(cluster.failover.as_ref().unwrap().candidate.as_deref(), Some("py"));
     assert_eq!(cluster.status.to_json(), r#"{"optime":88,"slots":{"py":80},"retain_slots":["py"]}"#);
-    assert_eq!(cluster.config.unwrap().data["ttl"], json!(31));
+    assert_eq!(cluster.config.clone().unwrap().data["ttl"], json!(31));
     assert!(cluster.sync.matches("PY", false) && cluster.sync.quorum == 1);
     dcs.renew_leader(BUDGET).await.unwrap();
 }

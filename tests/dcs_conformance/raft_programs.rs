@@ -128,7 +128,7 @@ async fn voters_without_postgresql_keep_the_store() {
     .await;
 
     // What the guard of a killed agent does, in a process of its own.
-    let version = member.load(BUDGET).await.unwrap().leader.unwrap().revision;
+    let version = member.load(BUDGET).await.unwrap().leader.clone().unwrap().revision;
     let agent = json!({"scope": "batman", "name": "a", "raft": all.section(0), "restapi": {"listen": "127.0.0.1:8008"},
         "postgresql": {"listen": "127.0.0.1:5432", "data_dir": "/nonexistent/data",
             "authentication": {"replication": {"username": "replicator"}}}});

@@ -201,7 +201,7 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
         Some("b")
     );
     let cluster = b.load(BUDGET).await.unwrap();
-    assert!(cluster.leader.is_some_and(|leader| leader.own_session) && cluster.members.len() == 1);
+    assert!(cluster.leader.as_ref().is_some_and(|leader| leader.own_session) && cluster.members.len() == 1);
     let config = json!({"ttl": 30}).as_object().cloned().unwrap();
     let ctl = connect("zookeeper", &section, "below", None);
     let write = async { ctl.write_config(&config, None, BUDGET).await.unwrap() };
@@ -237,7 +237,7 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     server.restart();
     soon(a.changed()).await;
     a.renew_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 // rows: DCS-25, DCS-26
@@ -259,7 +259,7 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
         for name in ["a", "b"] {
             let dcs = member(&json!({"hosts": [other, server.host()]}), &format!("{name}{number}"), name);
             dcs.acquire_leader(BUDGET).await.unwrap();
-            assert!(dcs.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+            assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
         }
     }
 }
@@ -278,5 +278,5 @@ async fn an_answer_that_was_lost_is_found_out() {
     a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
     assert!(proxy.has_lost_it());
     let cluster = a.load(BUDGET).await.unwrap();
-    assert!(cluster.system_id().is_some() && cluster.leader.is_some_and(|leader| leader.own_session));
+    assert!(cluster.system_id().is_some() && cluster.leader.as_ref().is_some_and(|leader| leader.own_session));
 }

@@ -33,7 +33,7 @@ async fn reload(dcs: &dyn Dcs, section: &Value) {
 /// The member renews its lock, reads, and writes in both of its sessions.
 async fn leads(dcs: &dyn Dcs) {
     dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.is_some_and(|leader| leader.own_session));
+    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
     dcs.touch_member(&data(&fastrand::u64(..).to_string()), BUDGET).await.unwrap();
     dcs.write_config(json!({"ttl": 30}).as_object().unwrap(), None, BUDGET).await.unwrap();
 }

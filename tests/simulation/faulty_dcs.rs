@@ -106,11 +106,11 @@ fn nothing<T>(_: &FaultyDcs, _: &Result<T, DcsError>) {}
 
 #[async_trait]
 impl Dcs for FaultyDcs {
-    async fn load(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         self.send(budget, self.inner.load(budget), nothing).await
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         self.load(budget).await
     }
 

@@ -187,7 +187,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
             partners,
             fence,
             publisher,
-            journal: Journal::in_memory(),
+            journal: Journal::disabled(),
             guardian: guardian.clone().recipient(),
             looker: guardian.recipient(),
             settings,

@@ -123,7 +123,7 @@ impl Cluster {
     /// Members that a switchover may name.
     pub async fn candidates(&self, leader: usize) -> Vec<String> {
         if self.sync.get().on() {
-            return self.operator.load(BUDGET).await.map(|c| c.sync.sync_standby).unwrap_or_default();
+            return self.operator.load(BUDGET).await.map(|c| c.sync.sync_standby.clone()).unwrap_or_default();
         }
         let world = self.world.lock();
         (0..world.members()).filter(|n| *n != leader).map(|n| world.name(n)).collect()
@@ -132,7 +132,7 @@ impl Cluster {
     /// Whether key and list are as they should be in a cluster in which everybody streams. Else why not.
     pub async fn sync_settled(&self) -> Result<(), String> {
         let wish = self.sync.get();
-        let state = self.operator.load(BUDGET).await.map_err(|e| e.to_string())?.sync;
+        let state = self.operator.load(BUDGET).await.map_err(|e| e.to_string())?.sync.clone();
         let Some(leader) = self.primary() else { return Err("no leader".to_owned()) };
         let world = self.world.lock();
         let list = world.nodes[leader].server.data.as_ref().map(|d| d.sync_names.clone()).unwrap_or_default();

@@ -181,9 +181,8 @@ impl Coordinator {
         }
         server.ended.splice(0..0, self.ended.drain(..));
         self.in_recovery = status.as_ref().map(|s| s.in_recovery);
-        self.show_server(&server);
         self.publisher.watchdog(self.watchdog);
-        self.publisher.publish();
+        self.show_server(&server);
         let view = View {
             cycle: number,
             now: self.clock.mono(),

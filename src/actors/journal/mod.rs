@@ -64,6 +64,7 @@ impl Record {
 /// The journal of one agent.
 #[derive(Debug, Default)]
 pub struct Journal {
+    is_disabled: bool,
     ring: VecDeque<Arc<str>>,
     bytes: usize,
     latest: Option<Record>,
@@ -79,6 +80,12 @@ impl Journal {
     #[must_use]
     pub fn in_memory() -> Self {
         Self::default()
+    }
+
+    /// A journal that keeps nothing: for simulations, which replay by their seed.
+    #[must_use]
+    pub fn disabled() -> Self {
+        Self { is_disabled: true, ..Self::default() }
     }
 
     /// A journal that also writes to this directory, in a thread of its own: the disk may hang.
@@ -107,6 +114,9 @@ impl Journal {
 
     /// Takes a cycle in.
     pub fn record(&mut self, record: Record) {
+        if self.is_disabled {
+            return;
+        }
         if let Some(recorder) = &self.recorder {
             recorder.cycle(self.latest.as_ref(), &record);
         }

@@ -64,6 +64,7 @@ impl Recorder {
         let mut state = self.state();
         if let Ok(cluster) = &view.cluster
             && let Some(earlier) = state.cluster.replace(Arc::clone(cluster))
+            && !Arc::ptr_eq(&earlier, cluster)
         {
             found = events::observed(&earlier, cluster, view.wall);
         }

@@ -230,10 +230,10 @@ impl Caller {
             let left = until.since(self.clock.mono());
             // Connecting gets less than the whole: then a host that is down is known to have done nothing.
             let client = timeout(left, self.client(endpoint, left.mul_f32(0.9)));
-            let mut client = client.await.map_err(|_| Failure::NotDone("login timed out".to_owned()))??;
+            let client = client.await.map_err(|_| Failure::NotDone("login timed out".to_owned()))??;
             let term_before = self.with_known(endpoint, |known| known.term);
             let sent = self.clock.mono();
-            let answer = timeout(until.since(sent), request(client.clone())).await;
+            let answer = timeout(until.since(sent), request(client)).await;
             let failure = match answer {
                 Err(_) => Failure::Lost("timed out".to_owned()),
                 Ok(Err(error)) => Failure::of(&error),
@@ -273,7 +273,8 @@ impl Caller {
             }
             course.logged_in_again.push(endpoint.to_owned());
             tracing::error!("Login to Etcd has lapsed: {text}");
-            let log_in = timeout(until.since(self.clock.mono()), access.log_in(endpoint, &mut client));
+            let log_in = async { access.log_in(endpoint, &mut self.client(endpoint, left / 2).await?).await };
+            let log_in = timeout(until.since(self.clock.mono()), log_in);
             log_in.await.map_err(|_| Failure::NotDone("login timed out".to_owned()))??;
         }
     }

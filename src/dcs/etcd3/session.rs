@@ -144,7 +144,7 @@ impl Session {
 /// `false`: the lease is gone.
 async fn keep_alive(caller: &Caller, lease: &mut Held, budget: Duration) -> Result<bool, DcsError> {
     let id = lease.id;
-    // One request, one answer: the stream ends with them.
+    // One request, one answer: the stream ends with them. On a stream that stays open, etcd's gRPC proxy renews by itself.
     let request = |client: etcd_client::Client| async move {
         client.lease_client().keep_alive(id).await.map(|(_keeper, _stream)| ())
     };
@@ -181,4 +181,22 @@ async fn grant(caller: &Caller, asked: u64, budget: Duration) -> Result<Held, Dc
         term_before: reply.term,
         granted_in: reply.term,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_counts_for_two_thirds_of_a_long_lease() {
+        for (asked, passed, expected) in [(30, 19, true), (30, 20, false), (19, 0, false)] {
+            let (ttl, now) = (Duration::from_secs(asked), Mono(Duration::from_secs(passed)));
+            let mut session = Session::new(ttl);
+            assert!(!session.allows_cached_reads(now), "there is no lease");
+            let (renewed, endpoint) = (Mono::default(), String::new());
+            *session.held.get_mut() =
+                Some(Held { id: 1, ttl, asked, renewed, endpoint, term_before: 1, granted_in: 1 });
+            assert_eq!(session.allows_cached_reads(now), expected, "{passed} of {asked} s");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! What a store that is a plain tree of keys has to do. [`KeyValueDcs`] makes the verbs of [`super::Dcs`] of it, once for
 //! all such stores.
 
+mod parsed;
 mod seen;
 mod verbs;
 mod written;

@@ -1,9 +1,10 @@
 //! The verbs of [`Dcs`] over the keys of a cluster.
 
+use super::parsed::Parsed;
 use super::written::Written;
 use super::{Entry, Expect, KeyValueStore, Release, held_by};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Failover, History, Keys, MemberData, RawKey, Revision, Status, SyncState, compact_json};
+use crate::cluster::{Cluster, Failover, History, Keys, MemberData, Revision, Status, SyncState, compact_json};
 use crate::config::Store;
 use crate::dcs::failover::Patience;
 use crate::dcs::wake::Wakes;
@@ -11,8 +12,8 @@ use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreServer, countdown, 
 use crate::types::{SystemId, Wall};
 use async_trait::async_trait;
 use serde_json::{Map, Value};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// More turns than this in one release mean that the store does not come to rest.
@@ -26,6 +27,7 @@ pub struct KeyValueDcs {
     name: Option<String>,
     clock: Clock,
     wakes: Wakes,
+    parsed: Mutex<Parsed>,
     written: Mutex<Written>,
     /// The last read showed this member as the leader.
     leads: AtomicBool,
@@ -42,6 +44,7 @@ impl KeyValueDcs {
             keys,
             name: name.map(str::to_owned),
             clock,
+            parsed: Mutex::default(),
             written: Mutex::default(),
             leads: AtomicBool::new(false),
             last_seen: Mutex::default(),
@@ -52,16 +55,8 @@ impl KeyValueDcs {
         self.name.as_deref().ok_or_else(|| DcsError::Refused("this client has no session".to_owned()))
     }
 
-    fn view(&self, entries: &[Entry]) -> Cluster {
-        let cluster = Cluster::from_keys(
-            &self.keys,
-            entries.iter().map(|entry| RawKey {
-                key: &entry.key,
-                value: &entry.value,
-                revision: entry.revision,
-                own_session: entry.own_session,
-            }),
-        );
+    fn view(&self, entries: Vec<Entry>) -> Arc<Cluster> {
+        let cluster = locked(&self.parsed).update(&self.keys, entries);
         let name = self.name.as_deref().unwrap_or_default();
         let leader = cluster.leader.as_ref().filter(|leader| !name.is_empty() && leader.name == *name);
         if leader.is_some_and(|leader| !leader.own_session) {
@@ -87,18 +82,18 @@ impl KeyValueDcs {
 
 #[async_trait]
 impl Dcs for KeyValueDcs {
-    async fn load(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         let entries = self.store.read_all(budget).await?;
-        Ok(self.view(&entries))
+        Ok(self.view(entries))
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Cluster, DcsError> {
+    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
         let entries = self.store.read_now(budget).await?;
-        Ok(self.view(&entries))
+        Ok(self.view(entries))
     }
 
     async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError> {
-        let (name, value) = (self.name()?, data.to_json());
+        let (name, value) = (self.name()?, locked(&self.written).member_value(data));
         let written_in = locked(&self.written).member_to_write(&value);
         let session = self.store.touch(name, &value, written_in, budget).await?;
         locked(&self.written).member(session, value);

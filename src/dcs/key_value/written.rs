@@ -1,6 +1,6 @@
 //! What this member wrote last, so that the same is not written twice (DCS-06, DCS-33, DCS-34).
 
-use crate::cluster::{Cluster, Status, compact_json};
+use crate::cluster::{Cluster, MemberData, Status, compact_json};
 use crate::types::Lsn;
 use serde_json::{Map, Value};
 
@@ -11,6 +11,7 @@ const STATUS_SINCE: [u32; 3] = [2, 1, 0];
 #[derive(Debug, Default)]
 pub struct Written {
     member: Option<(u64, String)>,
+    serialised: Option<(MemberData, String)>,
     /// The last one known: parts that a later write does not mention are taken from it.
     status: Option<Status>,
     /// A write of `status` has not been answered.
@@ -37,6 +38,12 @@ impl Written {
         }
     }
 
+    /// The value of the member key, which is serialised again only after a change.
+    pub fn member_value(&mut self, data: &MemberData) -> String {
+        self.serialised.take_if(|(known, _)| known != data);
+        self.serialised.get_or_insert_with(|| (data.clone(), data.to_json())).1.clone()
+    }
+
     /// The session in which the member key got this value; `None`: it has to be written.
     pub fn member_to_write(&mut self, value: &str) -> Option<u64> {
         // Until the answer is there it is not known which value the key has.
@@ -52,7 +59,7 @@ impl Written {
     /// What `status` must become; `None`: it stands so already.
     pub fn status_to_write(&mut self, update: &Status) -> Option<Status> {
         let whole = self.status.as_ref().map_or_else(|| update.clone(), |last| update.over(last));
-        let stands = !self.status_in_doubt && self.status.as_ref().map(Status::to_json) == Some(whole.to_json());
+        let stands = !self.status_in_doubt && self.status.as_ref().is_some_and(|last| last.has_same_json(&whole));
         self.status_in_doubt |= !stands;
         (!stands).then_some(whole)
     }

@@ -69,7 +69,9 @@ impl MemorySession {
                 sleep(request).await;
             }
             let result = work(&mut shared.state(), shared.clock.mono());
-            shared.ring();
+            if effect == Effect::Write {
+                shared.ring();
+            }
             result
         };
         if request >= budget && !budget.is_zero() {

@@ -156,7 +156,7 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
         return fail(cycle);
     }
     let create_only = cycle.cluster.initialize.is_none();
-    let config = Command::WriteConfig { data: cycle.view.me.dynamic_config.clone(), expect: None };
+    let config = Command::WriteConfig { data: (*cycle.view.me.dynamic_config).clone(), expect: None };
     let initialize = Command::Initialize { system_id: Some(system_id), create_only };
     let outcomes = cycle.ask_all(vec![initialize, config])?;
     if outcomes.iter().any(Outcome::is_silence) {

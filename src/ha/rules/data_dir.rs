@@ -70,7 +70,7 @@ fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
             return Err(Stop::Silent);
         }
         cycle.info("The history in DCS is that of older data than mine, and was emptied");
-        Arc::make_mut(&mut cycle.cluster).history = Some(History::default());
+        Arc::make_mut(&mut cycle.cluster).history = Some(Arc::default());
         cycle.facts.cluster_timeline = cycle.cluster.timeline();
     }
     let create_only = cycle.cluster.initialize.is_none();

@@ -21,7 +21,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<(), 
     }
     if let Outcome::History(local) = cycle.ask(Command::ReadHistory(timeline))? {
         let history = merge(local, &stored, cycle.view.global.max_timelines_history);
-        if !history.lines.is_empty() && Some(&history) != cycle.cluster.history.as_ref() {
+        if !history.lines.is_empty() && Some(&history) != cycle.cluster.history.as_deref() {
             cycle.tail(Command::WriteHistory(history));
         }
     }

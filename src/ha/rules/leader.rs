@@ -70,7 +70,7 @@ pub(super) fn upkeep(cycle: &mut Cycle<'_>) {
         cycle.tail(Command::Initialize { system_id: Some(system_id), create_only });
     }
     failsafe::publish(cycle);
-    let config = &cycle.view.me.dynamic_config;
+    let config = &*cycle.view.me.dynamic_config;
     if cycle.cluster.config.as_ref().is_none_or(|c| c.data.is_empty()) && !config.is_empty() {
         cycle.tail(Command::WriteConfig { data: config.clone(), expect: None });
     }

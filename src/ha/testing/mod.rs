@@ -32,7 +32,7 @@ pub(in crate::ha) fn view() -> View {
         proxy_url: None,
         tags: MemberTags::default(),
         may_bootstrap: true,
-        dynamic_config: [("ttl".to_owned(), 30.into())].into_iter().collect(),
+        dynamic_config: Arc::new([("ttl".to_owned(), 30.into())].into_iter().collect()),
         replica_method_without_leader: false,
         has_pre_promote: false,
         store: "etcd3".to_owned(),
@@ -50,7 +50,7 @@ pub(in crate::ha) fn view() -> View {
                 revision: Revision(1),
                 data: [("ttl".to_owned(), 30.into())].into_iter().collect(),
             }),
-            history: Some(History::default()),
+            history: Some(Arc::default()),
             status: Status { optime: Some(Lsn(1000)), ..Status::default() },
             ..Cluster::default()
         })),
@@ -303,7 +303,7 @@ impl View {
                 timestamp: Some("2026-05-01T00:00:00+00:00".to_owned()),
                 new_leader: Some("b".to_owned()),
             };
-            c.history = Some(History { lines: lines.iter().map(line).collect() });
+            c.history = Some(History { lines: lines.iter().map(line).collect() }.into());
         })
     }
 }

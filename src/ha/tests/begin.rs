@@ -122,7 +122,7 @@ fn a_bootstrap_goes_through_its_steps() {
     let kinds: Vec<_> = course.asked.iter().map(std::mem::discriminant).collect();
     let expected = [
         Command::Initialize { system_id: Some(SYSTEM_ID), create_only: false },
-        Command::WriteConfig { data: view().me.dynamic_config, expect: None },
+        Command::WriteConfig { data: (*view().me.dynamic_config).clone(), expect: None },
         Command::AcquireLeader,
     ];
     assert_eq!(kinds[..3], expected.iter().map(std::mem::discriminant).collect::<Vec<_>>()[..]);
@@ -257,7 +257,8 @@ fn existing_data_is_adopted_or_refused() {
     // The history that pg_upgrade left behind is none of it; one that goes on after initdb is.
     let upgraded = |view: View, time: &str| {
         let line = format!(r#"[[6,9,"no recovery target specified","{time}","b"]]"#);
-        fresh(view).cluster_with(|c| (c.initialize, c.history) = (None, History::parse(line.as_bytes())))
+        fresh(view)
+            .cluster_with(|c| (c.initialize, c.history) = (None, History::parse(line.as_bytes()).map(Into::into)))
     };
     let (before, after) = ("2021-01-01T00:00:00+00:00", "2026-01-01T00:00:00+00:00");
     let course = says(upgraded(view().primary(), before), world(), "acquired session lock as a leader");

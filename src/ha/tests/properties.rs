@@ -273,7 +273,7 @@ fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
         Command::QueryCheckpointEnd { .. } => vec![Outcome::Lsn(Lsn(2000)), Outcome::Lsn(Lsn(1))],
         Command::ReadHistory(_) => {
             let some = view.clone().history(&[(1, 900)]).cluster.ok().and_then(|c| c.history.clone());
-            vec![Outcome::History(History::default()), Outcome::History(some.unwrap_or_default())]
+            vec![Outcome::History(History::default()), Outcome::History(some.as_deref().cloned().unwrap_or_default())]
         }
         Command::SyncSlots(_) => vec![Outcome::Slots(SlotReport {
             slots: vec![("b".to_owned(), Some(Lsn(1)), true)],

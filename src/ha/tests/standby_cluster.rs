@@ -195,7 +195,7 @@ fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
     let rewinds =
         |view: View| view.change(|v| (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::NotNeed));
     let line = view().history(&[(1, 900)]).cluster.unwrap().history.clone();
-    let promoted = |world: World| world.change(|w| w.history = line.clone());
+    let promoted = |world: World| world.change(|w| w.history = line.as_deref().cloned());
     // Replayed up to 1000, the remote server left at 900: rewound from there, whoever leads here.
     for view in [rewinds(leading().member_with("a", |m| m.data.timeline = Some(Timeline(1)))), rewinds(following())] {
         let w = promoted(point(true, 2, &[(1, 900)]));

@@ -230,7 +230,7 @@ fn history_follows_the_timeline() {
             _ => None,
         })
     };
-    let world = || world().change(|w| w.history = Some(history(&[(1, 10), (2, 20)])));
+    let world = || world().change(|w| w.history = Some((*history(&[(1, 10), (2, 20)])).clone()));
     assert_eq!(written(&says(on(1), world(), LEADER)), None);
     assert_eq!(written(&says(on(1).history(&[(1, 10)]), world(), LEADER)), Some(0));
     assert_eq!(written(&says(on(3), world(), LEADER)), Some(2));
@@ -439,7 +439,7 @@ fn timelines_of_the_same_number_that_began_elsewhere_are_twins() {
             w.leader_point =
                 Some(Outcome::LeaderPoint { read_write: true, timeline: Timeline(2), lsn: Lsn(3000), history });
             let own = view().history(&[(1, switch_point)]).cluster.ok().and_then(|c| c.history.clone());
-            w.history = own;
+            w.history = own.as_deref().cloned();
         })
     };
     let armed = || {

@@ -153,7 +153,7 @@ impl World3 {
                 self.store.failover = Some(Failover { leader, candidate, ..Failover::default() });
             }
             Command::WriteStatus(status) => self.store.status = status.clone(),
-            Command::WriteHistory(history) => self.store.history = Some(history.clone()),
+            Command::WriteHistory(history) => self.store.history = Some(history.clone().into()),
             Command::TouchMember(data) => {
                 self.store.members.retain(|m| m.name != me);
                 let data = (**data).clone();

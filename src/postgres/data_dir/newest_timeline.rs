@@ -22,18 +22,18 @@ pub async fn look(
     data_dir: &DataDir,
     control: Option<&ControlData>,
 ) -> Option<Timeline> {
-    match data_dir {
+    let version = match data_dir {
         DataDir::Empty => return Some(Timeline(0)),
         DataDir::Inaccessible(_) => return None,
-        DataDir::Present(_) => {}
-    }
+        DataDir::Present(version) => *version,
+    };
     // A copy under way has no control file before it is whole.
     let unread = control.is_none() && instance.data_dir().join("global/pg_control").exists();
     if unread {
         return None;
     }
     let told = control.map_or(Timeline(0), |c| c.timeline.max(c.min_recovery_timeline));
-    match in_wal(instance.wal_dir(), reading).await {
+    match in_wal(instance.wal_dir_of(version), reading).await {
         Ok(newest) => Some(newest.max(told)),
         Err(reason) => {
             error!("Failed to look for timeline history files in {}: {reason}", instance.wal_dir().display());

@@ -53,8 +53,11 @@ impl PidFile {
 /// may be started beside it.
 #[must_use]
 pub fn find(instance: &Instance) -> Option<Postmaster> {
-    let known = instance.postmaster.get().filter(|p| is_alive(*p));
-    let found = known.or_else(|| {
+    let known = instance.postmaster.get();
+    if known.zip(instance.process.borrow().as_ref()).is_some_and(|(p, held)| held.is_running_as(p.pid, p.start_ticks)) {
+        return known;
+    }
+    let found = known.filter(|p| is_alive(*p)).or_else(|| {
         let data_dir = instance.data_dir();
         let file = PidFile::read(&data_dir)?;
         let process = sys::stat(file.pid).filter(|s| !s.ended)?;
@@ -62,6 +65,7 @@ pub fn find(instance: &Instance) -> Option<Postmaster> {
         proven.then_some(Postmaster { pid: process.pid, start_ticks: process.start_ticks })
     });
     instance.postmaster.set(found);
+    instance.process.replace(found.and_then(|postmaster| hold(postmaster).ok()?));
     found
 }
 
