@@ -15,6 +15,8 @@ WORKDIR /src
 # The dependencies have a layer of their own: they are not built again when only the sources have changed.
 COPY Cargo.toml Cargo.lock ./
 RUN mkdir src && touch src/lib.rs && cargo build --release --lib
+COPY build.rs ./
+COPY link link
 COPY src src
 RUN touch src/lib.rs && cargo build --release --bins && mkdir -p /programs/usr/local/bin \
     && cd target/release && strip patroni patronictl patroni-guard patroni_raft_controller \
