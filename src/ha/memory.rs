@@ -3,7 +3,7 @@
 use super::rewind::RewindState;
 use super::sync::SyncMemory;
 use super::{Exit, JobId, JobResult, Outcome, RequestId};
-use crate::cluster::{Cluster, FailsafeCall, Postmaster, Role, ScheduledRestartData};
+use crate::cluster::{Cluster, FailsafeCall, Member, Postmaster, Role, ScheduledRestartData};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,9 @@ pub struct Memory {
     pub lease_until: Option<Mono>,
     /// The last view that had a leader.
     pub last_led: Option<Arc<Cluster>>,
+    /// Members that have dropped out of `last_led` under a short lease, and when.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expired_members: Vec<(Member, Mono)>,
     /// A restart for later.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// This process bootstraps the cluster.

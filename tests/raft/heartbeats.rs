@@ -16,7 +16,7 @@ async fn quiet_store(world: &World, ttl_ms: u64) -> (NodeStatus, Vec<String>) {
     world.settled(&all, Duration::from_secs(20)).await;
     let session = Some(SessionLife { id: 1, ttl_ms });
     Client::new(world, &all, 0).act(session, Action::KeepAlive, Duration::from_secs(10)).await.unwrap().unwrap();
-    sleep(Duration::from_millis(fastrand::u64(3000..600))).await;
+    sleep(Duration::from_millis(fastrand::u64(3000..4000))).await;
     let status = world.status(&all[0]).await.unwrap();
     let leader = &status.members.iter().find(|member| Some(member.node) == status.leader).unwrap().address;
     all.retain(|address| address != leader);

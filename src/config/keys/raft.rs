@@ -50,10 +50,15 @@ pub const KEYS: &[Key] = &[
         .protects()
         .values("a PEM file"),
     key("key", TEXT, "its key, if it does not stand in `cert`").env().protects().values("a PEM file"),
-    key("append_entries_period", Rule::Time, "between two signs of life of the leading node; with none of these three keys and no short lease, this and `min_timeout` are 0.5 s longer")
-        .env()
-        .default("0.5")
-        .takes(Change::Agent),
+    key(
+        "append_entries_period",
+        Rule::Time,
+        "between two signs of life of the leading node; \
+         with none of these three keys and no short lease, this and `min_timeout` are 0.5 s longer",
+    )
+    .env()
+    .default("0.5")
+    .takes(Change::Agent),
     key("min_timeout", Rule::Time, "a leading node that is silent is replaced after this at the earliest")
         .env()
         .default("1.5")

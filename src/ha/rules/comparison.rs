@@ -1,7 +1,7 @@
 //! How I compare with other members: is anybody better fit to lead, and do enough of them vote for me?
 
 use super::{candidates, failsafe, sync, timelines};
-use crate::cluster::{GuardState, Member, PeerStatus, SyncState};
+use crate::cluster::{Cluster, GuardState, Member, PeerStatus, SyncState};
 use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::NameSet;
@@ -19,12 +19,25 @@ fn lost_leader(cycle: &Cycle<'_>) -> Option<String> {
     (was_guarded && cycle.facts.unlocked && there(cycle.me()) && !there(former)).then(|| former.to_owned())
 }
 
-/// Members of the last view that had a leader, of the failsafe map and of the present view; later entries count.
+/// A slow store lets the short leases of living members end, also that of one who has just led. They are asked in a race until a
+/// usual lease would have ended too, and somebody runs as the primary without them.
+pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
+    let (view, memory) = (cycle.view, &mut cycle.memory);
+    let is_gone = |member: &Member| view.global.has_short_lease() && cluster.member(member.name.as_str()).is_none();
+    let has_primary = cluster.leader_member().is_some_and(Member::is_primary);
+    let is_over = |since| has_primary && view.now.since(since) >= view.global.usual_ttl();
+    memory.expired_members.retain(|(member, since)| is_gone(member) && !is_over(*since));
+    let gone = memory.last_led.iter().flat_map(|led| &led.members).filter(|member| is_gone(member));
+    memory.expired_members.extend(gone.map(|member| (member.clone(), view.now)));
+}
+
+/// Members whose short lease has ended, of the last view that had a leader, of the failsafe map and of the present view; later entries count.
 pub(super) fn known_members(cycle: &Cycle<'_>) -> Vec<Member> {
     let mut known: IndexMap<String, Member> = IndexMap::new();
     let before = cycle.memory.last_led.as_ref().map(|c| c.members.clone()).unwrap_or_default();
     let map = failsafe::known_members(cycle);
-    for member in before.into_iter().chain(map).chain(cycle.cluster.members.iter().cloned()) {
+    let expired = cycle.memory.expired_members.iter().map(|(member, _)| member.clone());
+    for member in expired.chain(before).chain(map).chain(cycle.cluster.members.iter().cloned()) {
         known.insert(member.name.as_str().to_owned(), member);
     }
     known.into_values().collect()

@@ -246,6 +246,7 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
     if let Ok(cluster) = &cycle.view.cluster
         && (!cluster.is_unlocked() || cycle.memory.last_led.is_none())
     {
+        super::comparison::remember_expired(cycle, cluster);
         cycle.memory.last_led = Some(std::sync::Arc::clone(cluster));
     }
     failsafe::remember(cycle);

@@ -90,9 +90,12 @@ pub(super) fn is_newer(cycle: &Cycle<'_>, peer: &PeerStatus, mine: Option<Timeli
 }
 
 /// Whether this member has stayed on a timeline before mine, so that it misses what was written on mine, however far it
-/// went. Where commits are promised to survive, it must have heard of no later one either.
+/// went. Where commits are promised to survive, it must have heard of no later one either. The writer of the `sync` key has all
+/// that was acknowledged on its own timeline, so there the member may have heard of that one.
 pub(super) fn is_older(cycle: &Cycle<'_>, peer: &PeerStatus, mine: Option<Timeline>) -> bool {
-    let theirs = if sync::is_active(cycle) { peer.newest_timeline.and(peer.evidence()) } else { peer.timeline };
+    let heard = peer.newest_timeline.and(peer.evidence());
+    let only_of_mine = heard == mine && cycle.cluster.sync.leader_matches(cycle.me());
+    let theirs = if sync::is_active(cycle) && !only_of_mine { heard } else { peer.timeline };
     mine.zip(theirs).is_some_and(|(mine, theirs)| theirs.0 > 0 && theirs < mine)
 }
 

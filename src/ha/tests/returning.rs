@@ -3,6 +3,7 @@
 use super::sync::key;
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{On, Quorum};
+use crate::config::settings::Timing;
 use crate::ha::testing::*;
 use crate::ha::{JobKind, View};
 use crate::types::{Mono, Timeline};
@@ -204,7 +205,7 @@ fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vot
     };
     assert_eq!(run(&racer, &c(1, Some(1), 900)).sentence(), WON);
     assert_eq!(run(&racer, &c(1, Some(2), 900)).sentence(), NOT_FIRST);
-    // and it is ignored as one of an older timeline only when it knows of no later one
+    // and it is ignored as one of an older timeline only when it knows of none after that of the key's writer
     let newer = racer.change(|v| {
         v.memory.last_timeline = Some(Timeline(2));
         v.status.as_mut().unwrap().receiver = None;
@@ -212,7 +213,7 @@ fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vot
     let newer = key(newer, "a", 0, &["b", "c"]);
     let ask = |timeline, newest| c(timeline, newest, 5000).change(|w| w.own_timeline = Some(2));
     assert_eq!(run(&newer, &ask(1, Some(1))).sentence(), WON);
-    assert_eq!(run(&newer, &ask(1, Some(2))).sentence(), NOT_FIRST);
+    assert_eq!(run(&newer, &ask(1, Some(3))).sentence(), NOT_FIRST);
     assert_eq!(run(&newer, &ask(1, None)).sentence(), NOT_FIRST);
 }
 
@@ -235,5 +236,40 @@ fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
     says(standby(1000, 2).change(|v| v.global.synchronous_mode = On), own(), NOT_FIRST);
     for (switch_point, on_disk) in [(1000, 1), (1000, 3), (999, 2), (1001, 2)] {
         says(standby(switch_point, on_disk), own(), NOT_FIRST);
+    }
+}
+
+#[test]
+fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_went_on_on_the_timeline_before() {
+    for (writer, voters, heard, expected) in
+        [("a", ["b", "c"], 2, WON), ("a", ["b", "c"], 3, NOT_FIRST), ("c", ["a", "b"], 2, NOT_FIRST)]
+    {
+        let racer = key(cluster(), writer, 1, &voters).change(|v| v.global.synchronous_mode = Quorum);
+        let b = PeerStatus { newest_timeline: Some(Timeline(heard)), ..on(1, peer("b", 5000)) };
+        let world = world().peer(b).peer(on(2, peer("c", 1000))).change(|w| w.own_timeline = Some(2));
+        assert_eq!(run(&racer, &world).sentence(), expected, "key of {writer}, heard of {heard}");
+    }
+}
+
+#[test]
+fn a_member_whose_short_lease_has_ended_is_still_asked() {
+    for (ttl, role, later, expected) in [
+        (3, Role::Primary, 19, NOT_FIRST),
+        (3, Role::Replica, 100, NOT_FIRST),
+        (3, Role::Primary, 100, WON),
+        (30, Role::Primary, 1, WON),
+    ] {
+        let without_b = || view().member("c", 1000);
+        let led =
+            || without_b().leader("c").cluster_with(|c| c.members.iter_mut().for_each(|m| m.data.role = Some(role)));
+        let world = world().peer(on(2, peer("b", 1100))).change(|w| w.own_timeline = Some(1));
+        let (mut memory, mut sentence) = (view().memory, String::new());
+        for (mut view, passed) in [(cluster().leader("c"), 0), (led(), 0), (led(), later), (without_b(), later)] {
+            (view.memory, view.now, view.global.ttl) = (memory, view.now + secs(passed), secs(ttl));
+            view.global.short_leases = Some(Timing { ttl: secs(ttl), loop_wait: secs(1), retry_timeout: secs(1) });
+            let course = run(&view, &world);
+            (memory, sentence) = (course.finish.memory.clone(), course.sentence().to_owned());
+        }
+        assert_eq!(sentence, expected, "ttl {ttl}, {later} s with a leader in the role {role:?}");
     }
 }
