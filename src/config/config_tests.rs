@@ -209,7 +209,7 @@ fn the_pace_of_raft_can_be_set_within_reason() {
     let slow = pace(json!({"append_entries_period": 1, "min_timeout": "4", "max_timeout": "6500ms"})).unwrap();
     let seconds = [slow.heartbeat, slow.min_timeout, slow.max_timeout].map(|time| time.as_secs_f32());
     assert_eq!(seconds, [1.0, 4.0, 6.5]);
-    assert!(pace(json!({"append_entries_period": 0.5})).unwrap().slack.is_zero());
+    assert!(slow.slack.is_zero());
     for (times, wanted) in [
         (json!({"append_entries_period": 0}), "raft.append_entries_period"),
         (json!({"append_entries_period": 0.6}), "raft: min_timeout (1.5)"),

@@ -54,7 +54,7 @@ pub const KEYS: &[Key] = &[
         "append_entries_period",
         Rule::Time,
         "between two signs of life of the leading node; \
-         with none of these three keys and no short lease, this and `min_timeout` are 0.5 s longer",
+         with all three times at their defaults and no short lease, this and `min_timeout` are 0.5 s longer",
     )
     .env()
     .default("0.5")

@@ -42,7 +42,7 @@ pub struct RaftPace {
     pub min_timeout: Duration,
     /// `max_timeout`: a longer one always does.
     pub max_timeout: Duration,
-    /// Added to `heartbeat` and `min_timeout` while all leases are long. Zero where one of the three is configured.
+    /// Added to `heartbeat` and `min_timeout` while all leases are long. Zero unless all three have their defaults.
     pub slack: Duration,
 }
 
@@ -120,13 +120,11 @@ fn pace(section: &Section<'_>) -> RaftPace {
         Some(Seconds(time)) => time,
         None => default,
     };
-    let is_configured =
-        ["append_entries_period", "min_timeout", "max_timeout"].iter().any(|key| section.raw(key).is_some());
     let pace = RaftPace {
         heartbeat: time("append_entries_period", default.heartbeat),
         min_timeout: time("min_timeout", default.min_timeout),
         max_timeout: time("max_timeout", default.max_timeout),
-        slack: if is_configured { Duration::ZERO } else { default.slack },
+        slack: default.slack,
     };
     let seconds = |time: Duration| time.as_secs_f64();
     if pace.min_timeout < pace.heartbeat.saturating_mul(3) {
@@ -137,7 +135,7 @@ fn pace(section: &Section<'_>) -> RaftPace {
         let (most, least) = (seconds(pace.max_timeout), seconds(pace.min_timeout));
         section.fail(&format!("max_timeout ({most}) is not more than min_timeout ({least})"));
     }
-    pace
+    if pace == default { pace } else { RaftPace { slack: Duration::ZERO, ..pace } }
 }
 
 /// `host:port` of a node; there is no default port. Only for `bind_addr` no host means all of them.
