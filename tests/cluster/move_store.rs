@@ -105,6 +105,8 @@ fn an_agent_that_is_stopped_waits_for_a_slow_disk_to_save_the_pause() {
     let pipe = format!("{}.{}", cache.display(), cluster.nodes[0].agent.pid());
     assert_eq!(shell(&cluster.dir, &format!("mkfifo -m 666 {pipe}")).0, 0);
     set_pause(&cluster, true);
+    // The API shows the pause earlier. In the last cycle the save that fails would be the only one.
+    cluster.wait("a cycle in pause", 30, || cluster.nodes[0].log().contains("PAUSE: no action"));
     cluster.nodes[0].agent.signal("TERM");
     cluster.wait("the last cycle", 30, || cluster.nodes[0].log().contains("due paused state"));
     shell(&cluster.dir, &format!("sleep 1; timeout 5 cat {pipe}"));
