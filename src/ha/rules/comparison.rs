@@ -142,6 +142,9 @@ fn judge(cycle: &mut Cycle<'_>, peer: &PeerStatus, race: &Race) -> Judgement {
         cycle.info(format!("Ignoring {name}: it is not in the failsafe map and does not lead"));
         return word;
     }
+    if !race.is_synchronous && timelines::may_replay_newer(cycle, peer) && timelines::awaits(cycle, name) {
+        return Judgement::IsBetter;
+    }
     let left_behind = peer.timeline.is_some_and(|t| t.0 > 0 && t < cycle.facts.cluster_timeline);
     if left_behind && !cycle.in_standby_cluster() {
         // It may not lead either, however far it went on a timeline that the cluster has left.

@@ -81,6 +81,13 @@ pub(super) fn is_past_switch_point(cycle: &Cycle<'_>, peer: &PeerStatus) -> bool
     counted != replayed && !has_had_time && !cycle.in_standby_cluster() && is_newer(cycle, peer, Some(replayed))
 }
 
+/// Whether this standby may have commits of a timeline after the one that I have replayed. While it replays its own WAL, it shows
+/// neither the position nor the timeline that it will reach.
+pub(super) fn may_replay_newer(cycle: &Cycle<'_>, peer: &PeerStatus) -> bool {
+    let is_newer = cycle.memory.last_timeline.is_some_and(|replayed| peer.evidence() > Some(replayed));
+    peer.replays_own_wal && is_newer && !cycle.in_standby_cluster()
+}
+
 /// Whether somebody has led on a timeline after mine, as this member shows. Where commits are promised to survive, it is
 /// enough that it has heard of one.
 pub(super) fn is_newer(cycle: &Cycle<'_>, peer: &PeerStatus, mine: Option<Timeline>) -> bool {

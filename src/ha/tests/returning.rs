@@ -240,6 +240,32 @@ fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
 }
 
 #[test]
+fn a_standby_that_may_still_replay_a_newer_timeline_is_waited_for() {
+    let racer = |history: &[(u32, u64)]| {
+        cluster().history(history).change(|v| v.server.facts.newest_timeline = Some(Timeline(2)))
+    };
+    let at_switch_point = || racer(&[(1, 1000)]);
+    let saw_it_lead = at_switch_point().change(|v| v.memory.last_led = cluster().leader("b").cluster.ok());
+    // My view, my timeline; the timeline that b replays and the newest on its disk; whether I wait.
+    for (view, mine, replayed, on_disk, waits) in [
+        (at_switch_point(), 1, 2, 2, true),
+        (at_switch_point(), 1, 1, 2, true),
+        (saw_it_lead, 1, 2, 2, true),
+        (racer(&[]), 1, 1, 2, true),
+        (at_switch_point(), 1, 1, 1, false),
+        (at_switch_point(), 2, 2, 2, false),
+    ] {
+        for replays_own_wal in [true, false] {
+            let newest_timeline = Some(Timeline(on_disk));
+            let b = PeerStatus { newest_timeline, replays_own_wal, ..on(replayed, peer("b", 900)) };
+            let world = world().peer(b).change(|w| w.own_timeline = Some(mine));
+            let expected = if waits && replays_own_wal { NOT_FIRST } else { WON };
+            assert_eq!(run(&view, &world).sentence(), expected, "{mine} {replayed} {on_disk} {replays_own_wal}");
+        }
+    }
+}
+
+#[test]
 fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_went_on_on_the_timeline_before() {
     for (writer, voters, heard, expected) in
         [("a", ["b", "c"], 2, WON), ("a", ["b", "c"], 3, NOT_FIRST), ("c", ["a", "b"], 2, NOT_FIRST)]
