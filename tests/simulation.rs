@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod simulation {
+    pub mod checked_rules;
     pub mod checker;
     pub mod faults;
     pub mod faulty_dcs;
@@ -37,6 +38,7 @@ use patroni::config::settings::SynchronousMode;
 use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Command, Job, Outcome as Asked, Round, View, decide};
+use simulation::checked_rules::{check, checked};
 use simulation::life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -63,7 +65,7 @@ fn options(seed: u64, length: Duration) -> Options {
     Options {
         seed,
         length,
-        decide,
+        decide: checked,
         grants_twice: false,
         fence: true,
         guard: GuardLife::Absent,
@@ -284,6 +286,11 @@ fn the_checker_sees_a_promotion_without_the_key() {
         decide: hasty,
         ..options(seed, Duration::from_secs(1800))
     });
+}
+
+#[test]
+fn the_checker_sees_a_round_that_breaks_an_invariant() {
+    caught("INV-2", |seed| Options { decide: |view| check(hasty, view), ..options(seed, Duration::from_secs(1800)) });
 }
 
 /// Rules that take every answer to their calls for a yes.

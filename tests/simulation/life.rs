@@ -1,6 +1,7 @@
 //! The life of one cluster: bootstrap, then episodes of harm, switchovers and pauses, and after each the proof that it is
 //! whole again.
 
+use super::checked_rules::take_violations;
 use super::checker::{check, twins};
 use super::faults::Fault;
 use super::faulty_dcs::FaultyDcs;
@@ -178,7 +179,7 @@ impl Cluster {
         steps.abort();
         let world = self.world.lock();
         Outcome {
-            violations: world.violations.clone(),
+            violations: [world.violations.clone(), take_violations()].concat(),
             fingerprint: world.fingerprint(),
             commits: world.commits,
             promotions: world.promotions,

@@ -1,0 +1,35 @@
+//! The real rules under the invariants of a round. An agent only logs a broken one, or a panic of the rules, and goes on.
+
+use patroni::ha::invariant::check_round;
+use patroni::ha::{Round, View, decide};
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+thread_local! {
+    /// A cluster has a thread to itself.
+    static VIOLATIONS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+/// [`decide`], checked.
+pub fn checked(view: &View) -> Round {
+    check(decide, view)
+}
+
+/// A round of any rules, checked.
+pub fn check(rules: fn(&View) -> Round, view: &View) -> Round {
+    let note = |what: String| {
+        let text = format!("{} in cycle {} at {}: {what}", view.me.name, view.cycle, view.wall);
+        VIOLATIONS.with_borrow_mut(|found| found.push(text));
+    };
+    let round = catch_unwind(AssertUnwindSafe(|| rules(view))).unwrap_or_else(|panic| {
+        note("the rules panic".to_owned());
+        resume_unwind(panic)
+    });
+    check_round(view, &round).iter().for_each(|violation| note(violation.to_string()));
+    round
+}
+
+/// What was found since the last call.
+pub fn take_violations() -> Vec<String> {
+    VIOLATIONS.take()
+}
