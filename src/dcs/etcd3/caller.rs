@@ -12,7 +12,7 @@ use etcd_client::{
     Client, DeleteResponse, Error, GetResponse, LeaseGrantResponse, PutResponse, ResponseHeader, StatusResponse,
     TxnResponse,
 };
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -78,7 +78,7 @@ pub(super) struct Caller {
     cache: Mutex<Cache>,
     clock: Clock,
     rotation: Mutex<Rotation>,
-    known: Mutex<HashMap<String, Known>>,
+    known: Mutex<BTreeMap<String, Known>>,
     guard: Mutex<TermGuard>,
     discovery: Option<Discovery>,
     /// Rung when an endpoint has answered or was left.
@@ -361,7 +361,11 @@ impl Caller {
     }
 
     fn with_known<T>(&self, endpoint: &str, use_it: impl FnOnce(&mut Known) -> T) -> T {
-        use_it(locked(&self.known).entry(endpoint.to_owned()).or_default())
+        let mut all = locked(&self.known);
+        if let Some(known) = all.get_mut(endpoint) {
+            return use_it(known);
+        }
+        use_it(all.entry(endpoint.to_owned()).or_default())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The connection to one etcd server: TCP without delay, TLS by OpenSSL.
 
 use super::error::Failure;
+use super::http2;
 use crate::net::Names;
 use crate::net::pool::tcp_connector;
 use crate::net::tls::LoadedTls;
@@ -9,7 +10,6 @@ use hyper_openssl::client::legacy::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use openssl::ssl::{SslConnector, SslMethod};
 use std::time::Duration;
-use tonic::transport::Endpoint;
 
 /// gRPC is spoken over HTTP/2 only (RFC 7301 names it so, behind its length).
 const ALPN_HTTP_2: &[u8] = b"\x02h2";
@@ -24,14 +24,12 @@ pub(super) fn open(
     names: Names,
     connect_timeout: Duration,
 ) -> Result<Channel, Failure> {
-    let endpoint =
-        Endpoint::from_shared(url.to_owned()).map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
-    let endpoint = endpoint.connect_timeout(connect_timeout);
+    let origin: hyper::Uri = url.parse().map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
     let tcp = tcp_connector(names, connect_timeout);
-    Ok(Channel::Tonic(match tls.filter(|_| url.starts_with("https://")) {
-        None => endpoint.connect_with_connector_lazy(tcp),
-        Some(tls) => endpoint.connect_with_connector_lazy(with_tls(tcp, tls)?),
-    }))
+    Ok(match tls.filter(|_| url.starts_with("https://")) {
+        None => http2::channel(tcp, origin, connect_timeout),
+        Some(tls) => http2::channel(with_tls(tcp, tls)?, origin, connect_timeout),
+    })
 }
 
 fn with_tls(tcp: HttpConnector<Names>, tls: &LoadedTls) -> Result<HttpsConnector<HttpConnector<Names>>, Failure> {

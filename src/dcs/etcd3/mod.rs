@@ -7,6 +7,7 @@ mod channel;
 mod discovery;
 mod endpoint;
 mod error;
+mod http2;
 mod lock;
 mod renewal;
 mod session;
