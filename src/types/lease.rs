@@ -22,3 +22,10 @@ pub fn margin(ttl: Duration) -> Duration {
 pub fn stop_reserve(ttl: Duration) -> Duration {
     (ttl / 10).min(Duration::from_secs(3))
 }
+
+/// Whether a cycle may go by a local copy of the store, so long after the last renewal. A member that was suspended has not heard what
+/// became of its keys. A short lease has no time for a renewal that fails and then a read that does.
+#[must_use]
+pub fn allows_unconfirmed_reads(ttl: Duration, since_renewal: Duration) -> bool {
+    ttl >= USUAL_MIN_TTL && since_renewal < ttl * 2 / 3
+}

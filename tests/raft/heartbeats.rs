@@ -37,6 +37,38 @@ fn long_leases_need_half_the_heartbeats() {
 }
 
 #[test]
+fn a_commit_takes_the_place_of_a_heartbeat() {
+    run(1, async |world| {
+        let (leader, _) = quiet_store(&world, 30_000).await;
+        let client = Client::new(&world, &[leader.address], 0);
+        let write = async || client.act(None, Action::KeepAlive, Duration::from_secs(10)).await.unwrap().unwrap();
+        write().await;
+        sleep(Duration::from_millis(700)).await;
+        world.take_raft_calls();
+        for _ in 0..10 {
+            write().await;
+            sleep(Duration::from_millis(700)).await;
+        }
+        // The entry and its commit, to each of two followers.
+        assert!(world.take_raft_calls() <= 40);
+    });
+}
+
+#[test]
+fn a_node_that_hears_of_no_majority_offers_no_local_read() {
+    run(1, async |world| {
+        let (leader, others) = quiet_store(&world, 30_000).await;
+        let all = [&leader.address, &others[0], &others[1]];
+        assert!(all.iter().all(|node| world.answers_locally(node)));
+        for from in all {
+            all.iter().filter(|to| **to != from).for_each(|to| world.cut(from, to));
+        }
+        sleep(Duration::from_millis(2100)).await;
+        assert!(!all.iter().any(|node| world.answers_locally(node)));
+    });
+}
+
+#[test]
 fn a_leader_outlasts_a_lost_heartbeat_and_is_replaced_in_time_when_it_stays_silent() {
     for seed in 0..60 {
         run(seed, async |world| {

@@ -221,6 +221,11 @@ impl World {
         timeout(budget, answer).await.unwrap_or_else(|_| Err(TransportError::Lost(format!("{to}: no answer"))))
     }
 
+    pub fn answers_locally(&self, address: &str) -> bool {
+        let node = Arc::clone(&self.parts().nodes[address]);
+        node.local_items("").is_some()
+    }
+
     pub async fn status(&self, address: &str) -> Option<NodeStatus> {
         match self.ask(address, address, &Question::new(Duration::from_secs(1), Request::Status)).await {
             Ok(Answer::Status(status)) => Some(status),

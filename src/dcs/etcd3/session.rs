@@ -4,7 +4,7 @@ use super::caller::{CallError, Caller, Reply};
 use crate::dcs::failover::{Effect, Patience};
 use crate::dcs::{DcsError, Lease};
 use crate::types::Mono;
-use crate::types::lease::USUAL_MIN_TTL;
+use crate::types::lease::allows_unconfirmed_reads;
 use etcd_client::Error;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -67,10 +67,9 @@ impl Session {
         self.id.load(Ordering::Acquire)
     }
 
-    /// Whether a cycle may go by the cache. A member that was suspended has not heard what became of its keys. A short lease has no
-    /// time for a renewal that fails and then a read that does.
+    /// Whether a cycle may go by the cache.
     pub(super) fn allows_cached_reads(&self, now: Mono) -> bool {
-        let is_safe = |held: &Held| held.ttl >= USUAL_MIN_TTL && now.since(held.renewed) < held.ttl * 2 / 3;
+        let is_safe = |held: &Held| allows_unconfirmed_reads(held.ttl, now.since(held.renewed));
         self.held.try_lock().is_ok_and(|held| held.as_ref().is_some_and(is_safe))
     }
 

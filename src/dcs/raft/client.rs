@@ -1,6 +1,6 @@
 //! Asks the store: the own node first, then the partners in turn.
 
-use super::protocol::{Answer, Change, Failure, Question, Request};
+use super::protocol::{Answer, Change, Failure, Item, Question, Request};
 use super::{Service, Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Next, Patience};
@@ -123,6 +123,11 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// As [`Service::local_items`] of the own node.
+    pub fn local_items(&self, prefix: &str) -> Option<(u64, Vec<Item>)> {
+        self.own.as_ref()?.local_items(prefix)
     }
 
     /// Waits for changes after a revision, long or only so `brief`.

@@ -2,7 +2,7 @@
 //! its end. A client may be built anew while the node goes on.
 
 use super::listener::Listener;
-use super::protocol::{Answer, Failure, Question};
+use super::protocol::{Answer, Failure, Item, Question};
 use super::security::Security;
 use super::settings::RaftSettings;
 use super::wire::Wire;
@@ -135,6 +135,11 @@ impl Service for Host {
             Ok(Stand::Closed(reason)) => Answer::Failed(Failure::NotDone(reason)),
             Ok(Stand::Opening) | Err(_) => Answer::Failed(Failure::NotDone("the node is closed".to_owned())),
         }
+    }
+
+    fn local_items(&self, prefix: &str) -> Option<(u64, Vec<Item>)> {
+        let Stand::Open(node) = self.stand.borrow().clone() else { return None };
+        node.local_items(prefix)
     }
 }
 

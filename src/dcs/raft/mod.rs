@@ -7,6 +7,7 @@ mod expiry;
 mod host;
 mod join_or_create;
 mod listener;
+mod local_read;
 pub mod machine;
 mod members;
 mod membership;
@@ -43,7 +44,7 @@ use super::{ClientRole, ConnectError, Place};
 use crate::clock::Clock;
 use crate::config::Store;
 use async_trait::async_trait;
-use protocol::{Answer, Question};
+use protocol::{Answer, Item, Question};
 use std::sync::Arc;
 use store::RaftStore;
 
@@ -52,6 +53,11 @@ use store::RaftStore;
 pub trait Service: Send + Sync {
     /// Answers within the question's budget. May be called from any runtime.
     async fn serve(&self, question: Question) -> Answer;
+
+    /// Its revision and the keys that begin so, which no majority has confirmed. `None` while it hears of no majority.
+    fn local_items(&self, _prefix: &str) -> Option<(u64, Vec<Item>)> {
+        None
+    }
 }
 
 /// How a question did not get its answer.

@@ -2,7 +2,7 @@
 
 use super::core::Core;
 use super::options::NodeOptions;
-use super::protocol::{Answer, Failure, Question};
+use super::protocol::{Answer, Failure, Item, Question};
 use super::storage::Storage;
 use super::work::work;
 use super::{Service, Transport};
@@ -188,5 +188,10 @@ impl Service for Node {
             Ok(_) => Answer::Failed(Failure::Unknown("the store's node has ended".to_owned())),
             Err(_) => Answer::Failed(Failure::Unknown("the store's node does not answer in time".to_owned())),
         }
+    }
+
+    fn local_items(&self, prefix: &str) -> Option<(u64, Vec<Item>)> {
+        let core = locked(&self.host.core).clone().ok().filter(|core| core.touch.is_held())?;
+        Some(core.replica.look(|state| (state.revision(), state.items(prefix))))
     }
 }

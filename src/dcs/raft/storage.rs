@@ -15,7 +15,7 @@ use redb::{Database, Error, ReadableDatabase, ReadableTable, StorageBackend, Tab
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -39,6 +39,8 @@ pub struct Storage {
     node: NodeId,
     /// `None`: closed.
     database: Arc<Mutex<Option<Database>>>,
+    /// The entries of the last append, which are on the disk. openraft reads each back for every follower, and to apply it.
+    appended: Arc<Mutex<Vec<Entry<Types>>>>,
 }
 
 impl Storage {
@@ -63,7 +65,7 @@ impl Storage {
     }
 
     fn with(database: Database) -> Result<Self, Error> {
-        let mut storage = Self { node: 0, database: Arc::new(Mutex::new(Some(database))) };
+        let mut storage = Self { node: 0, database: Arc::new(Mutex::new(Some(database))), appended: Arc::default() };
         storage.node = storage.fact(NODE)?.unwrap_or_else(|| fastrand::u64(1..));
         // Also for a node that is known: a disk that takes nothing is noticed now, and not with the first vote.
         storage.change(|transaction| {
@@ -85,6 +87,7 @@ impl Storage {
     /// When the disk fails; it is closed all the same.
     pub fn close(&self) -> Result<(), Error> {
         let database = locked(&self.database).take();
+        locked(&self.appended).clear();
         database.map_or(Ok(()), |database| Ok(database.close()?))
     }
 
@@ -141,6 +144,7 @@ impl Storage {
     fn change<T>(&self, work: impl FnOnce(&WriteTransaction) -> Result<T, Error>) -> Result<T, Error> {
         let held = locked(&self.database);
         let database = held.as_ref().ok_or(Error::DatabaseClosed)?;
+        locked(&self.appended).clear();
         let transaction = database.begin_write()?;
         let result = work(&transaction)?;
         transaction.commit()?;
@@ -162,11 +166,25 @@ impl Storage {
     }
 
     fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry<Types>>, Error> {
+        if let Some(entries) = self.among_appended(&range) {
+            return Ok(entries);
+        }
         self.read(|transaction| {
             let log = transaction.open_table(LOG)?;
             let entries = log.range((range.start_bound().cloned(), range.end_bound().cloned()))?;
             entries.map(|entry| entry.map_err(Error::from).and_then(|(_, text)| parse("log", text.value()))).collect()
         })
+    }
+
+    /// The entries of a range that lies within the last append.
+    fn among_appended(&self, range: &impl RangeBounds<u64>) -> Option<Vec<Entry<Types>>> {
+        let appended = locked(&self.appended);
+        let (Bound::Included(start), Bound::Excluded(end)) = (range.start_bound(), range.end_bound()) else {
+            return None;
+        };
+        let first = appended.first()?.log_id.index;
+        let place = |index: &u64| usize::try_from(index.checked_sub(first)?).ok();
+        appended.get(place(start)?..place(end)?).map(<[_]>::to_vec)
     }
 
     fn log_state(&self) -> Result<LogState<Types>, Error> {
@@ -253,14 +271,16 @@ impl RaftLogStorage<Types> for Storage {
         I: IntoIterator<Item = Entry<Types>> + Send,
         I::IntoIter: Send,
     {
+        let entries: Vec<Entry<Types>> = entries.into_iter().collect();
         let done = self.change(|transaction| {
             let mut log = transaction.open_table(LOG)?;
-            for entry in entries {
-                log.insert(entry.log_id.index, text(&entry)?.as_slice())?;
+            for entry in &entries {
+                log.insert(entry.log_id.index, text(entry)?.as_slice())?;
             }
             Ok(())
         });
         done.map_err(failure(ErrorSubject::Logs, ErrorVerb::Write))?;
+        *locked(&self.appended) = entries;
         callback.log_io_completed(Ok(()));
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The keys of one cluster, kept by the members' own nodes.
 
 use super::client::Client;
+use super::local_read::LocalReads;
 use super::protocol::{self, Action, Answer, Applied, Command, Item, Refusal, Request, SessionLife};
 use super::security::Security;
 use super::settings::RaftSettings;
@@ -12,7 +13,7 @@ use crate::dcs::failover::Patience;
 use crate::dcs::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown, locked};
 use crate::types::Mono;
-use crate::types::lease::USUAL_MIN_TTL;
+use crate::types::lease::{USUAL_MIN_TTL, allows_unconfirmed_reads};
 use async_trait::async_trait;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,7 @@ pub(super) struct RaftStore {
     ttl: AtomicU64,
     /// The moment before the last renewal that succeeded was sent.
     renewed: Mutex<Option<Mono>>,
+    local_reads: Mutex<LocalReads>,
     watcher: Watcher,
 }
 
@@ -69,6 +71,7 @@ impl RaftStore {
             session: AtomicU64::new(fastrand::u64(1..)),
             ttl: AtomicU64::new(milliseconds(ttl)),
             renewed: Mutex::default(),
+            local_reads: Mutex::default(),
             watcher: Watcher::new(keys.prefix(), writer),
             keys,
         }
@@ -80,10 +83,35 @@ impl RaftStore {
 
     /// Reads the keys that begin so, with the store's revision.
     async fn read(&self, prefix: String, budget: Duration) -> Result<(u64, Vec<Item>), DcsError> {
-        match self.client.ask(Request::Read { prefix }, Patience::Budget, budget).await? {
+        match self.ask(Request::Read { prefix }, Patience::Budget, budget).await? {
             Answer::Items { revision, items } => Ok((revision, items)),
             _ => Err(DcsError::Unreachable("Raft answers something else".to_owned())),
         }
+    }
+
+    /// Later local reads show at least what this answer does. After a refusal or a failure there is none until a read is confirmed.
+    async fn ask(&self, request: Request, patience: Patience, budget: Duration) -> Result<Answer, DcsError> {
+        let answer = self.client.ask(request, patience, budget).await;
+        let mut local_reads = locked(&self.local_reads);
+        match &answer {
+            Ok(Answer::Items { revision, .. } | Answer::Applied(Ok(revision))) => local_reads.require(*revision),
+            _ => local_reads.clear(),
+        }
+        answer
+    }
+
+    /// The keys as the own node has them, where a cycle may go by that.
+    fn read_locally(&self) -> Option<(u64, Vec<Item>)> {
+        let (now, ttl) = (self.clock.mono(), Duration::from_millis(self.ttl.load(Ordering::Acquire)));
+        locked(&self.renewed).filter(|renewed| allows_unconfirmed_reads(ttl, now.since(*renewed)))?;
+        let (revision, items) = self.client.local_items(&self.keys.prefix())?;
+        let is_allowed = locked(&self.local_reads).allow(&self.keys, revision, &items, now);
+        (is_allowed && revision >= self.watcher.heard()).then_some((revision, items))
+    }
+
+    fn entries(&self, revision: u64, items: Vec<Item>) -> Vec<Entry> {
+        self.watcher.read(revision);
+        items.into_iter().map(|item| self.entry(item)).collect()
     }
 
     /// Makes a change. The lease is that of the session, if it was renewed.
@@ -99,7 +127,7 @@ impl RaftStore {
         let command = Command { id: fastrand::u64(1..), writer: self.writer, session, action };
         // Before the first try: a later one may find the command done.
         let sent = self.clock.mono();
-        let Answer::Applied(applied) = self.client.ask(Request::Write(command), patience, budget).await? else {
+        let Answer::Applied(applied) = self.ask(Request::Write(command), patience, budget).await? else {
             return Err(DcsError::Unknown("Raft answers something else".to_owned()));
         };
         if renewal == Renewal::Yes {
@@ -134,9 +162,17 @@ impl RaftStore {
 #[async_trait]
 impl KeyValueStore for RaftStore {
     async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+        match self.read_locally() {
+            Some((revision, items)) => Ok(self.entries(revision, items)),
+            None => self.read_now(budget).await,
+        }
+    }
+
+    async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+        let sent = self.clock.mono();
         let (revision, items) = self.read(self.keys.prefix(), budget).await?;
-        self.watcher.read(revision);
-        Ok(items.into_iter().map(|item| self.entry(item)).collect())
+        locked(&self.local_reads).confirm(revision, items.clone(), sent);
+        Ok(self.entries(revision, items))
     }
 
     async fn put(

@@ -7,6 +7,7 @@ use crate::dcs::key_value::IsNews;
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -32,6 +33,8 @@ pub(super) struct Watcher {
     writer: u64,
     /// All up to this revision was read.
     read: Mutex<Option<u64>>,
+    /// The newest revision that a watch has reported.
+    heard: AtomicU64,
     state: tokio::sync::Mutex<State>,
     lost: Notify,
 }
@@ -39,7 +42,7 @@ pub(super) struct Watcher {
 impl Watcher {
     pub(super) fn new(prefix: String, writer: u64) -> Self {
         let (read, state) = (Mutex::default(), tokio::sync::Mutex::default());
-        Self { prefix, writer, read, state, lost: Notify::new() }
+        Self { prefix, writer, read, heard: AtomicU64::new(0), state, lost: Notify::new() }
     }
 
     /// Returns when no node could be asked for changes any more.
@@ -51,6 +54,11 @@ impl Watcher {
     pub(super) fn read(&self, revision: u64) {
         let mut read = locked(&self.read);
         *read = (*read).max(Some(revision));
+    }
+
+    /// A read before this revision would miss what the agent was woken for.
+    pub(super) fn heard(&self) -> u64 {
+        self.heard.load(Ordering::Acquire)
     }
 
     /// Returns when there is news. Dropping the future loses nothing: the next call goes on where this one stood.
@@ -91,6 +99,7 @@ impl Watcher {
         let after = state.after.max(read);
         let news = client.watch(&self.prefix, after, state.broken.then_some(BRIEF)).await?;
         state.after = after.max(news.revision);
+        self.heard.store(state.after, Ordering::Release);
         // What was forgotten may have been news.
         Ok(news.regained
             || news.changes.is_none_or(|changes| changes.iter().any(|change| self.is_new(change, is_news))))

@@ -33,13 +33,17 @@ pub(super) async fn work(core: &Core) -> String {
 /// As the leader, sends heartbeats. openraft's own timer would wake the followers too, and twice for each.
 async fn heartbeats(core: &Core) -> Infallible {
     let alarm = Alarm::new(core.clock.clone());
+    let mut applied = core.replica.bell();
     loop {
         core.until_leader().await;
+        applied.mark_unchanged();
         let due = core.clock.mono() + core.options.heartbeat;
         tokio::select! {
             () = alarm.until(due + core.touch.slack()) => {}
             // Whoever has missed a heartbeat needs the next one in time.
             () = core.network.fault() => alarm.until(due).await,
+            // openraft has just told every follower of the commit, which is a heartbeat too.
+            Ok(()) = applied.changed() => continue,
         }
         // It fails only when openraft has ended, which is noticed elsewhere.
         drop(core.raft.trigger().heartbeat().await);
