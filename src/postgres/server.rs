@@ -7,7 +7,8 @@ use super::connection::local::{self, LocalConnection};
 use super::connection::{readiness, replication};
 use super::data_dir::controldata::ControlFile;
 use super::data_dir::disk_room::DiskRoom;
-use super::data_dir::{directory, history, newest_timeline, waldump};
+use super::data_dir::newest_timeline::NewestTimeline;
+use super::data_dir::{directory, history, waldump};
 use super::instance::Instance;
 use super::monitoring::checkup;
 use super::monitoring::status::StatusQuery;
@@ -58,8 +59,7 @@ pub struct Server {
     /// How far a copy or a rewind is.
     progress: ProgressBoard,
     disk_room: DiskRoom,
-    /// A look at a WAL on a disk of its own is under way.
-    reading_wal: Arc<AtomicBool>,
+    newest_timeline: NewestTimeline,
     /// A look at disks and certificates is under way.
     reading_files: Arc<AtomicBool>,
 }
@@ -82,7 +82,7 @@ impl Server {
             callbacks: Callbacks::default(),
             progress: Arc::new(tokio::sync::watch::channel(None).0),
             disk_room: DiskRoom::default(),
-            reading_wal: Arc::default(),
+            newest_timeline: NewestTimeline::default(),
             reading_files: Arc::default(),
         }
     }
@@ -110,7 +110,7 @@ impl PostgresControl for Server {
         let control = self.control.read_or_remembered(|| postmaster::find(instance).is_some()).await;
         ServerFacts {
             at: instance.clock().mono(),
-            newest_timeline: newest_timeline::look(instance, &self.reading_wal, &data_dir, control.as_ref()).await,
+            newest_timeline: self.newest_timeline.look(instance, &data_dir, control.as_ref()).await,
             data_dir,
             postmaster: postmaster::find(instance),
             control,

@@ -1,8 +1,9 @@
 //! The newest timeline that a data directory knows of, whether or not a server runs on it.
 
-use crate::cluster::{ControlData, DataDir};
+use crate::cluster::{ControlData, ControlState, DataDir};
 use crate::postgres::instance::Instance;
 use crate::types::Timeline;
+use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,10 +14,38 @@ use tracing::error;
 /// So long a disk is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Looks for the newest timeline of one data directory.
+#[derive(Default)]
+pub struct NewestTimeline {
+    /// A look at a WAL on a disk of its own is under way.
+    reading: Arc<AtomicBool>,
+    /// Only recovery brings history files. So a primary's WAL directory, which may be large, is listed once for each checkpoint.
+    of_primary: RefCell<Option<(ControlData, Timeline)>>,
+}
+
+impl NewestTimeline {
+    /// 0: there is nothing; `None`: it cannot be found out.
+    pub async fn look(
+        &self,
+        instance: &Instance,
+        data_dir: &DataDir,
+        control: Option<&ControlData>,
+    ) -> Option<Timeline> {
+        let primary = control.filter(|control| control.state == ControlState::InProduction);
+        if let Some((known, newest)) = &*self.of_primary.borrow()
+            && primary == Some(known)
+        {
+            return Some(*newest);
+        }
+        let newest = look(instance, &self.reading, data_dir, control).await;
+        self.of_primary.replace(primary.cloned().zip(newest));
+        newest
+    }
+}
+
 /// A promotion is in control data from its first record on, as the end of a recovery that a crash would begin with; a
-/// standby that follows one has the timeline's history file before any of its WAL. 0: there is nothing; `None`: it cannot
-/// be found out.
-pub async fn look(
+/// standby that follows one has the timeline's history file before any of its WAL.
+async fn look(
     instance: &Instance,
     reading: &Arc<AtomicBool>,
     data_dir: &DataDir,
@@ -101,6 +130,22 @@ mod tests {
             checksums: true,
             wal_log_hints: true,
             lines: [].into(),
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_primary_between_two_checkpoints_is_not_listed_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let instance = Instance::new(Arc::new(settings(dir.path())), Clock::system());
+        std::fs::create_dir(dir.path().join("pg_wal")).unwrap();
+        let (newest, primary) = (NewestTimeline::default(), control(1, 0));
+        let later = ControlData { checkpoint_lsn: Lsn(9), ..primary.clone() };
+        let standby = ControlData { state: ControlState::InArchiveRecovery, ..later.clone() };
+        for (file, control, expected) in
+            [(2, &primary, 2), (3, &primary, 2), (4, &later, 4), (5, &standby, 5), (6, &standby, 6)]
+        {
+            std::fs::write(dir.path().join(format!("pg_wal/{file:08X}.history")), "").unwrap();
+            assert_eq!(newest.look(&instance, &DataDir::Present(None), Some(control)).await, Some(Timeline(expected)));
         }
     }
 

@@ -56,13 +56,16 @@ pub struct StatusQuery {
     /// What the server's own words do not tell.
     probe: SyncWaitProbe,
     configuration_loaded: RefCell<Option<String>>,
+    /// The query for the version that was asked last.
+    text: RefCell<Option<(PgVersion, Rc<str>)>>,
 }
 
 impl StatusQuery {
     /// Nothing has been asked yet.
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, slots: Rc<RecentSlots>) -> Self {
-        Self { connection, slots, probe: SyncWaitProbe::default(), configuration_loaded: RefCell::default() }
+        let (configuration_loaded, text) = Default::default();
+        Self { connection, slots, probe: SyncWaitProbe::default(), configuration_loaded, text }
     }
 
     /// When the server read its configuration last, as it told with the status.
@@ -116,11 +119,17 @@ impl StatusQuery {
         Ok(status)
     }
 
+    fn text(&self, version: PgVersion) -> Rc<str> {
+        let mut kept = self.text.borrow_mut();
+        kept.take_if(|(of, _)| *of != version);
+        Rc::clone(&kept.get_or_insert_with(|| (version, query_text(version).into())).1)
+    }
+
     /// The answer to the query.
     async fn words_of(&self, session: &Rc<Session>) -> Result<NodeStatus, SqlError> {
         let version = session.version();
         let at = self.connection.instance().clock().mono();
-        let rows = session.query(&query_text(version)).await?;
+        let rows = session.query(&self.text(version)).await?;
         let row = rows.first().ok_or_else(|| SqlError::new(Stage::Statement, "the status query gave no row"))?;
         let status = read(row, version)?;
         if version.at_least(SLOTS_SINCE) {
