@@ -40,8 +40,8 @@ class Traced:
 
 
 def called_functions(pids, seconds):
-    """The symbols. The processes keep their other breakpoints, so they are of no use afterwards."""
-    traced, called = {pid: Traced(pid) for pid in pids}, set()
+    """The symbols, in the order of their first calls. The processes keep their other breakpoints, so they are of no use afterwards."""
+    traced, called = {pid: Traced(pid) for pid in pids}, {}
     for process in traced.values():
         process.set_breakpoints()
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
@@ -55,7 +55,7 @@ def called_functions(pids, seconds):
             number = 0 if status >> 16 else os.WSTOPSIG(status)
             if number == signal.SIGTRAP:
                 pid = next(pid for pid in pids if os.path.exists(f'/proc/{pid}/task/{thread}'))
-                called.update(traced[pid].hit(thread))
+                called.update(dict.fromkeys(traced[pid].hit(thread)))
                 number = 0
             ptrace(CONT, thread, None, number)
-    return called
+    return list(called)
