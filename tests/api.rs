@@ -292,7 +292,7 @@ fn restarts_are_handed_to_the_coordinator() {
         assert!(filter.restart_pending);
     }
     assert_eq!(ask(&server, "POST", "/restart", Some(json!({"role": "x"}))).code, 400);
-    fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = object(json!({"pause": true})));
+    fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = object(json!({"pause": true})).into());
     let reply = ask(&server, "POST", "/restart", Some(json!({"schedule": "2099-01-01T00:00:00Z"})));
     assert_eq!((reply.code, reply.body.as_str()), (500, "Can't schedule restart in the paused state"));
     assert!(fake.with(|s| s.requests.is_empty()));

@@ -50,7 +50,7 @@ mod tests {
         let modes = |config: Value| {
             let data = config.as_object().cloned().unwrap_or_default();
             Modes::of(&Cluster {
-                config: Some(ClusterConfig { revision: super::super::Revision(1), data }),
+                config: Some(ClusterConfig { revision: super::super::Revision(1), data: data.into() }),
                 ..Cluster::default()
             })
         };

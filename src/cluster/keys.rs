@@ -29,19 +29,19 @@ impl Keys {
     /// The prefix of all keys, with its closing slash.
     #[must_use]
     pub fn prefix(&self) -> String {
-        format!("{}/", self.base)
+        self.key("")
     }
 
     /// A key below the prefix ("leader", "config", "initialize", "status", "failover", "sync", "history", "failsafe").
     #[must_use]
     pub fn key(&self, name: &str) -> String {
-        format!("{}/{name}", self.base)
+        [&self.base, "/", name].concat()
     }
 
     /// The key of a member.
     #[must_use]
     pub fn member(&self, name: &str) -> String {
-        format!("{}/members/{name}", self.base)
+        [&self.base, "/members/", name].concat()
     }
 }
 

@@ -91,7 +91,7 @@ fn config(entry: &RawKey<'_>) -> ClusterConfig {
         Ok(Value::Object(data)) => data,
         _ => serde_json::Map::new(),
     };
-    ClusterConfig { revision: entry.revision, data }
+    ClusterConfig { revision: entry.revision, data: Arc::new(data) }
 }
 
 fn leader(entry: &RawKey<'_>) -> Leader {

@@ -1,12 +1,11 @@
 //! The text of a member key, both ways.
 
-use super::json::{compact, integer, position, text};
+use super::json::{Fields, ObjectWriter, integer, position, text};
 use super::{MemberData, MemberTags, Role};
 use crate::config::python::truth;
 use crate::types::Timeline;
 use crate::types::conn_url::decode_lossy;
-use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 impl MemberData {
     /// Reads a member key. A field that cannot be understood counts as absent, a value that is no object as empty;
@@ -16,10 +15,7 @@ impl MemberData {
         if value.starts_with(b"postgres") {
             return Self::parse_legacy(&String::from_utf8_lossy(value));
         }
-        match serde_json::from_slice(value) {
-            Ok(Value::Object(fields)) => Self::from_fields(&fields),
-            _ => Self::default(),
-        }
+        Fields::parse(value).map(|fields| Self::from_fields(&fields)).unwrap_or_default()
     }
 
     fn parse_legacy(value: &str) -> Self {
@@ -33,7 +29,7 @@ impl MemberData {
         }
     }
 
-    fn from_fields(fields: &Map<String, Value>) -> Self {
+    fn from_fields(fields: &Fields<'_>) -> Self {
         let get = |name: &str| fields.get(name);
         let lsn = |name: &str| position(get(name));
         Self {
@@ -63,38 +59,32 @@ impl MemberData {
     /// caller passes [`MemberTags::published`].
     #[must_use]
     pub fn to_json(&self) -> String {
-        let mut fields = Map::new();
-        put(&mut fields, "conn_url", self.conn_url.as_ref());
-        put(&mut fields, "api_url", self.api_url.as_ref());
-        put(&mut fields, "state", self.state.as_ref());
-        put(&mut fields, "role", self.role.as_ref());
-        put(&mut fields, "version", self.version.as_ref());
-        put(&mut fields, "proxy_url", self.proxy_url.as_ref());
-        put(&mut fields, "checkpoint_after_promote", self.checkpoint_after_promote.as_ref());
-        put(&mut fields, "tags", Some(&self.tags).filter(|t| !t.0.is_empty()));
-        put(&mut fields, "pending_restart", self.pending_restart.as_ref());
-        put(&mut fields, "pending_restart_reason", self.pending_restart_reason.as_ref());
-        put(&mut fields, "xlog_location", self.xlog_location.as_ref());
-        put(&mut fields, "replay_lsn", self.replay_lsn.as_ref());
-        put(&mut fields, "receive_lsn", self.receive_lsn.as_ref());
-        put(&mut fields, "replication_state", self.replication_state.as_ref());
-        put(&mut fields, "timeline", self.timeline.as_ref());
-        put(&mut fields, "scheduled_restart", self.scheduled_restart.as_ref());
-        put(&mut fields, "pause", self.pause.as_ref());
-        put(&mut fields, "guard", self.guard.as_ref());
-        put(&mut fields, "short_leases", self.short_leases.as_ref());
-        compact(&Value::Object(fields))
-    }
-}
-
-fn put<T: Serialize>(fields: &mut Map<String, Value>, name: &str, value: Option<&T>) {
-    if let Some(value) = value.and_then(|v| serde_json::to_value(v).ok()) {
-        fields.insert(name.to_owned(), value);
+        let mut fields = ObjectWriter::new();
+        fields.field("conn_url", self.conn_url.as_ref());
+        fields.field("api_url", self.api_url.as_ref());
+        fields.field("state", self.state.as_ref());
+        fields.field("role", self.role.as_ref());
+        fields.field("version", self.version.as_ref());
+        fields.field("proxy_url", self.proxy_url.as_ref());
+        fields.field("checkpoint_after_promote", self.checkpoint_after_promote.as_ref());
+        fields.field("tags", Some(&self.tags).filter(|t| !t.0.is_empty()));
+        fields.field("pending_restart", self.pending_restart.as_ref());
+        fields.field("pending_restart_reason", self.pending_restart_reason.as_ref());
+        fields.field("xlog_location", self.xlog_location.as_ref());
+        fields.field("replay_lsn", self.replay_lsn.as_ref());
+        fields.field("receive_lsn", self.receive_lsn.as_ref());
+        fields.field("replication_state", self.replication_state.as_ref());
+        fields.field("timeline", self.timeline.as_ref());
+        fields.field("scheduled_restart", self.scheduled_restart.as_ref());
+        fields.field("pause", self.pause.as_ref());
+        fields.field("guard", self.guard.as_ref());
+        fields.field("short_leases", self.short_leases.as_ref());
+        fields.finish()
     }
 }
 
 fn typed<T: serde::de::DeserializeOwned>(value: Option<&Value>) -> Option<T> {
-    value.and_then(|v| serde_json::from_value(v.clone()).ok())
+    value.and_then(|v| T::deserialize(v).ok())
 }
 
 /// The form in which remote members of standby clusters are described.

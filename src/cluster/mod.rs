@@ -80,8 +80,8 @@ pub struct Leader {
 pub struct ClusterConfig {
     /// Version of the `config` key.
     pub revision: Revision,
-    /// The JSON object, keys in the order in which they were written; empty when the value was no object.
-    pub data: serde_json::Map<String, serde_json::Value>,
+    /// The JSON object, keys in the order in which they were written; empty when the value was no object. Successive reads share it.
+    pub data: Arc<serde_json::Map<String, serde_json::Value>>,
 }
 
 /// One read of all keys of a cluster.

@@ -1,10 +1,11 @@
 //! `status`: the leader's position and the positions of slots.
 
-use super::json::{self, compact};
+use super::json::{self, Fields, ObjectWriter};
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
+use std::borrow::Cow;
 
 /// `{"optime":N,"slots":{name:lsn},"retain_slots":[...]}`; absent parts are left out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -21,18 +22,17 @@ impl Status {
     /// Reads `status`, or the bare number of the older `optime/leader`. Slots without a readable position are at 0.
     #[must_use]
     pub fn parse(value: &[u8]) -> Self {
-        let fields = match serde_json::from_slice(value) {
-            Ok(Value::Object(fields)) => fields,
-            Ok(number @ Value::Number(_)) => return Self { optime: json::position(Some(&number)), ..Self::default() },
-            _ => return Self::default(),
+        let Some(fields) = Fields::parse(value) else {
+            let number = serde_json::from_slice(value).ok().filter(Value::is_number);
+            return Self { optime: json::position(number.as_ref()), ..Self::default() };
         };
-        let slots = structure(fields.get("slots")).and_then(|value| match value {
+        let slots = structure(fields.get("slots")).and_then(|value| match &*value {
             Value::Object(slots) => Some(
                 slots.iter().map(|(name, v)| (name.clone(), json::position(Some(v)).unwrap_or_default())).collect(),
             ),
             _ => None,
         });
-        let retain_slots = structure(fields.get("retain_slots")).and_then(|value| match value {
+        let retain_slots = structure(fields.get("retain_slots")).and_then(|value| match &*value {
             Value::Array(names) => Some(names.iter().filter_map(|n| n.as_str().map(str::to_owned)).collect()),
             _ => None,
         });
@@ -42,18 +42,11 @@ impl Status {
     /// The value of the key. Absent and empty parts are left out.
     #[must_use]
     pub fn to_json(&self) -> String {
-        let mut fields = Map::new();
-        if let Some(optime) = self.optime {
-            fields.insert("optime".to_owned(), Value::from(optime.0));
-        }
-        if let Some(slots) = self.slots.as_ref().filter(|s| !s.is_empty()) {
-            let slots = slots.iter().map(|(name, lsn)| (name.clone(), Value::from(lsn.0)));
-            fields.insert("slots".to_owned(), Value::Object(slots.collect()));
-        }
-        if let Some(names) = self.retain_slots.as_ref().filter(|n| !n.is_empty()) {
-            fields.insert("retain_slots".to_owned(), Value::from(names.clone()));
-        }
-        compact(&Value::Object(fields))
+        let mut fields = ObjectWriter::new();
+        fields.field("optime", self.optime.as_ref());
+        fields.field("slots", self.slots.as_ref().filter(|slots| !slots.is_empty()));
+        fields.field("retain_slots", self.retain_slots.as_ref().filter(|names| !names.is_empty()));
+        fields.finish()
     }
 
     /// Whether [`Self::to_json`] gives the same for both.
@@ -77,10 +70,10 @@ impl Status {
 }
 
 /// A part as it stands, or as JSON inside a text (Kubernetes annotations).
-fn structure(value: Option<&Value>) -> Option<Value> {
+fn structure(value: Option<&Value>) -> Option<Cow<'_, Value>> {
     match value? {
-        Value::String(text) => serde_json::from_str(text).ok(),
-        other => Some(other.clone()),
+        Value::String(text) => serde_json::from_str(text).ok().map(Cow::Owned),
+        other => Some(Cow::Borrowed(other)),
     }
 }
 

@@ -25,7 +25,7 @@ fn on_port(port: u16, mut more: Value) -> Value {
 }
 
 fn config(data: Value) -> Option<ClusterConfig> {
-    Some(ClusterConfig { revision: Revision(1), data: data.as_object().cloned().unwrap() })
+    Some(ClusterConfig { revision: Revision(1), data: data.as_object().cloned().unwrap().into() })
 }
 
 fn plain(cluster: Cluster) -> Clusters {

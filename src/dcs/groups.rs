@@ -24,12 +24,7 @@ impl AllGroups {
     /// As [`super::Dcs::load`].
     pub async fn load(&self, budget: Duration) -> Result<Groups, DcsError> {
         let entries = self.store.read_groups(budget).await?;
-        let raw = entries.iter().map(|entry| RawKey {
-            key: &entry.key,
-            value: &entry.value,
-            revision: entry.revision,
-            own_session: false,
-        });
+        let raw = entries.iter().map(|entry| RawKey { own_session: false, ..entry.raw() });
         Ok(groups_from_keys(&self.keys, raw))
     }
 

@@ -41,7 +41,7 @@ pub fn cluster() -> Cluster {
     };
     Cluster {
         initialize: Some("7123456789012345678".into()),
-        config: Some(ClusterConfig { revision: Revision(7), data: object(json!({"ttl": 30, "loop_wait": 10})) }),
+        config: Some(ClusterConfig { revision: Revision(7), data: object(json!({"ttl": 30, "loop_wait": 10})).into() }),
         leader: Some(Leader { name: "a".into(), own_session: true, revision: Revision(6) }),
         status: Status { optime: Some(Lsn(5000)), ..Status::default() },
         members: vec![member("a", 5432), member("b", 5433)],

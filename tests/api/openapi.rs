@@ -128,7 +128,7 @@ fn agents() -> Vec<Arc<Fake>> {
     }));
     agents.push(with(&|s| {
         let config = s.cluster.as_mut().unwrap().config.as_mut().unwrap();
-        config.data = object(json!({"pause": true}));
+        config.data = object(json!({"pause": true})).into();
     }));
     for verdict in [Verdict::Accepted(None), Verdict::Refused("no".into())] {
         agents.push(with(&|s| {

@@ -249,7 +249,7 @@ fn keys_of_the_configuration_keep_their_order() {
     assert_eq!((reply.code, reply.body.as_str()), (200, text));
     let written = fake.with(|s| s.written_config.take()).unwrap().0;
     assert_eq!(written.keys().collect::<Vec<_>>(), ["zoo", "ttl", "a"]);
-    fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = written);
+    fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = written.into());
     let reply = ask(&server, "PATCH", "/config", Some(json!({"a": {"w": true}, "ttl": null, "b": 2})));
     assert_eq!(reply.body, r#"{"zoo": 1, "a": {"y": [1.5, null], "x": "\u00fc", "w": true}, "b": 2}"#);
 }

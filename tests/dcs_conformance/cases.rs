@@ -305,7 +305,7 @@ async fn config_keeps_the_order_of_its_keys(case: &Case<'_>) {
     let value = json!({"z": 1, "a": {"y": "é", "b": null}});
     a.write_config(value.as_object().unwrap(), None, BUDGET).await.unwrap();
     assert_eq!(case.get("config").await.as_deref(), Some(r#"{"z":1,"a":{"y":"\u00e9","b":null}}"#));
-    assert_eq!(Some(&a.load(BUDGET).await.unwrap().config.clone().unwrap().data), value.as_object());
+    assert_eq!(Some(&*a.load(BUDGET).await.unwrap().config.clone().unwrap().data), value.as_object());
 }
 
 async fn failover_is_written_emptied_and_protected(case: &Case<'_>) {

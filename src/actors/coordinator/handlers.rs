@@ -30,7 +30,8 @@ impl Coordinator {
         self.config_offered = Some((config.clone(), against_short_leases.clone()));
         self.deadline(ticket, CONFIGURE_BUDGET, ctx);
         let reply = ctx.address().recipient();
-        self.partners.config.do_send(ApplyDynamic { ticket, data: config.data.clone(), against_short_leases, reply });
+        let data = (*config.data).clone();
+        self.partners.config.do_send(ApplyDynamic { ticket, data, against_short_leases, reply });
         true
     }
 

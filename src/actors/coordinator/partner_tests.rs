@@ -88,7 +88,7 @@ fn a_new_dynamic_configuration_is_in_force_before_the_rules_are_asked() {
         observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
         status.reply.do_send(StatusAnswered { ticket: status.ticket, status: Some(NodeStatus::default()) });
         let data: Map<String, Value> = [("pause".to_owned(), Value::Bool(true))].into_iter().collect();
-        let config = Some(ClusterConfig { revision: Revision(7), data: data.clone() });
+        let config = Some(ClusterConfig { revision: Revision(7), data: data.clone().into() });
         let cluster = Arc::new(Cluster { config, ..Cluster::default() });
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(cluster.clone()) });
         let Got::Apply(apply) = rig.next().await else { panic!("the config store was not asked") };

@@ -20,7 +20,7 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
     let request = call.json(payload, Body::Required).await?;
     let cluster = info::load(call).await?;
     let Some(config) = &cluster.config else { return Ok(Reply::error(503)) };
-    let mut data = config.data.clone();
+    let mut data = (*config.data).clone();
     if config::patch(&mut data, &request) {
         let written = call.app.gateway.write_config(data.clone(), Some(config.revision)).await;
         if let Err(error) = written {

@@ -92,7 +92,7 @@ fn members_are_picked_by_what_the_store_says() {
     let wanted = Err("switchover is not possible: cluster does not have members except leader".to_owned());
     assert_eq!(pick(&alone, Some("a"), None, Action::Switchover), wanted);
     let mut sync = cluster();
-    sync.config.as_mut().unwrap().data = object(json!({"synchronous_mode": true}));
+    sync.config.as_mut().unwrap().data = object(json!({"synchronous_mode": true})).into();
     let wanted = Err("candidate name does not match with sync_standby".to_owned());
     assert_eq!(pick(&sync, Some("a"), Some("b"), Action::Switchover), wanted);
     let wanted = Err("switchover is not possible: can not find sync_standby".to_owned());

@@ -32,7 +32,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
         None => edit::in_editor(&before, &name)?,
     };
     // The order of keys says nothing.
-    if data == stored.data {
+    if data == *stored.data {
         if !args.quiet {
             context.console.line("Not changed");
         }

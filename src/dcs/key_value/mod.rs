@@ -12,7 +12,7 @@ pub use verbs::KeyValueDcs;
 use super::failover::Patience;
 use super::wake::Change;
 use super::{DcsError, Lease, StoreServer};
-use crate::cluster::Revision;
+use crate::cluster::{RawKey, Revision};
 use crate::config::Store;
 use async_trait::async_trait;
 use std::time::Duration;
@@ -28,6 +28,12 @@ pub struct Entry {
     pub revision: Revision,
     /// Whether it is bound to the session of this client.
     pub own_session: bool,
+}
+
+impl Entry {
+    pub(super) fn raw(&self) -> RawKey<'_> {
+        RawKey { key: &self.key, value: &self.value, revision: self.revision, own_session: self.own_session }
+    }
 }
 
 /// Over which version a key may be written.

@@ -1,7 +1,7 @@
 //! The last read as a [`Cluster`], so that only the keys that have changed since are parsed.
 
 use super::Entry;
-use crate::cluster::{Cluster, Keys, RawKey};
+use crate::cluster::{Cluster, Keys};
 use std::sync::Arc;
 
 #[derive(Default)]
@@ -19,18 +19,14 @@ impl Parsed {
             let in_place = entries.len() == self.entries.len()
                 && changed().all(|(old, new)| old.key == new.key && !new.key.ends_with("optime/leader"));
             self.cluster = Arc::new(if in_place {
-                Cluster::clone(&self.cluster).with_keys(keys, changed().map(|(_, new)| raw(new)))
+                Cluster::clone(&self.cluster).with_keys(keys, changed().map(|(_, new)| new.raw()))
             } else {
-                Cluster::from_keys(keys, entries.iter().map(raw))
+                Cluster::from_keys(keys, entries.iter().map(Entry::raw))
             });
             self.entries = entries;
         }
         Arc::clone(&self.cluster)
     }
-}
-
-fn raw(entry: &Entry) -> RawKey<'_> {
-    RawKey { key: &entry.key, value: &entry.value, revision: entry.revision, own_session: entry.own_session }
 }
 
 #[cfg(test)]
@@ -55,7 +51,7 @@ mod tests {
                     _ => store.insert(key.clone(), Entry { key, value, revision, own_session }),
                 };
             }
-            let expected = Cluster::from_keys(&keys, store.values().map(raw));
+            let expected = Cluster::from_keys(&keys, store.values().map(Entry::raw));
             assert_eq!(*parsed.update(&keys, store.values().cloned().collect()), expected);
         }
     }

@@ -120,7 +120,8 @@ impl MemorySession {
         watch.next = Some(state.revision.max(next.saturating_sub(1)) + 1);
         // What was forgotten may have been news. Revisions in the log have no gaps.
         let forgotten = state.log.front().is_some_and(|first| first.revision > next);
-        let new = |l: &&Logged| l.by != self.number && l.key.starts_with(&self.keys.prefix());
+        let prefix = self.keys.prefix();
+        let new = |l: &&Logged| l.by != self.number && l.key.starts_with(&prefix);
         forgotten
             || state.log.iter().rev().take_while(|l| l.revision >= next).filter(new).any(|l| is_news(&l.key, l.change))
     }

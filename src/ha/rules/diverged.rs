@@ -10,7 +10,7 @@ use crate::types::{Lsn, Timeline};
 /// Answers an armed question if it can be answered, and repairs a diverged data directory: crash recovery, then
 /// pg_rewind, or a new copy. `None`: nothing to do, or nothing can be done yet.
 pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
-    if !matches!(cycle.memory.rewind, RewindState::Check | RewindState::Need | RewindState::Twin) {
+    if !cycle.memory.rewind.is_needed() {
         return Ok(None);
     }
     let Some((leader, to_leader)) = upstream::to_compare(cycle.view, &cycle.cluster) else { return Ok(None) };

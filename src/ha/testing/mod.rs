@@ -48,7 +48,7 @@ pub(in crate::ha) fn view() -> View {
             initialize: Some(SYSTEM_ID.to_string()),
             config: Some(ClusterConfig {
                 revision: Revision(1),
-                data: [("ttl".to_owned(), 30.into())].into_iter().collect(),
+                data: Arc::new([("ttl".to_owned(), 30.into())].into_iter().collect()),
             }),
             history: Some(Arc::default()),
             status: Status { optime: Some(Lsn(1000)), ..Status::default() },

@@ -146,7 +146,7 @@ impl World3 {
                 self.store.initialize = Some(system_id.map(|id| id.to_string()).unwrap_or_default());
             }
             Command::WriteConfig { data, .. } => {
-                self.store.config = Some(ClusterConfig { revision: Revision(1), data: data.clone() });
+                self.store.config = Some(ClusterConfig { revision: Revision(1), data: data.clone().into() });
             }
             Command::WriteFailover { leader, candidate, .. } => {
                 let (leader, candidate) = (leader.clone(), candidate.clone());
