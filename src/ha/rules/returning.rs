@@ -12,14 +12,17 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// Never ends the cycle: an agent that begins with a cluster that has lived before and sees nobody else in it gives the
 /// others one `loop_wait` to publish their keys again. They may all have run out while the store was away, and whom
-/// nobody sees, nobody asks for his position.
+/// nobody sees, nobody asks for his position. With a short lease it waits a `ttl`: its `loop_wait` may be shorter than the
+/// requests in which the others are still stuck.
 pub(super) fn begin_patience(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.members_awaited.is_none() && cycle.view.cluster.is_ok() {
         let cluster = &cycle.cluster;
         let lived = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
             || cluster.history.as_ref().is_some_and(|history| !history.lines.is_empty());
         let alone = cluster.members.iter().all(|m| m.name == cycle.me());
-        let patience = if lived && alone { cycle.view.global.loop_wait } else { Duration::ZERO };
+        let global = &cycle.view.global;
+        let wait = if global.has_short_lease() { global.ttl } else { global.loop_wait };
+        let patience = if lived && alone { wait } else { Duration::ZERO };
         cycle.memory.members_awaited = Some(cycle.view.now + patience);
     }
     Ok(None)

@@ -278,6 +278,21 @@ fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_went_on_on_the_tim
 }
 
 #[test]
+fn with_a_short_lease_a_fresh_agent_that_sees_nobody_waits_a_ttl() {
+    let timing = Timing { ttl: secs(10), loop_wait: secs(1), retry_timeout: secs(4) };
+    let (mut memory, mut sentences) = (crate::ha::Memory::default(), Vec::new());
+    for passed in [0, 9, 10] {
+        let mut view = view();
+        (view.memory, view.now, view.global.short_leases) = (memory, view.now + secs(passed), Some(timing));
+        view.global = view.global.shortened().unwrap();
+        let course = run(&view, &world());
+        sentences.push(course.sentence().to_owned());
+        memory = course.finish.memory.clone();
+    }
+    assert_eq!(sentences, [NOT_FIRST, NOT_FIRST, WON]);
+}
+
+#[test]
 fn a_member_whose_short_lease_has_ended_is_still_asked() {
     for (ttl, role, later, expected) in [
         (3, Role::Primary, 19, NOT_FIRST),
