@@ -67,16 +67,28 @@ fn keys() -> impl Strategy<Value = String> {
     ]
 }
 
+/// Validates the good configuration with these entries in the place of its own.
+fn check_report(entries: Vec<(String, Value)>) {
+    let mut tree = good().as_object().unwrap().clone();
+    tree.extend(entries);
+    // A null removes its key, as it does in Patroni.
+    let is_named = !tree["name"].is_null();
+    let environment = vec![("PATRONI_CONFIGURATION".to_owned(), yaml::dump(&Value::Object(tree), false))];
+    let report = validate(None, environment, &Machine::default(), false, crate::dcs::STORES).unwrap();
+    assert_eq!(report.printed.lines().any(|line| line.starts_with("name:")), is_named, "{}", report.printed);
+}
+
+#[test]
+fn a_name_that_is_null_is_not_printed() {
+    check_report(vec![("name".to_owned(), Value::Null), ("postgresql".to_owned(), Value::Null)]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
     fn no_tree_makes_it_panic(entries in prop::collection::vec((keys(), values()), 0..8)) {
-        let mut tree = good().as_object().unwrap().clone();
-        tree.extend(entries);
-        let environment = vec![("PATRONI_CONFIGURATION".to_owned(), yaml::dump(&Value::Object(tree), false))];
-        let report = validate(None, environment, &Machine::default(), false, crate::dcs::STORES).unwrap();
-        prop_assert!(report.printed.contains("name"));
+        check_report(entries);
     }
 
     #[test]
