@@ -1,5 +1,6 @@
 //! The invariants, looked at after every step of the world.
 
+use super::server::Data;
 use super::wal::Position;
 use super::world::{Inner, World};
 use patroni::types::Mono;
@@ -154,7 +155,8 @@ pub fn whole(world: &World) -> Result<(), String> {
 /// Standbys that can never stream from the leader and cannot know it: both began a timeline of the same number, one of them
 /// unseen by the other. PostgreSQL numbers timelines by what it has seen, and Patroni's rules compare numbers; an operator
 /// has to reinitialise such a member. Where the leader has gone on to another timeline, that is so only when both began the
-/// twins at the very same point, so that the history files are equal.
+/// twins at the very same point, so that the history files are equal. The operator is also needed for a standby that has left its twin
+/// without a checkpoint: pg_rewind takes it to be on the leader's timeline.
 pub fn twins(world: &World) -> Vec<usize> {
     let now = world.now();
     let inner = world.lock();
@@ -165,7 +167,9 @@ pub fn twins(world: &World) -> Vec<usize> {
     let twin = |n: &usize| {
         let server = &inner.nodes[*n].server;
         let settled = inner.nodes[*n].agent && server.ready(now);
-        settled && server.end().is_some_and(|mine| are_twins(&inner, end, mine))
+        let theirs = inner.wal.timeline(end.branch);
+        let is_unrewindable = |d: &Data| d.checkpoint_timeline == theirs && inner.wal.timeline(d.end.branch) > theirs;
+        settled && server.data.as_ref().is_some_and(|d| are_twins(&inner, end, d.end) || is_unrewindable(d))
     };
     nodes.filter(|n| *n != leader).filter(twin).collect()
 }

@@ -81,25 +81,44 @@ fn went_well(cycle: &mut Cycle<'_>) {
 
 fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
     match result {
+        JobResult::Done if is_left_on_newer_timeline(cycle) => {
+            let text = "pg_rewind has left me on a timeline that the leader does not have: only a new copy of the leader helps";
+            cycle.log(Level::Error, text);
+            rewind_failed(cycle);
+        }
         JobResult::Done => cycle.memory.rewind = RewindState::Success,
         // The attempt may have damaged the control file; then another one is impossible. A file that could not be read says nothing.
         JobResult::TryAgain(_) if cycle.facts.rewindable || cycle.view.server.facts.control.is_none() => {
             postpone_start(cycle);
         }
         JobResult::Cancelled => {}
-        _ => {
-            cycle.memory.rewind = RewindState::Failed;
-            let global = &cycle.view.global;
-            let settings = [
-                (global.remove_data_directory_on_rewind_failure, "remove_data_directory_on_rewind_failure"),
-                (global.remove_data_directory_on_diverged_timelines, "remove_data_directory_on_diverged_timelines"),
-            ];
-            if let Some((_, name)) = settings.iter().find(|(set, _)| *set) {
-                cycle.warn(format!("{name} is set. removing..."));
-                cycle.memory.rewind = RewindState::Initial;
-                cycle.memory.remove_data = true;
-            }
-        }
+        _ => rewind_failed(cycle),
+    }
+}
+
+/// Before PostgreSQL 16, pg_rewind compares the timelines of the last checkpoints. If they are equal, it succeeds without a change,
+/// even on a standby that has replayed a later timeline. A rewind that changes something writes `backup_label`.
+fn is_left_on_newer_timeline(cycle: &Cycle<'_>) -> bool {
+    let facts = &cycle.view.server.facts;
+    let Some(control) = facts.control.as_ref().filter(|_| !facts.backup_label) else { return false };
+    // A leader that has yet to promote still publishes its old timeline.
+    let is_primary = cycle.cluster.leader_member().is_some_and(|leader| leader.data.role == Some(Role::Primary));
+    is_primary
+        && cycle.facts.leader_timeline == Some(control.timeline)
+        && control.min_recovery_timeline > control.timeline
+}
+
+fn rewind_failed(cycle: &mut Cycle<'_>) {
+    cycle.memory.rewind = RewindState::Failed;
+    let global = &cycle.view.global;
+    let settings = [
+        (global.remove_data_directory_on_rewind_failure, "remove_data_directory_on_rewind_failure"),
+        (global.remove_data_directory_on_diverged_timelines, "remove_data_directory_on_diverged_timelines"),
+    ];
+    if let Some((_, name)) = settings.iter().find(|(set, _)| *set) {
+        cycle.warn(format!("{name} is set. removing..."));
+        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.remove_data = true;
     }
 }
 

@@ -195,6 +195,36 @@ fn a_failed_rewind_follows_the_settings() {
     assert_eq!(run(&spoiled, &world()).finish.memory.rewind, RewindState::Failed);
 }
 
+#[test]
+fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
+    let unchanged = || {
+        standby_down(S::ShutDownInRecovery)
+            .member_with("b", |m| m.data.timeline = Some(Timeline(2)))
+            .change(|v| {
+                v.global.use_pg_rewind = true;
+                let control = v.server.facts.control.as_mut().unwrap();
+                (control.timeline, control.min_recovery_timeline) = (Timeline(2), Timeline(3));
+            })
+            .ended(rewind_job(), JobResult::Done)
+    };
+    let course = does(unchanged(), world(), SECONDARY, Some(JobKind::Follow));
+    assert_eq!(course.finish.memory.rewind, RewindState::Failed);
+    assert!(course.logged("only a new copy of the leader helps"));
+    let removable = || unchanged().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
+    does(removable(), world(), "removing data directory after failed rewind", Some(JobKind::RemoveData));
+    for (case, view) in [
+        ("pg_rewind has changed the data", removable().change(|v| v.server.facts.backup_label = true)),
+        ("the leader is on a later timeline", removable().member_with("b", |m| m.data.timeline = Some(Timeline(4)))),
+        ("the leader has yet to promote", removable().member_with("b", |m| m.data.role = Some(Role::Replica))),
+        (
+            "the standby is on the leader's timeline",
+            removable().change(|v| v.server.facts.control.as_mut().unwrap().min_recovery_timeline = Timeline(2)),
+        ),
+    ] {
+        assert_eq!(run(&view, &world()).finish.memory.rewind, RewindState::Success, "{case}");
+    }
+}
+
 // rows: HA-22
 #[test]
 fn a_start_that_failed_is_looked_back_on() {
