@@ -94,7 +94,7 @@ pub fn tcp_connector(names: Names, connect_timeout: Duration) -> HttpConnector<N
     tcp.set_keepalive(Some(PROBE_AFTER));
     tcp.set_keepalive_interval(Some(PROBE_AFTER));
     tcp.set_tcp_user_timeout(Some(CLOSE_AFTER));
-    // A request is several small writes: with Nagle's algorithm each waits 40 ms for the server's delayed ACK.
+    // With Nagle's algorithm a small write that follows another waits 40 ms for the server's delayed ACK.
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(connect_timeout));
     tcp
