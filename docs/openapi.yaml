@@ -724,6 +724,13 @@ components:
         newest_timeline:
           type: integer
           description: 'The newest timeline that the data directory knows of, by control data and history files; 0: it is empty'
+        timeline_start:
+          type: object
+          description: In quorum mode, the WAL record with which a promotion began the server's timeline, as long as it is in `pg_wal`
+          required: [timeline, crc]
+          properties:
+            timeline: {type: integer}
+            crc: {type: integer}
     Cluster:
       type: object
       required: [members, scope]

@@ -1,7 +1,7 @@
 //! What one request sees of the agent: a snapshot and the server's last answer, read once for codes and bodies.
 
 use super::Snapshot;
-use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, Role};
+use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, Role, TimelineStart};
 use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
@@ -28,6 +28,8 @@ pub struct Facts {
     pub guard: Option<&'static str>,
     /// The newest timeline that the data directory knows of, where members ask for it.
     pub newest_timeline: Option<Timeline>,
+    /// How the server's timeline began, where members ask for it.
+    pub timeline_start: Option<TimelineStart>,
     /// The cluster, if the last view of it is still valid (DCS-05).
     pub cluster: Option<Arc<Cluster>>,
 }
@@ -40,7 +42,17 @@ impl Facts {
         let ttl = snapshot.settings.global.usual_ttl();
         let cluster = snapshot.cluster.as_ref().filter(|(_, at)| now.since(*at) < ttl).map(|(c, _)| Arc::clone(c));
         let status = status.filter(|_| may_answer(snapshot.server.state));
-        Self { snapshot, status, now, leader, progress: None, guard: None, newest_timeline: None, cluster }
+        Self {
+            snapshot,
+            status,
+            now,
+            leader,
+            progress: None,
+            guard: None,
+            newest_timeline: None,
+            timeline_start: None,
+            cluster,
+        }
     }
 
     /// `role` of the status: by the server's own word where there is one.

@@ -59,6 +59,9 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
     if let Some(newest) = facts.newest_timeline {
         add("newest_timeline", json!(newest));
     }
+    if let Some(start) = facts.timeline_start {
+        add("timeline_start", json!(start));
+    }
     if let Some(guard) = facts.guard {
         add("guard", json!(guard));
     }

@@ -45,7 +45,7 @@ pub use member::{
 };
 pub use node::{
     CallbackEvent, ControlData, ControlState, DataDir, NodeStatus, PeerStatus, Postmaster, Readiness,
-    ReplicationConnection, ServerFacts, StopMode, SyncNames, Upstream, WalReceiver,
+    ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Upstream, WalReceiver,
 };
 pub use progress::{Progress, Work};
 pub use schedule::ScheduleTime;

@@ -42,6 +42,19 @@ pub struct NodeStatus {
     /// A standby that was started and has not replayed all of its own WAL yet: its positions say less than it has.
     #[serde(default)]
     pub replays_own_wal: bool,
+    /// In quorum mode, how the server's timeline began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline_start: Option<TimelineStart>,
+}
+
+/// The WAL record with which a promotion began a timeline. It holds the time of the promotion, so two timelines of the same number
+/// differ in it, even if they branch off at the same position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimelineStart {
+    /// The number of the timeline.
+    pub timeline: Timeline,
+    /// The CRC of the record.
+    pub crc: u32,
 }
 
 impl NodeStatus {
@@ -228,6 +241,9 @@ pub struct PeerStatus {
     /// it does not tell.
     #[serde(default)]
     pub newest_timeline: Option<Timeline>,
+    /// `timeline_start`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline_start: Option<TimelineStart>,
 }
 
 impl PeerStatus {
@@ -248,6 +264,7 @@ impl PeerStatus {
             at: None,
             answered: false,
             newest_timeline: None,
+            timeline_start: None,
         }
     }
 

@@ -39,6 +39,7 @@ impl PeerStatus {
             at: Some(now),
             answered: true,
             newest_timeline,
+            timeline_start: answer.get("timeline_start").and_then(|start| serde_json::from_value(start.clone()).ok()),
         })
     }
 }

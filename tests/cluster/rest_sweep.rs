@@ -217,7 +217,7 @@ impl Plain<'_> {
             }
             Ok(Value::Object(mut status)) if path.split('?').next() == Some("/patroni") => {
                 // What ours tells besides.
-                for own in ["newest_timeline", "guard"] {
+                for own in ["newest_timeline", "timeline_start", "guard"] {
                     status.shift_remove(own);
                 }
                 self.value(&Value::Object(status)).to_string()

@@ -1,15 +1,18 @@
 //! What a server does not tell by itself: whether commits wait for the list that it shows, whether a standby has more than it
-//! says.
+//! says, which promotion began its timeline.
 
 use super::node::{Node, append, as_postgres, bin_dir};
 use super::{eventually, sql, standby_of, status_of};
 use patroni::cluster::Readiness;
+use patroni::config::settings::SynchronousMode;
+use patroni::postgres::PostgresControl;
 use patroni::postgres::connection::local;
 use patroni::postgres::connection::options::SessionOptions;
 use patroni::postgres::provision::users;
-use patroni::types::Lsn;
+use patroni::types::{Lsn, Timeline};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 fn psql(node: &Node, text: &str) -> Child {
@@ -138,5 +141,46 @@ fn a_standby_says_when_it_has_more_than_it_says() {
         sql(&standby.server, "SELECT pg_reload_conf()").await;
         let status = eventually("the end", async || seen(&standby).await, |s| !s.replays_own_wal).await;
         assert!(status.position() >= target, "{status:?}");
+    });
+}
+
+#[test]
+fn two_promotions_at_the_same_position_are_told_apart() {
+    as_postgres("hidden_cases::two_promotions_at_the_same_position_are_told_apart", async {
+        let mut primary = Node::primary("primary").await;
+        users::create_others(&primary.server.instance).await.unwrap();
+        let (mut one, other) = (standby_of(&primary).await, standby_of(&primary).await);
+        let mut follower = standby_of(&one).await;
+        let start = async |node: &Node| status_of(&node.server).await.timeline_start;
+        let set_quorum_mode = |node: &Node| {
+            let mut settings = (*node.server.instance.settings()).clone();
+            settings.global.synchronous_mode = SynchronousMode::Quorum;
+            node.server.configure(Arc::new(settings));
+        };
+        for node in [&one, &follower] {
+            set_quorum_mode(node);
+            assert_eq!(start(node).await, None, "the first timeline");
+        }
+        for node in [&one, &other] {
+            eventually("the stream", async || status_of(&node.server).await, |s| s.receive_lsn.is_some()).await;
+        }
+        primary.stop(Signal::INT);
+        for node in [&one, &other] {
+            assert_eq!(sql(&node.server, "SELECT pg_promote()").await, "t");
+        }
+        let history = |node: &Node| std::fs::read_to_string(node.data().join("pg_wal/00000002.history")).unwrap();
+        assert_eq!(history(&one), history(&other));
+        assert_eq!(start(&other).await, None, "not in quorum mode");
+        set_quorum_mode(&other);
+        let (first, second) = (start(&one).await.unwrap(), start(&other).await.unwrap());
+        assert_eq!((first.timeline, second.timeline), (Timeline(2), Timeline(2)));
+        assert_ne!(first.crc, second.crc);
+
+        eventually("the new timeline", async || start(&follower).await, |start| *start == Some(first)).await;
+        follower.stop(Signal::QUIT);
+        one.stop(Signal::QUIT);
+        follower.start(&[]);
+        follower.wait(Readiness::Accepting).await;
+        assert_eq!(start(&follower).await, Some(first), "without a stream");
     });
 }

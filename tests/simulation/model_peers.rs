@@ -6,6 +6,7 @@ use patroni::actors::messages::HearPrimary;
 use patroni::actors::peers::{PeerAnswer, PeerTransport};
 use patroni::api::{Snapshot, Verdict};
 use patroni::cluster::{FailsafeCall, Role};
+use patroni::config::settings::SynchronousMode;
 use patroni::types::Lsn;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -138,6 +139,9 @@ fn answer(world: &World, node: usize) -> Result<Value, String> {
         let role = if process.in_recovery { Role::Replica } else { Role::Primary };
         body["role"] = json!(role.as_str());
         body["timeline"] = json!(inner.wal.timeline(data.end.branch));
+        if snapshot.settings.global.synchronous_mode == SynchronousMode::Quorum {
+            body["timeline_start"] = json!(inner.wal.start(data.end.branch));
+        }
         let replays = process.in_recovery && now < process.replayed_at;
         if replays {
             body["replays_own_wal"] = json!(true);

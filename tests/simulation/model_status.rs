@@ -54,6 +54,7 @@ impl ModelPostgres {
             synchronous_commit: "on".to_owned(),
             waits_for_nobody_yet: !data.sync_names.is_empty() && now < process.seen_waiting_at,
             replays_own_wal: replays,
+            timeline_start: inner.wal.start(data.end.branch),
         })
     }
 

@@ -1,6 +1,7 @@
 //! The write-ahead log of the model: a tree of branches. Two servers that promote from the same timeline make two
 //! branches with the same number, as in life.
 
+use patroni::cluster::TimelineStart;
 use patroni::types::{Lsn, Timeline};
 
 /// A branch of the tree; its index names it.
@@ -39,6 +40,12 @@ impl WalTree {
 
     pub fn timeline(&self, branch: BranchId) -> Timeline {
         self.0[branch.0].timeline
+    }
+
+    /// The first record of this branch, which no other branch has.
+    pub fn start(&self, branch: BranchId) -> Option<TimelineStart> {
+        let crc = u32::try_from(branch.0).unwrap();
+        self.0[branch.0].parent.map(|_| TimelineStart { timeline: self.timeline(branch), crc })
     }
 
     /// Where a server at `at` left this branch, or `at` itself on its own branch; `None`: it never was on it.

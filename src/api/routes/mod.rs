@@ -143,7 +143,8 @@ impl Call<'_> {
                 let facts = self.facts(self.status_patience()).await;
                 let progress = self.app.gateway.progress();
                 let (guard, newest_timeline) = (facts.snapshot.guard, facts.newest_on_disk());
-                let facts = Facts { progress, guard, newest_timeline, ..facts };
+                let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
+                let facts = Facts { progress, guard, newest_timeline, timeline_start, ..facts };
                 Ok(Reply::json(200, &status::status(&facts)))
             }
             Route::Cluster => info::cluster(self).await,

@@ -124,8 +124,11 @@ pub(super) fn nobody_is_better(
 /// Judges the answer of one member.
 fn judge(cycle: &mut Cycle<'_>, peer: &PeerStatus, race: &Race) -> Judgement {
     let name = &peer.name;
+    if race.voters.is_some() && peer.in_recovery == Some(true) && timelines::is_twin(cycle, peer) {
+        return Judgement::DoesNotCount;
+    }
     let newer = timelines::is_newer(cycle, peer, race.timeline);
-    let confirms = race.votes(name) && may_vote(cycle, peer, race.position) && !newer;
+    let confirms = race.votes(name) && may_vote(cycle, peer, race.position, race.timeline) && !newer;
     let word = if confirms { Judgement::Votes } else { Judgement::DoesNotCount };
     let full = peer.disk_full && peer.in_recovery != Some(false);
     if full || candidates::limitation(peer).is_some() {
@@ -192,9 +195,10 @@ fn judge_candidate(cycle: &mut Cycle<'_>, peer: &PeerStatus, race: &Race, newer:
 }
 
 /// Whether a voter that may not lead itself says that I have whatever it has: it can confirm commits all the same. One that
-/// replays its own WAL still may have more than it says.
-fn may_vote(cycle: &Cycle<'_>, peer: &PeerStatus, position: Lsn) -> bool {
-    let current = peer.timeline.is_none_or(|t| t.0 == 0 || t >= cycle.facts.cluster_timeline);
+/// replays its own WAL still may have more than it says. One on an older timeline may have commits from after mine left it.
+fn may_vote(cycle: &Cycle<'_>, peer: &PeerStatus, position: Lsn, timeline: Option<Timeline>) -> bool {
+    let current = peer.timeline.is_none_or(|t| t.0 == 0 || t >= cycle.facts.cluster_timeline)
+        && !timelines::is_older(cycle, peer, timeline);
     let standby = peer.reachable && peer.in_recovery == Some(true);
     standby && current && !peer.replays_own_wal && peer.position.0 > 0 && peer.position <= position
 }
@@ -233,10 +237,13 @@ pub(super) fn vote_of(cycle: &mut Cycle<'_>, peers: &[PeerStatus]) -> Result<Vot
     let timeline = timelines::mine(cycle, peers)?;
     let (mut votes, mut nobody_ahead) = (u32::from(voters.contains(me)), true);
     for peer in peers.iter().filter(|p| voters.contains(&p.name)) {
+        if timelines::is_twin(cycle, peer) {
+            continue;
+        }
         if peer.position > position || timelines::is_newer(cycle, peer, timeline) {
             cycle.info(format!("Wal position of {} is ahead of my wal position", peer.name));
             nobody_ahead = false;
-        } else if may_vote(cycle, peer, position) {
+        } else if may_vote(cycle, peer, position, timeline) {
             cycle.info(format!("Got quorum vote from {}", peer.name));
             votes += 1;
         }

@@ -106,6 +106,21 @@ pub(super) fn is_older(cycle: &Cycle<'_>, peer: &PeerStatus, mine: Option<Timeli
     mine.zip(theirs).is_some_and(|(mine, theirs)| theirs.0 > 0 && theirs < mine)
 }
 
+/// Whether this member's timeline has the number of mine and was begun by another promotion. Its position then says nothing
+/// about what I have.
+pub(super) fn is_twin(cycle: &mut Cycle<'_>, peer: &PeerStatus) -> bool {
+    let mine = cycle.view.status.as_ref().and_then(|status| status.timeline_start);
+    let Some((mine, theirs)) = mine.zip(peer.timeline_start) else { return false };
+    let is_twin = mine.timeline == theirs.timeline && mine.crc != theirs.crc;
+    if is_twin {
+        cycle.warn(format!(
+            "Ignoring {}: its timeline {} was begun by another promotion than mine",
+            peer.name, mine.timeline
+        ));
+    }
+    is_twin
+}
+
 /// Whether I still leave the lead to a member on a newer timeline whose server starts, or which has not raced yet: as long
 /// as a leader would have for a start. After that it counts as lost.
 pub(super) fn awaits(cycle: &mut Cycle<'_>, name: &str) -> bool {

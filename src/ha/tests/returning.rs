@@ -160,6 +160,41 @@ fn a_returning_primary_in_quorum_mode_needs_votes_unless_the_key_is_its_own() {
 }
 
 #[test]
+fn a_member_on_a_twin_timeline_has_no_vote_and_is_not_ahead() {
+    let start = |crc| Some(TimelineStart { timeline: Timeline(2), crc });
+    let me = |view: View, writer, voters| {
+        let view = view.change(|v| {
+            v.global.synchronous_mode = Quorum;
+            let status = v.status.as_mut().unwrap();
+            (status.timeline_start, status.receiver) = (start(1), None);
+            status.timeline = Timeline(if status.in_recovery { 0 } else { 2 });
+        });
+        key(view, writer, 1, voters)
+    };
+    let asks = |c: PeerStatus| world().peer(c).change(|w| w.own_timeline = Some(2));
+    let c = |timeline_start, lsn| PeerStatus { timeline_start, ..on(2, peer("c", lsn)) };
+    let older = PeerStatus { newest_timeline: Some(Timeline(1)), ..on(1, peer("c", 900)) };
+    let never = MemberTags(serde_json::json!({"nofailover": true}).as_object().cloned().unwrap());
+    for (case, voter, votes) in [
+        ("the same promotion", c(start(1), 900), true),
+        ("it does not tell", c(None, 900), true),
+        ("another promotion", c(start(2), 900), false),
+        ("another promotion, nofailover", PeerStatus { tags: never.clone(), ..c(start(2), 900) }, false),
+        ("an older timeline", older.clone(), false),
+        ("an older timeline, nofailover", PeerStatus { tags: never, ..older }, false),
+    ] {
+        for view in [cluster(), cluster().primary()] {
+            let course = run(&me(view, "b", &["a", "c"]), &asks(voter.clone()));
+            assert_eq!(course.asked.contains(&crate::ha::Command::AcquireLeader), votes, "{case}");
+        }
+    }
+    // The writer of the key has all that was acknowledged, however far a twin went.
+    does(me(cluster(), "a", &["b", "c"]), asks(c(start(2), 5000)), WON, Some(JobKind::Promote));
+    leads(me(cluster().primary(), "a", &["b", "c"]), asks(c(start(2), 5000)));
+    says(me(cluster(), "a", &["b", "c"]), asks(c(start(1), 5000)), NOT_FIRST);
+}
+
+#[test]
 fn in_the_race_a_newer_timeline_comes_before_a_position() {
     let told = |timeline, newest: Option<u32>, lsn| PeerStatus {
         newest_timeline: newest.map(Timeline),

@@ -3,3 +3,4 @@
 pub(super) mod checkup;
 pub mod status;
 pub(super) mod sync_wait_probe;
+mod timeline_start;

@@ -1,7 +1,9 @@
 //! The one query a cycle asks the running server, for all versions.
 
 use super::sync_wait_probe::{self, InForce, Replay, SyncWaitProbe};
+use super::timeline_start::TimelineStartProbe;
 use crate::cluster::{NodeStatus, ReplicationConnection, WalReceiver};
+use crate::config::settings::SynchronousMode;
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::connection::session::{Row, Session};
@@ -55,6 +57,7 @@ pub struct StatusQuery {
     slots: Rc<RecentSlots>,
     /// What the server's own words do not tell.
     probe: SyncWaitProbe,
+    timeline_start: TimelineStartProbe,
     configuration_loaded: RefCell<Option<String>>,
     /// The query for the version that was asked last.
     text: RefCell<Option<(PgVersion, Rc<str>)>>,
@@ -64,8 +67,8 @@ impl StatusQuery {
     /// Nothing has been asked yet.
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, slots: Rc<RecentSlots>) -> Self {
-        let (configuration_loaded, text) = Default::default();
-        Self { connection, slots, probe: SyncWaitProbe::default(), configuration_loaded, text }
+        let (probe, timeline_start, configuration_loaded, text) = Default::default();
+        Self { connection, slots, probe, timeline_start, configuration_loaded, text }
     }
 
     /// When the server read its configuration last, as it told with the status.
@@ -115,6 +118,11 @@ impl StatusQuery {
                 status = NodeStatus { waits_for_nobody_yet, ..self.words_of(session).await? };
             }
             Replay::GoesOn => status.replays_own_wal = true,
+        }
+        // Only votes need it. It is read after the positions, so it is no older than they are.
+        let mode = self.connection.instance().settings().global.synchronous_mode;
+        if mode == SynchronousMode::Quorum && session.version().at_least(100_000) {
+            status.timeline_start = self.timeline_start.look(session, &status).await?;
         }
         Ok(status)
     }
@@ -196,6 +204,7 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         synchronous_commit: row.text(10).unwrap_or_default().to_owned(),
         waits_for_nobody_yet: false,
         replays_own_wal: false,
+        timeline_start: None,
     })
 }
 
