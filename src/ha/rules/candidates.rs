@@ -7,6 +7,7 @@ use crate::ha::candidacy::{self, Obstacle, Terms};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, Outcome};
 use crate::types::Lsn;
+use indexmap::IndexMap;
 
 /// `failover`, `switchover` or `manual failover`: what the failover key asks for.
 pub(super) fn action_name(cluster: &Cluster) -> &'static str {
@@ -69,6 +70,16 @@ pub(super) fn limitation(peer: &PeerStatus) -> Option<&'static str> {
     candidacy::limitation(peer).map(Obstacle::limitation)
 }
 
+/// Whether the store has a failsafe map in which this member does not stand: it takes no part in the race, so nobody may wait for it.
+pub(super) fn is_outsider(cycle: &Cycle<'_>, name: &str) -> bool {
+    failsafe_map(cycle).is_some_and(|map| !map.contains_key(name))
+}
+
+/// The failsafe map by which the race goes.
+pub(super) fn failsafe_map<'c>(cycle: &'c Cycle<'_>) -> Option<&'c IndexMap<String, String>> {
+    cycle.cluster.failsafe.as_ref().filter(|map| !map.is_empty() && cycle.view.global.failsafe_mode)
+}
+
 /// Whether this position is too far behind the one that the leader published last.
 pub(super) fn is_lagging(cycle: &Cycle<'_>, position: Lsn) -> bool {
     terms(cycle).is_lagging(position)
@@ -88,7 +99,10 @@ pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>, but_candidate:
     let eligible = |m: &&Member| {
         let wanted =
             if but_candidate { candidate.is_none_or(|c| m.name != c) } else { candidate.is_none_or(|c| m.name == c) };
+        // Only a leader adds members to the failsafe map.
+        let may_race = !cycle.facts.unlocked || !is_outsider(cycle, m.name.as_str());
         m.name != cycle.view.me.name.as_str()
+            && may_race
             && (!synchronous || manual || cycle.cluster.sync.matches(m.name.as_str(), false))
             && !m.data.tags.nofailover()
             && named(m.data.api_url.as_deref()).is_some()

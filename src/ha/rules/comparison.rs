@@ -141,7 +141,7 @@ fn judge(cycle: &mut Cycle<'_>, peer: &PeerStatus, race: &Race) -> Judgement {
         cycle.warn(format!("Primary ({name}) is still alive"));
         return Judgement::IsBetter;
     }
-    if failsafe::is_outsider(cycle, name) {
+    if candidates::is_outsider(cycle, name) {
         cycle.info(format!("Ignoring {name}: it is not in the failsafe map and does not lead"));
         return word;
     }

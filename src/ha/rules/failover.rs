@@ -1,6 +1,6 @@
 //! Manual failover and switchover.
 
-use super::{candidates, comparison, demote, failsafe, restart, sync, timelines};
+use super::{candidates, comparison, demote, restart, sync, timelines};
 use crate::cluster::{Failover, Member};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
@@ -112,7 +112,7 @@ pub(super) fn without_leader(cycle: &mut Cycle<'_>, key: &Failover) -> Result<Op
             return Ok(Some(false));
         }
         if let Some(member) = member
-            && !failsafe::is_outsider(cycle, member.name.as_str())
+            && !candidates::is_outsider(cycle, member.name.as_str())
             && candidate_takes_over(cycle, &member, action)?
         {
             return Ok(Some(false));

@@ -87,21 +87,13 @@ pub(super) fn goes_on(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(true)
 }
 
-/// Whether the store has a map in which this member does not stand: it takes no part in the race, so nobody may wait for it.
-pub(super) fn is_outsider(cycle: &Cycle<'_>, name: &str) -> bool {
-    in_force(cycle).is_some_and(|map| !map.contains_key(name))
-}
-
-/// The map by which the race goes.
-fn in_force<'c>(cycle: &'c Cycle<'_>) -> Option<&'c IndexMap<String, String>> {
-    cycle.cluster.failsafe.as_ref().filter(|map| !map.is_empty() && cycle.view.global.failsafe_mode)
-}
-
 /// Whether this standby may take the lock as far as fail-safe mode is concerned (RACE-01): its name is in the map, and no
 /// primary can rely on a promise that an earlier process of this member has given.
 pub(super) fn may_race(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    let Some(map) = in_force(cycle).cloned().filter(|_| !cycle.facts.is_primary) else { return Ok(true) };
-    if is_outsider(cycle, cycle.me()) {
+    let Some(map) = candidates::failsafe_map(cycle).cloned().filter(|_| !cycle.facts.is_primary) else {
+        return Ok(true);
+    };
+    if candidates::is_outsider(cycle, cycle.me()) {
         cycle.info("I am not in the failsafe map and take no part in the leader race");
         return Ok(false);
     }
@@ -137,7 +129,7 @@ fn may_be_primary(cluster: &Cluster, name: &str) -> bool {
 
 /// Members of the map that the store does not know any more: they are asked before anybody leads (RACE-07).
 pub(super) fn known_members(cycle: &Cycle<'_>) -> Vec<Member> {
-    in_force(cycle).into_iter().flat_map(members_of).collect()
+    candidates::failsafe_map(cycle).into_iter().flat_map(members_of).collect()
 }
 
 fn members_of(map: &IndexMap<String, String>) -> impl Iterator<Item = Member> {

@@ -247,6 +247,12 @@ fn nobody_waits_for_a_member_that_does_not_race() {
     let chosen = |names: &[&str]| free(names).failover(None, Some("c"));
     assert!(!run(&chosen(&["a", "b", "c"]), &ahead()).asked.contains(&Command::AcquireLeader));
     assert_eq!(run(&chosen(&["a", "b"]), &ahead()).finish.rule, Rule::Promoted);
+    // Nor does the former leader of a switchover.
+    for candidate in [None, Some("c")] {
+        let former = |names: &[&str]| free(names).failover(Some("a"), candidate);
+        assert!(!run(&former(&["a", "b"]), &ahead()).asked.contains(&Command::AcquireLeader), "{candidate:?}");
+        assert_eq!(run(&former(&["a"]), &ahead()).finish.rule, Rule::Promoted, "{candidate:?}");
+    }
 }
 
 // rows: FSM-08, RACE-01
