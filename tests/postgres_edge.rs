@@ -350,7 +350,7 @@ fn a_standby_follows_and_is_promoted() {
         // As pgBackRest leaves it. PostgreSQL does not go by it beside the other one, and does not remove it.
         let left = second.data().join("recovery.signal");
         std::fs::write(&left, "").unwrap();
-        second.server.promote().await.unwrap();
+        second.server.promote(None).await.unwrap();
         let primary = async || second.server.status().await.is_ok_and(|s| !s.in_recovery);
         eventually("promotion", primary, |p| *p).await;
         assert!(left.exists());
@@ -400,7 +400,7 @@ fn a_promotion_is_known_from_the_disk_although_the_server_died_at_once() {
         let (first, _) = primary(|_| ()).await;
         let (second, postmaster, _) = standby(&first, |_| ()).await;
         assert_eq!(second.server.look().await.newest_timeline, Some(Timeline(1)));
-        second.server.promote().await.unwrap();
+        second.server.promote(None).await.unwrap();
         let primary = async || second.server.status().await.is_ok_and(|s| !s.in_recovery);
         eventually("promotion", primary, |p| *p).await;
         kill_process(Pid::from_raw(postmaster.pid).unwrap(), Signal::KILL).unwrap();

@@ -273,7 +273,7 @@ fn hasty(view: &View) -> Round {
     match decide(view) {
         Round::Need { commands, log } if commands.contains(&Command::AcquireLeader) => {
             let mut commands = commands;
-            commands.push(Command::StartJob(Job::Promote { wait: Duration::from_secs(10) }));
+            commands.push(Command::StartJob(Job::Promote { wait: Duration::from_secs(10), timeline: None }));
             Round::Need { commands, log }
         }
         round => round,

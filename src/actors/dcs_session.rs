@@ -268,6 +268,9 @@ async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
         Command::WriteSync(state) => {
             within(budget, dcs.write_sync(&state, budget)).await.map_or_else(failure, Outcome::Written)
         }
+        Command::WriteTimeline(state) => {
+            within(budget, dcs.write_timeline(&state, budget)).await.map_or_else(failure, Outcome::Written)
+        }
         Command::WriteFailsafe(members) => {
             let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
             plain(within(budget, dcs.write_failsafe(&map, budget)).await)

@@ -1,6 +1,6 @@
 //! The agent's state as the REST server sees it: immutable, replaced whole.
 
-use crate::cluster::{Cluster, NodeStatus};
+use crate::cluster::{Cluster, NodeStatus, ReplicationFault};
 use crate::config::Settings;
 use crate::ha::ServerReport;
 use crate::ha::memory::ScheduledRestart;
@@ -24,6 +24,10 @@ pub struct Snapshot {
     pub status: Option<(Arc<NodeStatus>, Mono)>,
     /// The standby's timeline as it was last known, from its WAL receiver or a replication connection (HA-44).
     pub replica_timeline: Option<Timeline>,
+    /// Why the standby cannot follow the leader, as of the last cycle.
+    pub replication_fault: Option<ReplicationFault>,
+    /// The former leader whose agent is gone and whose server this member found writable in the last race.
+    pub unfenced_primary: Option<String>,
     /// A restart for later.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Start of the present or last cycle (for /liveness).

@@ -47,6 +47,7 @@ fn a_leader_shows_all_its_fields_in_order() {
         flush_lsn: None,
         replay_lsn: None,
         pid: 7,
+        slot_name: None,
     });
     let facts = Facts::new(Arc::new(snapshot), Some(Arc::new(server)), NOW);
     assert_eq!(

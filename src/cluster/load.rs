@@ -1,6 +1,9 @@
 //! From the entries of a store to a [`Cluster`]: shared by all stores.
 
-use super::{Cluster, ClusterConfig, Failover, History, Keys, Leader, Member, MemberData, Revision, Status, SyncState};
+use super::{
+    Cluster, ClusterConfig, Failover, History, Keys, Leader, Member, MemberData, Revision, Status, SyncState,
+    TimelineState,
+};
 use crate::types::MemberName;
 use indexmap::IndexMap;
 use serde_json::Value;
@@ -53,6 +56,7 @@ impl Cluster {
                 "failover" => cluster.failover = Some(Failover::parse(entry.revision, entry.value)),
                 "sync" => cluster.sync = SyncState::parse(Some(entry.revision), entry.value),
                 "history" => cluster.history = History::parse(entry.value).map(Arc::new),
+                "timeline" => cluster.timeline_state = TimelineState::parse(entry.revision, entry.value),
                 "failsafe" => cluster.failsafe = failsafe(entry.value),
                 other => {
                     if let Some(member) = member(other, &entry) {

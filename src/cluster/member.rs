@@ -144,6 +144,16 @@ impl std::fmt::Display for Role {
     }
 }
 
+/// Why a standby cannot follow the leader. Such a standby is not synchronous, and the proxy sends no readers to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationFault {
+    /// It has replayed WAL that is not in the cluster's history.
+    Diverged,
+    /// The WAL that it needs next has been removed.
+    MissingWal,
+}
+
 /// Why a restart is pending: parameter to its present and its wanted value (PG-22).
 pub type PendingRestart = IndexMap<String, PendingRestartValue>;
 
@@ -216,6 +226,9 @@ pub struct MemberData {
     /// `Some(true)`: `short_leases` is on, and this member supports it. Also a field of our own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short_leases: Option<bool>,
+    /// Why the standby cannot follow the leader. Also a field of our own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_fault: Option<ReplicationFault>,
 }
 
 /// A member of the cluster.

@@ -52,6 +52,7 @@ impl MemberData {
             pause: get("pause").is_some_and(truth).then_some(true),
             guard: typed(get("guard")),
             short_leases: get("short_leases").is_some_and(truth).then_some(true),
+            replication_fault: typed(get("replication_fault")),
         }
     }
 
@@ -79,6 +80,7 @@ impl MemberData {
         fields.field("pause", self.pause.as_ref());
         fields.field("guard", self.guard.as_ref());
         fields.field("short_leases", self.short_leases.as_ref());
+        fields.field("replication_fault", self.replication_fault.as_ref());
         fields.finish()
     }
 }

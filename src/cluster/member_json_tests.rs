@@ -41,6 +41,7 @@ fn full() -> MemberData {
         pause: Some(true),
         guard: None,
         short_leases: None,
+        replication_fault: None,
     }
 }
 

@@ -13,6 +13,7 @@ mod history;
 mod json;
 mod json_text;
 mod keys;
+mod lineage;
 mod load;
 mod member;
 mod member_json;
@@ -26,6 +27,7 @@ mod slot_name;
 mod status;
 mod sync;
 mod tags;
+mod timeline;
 mod view;
 
 pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse};
@@ -39,9 +41,11 @@ pub use history::{History, HistoryLine};
 pub use json::compact as compact_json;
 pub use json_text::json_text;
 pub use keys::Keys;
+pub use lineage::{Branch, Lineage, WalEnd, WalPosition};
 pub use load::{Groups, RawKey, groups_from_keys};
 pub use member::{
-    Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, Role, ScheduledRestartData,
+    Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
+    ScheduledRestartData,
 };
 pub use node::{
     CallbackEvent, ControlData, ControlState, DataDir, NodeStatus, PeerStatus, Postmaster, Readiness,
@@ -51,8 +55,9 @@ pub use progress::{Progress, Work};
 pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotKind, SlotPlan, SlotProof, SlotReport, WantedSlot};
 pub use slot_name::slot_name;
-pub use status::Status;
+pub use status::{Confirmed, Status};
 pub use sync::SyncState;
+pub use timeline::{PublishedTimeline, TimelineState};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};
@@ -103,6 +108,9 @@ pub struct Cluster {
     pub sync: SyncState,
     /// `history`. It grows with every failover, so successive reads share it.
     pub history: Option<Arc<History>>,
+    /// `timeline`; empty when the key is absent.
+    #[serde(default)]
+    pub timeline_state: TimelineState,
     /// `failsafe`: member name to API address, when the value is an object.
     pub failsafe: Option<indexmap::IndexMap<String, String>>,
 }
@@ -138,11 +146,10 @@ impl Cluster {
         self.initialize.as_deref().and_then(SystemId::parse)
     }
 
-    /// The timeline the cluster is on by its history: the last line's plus one, 1 for an empty history,
-    /// 0 when `history` is missing or unreadable.
+    /// The timeline that the cluster is on; 0 if it is unknown.
     #[must_use]
     pub fn timeline(&self) -> Timeline {
-        self.history.as_deref().map_or(Timeline(0), History::next_timeline)
+        self.lineage().timeline()
     }
 
     /// The last position that the leader published.

@@ -1,6 +1,6 @@
 //! What one PostgreSQL server is seen to be: by SQL, by its control file, by its agent's REST API.
 
-use super::{MemberTags, Role};
+use super::{MemberTags, Role, WalEnd};
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub struct NodeStatus {
     /// A standby that was started and has not replayed all of its own WAL yet: its positions say less than it has.
     #[serde(default)]
     pub replays_own_wal: bool,
-    /// In quorum mode, how the server's timeline began.
+    /// How the server's timeline began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline_start: Option<TimelineStart>,
 }
@@ -66,6 +66,16 @@ impl NodeStatus {
         } else {
             self.write_lsn
         }
+    }
+
+    /// The end of the server's WAL. A standby without a WAL receiver reports its timeline only in `timeline_start`.
+    #[must_use]
+    pub fn wal_end(&self) -> WalEnd {
+        let (timeline, replayed) = match self.in_recovery {
+            true => (self.receiver.as_ref().map(|receiver| receiver.timeline), self.replay_lsn.unwrap_or_default()),
+            false => (Some(self.timeline), self.write_lsn),
+        };
+        WalEnd { timeline, start: self.timeline_start, received: self.position(), replayed }
     }
 }
 
@@ -107,6 +117,9 @@ pub struct ReplicationConnection {
     pub replay_lsn: Option<Lsn>,
     /// `pid` of the WAL sender.
     pub pid: i32,
+    /// The replication slot that the connection uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot_name: Option<String>,
 }
 
 /// A postmaster that lives.
@@ -219,6 +232,9 @@ pub struct PeerStatus {
     pub in_recovery: Option<bool>,
     /// The larger of received and replayed position of a standby, else 0.
     pub position: Lsn,
+    /// The replayed position of a standby, or the written position of a primary.
+    #[serde(default)]
+    pub replayed: Lsn,
     /// `timeline`.
     pub timeline: Option<Timeline>,
     /// `tags`.
@@ -244,6 +260,9 @@ pub struct PeerStatus {
     /// `timeline_start`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline_start: Option<TimelineStart>,
+    /// `unfenced_primary`: a former leader whose agent is gone and whose server this member found writable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfenced_primary: Option<String>,
 }
 
 impl PeerStatus {
@@ -255,6 +274,7 @@ impl PeerStatus {
             reachable: false,
             in_recovery: None,
             position: Lsn(0),
+            replayed: Lsn(0),
             timeline: None,
             tags: MemberTags::default(),
             watchdog_failed: false,
@@ -265,7 +285,14 @@ impl PeerStatus {
             answered: false,
             newest_timeline: None,
             timeline_start: None,
+            unfenced_primary: None,
         }
+    }
+
+    /// The end of its server's WAL.
+    #[must_use]
+    pub fn wal_end(&self) -> WalEnd {
+        WalEnd { timeline: self.timeline, start: self.timeline_start, received: self.position, replayed: self.replayed }
     }
 
     /// The newest timeline on which somebody has led as far as this member can tell, by its server or its data directory.

@@ -30,6 +30,7 @@ impl PeerStatus {
             reachable: true,
             in_recovery: Some(in_recovery),
             position: if in_recovery { standby } else { Lsn(0) },
+            replayed: position(wal, if in_recovery { "replayed_location" } else { "location" }),
             timeline: timeline("timeline"),
             tags,
             watchdog_failed: says("watchdog_failed"),
@@ -40,6 +41,7 @@ impl PeerStatus {
             answered: true,
             newest_timeline,
             timeline_start: answer.get("timeline_start").and_then(|start| serde_json::from_value(start.clone()).ok()),
+            unfenced_primary: answer.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! `status`: the leader's position and the positions of slots.
 
 use super::json::{self, Fields, ObjectWriter};
-use crate::types::Lsn;
+use crate::types::{Lsn, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,6 +16,18 @@ pub struct Status {
     pub slots: Option<IndexMap<String, Lsn>>,
     /// Member slots that are kept although their member is away.
     pub retain_slots: Option<Vec<String>>,
+    /// In a synchronous mode, how far the synchronous standbys have confirmed the leader's WAL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<Confirmed>,
+}
+
+/// A position that every member must have reached before it takes over in a synchronous mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confirmed {
+    /// The timeline of the primary that published it.
+    pub timeline: Timeline,
+    /// The end of a WAL record.
+    pub lsn: Lsn,
 }
 
 impl Status {
@@ -36,7 +48,8 @@ impl Status {
             Value::Array(names) => Some(names.iter().filter_map(|n| n.as_str().map(str::to_owned)).collect()),
             _ => None,
         });
-        Self { optime: json::position(fields.get("optime")), slots, retain_slots }
+        let confirmed = structure(fields.get("confirmed")).and_then(|value| Confirmed::deserialize(&*value).ok());
+        Self { optime: json::position(fields.get("optime")), slots, retain_slots, confirmed }
     }
 
     /// The value of the key. Absent and empty parts are left out.
@@ -46,6 +59,7 @@ impl Status {
         fields.field("optime", self.optime.as_ref());
         fields.field("slots", self.slots.as_ref().filter(|slots| !slots.is_empty()));
         fields.field("retain_slots", self.retain_slots.as_ref().filter(|names| !names.is_empty()));
+        fields.field("confirmed", self.confirmed.as_ref());
         fields.finish()
     }
 
@@ -53,6 +67,7 @@ impl Status {
     #[must_use]
     pub fn has_same_json(&self, other: &Self) -> bool {
         self.optime == other.optime
+            && self.confirmed == other.confirmed
             && self.slots.iter().flatten().eq(other.slots.iter().flatten())
             && self.retain_slots.iter().flatten().eq(other.retain_slots.iter().flatten())
     }
@@ -65,6 +80,7 @@ impl Status {
             optime: self.optime.or(last.optime),
             slots: self.slots.clone().or_else(|| last.slots.clone()),
             retain_slots: self.retain_slots.clone().or_else(|| last.retain_slots.clone()),
+            confirmed: self.confirmed.or(last.confirmed),
         }
     }
 }
@@ -88,6 +104,8 @@ mod tests {
         assert_eq!(status.to_json(), text);
         assert_eq!(status.slots.as_ref().unwrap().get("b"), Some(&Lsn(1)));
         assert_eq!(Status::default().to_json(), "{}");
+        let confirmed = r#"{"optime":5,"confirmed":{"timeline":2,"lsn":4}}"#;
+        assert_eq!(Status::parse(confirmed.as_bytes()).to_json(), confirmed);
     }
 
     #[test]
@@ -104,7 +122,7 @@ mod tests {
     #[test]
     fn a_partial_update_keeps_what_it_does_not_mention() {
         let last = Status::parse(br#"{"optime":5,"slots":{"a":5},"retain_slots":["a"]}"#);
-        let update = Status { optime: Some(Lsn(6)), slots: None, retain_slots: Some(Vec::new()) };
+        let update = Status { optime: Some(Lsn(6)), retain_slots: Some(Vec::new()), ..Status::default() };
         assert_eq!(update.over(&last).to_json(), r#"{"optime":6,"slots":{"a":5}}"#);
     }
 
@@ -117,7 +135,7 @@ mod tests {
         #[test]
         fn what_is_written_reads_the_same(optime in 0u64..1 << 62, slots in proptest::collection::hash_map("[a-z]{1,5}", 0u64..1 << 62, 1..4)) {
             let slots = slots.into_iter().map(|(n, l)| (n, Lsn(l))).collect();
-            let status = Status { optime: Some(Lsn(optime)), slots: Some(slots), retain_slots: None };
+            let status = Status { optime: Some(Lsn(optime)), slots: Some(slots), ..Status::default() };
             proptest::prop_assert_eq!(Status::parse(status.to_json().as_bytes()), status);
         }
     }

@@ -2,7 +2,7 @@
 
 use super::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, History, MemberData, Revision, Status, SyncState};
+use crate::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
 use crate::config::Store;
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
@@ -158,6 +158,10 @@ impl Dcs for Measured {
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         self.time("write_sync", self.inner.write_sync(state, budget)).await
+    }
+
+    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
+        self.time("write_timeline", self.inner.write_timeline(state, budget)).await
     }
 
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {

@@ -20,7 +20,7 @@ pub use groups::AllGroups;
 pub(crate) use wake::is_news;
 
 use crate::clock::Clock;
-use crate::cluster::{Cluster, History, Keys, MemberData, Revision, Status, SyncState};
+use crate::cluster::{Cluster, History, Keys, MemberData, Revision, Status, SyncState, TimelineState};
 use crate::config::{Settings, Store, StoreKind};
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
@@ -142,6 +142,9 @@ pub trait Dcs: Send + Sync {
 
     /// Writes `sync` over the version in `state` (`None`: only if absent); returns its new version.
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError>;
+
+    /// Writes `timeline` over the version that `state` names, or creates it. Returns the new version.
+    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError>;
 
     /// Deletes `sync` if it has this version.
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError>;

@@ -35,7 +35,7 @@ impl Wakes {
     pub fn wakes(&self, key: &str, change: Change, leading: bool) -> bool {
         let Some(name) = key.strip_prefix(&self.prefix) else { return false };
         match name {
-            "leader" | "config" | "failover" | "sync" | "initialize" | "history" => true,
+            "leader" | "config" | "failover" | "sync" | "initialize" | "history" | "timeline" => true,
             "status" => !leading,
             member if member.starts_with("members/") => match change {
                 Change::Created => member != self.own_member,

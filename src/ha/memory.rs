@@ -3,7 +3,7 @@
 use super::rewind::RewindState;
 use super::sync::SyncMemory;
 use super::{Exit, JobId, JobResult, Outcome, RequestId};
-use crate::cluster::{Cluster, FailsafeCall, Member, Postmaster, Role, ScheduledRestartData};
+use crate::cluster::{Cluster, FailsafeCall, Member, Postmaster, ReplicationFault, Role, ScheduledRestartData};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -97,6 +97,12 @@ pub struct Memory {
     /// Fail-safe mode.
     #[serde(default)]
     pub failsafe: FailsafeMemory,
+    /// Why my standby cannot follow the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_fault: Option<ReplicationFault>,
+    /// The former leader whose agent is gone and whose server I found writable in the last race.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfenced_primary: Option<String>,
 }
 
 /// What fail-safe mode remembers.

@@ -12,6 +12,7 @@ pub mod explanation;
 pub mod facts;
 mod failsafe;
 pub mod invariant;
+mod job;
 pub mod memory;
 pub mod permanent_slots;
 mod plain;
@@ -32,7 +33,8 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Command, Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult, Outcome};
+pub use command::{Command, Outcome};
+pub use job::{Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult};
 pub use memory::Memory;
 pub use request::{Answer, AnswerKind, PendingRequest, Request, RequestId};
 pub use rule::Rule;

@@ -194,8 +194,8 @@ pub trait PostgresControl {
     /// CHECKPOINT, without a statement timeout but within `patience`.
     async fn checkpoint(&self, patience: Duration) -> Result<(), PgError>;
 
-    /// Tells a standby to promote.
-    async fn promote(&self) -> Result<(), PgError>;
+    /// Tells a standby to promote. Its new timeline gets the number `timeline` or a higher one.
+    async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
 
     /// Runs `pre_promote` (with the environment it gets); an error is a refusal.
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError>;
@@ -254,6 +254,9 @@ pub trait PostgresControl {
 
     /// A leader's place in history.
     async fn leader_point(&self, leader: &Upstream) -> Result<LeaderPoint, PgError>;
+
+    /// Whether another member's server can be reached and is not in recovery.
+    async fn accepts_writes(&self, server: &Upstream) -> bool;
 
     /// End of the record that starts at `lsn`, by pg_waldump.
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError>;

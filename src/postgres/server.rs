@@ -213,7 +213,7 @@ impl PostgresControl for Server {
         local::checkpoint(&self.instance, patience).await.map_err(PgError::from)
     }
 
-    async fn promote(&self) -> Result<(), PgError> {
+    async fn promote(&self, _: Option<Timeline>) -> Result<(), PgError> {
         let program =
             Program::of_server(&self.instance, "pg_ctl").args(["promote", "-W", "-D"]).arg(self.instance.data_dir());
         let finished =
@@ -312,6 +312,10 @@ impl PostgresControl for Server {
 
     async fn leader_point(&self, leader: &Upstream) -> Result<LeaderPoint, PgError> {
         replication::leader_point(&self.instance, leader).await
+    }
+
+    async fn accepts_writes(&self, server: &Upstream) -> bool {
+        replication::accepts_writes(&self.instance, server).await
     }
 
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {

@@ -81,6 +81,8 @@ pub fn snapshot() -> Snapshot {
         },
         status: None,
         replica_timeline: Some(Timeline(2)),
+        replication_fault: None,
+        unfenced_primary: None,
         scheduled_restart: None,
         cycle_started: NOW,
         cycle_open: true,

@@ -10,7 +10,7 @@ use crate::kube_api::{KubeApi, joined};
 use crate::{cases, group_cases, test_settings, watch_cases};
 use async_trait::async_trait;
 use patroni::clock::Clock;
-use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState};
+use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
 use patroni::config::{Settings, Store};
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
 use patroni::types::{SystemId, Wall};
@@ -533,6 +533,10 @@ impl Dcs for InPod {
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         self.dcs.write_sync(state, budget).await
+    }
+
+    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_timeline(state, budget).await
     }
 
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {

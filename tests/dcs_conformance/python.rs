@@ -65,6 +65,7 @@ async fn python_members_and_we_understand_each_other() {
         optime: Some(Lsn(5)),
         slots: Some([("s".to_owned(), Lsn(4))].into()),
         retain_slots: Some(vec!["s".into()]),
+        confirmed: None,
     };
     dcs.write_status(&status, BUDGET).await.unwrap();
     let request = FailoverRequest {

@@ -2,7 +2,7 @@
 
 use super::world::World;
 use async_trait::async_trait;
-use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState};
+use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
 use patroni::config::Store;
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease};
 use patroni::types::{SystemId, Wall};
@@ -187,6 +187,10 @@ impl Dcs for FaultyDcs {
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         self.send(budget, self.inner.write_sync(state, budget), nothing).await
+    }
+
+    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
+        self.send(budget, self.inner.write_timeline(state, budget), nothing).await
     }
 
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {

@@ -320,7 +320,7 @@ impl PostgresControl for ModelPostgres {
         Ok(())
     }
 
-    async fn promote(&self) -> Result<(), PgError> {
+    async fn promote(&self, _: Option<Timeline>) -> Result<(), PgError> {
         self.connect().await?;
         let now = self.world.now();
         let mut inner = self.world.lock();
@@ -430,6 +430,11 @@ impl PostgresControl for ModelPostgres {
             lsn: end.lsn,
             history: inner.wal.history(end.branch),
         })
+    }
+
+    async fn accepts_writes(&self, server: &Upstream) -> bool {
+        sleep(Duration::from_millis(5)).await;
+        self.reachable(server).is_some_and(|other| self.world.lock().nodes[other].server.writable(self.world.now()))
     }
 
     async fn record_end(&self, _: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {

@@ -35,6 +35,7 @@ impl ModelPostgres {
                 flush_lsn: Some(end.lsn),
                 replay_lsn: Some(end.lsn),
                 pid: i32::try_from(n).unwrap(),
+                slot_name: inner.nodes[n].server.process.as_ref()?.upstream.as_ref()?.slot.clone(),
             })
         });
         Ok(NodeStatus {

@@ -77,7 +77,7 @@ fn nothing_is_promoted_on_a_lease_that_has_ended() {
     fn rules(view: &View) -> Round {
         match view.done.len() {
             0 => need(vec![Command::AcquireLeader]),
-            1 => need(vec![Command::StartJob(Job::Promote { wait: Duration::ZERO })]),
+            1 => need(vec![Command::StartJob(Job::Promote { wait: Duration::ZERO, timeline: None })]),
             _ => idle(view),
         }
     }

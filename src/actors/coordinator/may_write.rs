@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_fence_watches_whatever_may_write() {
-        let promote = || Job::Promote { wait: std::time::Duration::ZERO };
+        let promote = || Job::Promote { wait: std::time::Duration::ZERO, timeline: None };
         let restart = || Job::Restart { timeout: None };
         let stop = || Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
         let shut_down = || JobPhase::ShutDown { checkpoint: Lsn(1), release: Lsn(1) };

@@ -46,6 +46,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::WriteHistory(_)
         | Command::WriteFailsafe(_)
         | Command::WriteSync(_)
+        | Command::WriteTimeline(_)
         | Command::DeleteSync(_) => Route::Store,
         Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::CallFailsafe { .. } => Route::Peers,
         Command::StartJob(_)
@@ -58,6 +59,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::QueryLeader(_)
+        | Command::ProbeServer(_)
         | Command::QueryCheckpointEnd { .. }
         | Command::ReadHistory(_)
         | Command::QueryArchiving => Route::Server,
@@ -85,6 +87,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::WriteHistory(_)
         | Command::WriteFailsafe(_)
         | Command::WriteSync(_)
+        | Command::WriteTimeline(_)
         | Command::DeleteSync(_) => one_try(global),
         Command::PollPeers(_) | Command::PollPeersAndLost { .. } => PEER_BUDGET,
         Command::CallFailsafe { .. } => FAILSAFE_BUDGET,
@@ -98,6 +101,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::ResumeReplay
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
+        | Command::ProbeServer(_)
         | Command::ReadHistory(_)
         | Command::QueryArchiving
         | Command::SyncSlots(_)

@@ -429,7 +429,7 @@ fn decisions_that_break_a_promise_are_found() {
         if !view.done.is_empty() {
             return idle(view);
         }
-        let promotion = need(vec![Command::StartJob(Job::Promote { wait: Duration::ZERO })]);
+        let promotion = need(vec![Command::StartJob(Job::Promote { wait: Duration::ZERO, timeline: None })]);
         assert_eq!(cycle_log::violations(view, &promotion), 1, "without a lease");
         assert_eq!(cycle_log::violations(view, &idle(view)), 0);
         need(vec![Command::RenewLeader])

@@ -4,8 +4,8 @@ use crate::api::{Snapshot, own_metrics};
 use crate::cluster::{Cluster, DataDir, GuardState, NodeStatus, PgState, Readiness, Role, ServerFacts};
 use crate::config::Settings;
 use crate::ha::memory::ScheduledRestart;
-use crate::ha::{ServerReport, WatchdogReport};
-use crate::types::{Mono, Timeline, Wall};
+use crate::ha::{Memory, ServerReport, WatchdogReport};
+use crate::types::{Mono, Wall};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,6 +32,8 @@ impl SnapshotPublisher {
             server: nothing_known(now),
             status: None,
             replica_timeline: None,
+            replication_fault: None,
+            unfenced_primary: None,
             scheduled_restart: None,
             cycle_started: now,
             cycle_open: false,
@@ -115,9 +117,11 @@ impl SnapshotPublisher {
         }
     }
 
-    /// The timeline of a standby, which outlives its WAL receiver.
-    pub fn replica_timeline(&mut self, timeline: Option<Timeline>) {
-        self.state.replica_timeline = timeline;
+    /// What the rules have found out about this standby.
+    pub fn standby(&mut self, memory: &Memory) {
+        self.state.replica_timeline = memory.last_timeline;
+        self.state.replication_fault = memory.replication_fault;
+        self.state.unfenced_primary.clone_from(&memory.unfenced_primary);
     }
 
     /// What was remembered about a later restart.

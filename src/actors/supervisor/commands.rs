@@ -54,6 +54,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             lsn: p.lsn,
             history: p.history,
         }),
+        Command::ProbeServer(server) => Outcome::Writable(control.accepts_writes(&server).await),
         Command::QueryCheckpointEnd { timeline, lsn } => answer(control.record_end(timeline, lsn).await, Outcome::Lsn),
         Command::ReadHistory(timeline) => answer(control.history(timeline).await, Outcome::History),
         Command::QueryArchiving => Outcome::Archiving(control.archives().await),

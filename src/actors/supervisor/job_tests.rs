@@ -155,7 +155,7 @@ fn promotion_goes_from_promoted_to_primary() {
         let stage = Stage::stopped().await;
         stage.run(follow(None)).await;
         stage.postgres.promote_takes.set(ms(300));
-        let (result, report) = stage.run(Job::Promote { wait: 10 * SECOND }).await;
+        let (result, report) = stage.run(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         assert_eq!((result, report.role), (JobResult::Done, Role::Primary));
     });
 }
@@ -167,17 +167,17 @@ fn a_promotion_can_be_cancelled_until_the_script_has_passed_and_a_failed_script_
         let stage = Stage::stopped().await;
         stage.run(follow(None)).await;
         *stage.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
-        stage.start(Job::Promote { wait: 10 * SECOND }).await;
+        stage.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         sleep(SECOND).await;
         assert_eq!(stage.observe().await.job.unwrap().phase, JobPhase::PrePromote);
         assert_eq!(stage.execute(Command::CancelJob).await, Outcome::Ok);
         assert_eq!(stage.ended().await.0, JobResult::Cancelled);
         *stage.postgres.pre_promote.borrow_mut() = Err(PgError::Program("exited with code=1".to_owned()));
-        assert_eq!(stage.run(Job::Promote { wait: SECOND }).await.0, JobResult::PrePromoteFailed);
+        assert_eq!(stage.run(Job::Promote { wait: SECOND, timeline: None }).await.0, JobResult::PrePromoteFailed);
         assert!(!stage.postgres.was_called("promote"));
         *stage.postgres.pre_promote.borrow_mut() = Ok(Duration::ZERO);
         stage.postgres.promote_takes.set(2 * SECOND);
-        stage.start(Job::Promote { wait: 10 * SECOND }).await;
+        stage.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         sleep(SECOND).await;
         assert!(matches!(stage.execute(Command::CancelJob).await, Outcome::Failed(_)));
         assert_eq!(stage.ended().await.0, JobResult::Done);
@@ -324,7 +324,7 @@ fn an_immediate_stop_takes_the_place_of_whatever_runs() {
             let script = if phase == JobPhase::PrePromote { 60 * SECOND } else { Duration::ZERO };
             *stage.postgres.pre_promote.borrow_mut() = Ok(script);
             stage.postgres.promote_takes.set(20 * SECOND);
-            stage.start(Job::Promote { wait: 10 * SECOND }).await;
+            stage.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
             sleep(SECOND).await;
             assert_eq!(stage.observe().await.job.unwrap().phase, phase);
             let asked = stage.clock.mono();

@@ -253,7 +253,7 @@ fn the_server_has_the_settings_of_its_role() {
 
         // Another role of the running server: the files are brought up to date once the promotion is over.
         stage.postgres.calls.borrow_mut().clear();
-        stage.run(Job::Promote { wait: 10 * SECOND }).await;
+        stage.run(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         assert_eq!(work_mem(&stage).as_deref(), Some("primary"));
         sleep(2 * SECOND).await;
         assert_eq!((called("rewrite_config"), called("reload")), (1, 1), "{:?}", stage.postgres.called());

@@ -263,7 +263,7 @@ impl PostgresControl for ScriptedPostgres {
         Ok(())
     }
 
-    async fn promote(&self) -> Result<(), PgError> {
+    async fn promote(&self, _: Option<Timeline>) -> Result<(), PgError> {
         self.note("promote");
         sleep(self.promote_takes.get()).await;
         self.control.set(ControlState::InProduction);
@@ -369,6 +369,10 @@ impl PostgresControl for ScriptedPostgres {
 
     async fn leader_point(&self, _: &Upstream) -> Result<LeaderPoint, PgError> {
         Err(PgError::Sql("no such thing".to_owned()))
+    }
+
+    async fn accepts_writes(&self, _: &Upstream) -> bool {
+        false
     }
 
     async fn record_end(&self, _: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {

@@ -4,7 +4,9 @@ use super::parsed::Parsed;
 use super::written::Written;
 use super::{Entry, Expect, KeyValueStore, Release, held_by};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Failover, History, Keys, MemberData, Revision, Status, SyncState, compact_json};
+use crate::cluster::{
+    Cluster, Failover, History, Keys, MemberData, Revision, Status, SyncState, TimelineState, compact_json,
+};
 use crate::config::Store;
 use crate::dcs::failover::Patience;
 use crate::dcs::wake::Wakes;
@@ -201,6 +203,11 @@ impl Dcs for KeyValueDcs {
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         let expect = state.revision.map_or(Expect::Absent, Expect::Version);
         self.put("sync", &state.to_json(), expect, Patience::Budget, budget).await
+    }
+
+    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
+        let expect = state.revision.map_or(Expect::Absent, Expect::Version);
+        self.put("timeline", &state.to_json(), expect, Patience::Budget, budget).await
     }
 
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {

@@ -123,7 +123,7 @@ impl Place {
     pub(super) const fn keys(self) -> &'static [&'static str] {
         match self {
             Self::Leader => &["leader", "status", "failsafe"],
-            Self::Config => &["initialize", "config", "history"],
+            Self::Config => &["initialize", "config", "history", "timeline"],
             Self::Failover => &["failover"],
             Self::Sync => &["sync"],
         }
@@ -145,7 +145,7 @@ impl Place {
 /// The annotations into which the fields of a key are spread. Empty: the key is one annotation.
 const fn fields(key: &str) -> &'static [&'static str] {
     match key.as_bytes() {
-        b"status" => &["optime", "slots", "retain_slots"],
+        b"status" => &["optime", "slots", "retain_slots", "confirmed"],
         b"failover" => &["leader", "member", "scheduled_at"],
         b"sync" => &["leader", "sync_standby", "quorum"],
         _ => &[],
@@ -211,8 +211,16 @@ mod tests {
         let status = r#"{"optime":5,"slots":{"a":1},"retain_slots":["a"]}"#;
         let sync = r#"{"leader":"a","quorum":0,"sync_standby":null}"#;
         for (key, written, expected) in [
-            ("status", status, json!({"optime": "5", "slots": "{\"a\":1}", "retain_slots": "[\"a\"]"})),
-            ("status", r#"{"optime":5}"#, json!({"optime": "5", "slots": null, "retain_slots": null})),
+            (
+                "status",
+                status,
+                json!({"optime": "5", "slots": "{\"a\":1}", "retain_slots": "[\"a\"]", "confirmed": null}),
+            ),
+            (
+                "status",
+                r#"{"optime":5}"#,
+                json!({"optime": "5", "slots": null, "retain_slots": null, "confirmed": null}),
+            ),
             ("sync", sync, json!({"leader": "a", "sync_standby": null, "quorum": "0"})),
             ("failover", "{}", json!({"leader": null, "member": null, "scheduled_at": null})),
             ("config", r#"{"ttl":30}"#, json!({"config": "{\"ttl\":30}"})),

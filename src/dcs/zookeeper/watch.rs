@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
 /// Keys whose changes may wake.
-const WATCHED: [&str; 7] = ["leader", "config", "failover", "sync", "initialize", "history", "status"];
+const WATCHED: [&str; 8] = ["leader", "config", "failover", "sync", "initialize", "history", "timeline", "status"];
 const MEMBERS: &str = "members";
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);

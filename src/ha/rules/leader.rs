@@ -139,7 +139,7 @@ fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
     if !sync_primary::before_promotion(cycle)? {
         return Ok(Rule::PromotionPostponed);
     }
-    let job = Job::Promote { wait: cycle.view.global.loop_wait };
+    let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: None };
     let refused = cycle.start("promote", job)?.err();
     if refused.is_none() {
         slots::warn_of_unproven(cycle);

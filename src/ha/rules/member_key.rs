@@ -34,6 +34,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         pause: cycle.facts.paused.then_some(true),
         guard: Some(view.watchdog.guard).filter(|guard| *guard != GuardState::Off),
         short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
+        replication_fault: cycle.memory.replication_fault,
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {

@@ -25,7 +25,8 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     let slots = positions(cycle, position);
     let retain_slots = retained(cycle, &slots);
     // Empty parts are written too: a part that is not mentioned would stay as it was, and nobody would drop the slots.
-    let status = Status { optime: Some(position), slots: Some(slots), retain_slots: Some(retain_slots) };
+    let status =
+        Status { optime: Some(position), slots: Some(slots), retain_slots: Some(retain_slots), confirmed: None };
     cycle.tail(Command::WriteStatus(status));
 }
 

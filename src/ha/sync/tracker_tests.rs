@@ -21,6 +21,7 @@ fn row(name: &str, state: &str, lsn: u64) -> ReplicationConnection {
         flush_lsn: Some(Lsn(lsn)),
         replay_lsn: Some(Lsn(lsn - 20)),
         pid: 1,
+        slot_name: Some(crate::cluster::slot_name(name)),
     }
 }
 

@@ -56,6 +56,7 @@ pub(in crate::ha) fn standby(name: &str, sync_state: &str, lsn: u64) -> Replicat
         flush_lsn: Some(Lsn(lsn)),
         replay_lsn: Some(Lsn(lsn)),
         pid: 1,
+        slot_name: Some(slot_name(name)),
     }
 }
 
@@ -66,6 +67,7 @@ pub(in crate::ha) fn peer(name: &str, lsn: u64) -> PeerStatus {
         answered: true,
         in_recovery: Some(true),
         position: Lsn(lsn),
+        replayed: Lsn(lsn),
         timeline: Some(Timeline(1)),
         role: Some(Role::Replica),
         ..PeerStatus::unreachable(name)

@@ -314,7 +314,7 @@ fn a_standby_keeps_its_slots_by_what_the_caller_said() {
     let paused = run(&silent(true).paused(), &world());
     assert_eq!((paused.sentence(), paused.slot_plan()), ("PAUSE: DCS is not accessible", None));
     // a promotion that goes on has the server
-    let promotes = silent(true).job(crate::ha::Job::Promote { wait: secs(1) }, JobPhase::PrePromote);
+    let promotes = silent(true).job(crate::ha::Job::Promote { wait: secs(1), timeline: None }, JobPhase::PrePromote);
     assert!(run(&promotes, &world()).finish.commands.contains(&Command::CancelJob));
 }
 

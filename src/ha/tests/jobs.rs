@@ -11,7 +11,7 @@ fn follow() -> Job {
 }
 
 fn promote() -> Job {
-    Job::Promote { wait: secs(10) }
+    Job::Promote { wait: secs(10), timeline: None }
 }
 
 fn restart() -> Job {

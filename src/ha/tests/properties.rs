@@ -22,7 +22,7 @@ fn jobs() -> Vec<Job> {
         Job::Stop { mode: StopMode::Fast, checkpoint: true, timeout, role: Some(Role::Demoted) },
         Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None },
         Job::Restart { timeout },
-        Job::Promote { wait: secs(10) },
+        Job::Promote { wait: secs(10), timeline: None },
         Job::Rewind { upstream: upstream() },
         Job::CrashRecovery,
         Job::Bootstrap,

@@ -163,7 +163,11 @@ fn the_member_key() {
     // nothing about positions while a job has the server
     let busy = key(view().leader("b").job(Job::CrashRecovery, JobPhase::Working));
     assert_eq!((busy.xlog_location, busy.timeline), (None, None));
-    assert!(key(view().leader("b").job(Job::Promote { wait: secs(1) }, JobPhase::Working)).xlog_location.is_some());
+    assert!(
+        key(view().leader("b").job(Job::Promote { wait: secs(1), timeline: None }, JobPhase::Working))
+            .xlog_location
+            .is_some()
+    );
     assert_eq!(key(view().leader("b").down(ControlState::ShutDown)).xlog_location, None);
     assert_eq!(key(view().leader("b").paused()).pause, Some(true));
     assert_eq!(

@@ -163,7 +163,7 @@ fn what_would_become_a_primary_is_ended() {
     demotes(leading().starting(1).change(|v| v.memory.lease_until = None));
     demotes(leading().starting(1).job(start, JobPhase::WaitReady));
     demotes(leading().job(Job::Restart { timeout: None }, JobPhase::Working));
-    let promote = Job::Promote { wait: secs(10) };
+    let promote = Job::Promote { wait: secs(10), timeline: None };
     let course = run(&standby().job(promote.clone(), JobPhase::PrePromote), &archiving());
     assert!(course.all().any(|c| *c == Command::CancelJob) && course.finish.memory.demotion.is_none());
     // The signal is given: once it is a primary it is demoted.

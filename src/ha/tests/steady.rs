@@ -137,7 +137,7 @@ fn a_primary_asks_a_silent_store_again_as_long_as_its_lease_allows() {
 
 #[test]
 fn a_promotion_is_called_off_when_the_store_falls_silent() {
-    let promote = Job::Promote { wait: secs(10) };
+    let promote = Job::Promote { wait: secs(10), timeline: None };
     let course = says(view().silent().job(promote.clone(), JobPhase::PrePromote), world(), "DCS is not accessible");
     assert!(course.finish.commands.contains(&Command::CancelJob));
     let course = run(&view().silent().job(promote, JobPhase::Promoting), &world());
@@ -174,7 +174,7 @@ fn a_standby_with_the_lock_is_promoted() {
 // rows: RACE-02, CB-06
 #[test]
 fn a_failed_pre_promote_script_gives_the_lock_up() {
-    let promote = || Job::Promote { wait: secs(10) };
+    let promote = || Job::Promote { wait: secs(10), timeline: None };
     let view = view().leader("a").ended(promote(), JobResult::PrePromoteFailed);
     let course = says(view, world(), "Promotion cancelled because the pre-promote script failed");
     assert_eq!(course.release(), Some(None));

@@ -299,6 +299,24 @@ pub async fn leader_point(instance: &Instance, leader: &Upstream) -> Result<Lead
     })
 }
 
+/// Whether this member's server can be reached and is not in recovery.
+pub async fn accepts_writes(instance: &Instance, server: &Upstream) -> bool {
+    let conn = member_connection(instance, server, &leader_login(instance));
+    let port = conn.get("port").and_then(|port| port.parse().ok()).unwrap_or(5432_u16);
+    // A failover waits for this answer. A lost host must not cost it the whole timeout of a login.
+    if let Some(host) = conn.get("host").filter(|host| !host.starts_with('/')) {
+        let timeout = crate::types::lease::scaled(Duration::from_millis(500), instance.settings().global.ttl);
+        let connection = tokio::time::timeout(timeout, tokio::net::TcpStream::connect((host.as_str(), port))).await;
+        if !matches!(connection, Ok(Ok(_))) {
+            return false;
+        }
+    }
+    is_primary(&conn).await.unwrap_or_else(|error| {
+        info!("PostgreSQL of {} does not answer: {error}", server.name);
+        false
+    })
+}
+
 async fn place_in_history(conn: &Conninfo, read_write: bool) -> Result<LeaderPoint, SqlError> {
     let mut session = ReplicationSession::open(conn).await?;
     let identity = session.identify_system().await?;

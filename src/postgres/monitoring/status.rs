@@ -3,7 +3,6 @@
 use super::sync_wait_probe::{self, InForce, Replay, SyncWaitProbe};
 use super::timeline_start::TimelineStartProbe;
 use crate::cluster::{NodeStatus, ReplicationConnection, WalReceiver};
-use crate::config::settings::SynchronousMode;
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::connection::session::{Row, Session};
@@ -119,9 +118,8 @@ impl StatusQuery {
             }
             Replay::GoesOn => status.replays_own_wal = true,
         }
-        // Only votes need it. It is read after the positions, so it is no older than they are.
-        let mode = self.connection.instance().settings().global.synchronous_mode;
-        if mode == SynchronousMode::Quorum && session.version().at_least(100_000) {
+        // It is read after the positions, so it is no older than they are.
+        if session.version().at_least(100_000) {
             status.timeline_start = self.timeline_start.look(session, &status).await?;
         }
         Ok(status)
@@ -252,6 +250,7 @@ fn replication(json: Option<&str>) -> Result<Vec<ReplicationConnection>, SqlErro
         flush_lsn: lsn(s.flush_lsn),
         replay_lsn: lsn(s.replay_lsn),
         pid: s.pid,
+        slot_name: None,
     });
     Ok(connections.collect())
 }

@@ -4,6 +4,7 @@ use super::JobContext;
 use crate::cluster::{ControlState, Postmaster, Role, WorkerChange};
 use crate::ha::{JobPhase, JobResult};
 use crate::postgres::PgError;
+use crate::types::Timeline;
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -12,7 +13,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Runs `pre_promote`, then promotes, and waits up to `wait` for "in production". When that does not come in time the
 /// role stays `promoted`: the server was told and will get there.
-pub(super) async fn run(context: &JobContext, wait: Duration) -> Result<JobResult, PgError> {
+pub(super) async fn run(
+    context: &JobContext,
+    wait: Duration,
+    timeline: Option<Timeline>,
+) -> Result<JobResult, PgError> {
     let server = &context.server;
     context.phase(JobPhase::PrePromote);
     let allowed = context.program("pre_promote", context.control().pre_promote(context.cancel.clone())).await?;
@@ -31,7 +36,7 @@ pub(super) async fn run(context: &JobContext, wait: Duration) -> Result<JobResul
     server.announce(WorkerChange::BeforePromote).await;
     // No way back from here.
     context.phase(JobPhase::Promoting);
-    super::bounded(super::STEP_TIMEOUT, "promote", context.control().promote()).await?;
+    super::bounded(super::STEP_TIMEOUT, "promote", context.control().promote(timeline)).await?;
     server.set_role(Role::Promoted);
     server.set_started_as(None);
     tokio::select! {

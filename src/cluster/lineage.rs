@@ -1,0 +1,157 @@
+//! The cluster's history of timelines, and where a server stands relative to it.
+
+use super::{Cluster, History, PublishedTimeline, TimelineStart, TimelineState};
+use crate::types::{Lsn, Timeline};
+use std::cmp::Ordering;
+
+/// What a server reports about the end of its WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WalEnd {
+    /// Its timeline, if it reports one.
+    pub timeline: Option<Timeline>,
+    /// The identity of its timeline, if it reports one. This is read from the WAL, so it takes precedence over `timeline`.
+    pub start: Option<TimelineStart>,
+    /// What it has received or written. This can be in the middle of a record.
+    pub received: Lsn,
+    /// What it has replayed or written.
+    pub replayed: Lsn,
+}
+
+impl WalEnd {
+    /// The timeline of the server.
+    #[must_use]
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.start.map(|start| start.timeline).max(self.timeline).filter(|timeline| timeline.0 > 0)
+    }
+
+    fn crc(&self) -> Option<u32> {
+        self.start.filter(|start| Some(start.timeline) == self.timeline()).map(|start| start.crc)
+    }
+}
+
+/// The history that a position is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Branch {
+    /// The server does not report its timeline.
+    Unknown,
+    /// The cluster's timeline or one of its ancestors.
+    Published,
+    /// A later timeline that its primary has not published, with its identity if that is known.
+    Unpublished(Timeline, Option<u32>),
+}
+
+/// A position that has not diverged from the cluster's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalPosition {
+    /// The history.
+    pub branch: Branch,
+    /// The LSN on it.
+    pub lsn: Lsn,
+}
+
+impl WalPosition {
+    /// Whether the two LSNs refer to the same WAL, as far as the servers tell.
+    #[must_use]
+    pub fn shares_history(self, other: Self) -> bool {
+        match (self.branch, other.branch) {
+            (Branch::Unknown, _) | (_, Branch::Unknown) | (Branch::Published, Branch::Published) => true,
+            (Branch::Unpublished(a, x), Branch::Unpublished(b, y)) => a == b && x.zip(y).is_none_or(|(x, y)| x == y),
+            _ => false,
+        }
+    }
+
+    /// The one ordering of positions: by LSN on the same history, otherwise by timeline. Two timelines of the same
+    /// number are not ordered.
+    #[must_use]
+    pub fn compare(self, other: Self) -> Option<Ordering> {
+        if self.shares_history(other) {
+            return Some(self.lsn.cmp(&other.lsn));
+        }
+        let number = |position: Self| match position.branch {
+            Branch::Unpublished(timeline, _) => Some(timeline),
+            Branch::Unknown | Branch::Published => None,
+        };
+        Some(number(self).cmp(&number(other))).filter(|order| order.is_ne())
+    }
+}
+
+/// The cluster's history according to the keys `history` and `timeline`.
+#[derive(Clone, Copy, Debug)]
+pub struct Lineage<'a> {
+    history: Option<&'a History>,
+    published: Option<&'a PublishedTimeline>,
+    reserved: Timeline,
+}
+
+impl Cluster {
+    /// The `timeline` key, unless it is left from another system identifier.
+    #[must_use]
+    pub fn timeline_key(&self) -> Option<&TimelineState> {
+        Some(&self.timeline_state).filter(|state| self.initialize.as_deref() == Some(state.system_id.as_str()))
+    }
+
+    /// The cluster's history.
+    #[must_use]
+    pub fn lineage(&self) -> Lineage<'_> {
+        let (history, key) = (self.history.as_deref(), self.timeline_key());
+        let parent = history.and_then(|history| history.lines.last()).map(|line| (line.timeline, line.lsn));
+        // A leader that does not know the key changes only `history`.
+        let published = key.and_then(|key| key.current.as_ref()).filter(|current| current.parent == parent);
+        Lineage { history, published, reserved: key.map(|key| key.reserved).unwrap_or_default() }
+    }
+}
+
+impl<'a> Lineage<'a> {
+    /// What the last primary published, unless `history` has changed since.
+    #[must_use]
+    pub fn published(self) -> Option<&'a PublishedTimeline> {
+        self.published
+    }
+
+    /// The cluster's timeline; 0 if it is unknown. `history` alone gives a lower bound, because numbers can be skipped.
+    #[must_use]
+    pub fn timeline(self) -> Timeline {
+        let by_history = || self.history.map(History::next_timeline).unwrap_or_default();
+        self.published.map_or_else(by_history, |current| current.timeline)
+    }
+
+    /// The highest number that is either in the cluster's history or known to be abandoned.
+    #[must_use]
+    pub fn highest(self) -> Timeline {
+        self.published.map(|current| current.highest).unwrap_or_default().max(self.timeline()).max(Timeline(1))
+    }
+
+    /// The highest number that a promotion may have used.
+    #[must_use]
+    pub fn reserved(self) -> Timeline {
+        self.reserved.max(self.highest())
+    }
+
+    /// Where a server stands. `None`: it has replayed WAL that is not in the cluster's history.
+    #[must_use]
+    pub fn locate(self, end: WalEnd) -> Option<WalPosition> {
+        let at = |branch, lsn| Some(WalPosition { branch, lsn });
+        let lsn = end.received.max(end.replayed);
+        let Some(timeline) = end.timeline() else { return at(Branch::Unknown, lsn) };
+        if timeline > self.highest() {
+            return at(Branch::Unpublished(timeline, end.crc()), lsn);
+        }
+        let mut starts = self.published.iter().flat_map(|current| &current.starts);
+        if starts.any(|start| start.timeline == timeline && end.crc().is_some_and(|crc| crc != start.crc)) {
+            return None;
+        }
+        if timeline == self.timeline().max(Timeline(1)) {
+            return at(Branch::Published, lsn);
+        }
+        // `max_timelines_history` can have removed the oldest lines. The first one that is left bounds those timelines.
+        let lines = self.history.map_or(&[][..], |history| &history.lines);
+        let first = lines.first().filter(|line| timeline < line.timeline);
+        let switch_point = lines.iter().find(|line| line.timeline == timeline).or(first)?.lsn;
+        // WAL beyond the switch point that was only received is discarded when the standby follows the next timeline.
+        at(Branch::Published, lsn.min(switch_point)).filter(|_| end.replayed <= switch_point)
+    }
+}
+
+#[cfg(test)]
+#[path = "lineage_tests.rs"]
+mod tests;

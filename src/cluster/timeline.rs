@@ -1,0 +1,78 @@
+//! `timeline`: which timeline the cluster is on, and which numbers promotions have reserved. Patroni in Python ignores this key.
+
+use super::{Revision, TimelineStart};
+use crate::types::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+
+/// The value of the key. It is written by compare-and-swap only.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TimelineState {
+    /// Version of the key; `None` if it does not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
+    /// The system identifier that the numbers belong to. After `pg_upgrade` timelines start again at 1.
+    pub system_id: String,
+    /// The highest number that a promotion has used or may have used.
+    pub reserved: Timeline,
+    /// The member that reserved it, until a primary publishes its timeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved_by: Option<String>,
+    /// The timeline of the last primary that published one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub current: Option<PublishedTimeline>,
+}
+
+/// A primary's timeline.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PublishedTimeline {
+    /// Its number.
+    pub timeline: Timeline,
+    /// The primary.
+    pub leader: String,
+    /// The parent timeline and the switch point, as in the last line of `history`. `None` on timeline 1.
+    pub parent: Option<(Timeline, Lsn)>,
+    /// The value of `reserved` at publication. Timelines up to it that are not in `history` were abandoned.
+    pub highest: Timeline,
+    /// The identities of this timeline and of its most recent ancestors, oldest first.
+    #[serde(default)]
+    pub starts: Vec<TimelineStart>,
+}
+
+impl TimelineState {
+    /// Reads the key. An unreadable value is empty but keeps its version.
+    #[must_use]
+    pub fn parse(revision: Revision, value: &[u8]) -> Self {
+        Self { revision: Some(revision), ..serde_json::from_slice(value).unwrap_or_default() }
+    }
+
+    /// The value of the key.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(&Self { revision: None, ..self.clone() }).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_is_read_as_it_was_written() {
+        let text = concat!(
+            r#"{"system_id":"7000000000000000001","reserved":4,"reserved_by":"c","current":{"timeline":3,"leader":"b","#,
+            r#""parent":[1,50331744],"highest":3,"starts":[{"timeline":3,"crc":77}]}}"#
+        );
+        let state = TimelineState::parse(Revision(5), text.as_bytes());
+        assert_eq!((state.revision, state.reserved), (Some(Revision(5)), Timeline(4)));
+        assert_eq!(state.to_json(), text);
+    }
+
+    #[test]
+    fn an_unreadable_value_keeps_its_version() {
+        for garbage in ["", "{", "5", r#"{"reserved":-1}"#, r#"{"current":{"timeline":2}}"#, r#"{"revision":9}"#] {
+            let empty = TimelineState { revision: Some(Revision(5)), ..TimelineState::default() };
+            assert_eq!(TimelineState::parse(Revision(5), garbage.as_bytes()), empty, "{garbage}");
+        }
+    }
+}
