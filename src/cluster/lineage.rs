@@ -127,6 +127,13 @@ impl<'a> Lineage<'a> {
         self.reserved.max(self.highest())
     }
 
+    /// Whether the server's timeline has a number of the cluster's history, but was begun by another promotion.
+    #[must_use]
+    pub fn is_twin(self, end: WalEnd) -> bool {
+        let mut starts = self.published.iter().flat_map(|current| &current.starts);
+        starts.any(|start| Some(start.timeline) == end.timeline() && end.crc().is_some_and(|crc| crc != start.crc))
+    }
+
     /// Where a server stands. `None`: it has replayed WAL that is not in the cluster's history.
     #[must_use]
     pub fn locate(self, end: WalEnd) -> Option<WalPosition> {
@@ -136,8 +143,7 @@ impl<'a> Lineage<'a> {
         if timeline > self.highest() {
             return at(Branch::Unpublished(timeline, end.crc()), lsn);
         }
-        let mut starts = self.published.iter().flat_map(|current| &current.starts);
-        if starts.any(|start| start.timeline == timeline && end.crc().is_some_and(|crc| crc != start.crc)) {
+        if self.is_twin(end) {
             return None;
         }
         if timeline == self.timeline().max(Timeline(1)) {

@@ -1,6 +1,6 @@
 //! The answer of a member's REST API.
 
-use crate::cluster::{Member, PeerStatus};
+use crate::cluster::PeerStatus;
 use crate::net::http::HttpResponse;
 use crate::types::Wall;
 use jiff::SignedDuration;
@@ -45,12 +45,6 @@ impl Answer {
         let status: Value = self.read()?;
         status.get("xlog")?.get("location")?.as_u64().map(crate::types::Lsn)
     }
-}
-
-/// Whether the member with this name is among those that have answered.
-#[must_use]
-pub fn has_answered(members: &[&Member], answers: &[Answer], name: &str) -> bool {
-    members.iter().zip(answers).any(|(member, answer)| member.name == name && answer.is_there())
 }
 
 /// A clock that showed `time` between question and answer, less ours: at least and at most so many seconds.

@@ -2,7 +2,8 @@ use super::*;
 use crate::cluster::{CertificateFile, Disk, Leader, MemberData, PgState, Revision, ServerCheckup, SlotUse, Status};
 use crate::config::settings::SynchronousMode;
 use crate::dcs::StoreServer;
-use crate::ha::candidacy::{Candidate, Obstacle, Standstill};
+use crate::ha::election::Obstacle;
+use crate::ha::forecast::{Candidate, Standstill};
 use crate::types::Lsn;
 
 const GB: u64 = 1 << 30;
@@ -79,6 +80,7 @@ fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
             standstill: None,
             next: Some("b".into()),
             missing: Some(0),
+            tied: Vec::new(),
             commits_are_safe: false,
         },
         store: Duration::from_millis(10),

@@ -2,8 +2,9 @@
 
 use super::units::{bytes, span};
 use crate::cluster::{Cluster, ClusterView, Member};
-use crate::ha::candidacy::{Candidate, Obstacle, Standstill, Succession};
+use crate::ha::election::Obstacle;
 use crate::ha::explanation::Explanation;
+use crate::ha::forecast::{Candidate, Standstill, Succession};
 use crate::types::Wall;
 use jiff::Zoned;
 use serde_json::{Map, Value, json};
@@ -144,6 +145,14 @@ impl ClusterExplanation<'_> {
             });
         }
         lines.extend(loss(succession));
+        let can_be_forced =
+            !matches!(succession.standstill, None | Some(Standstill::Alone | Standstill::PrimaryAlive { .. }));
+        if self.cluster.is_unlocked() && can_be_forced {
+            lines.push(
+                "`patronictl failover --candidate NAME` promotes a member and accepts the loss of what it lacks."
+                    .to_owned(),
+            );
+        }
         lines
     }
 
@@ -159,7 +168,11 @@ impl ClusterExplanation<'_> {
 /// Who would take over, or why nobody would.
 #[must_use]
 pub fn successor(succession: &Succession) -> String {
-    match (&succession.standstill, &succession.next) {
+    let tied = Some(succession.tied.join(" or ")).filter(|names| !names.is_empty());
+    match (&succession.standstill, tied.as_ref().or(succession.next.as_ref())) {
+        (None, Some(next)) if tied.is_some() => {
+            format!("{next} would take over, whichever gets the leader lock first.")
+        }
         (None, Some(next)) => format!("{next} would take over."),
         (Some(Standstill::Paused), Some(next)) => {
             format!("Nobody would take over, since the cluster is paused; by hand {next} could.")
@@ -168,6 +181,12 @@ pub fn successor(succession: &Succession) -> String {
         (Some(Standstill::NoQuorum { votes, quorum }), _) => format!(
             "Nobody would take over: {votes} of the synchronous members could vote, {} are needed.",
             u64::from(*quorum) + 1
+        ),
+        (Some(Standstill::PrimaryAlive { member }), _) => format!(
+            "Nobody would take over while PostgreSQL of {member} accepts writes. Start its agent, or stop that server."
+        ),
+        (Some(Standstill::MemberStarting { member }), _) => format!(
+            "Nobody would take over for up to primary_start_timeout: {member} has a newer timeline and is starting."
         ),
         _ => "Nobody would take over: no member is fit to.".to_owned(),
     }
@@ -254,6 +273,15 @@ pub fn reason(obstacle: Obstacle) -> String {
         Obstacle::OldTimeline { own, cluster } => format!("it is on timeline {own}, the cluster on {cluster}"),
         Obstacle::NotSynchronous => {
             "the sync key does not name it: it may lack acknowledged commits (synchronous_mode)".to_owned()
+        }
+        Obstacle::NotStandby => "it runs as a primary without the leader lock".to_owned(),
+        Obstacle::NotInFailsafeMap => "it is not in the failsafe key (failsafe_mode)".to_owned(),
+        Obstacle::Diverged => "it has diverged from the cluster's timeline history".to_owned(),
+        Obstacle::LacksConfirmedCommits { behind } => {
+            format!("it lacks {} of WAL that synchronous standbys have confirmed", bytes(behind))
+        }
+        Obstacle::NoQuorum { votes, quorum } => {
+            format!("it has {votes} of the {} votes that prove it has every acknowledged commit", u64::from(quorum) + 1)
         }
     }
 }

@@ -48,6 +48,7 @@ fn succession() -> Succession {
         standstill: None,
         next: Some("b".into()),
         missing: Some(2048),
+        tied: Vec::new(),
         commits_are_safe: false,
     }
 }

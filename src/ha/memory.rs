@@ -71,9 +71,15 @@ pub struct Memory {
     pub pre_promote_failed: bool,
     /// Until then the race waits for others to come back to the store: set once, when this process first read the store.
     pub members_awaited: Option<Mono>,
-    /// Since when, while nobody leads, somebody is waited for who may have led on a newer timeline than mine.
+    /// The present leader race.
     #[serde(default)]
-    pub newer_awaited_since: Option<Mono>,
+    pub race: RaceMemory,
+    /// Since when the DCS refuses the reservation of a timeline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserving_since: Option<Mono>,
+    /// The cluster's timeline for which the standby was restarted to leave an abandoned one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarted_for: Option<Timeline>,
     /// No part in the race until then, after a failed pre_promote script.
     pub no_race_until: Option<Mono>,
     /// The bootstrap failed: the data directory is being moved aside.
@@ -105,6 +111,17 @@ pub struct Memory {
     pub unfenced_primary: Option<String>,
 }
 
+/// What the leader race remembers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RaceMemory {
+    /// The first election since there was a leader.
+    pub since: Option<Mono>,
+    /// The position of a winner that catches up from another standby, and since when it has not moved.
+    pub catching_up: Option<(Lsn, Mono)>,
+    /// The newest timeline that any member reported in the last election.
+    pub newest_seen: Option<Timeline>,
+}
+
 /// What fail-safe mode remembers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FailsafeMemory {
@@ -116,6 +133,9 @@ pub struct FailsafeMemory {
     pub positions: IndexMap<String, Lsn>,
     /// What an earlier process of this member may have promised to a caller holds until then at most.
     pub promised_until: Option<Mono>,
+    /// Members that are kept in the map although their keys have expired, and since when.
+    #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
+    pub absent_since: IndexMap<String, Mono>,
 }
 
 /// A primary that has called, and for how long it is left in the lead.

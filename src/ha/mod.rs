@@ -4,13 +4,14 @@
 //! same path through the rules, finds the answers it was missing, and comes to an end. A rule that needs an outcome
 //! returns [`Round::Need`].
 
-pub mod candidacy;
 pub mod citus_nodes;
 pub mod command;
 mod cycle;
+pub mod election;
 pub mod explanation;
 pub mod facts;
 mod failsafe;
+pub mod forecast;
 pub mod invariant;
 mod job;
 pub mod memory;

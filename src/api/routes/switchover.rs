@@ -6,10 +6,14 @@ use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::cluster::{Cluster, Modes, PeerStatus};
+use crate::config::Global;
 use crate::config::python::{text, truth};
 use crate::dcs::FailoverRequest;
+use crate::diagnosis::explain::reason;
+use crate::ha::election::{Choice, Election, Obstacle, Occasion, Request, WaitReason, elect};
 use crate::types::{Mono, Wall};
 use actix_web::web::Payload;
+use indexmap::IndexMap;
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -131,8 +135,13 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
             Ok(members) => members,
             Err(text) => return Ok(Reply::text(412, text)),
         };
-        if !gateway.poll_peers(members).await.iter().any(may_take_over) {
-            let text = format!("{} is not possible: no good candidates have been found", action.name());
+        // Without a leader any member can turn out to be a primary still.
+        let others = cluster.members.iter().filter(|_| cluster.is_unlocked());
+        let others = others.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default()));
+        let asked: IndexMap<String, String> = members.into_iter().chain(others).collect();
+        let answers = gateway.poll_peers(asked.into_iter().collect()).await;
+        let request = Request { leader, candidate };
+        if let Some(text) = refusal(&cluster, &answers, request, action) {
             return Ok(Reply::text(412, text));
         }
     }
@@ -205,9 +214,46 @@ fn good_members(
     if members.is_empty() { Err(reason) } else { Ok(members) }
 }
 
-/// Whether a member's answer says that it can be promoted.
-fn may_take_over(peer: &PeerStatus) -> bool {
-    peer.reachable && !peer.tags.nofailover() && !peer.watchdog_failed
+/// Why the election would not follow the request.
+fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, action: Action) -> Option<String> {
+    let (global, _) = &Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
+    let occasion = match cluster.is_unlocked() {
+        true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
+        false => Occasion::Handover { reached: None },
+    };
+    let result = elect(&Election { cluster, global, answers, request: Some(request), occasion });
+    let is_requested = |name: &String| request.candidate.is_none_or(|candidate| candidate == name);
+    // A primary that is elected takes the lock back, and then hands over.
+    let is_primary = |name: &String| answers.iter().any(|peer| peer.name == *name && peer.in_recovery == Some(false));
+    let is_fit =
+        result.candidates.iter().any(|candidate| is_requested(&candidate.name) && candidate.obstacle().is_none());
+    let leads = |name: &String| is_requested(name) || is_fit && is_primary(name);
+    if result.winners().iter().any(leads)
+        || request.candidate.is_some_and(|name| cluster.leader_name().is_some_and(|l| *l == name))
+    {
+        return None;
+    }
+    let head = format!("{} is not possible", action.name());
+    if let Choice::Wait { member, reason: WaitReason::StillPrimary | WaitReason::Unfenced } = &result.choice {
+        return Some(format!(
+            "{head}: PostgreSQL of {member} still accepts writes. Stop it (pg_ctl stop) and try again"
+        ));
+    }
+    let obstacles =
+        result.candidates.iter().filter(|c| is_requested(&c.name)).filter_map(|c| Some((&c.name, c.obstacle()?)));
+    let details = obstacles.filter_map(|(name, obstacle)| {
+        let remedy = match obstacle {
+            // Clients compare the text for these with Patroni's.
+            Obstacle::NotReachable | Obstacle::NoServer | Obstacle::NoFailover | Obstacle::NoWatchdog => return None,
+            Obstacle::Lagging { .. } => " Wait until it has caught up, or raise that setting.".to_owned(),
+            Obstacle::Diverged | Obstacle::NotSynchronous | Obstacle::NoQuorum { .. } => {
+                format!(" `patronictl failover --candidate {name}` overrides this.")
+            }
+            _ => String::new(),
+        };
+        Some(format!("\n{name}: {}.{remedy}", reason(obstacle)))
+    });
+    Some(format!("{head}: no good candidates have been found{}", details.collect::<String>()))
 }
 
 /// A switchover that is under way.

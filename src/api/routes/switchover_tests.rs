@@ -1,6 +1,6 @@
 use super::*;
 use crate::api::fixture::{cluster, object};
-use crate::cluster::{Failover, MemberTags, Revision, SyncState};
+use crate::cluster::{Failover, Leader, MemberTags, Revision, SyncState};
 use serde_json::json;
 
 fn check(body: Value, action: Action, paused: bool) -> Result<Option<String>, (u16, String)> {
@@ -105,6 +105,10 @@ fn members_are_picked_by_what_the_store_says() {
 // rows: API-26
 #[test]
 fn peers_say_whether_they_may_take_over() {
+    let request = Request { leader: None, candidate: Some("b") };
+    let may_take_over = |peer: &PeerStatus| {
+        refusal(&Cluster::default(), std::slice::from_ref(peer), request, Action::Failover).is_none()
+    };
     let peer =
         |tags: Value| PeerStatus { reachable: true, tags: MemberTags(object(tags)), ..PeerStatus::unreachable("b") };
     for (tags, wanted) in [
@@ -119,6 +123,28 @@ fn peers_say_whether_they_may_take_over() {
     }
     assert!(!may_take_over(&PeerStatus::unreachable("b")));
     assert!(!may_take_over(&PeerStatus { watchdog_failed: true, ..peer(json!({})) }));
+}
+
+#[test]
+fn a_refusal_gives_the_reason_and_the_command_that_overrides_it() {
+    let led = Cluster {
+        leader: Some(Leader { name: "a".into(), own_session: false, revision: Revision(1) }),
+        history: crate::cluster::History::parse(br#"[[1,100,"x"]]"#).map(Into::into),
+        ..Cluster::default()
+    };
+    let answer =
+        |name: &str, body: Value| PeerStatus::parse(name, body.to_string().as_bytes(), Wall::UNIX_EPOCH).unwrap();
+    let diverged = [answer("b", json!({"timeline": 1, "xlog": {"received_location": 200, "replayed_location": 200}}))];
+    let text =
+        refusal(&led, &diverged, Request { leader: Some("a"), candidate: Some("b") }, Action::Switchover).unwrap();
+    assert!(text.contains("b: it has diverged") && text.contains("`patronictl failover --candidate b`"), "{text}");
+    let forced = Request { leader: None, candidate: Some("b") };
+    assert_eq!(refusal(&led, &diverged, forced, Action::Failover), None);
+
+    let unlocked = Cluster { leader: None, ..led };
+    let answers = [diverged[0].clone(), answer("c", json!({"timeline": 1, "xlog": {"location": 300}}))];
+    let text = refusal(&unlocked, &answers, forced, Action::Failover).unwrap();
+    assert!(text.contains("PostgreSQL of c still accepts writes. Stop it"), "{text}");
 }
 
 // rows: HA-36, HA-37, API-28

@@ -5,10 +5,10 @@
 use super::origin;
 use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus};
 use crate::config::Global;
-use crate::diagnosis::answer::{Answer, has_answered};
+use crate::diagnosis::answer::Answer;
 use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
 use crate::diagnosis::explain;
-use crate::ha::candidacy::{Succession, succession};
+use crate::ha::forecast::{Succession, succession};
 use crate::ha::sync::{appearance, names};
 use crate::types::{Lsn, Wall};
 use serde_json::{Map, Value, json};
@@ -38,8 +38,7 @@ pub fn group(
         MemberReport::new(member, answer, checkup.as_ref().filter(|_| answer.is_there()))
     });
     let report = ClusterReport {
-        succession: succession(cluster, &global, written, &peers)
-            .with_answers(|name| has_answered(&members, answers, name)),
+        succession: succession(cluster, &global, written, &peers),
         members: reports.collect(),
         cluster,
         global,

@@ -7,9 +7,8 @@ use crate::ctl::args::{Doctor, ReportFormat};
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
-use crate::diagnosis::answer::has_answered;
 use crate::diagnosis::doctor::{ClusterReport, Grade, MemberReport, examine, no_report, report, text, worst};
-use crate::ha::candidacy::succession;
+use crate::ha::forecast::succession;
 use crate::net::tls::{Holds, expiry, shown_expiry};
 use futures_util::future::join_all;
 use serde_json::Map;
@@ -76,8 +75,7 @@ async fn gather<'c>(context: &Context<'_>, cluster: &'c Cluster, store: Duration
         ..MemberReport::new(member, status, Some(checkup))
     };
     ClusterReport {
-        succession: succession(cluster, &global, None, &peers)
-            .with_answers(|name| has_answered(&members, &statuses, name)),
+        succession: succession(cluster, &global, None, &peers),
         members: members.iter().copied().zip(statuses.iter().zip(&checkups).zip(shown)).map(member_report).collect(),
         cluster,
         expected: None,

@@ -7,9 +7,9 @@ use crate::ctl::args::{Explain, ReportFormat};
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
 use crate::ctl::groups::Clusters;
-use crate::diagnosis::answer::{Answer, has_answered};
+use crate::diagnosis::answer::Answer;
 use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
-use crate::ha::candidacy::succession;
+use crate::ha::forecast::succession;
 use serde_json::{Map, Value};
 
 /// Of which cluster, and of which member alone.
@@ -89,8 +89,7 @@ async fn explain<'a>(
         name,
         cluster,
         members: stories.filter(chosen).collect(),
-        succession: succession(cluster, &global, position, &peers)
-            .with_answers(|name| has_answered(&members, &statuses, name)),
+        succession: succession(cluster, &global, position, &peers),
         now: context.local_now(),
     }
 }

@@ -3,7 +3,7 @@
 use super::{ClusterReport, Findings, Grade, MemberReport};
 use crate::diagnosis::explain::reason;
 use crate::diagnosis::units::{bytes, server_version};
-use crate::ha::candidacy::Standstill;
+use crate::ha::forecast::Standstill;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -130,6 +130,14 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
             let needed = u64::from(*quorum) + 1;
             let text = format!("nobody can take over: {votes} synchronous members could vote, {needed} are needed");
             out.add(Grade::Critical, "failover", None, text, "Bring the missing synchronous members back.");
+        }
+        Some(Standstill::PrimaryAlive { member }) => {
+            let text = format!("nobody can take over: PostgreSQL of {member} accepts writes without the leader lock");
+            out.add(Grade::Critical, "failover", None, text, "Start the agent of that member, or stop its PostgreSQL.");
+        }
+        Some(Standstill::MemberStarting { member }) => {
+            let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");
+            out.add(Grade::Warning, "failover", None, text, "See the log of its PostgreSQL.");
         }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));

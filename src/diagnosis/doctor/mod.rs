@@ -10,7 +10,7 @@ use super::answer::{Answer, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
 use crate::config::Global;
 use crate::dcs::StoreServer;
-use crate::ha::candidacy::Succession;
+use crate::ha::forecast::Succession;
 use crate::types::Wall;
 use serde::Serialize;
 use serde_json::{Map, Value, json};

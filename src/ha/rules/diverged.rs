@@ -1,6 +1,6 @@
 //! The divergence check and what follows from it: the questions around the state machine of `rewind.rs`.
 
-use crate::cluster::{Member, Role, Upstream};
+use crate::cluster::{Member, NodeStatus, ReplicationFault, Role, Upstream, WalEnd};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, history_excerpt};
@@ -37,6 +37,51 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
 /// The question is open or answered with yes, and something can be done about it.
 pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
     cycle.memory.rewind.is_needed() && cycle.facts.can_repair
+}
+
+/// Whether the DCS shows that this running standby has left the cluster's history.
+fn is_off_lineage(cycle: &Cycle<'_>) -> bool {
+    let is_off = |status: &NodeStatus| {
+        let end = status.wal_end();
+        let timeline = end.timeline().or(cycle.memory.last_timeline);
+        status.in_recovery && cycle.cluster.lineage().locate(WalEnd { timeline, ..end }).is_none()
+    };
+    !cycle.in_standby_cluster() && !cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(is_off)
+}
+
+/// A twin of the leader's timeline can stream, so that nothing else would start the divergence check.
+pub(super) fn arm_by_lineage(cycle: &mut Cycle<'_>) {
+    let is_idle = matches!(cycle.memory.rewind, RewindState::Initial | RewindState::NotNeed);
+    if is_idle && !cycle.facts.paused && is_off_lineage(cycle) {
+        cycle.memory.rewind.arm(cycle.facts.wants_repair);
+    }
+}
+
+/// Sets or clears [`ReplicationFault::Diverged`] at the end of a cycle. Without an answer of the DCS or the server it stays.
+pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
+    let status = cycle.view.status.as_ref();
+    if cycle.view.cluster.is_err() || cycle.facts.running && status.is_none() {
+        return;
+    }
+    let streams = status.and_then(|status| status.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
+    let is_known = cycle.memory.rewind == RewindState::Twin || cycle.memory.rewind == RewindState::Need && !streams;
+    if !cycle.facts.is_primary && (is_known || is_off_lineage(cycle)) {
+        cycle.memory.replication_fault = Some(ReplicationFault::Diverged);
+    } else {
+        cycle.memory.replication_fault.take_if(|fault| *fault == ReplicationFault::Diverged);
+    }
+}
+
+/// A former primary is not started before it is known whether pg_rewind can repair it.
+pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Rule> {
+    let (server, global) = (&cycle.view.server, &cycle.view.global);
+    let is_unknown = global.use_pg_rewind && cycle.facts.rewindable && server.pg_rewind_works.is_none();
+    let leader =
+        cycle.facts.leader.clone().filter(|_| is_unknown && !cycle.facts.has_lock && !server.facts.recovery_files)?;
+    let until = Some(server.state_since + global.retry_timeout).filter(|until| *until > cycle.view.now)?;
+    cycle.info("Waiting to learn whether pg_rewind can be executed");
+    cycle.wake_at(until);
+    Some(Rule::Rewinding(leader))
 }
 
 fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -> Result<(), Stop> {
@@ -90,6 +135,16 @@ fn conclude(
         cycle.log(Level::Error, format!(
             "Timeline {timeline} of the leader was begun at another point than mine: only a new copy of the leader helps"
         ));
+        cycle.memory.rewind = RewindState::Twin;
+        return Ok(());
+    }
+    let status = cycle.view.status.as_ref().filter(|_| !cycle.in_standby_cluster());
+    if status.is_some_and(|status| cycle.cluster.lineage().is_twin(status.wal_end())) {
+        let own = local.timeline;
+        let text = format!(
+            "Timeline {own} of the leader was begun by another promotion than mine: only a new copy of the leader helps"
+        );
+        cycle.log(Level::Error, text);
         cycle.memory.rewind = RewindState::Twin;
         return Ok(());
     }

@@ -1,9 +1,10 @@
 //! Fail-safe mode: a primary without a store goes on as long as every member that could lead instead leaves
 //! the lead to it; and those who do, do not race.
 
-use super::{candidates, retention};
-use crate::cluster::{Cluster, FailsafeCall, Member, MemberData, PgState, Revision, Role};
+use super::retention;
+use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role};
 use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::sync::appearance::Changed;
 use crate::ha::{Command, JobKind, Level, Outcome};
 use indexmap::IndexMap;
 
@@ -31,13 +32,14 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     }
     let mut map: IndexMap<String, String> = IndexMap::new();
     for member in &cycle.cluster.members {
-        if let Some(url) = candidates::named(member.data.api_url.as_deref()) {
+        if let Some(url) = member.data.api_url.as_deref().filter(|url| !url.is_empty()) {
             map.insert(member.name.as_str().to_owned(), url.to_owned());
         }
     }
     if !map.contains_key(cycle.me()) {
         map.insert(cycle.me().to_owned(), cycle.view.me.api_url.clone());
     }
+    keep_streaming_members(cycle, &mut map);
     if cycle.cluster.failsafe.as_ref() == Some(&map) {
         return;
     }
@@ -47,6 +49,23 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         members.extend(map.clone());
     }
     cycle.tail(Command::WriteFailsafe(map));
+}
+
+/// Only members of the map may take over. One whose key has expired stays in it for three usual leases while its server still
+/// streams from this primary: its agent may only have been slow.
+fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, String>) {
+    let (now, timeout) = (cycle.view.now, cycle.view.global.usual_ttl() * 3);
+    let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
+    let rows = cycle.view.status.iter().flat_map(|status| &status.replication);
+    let streaming: Vec<&str> = rows.map(|row| renamed.member(&row.application_name)).collect();
+    let absent_since = &mut cycle.memory.failsafe.absent_since;
+    absent_since.retain(|name, _| !map.contains_key(name) && streaming.contains(&name.as_str()));
+    for (name, url) in cycle.cluster.failsafe.iter().flatten() {
+        let is_absent = !map.contains_key(name) && streaming.contains(&name.as_str());
+        if is_absent && now.since(*absent_since.entry(name.clone()).or_insert(now)) < timeout {
+            map.insert(name.clone(), url.clone());
+        }
+    }
 }
 
 /// The store answers again and says who leads.
@@ -87,35 +106,16 @@ pub(super) fn goes_on(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(true)
 }
 
-/// Whether this standby may take the lock as far as fail-safe mode is concerned (RACE-01): its name is in the map, and no
-/// primary can rely on a promise that an earlier process of this member has given.
-pub(super) fn may_race(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    let Some(map) = candidates::failsafe_map(cycle).cloned().filter(|_| !cycle.facts.is_primary) else {
-        return Ok(true);
-    };
-    if candidates::is_outsider(cycle, cycle.me()) {
-        cycle.info("I am not in the failsafe map and take no part in the leader race");
-        return Ok(false);
-    }
-    let Some(until) = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now) else {
-        return Ok(true);
-    };
-    let me = cycle.me();
-    let suspects: Vec<Member> =
-        members_of(&map).filter(|m| m.name != me && may_be_primary(&cycle.cluster, m.name.as_str())).collect();
-    for peer in candidates::poll(cycle, &suspects)? {
-        let name = &peer.name;
-        if !peer.reachable {
-            cycle.info(format!("{name} may lead by a promise that I gave before I was restarted: waiting for its end"));
-            cycle.wake_at(until);
-            return Ok(false);
-        }
-        if peer.in_recovery == Some(false) {
-            cycle.warn(format!("Primary ({name}) is still alive"));
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// Whether this standby may take the lock: no primary can rely on a promise that an earlier process of this member has given.
+pub(super) fn may_race(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> bool {
+    let map = cycle.cluster.failsafe.as_ref().filter(|_| cycle.view.global.failsafe_mode);
+    let until = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now);
+    let Some((map, until)) = map.zip(until) else { return true };
+    let is_suspect = |peer: &&PeerStatus| map.contains_key(&peer.name) && may_be_primary(&cycle.cluster, &peer.name);
+    let Some(peer) = answers.iter().filter(is_suspect).find(|peer| !peer.reachable) else { return true };
+    cycle.info(format!("{} may lead by a promise that I gave before I was restarted: waiting for its end", peer.name));
+    cycle.wake_at(until);
+    false
 }
 
 /// A member whose key says that it is a standby, or stopped, has not become a primary since: that takes the lock.
@@ -124,19 +124,5 @@ fn may_be_primary(cluster: &Cluster, name: &str) -> bool {
         let stopped = m.data.state == Some(PgState::Stopped);
         let standby = matches!(m.data.role, Some(Role::Replica | Role::StandbyLeader | Role::Demoted));
         !stopped && !standby
-    })
-}
-
-/// Members of the map that the store does not know any more: they are asked before anybody leads (RACE-07).
-pub(super) fn known_members(cycle: &Cycle<'_>) -> Vec<Member> {
-    candidates::failsafe_map(cycle).into_iter().flat_map(members_of).collect()
-}
-
-fn members_of(map: &IndexMap<String, String>) -> impl Iterator<Item = Member> {
-    map.iter().map(|(name, url)| Member {
-        name: name.as_str().into(),
-        revision: Revision(0),
-        own_session: false,
-        data: MemberData { api_url: Some(url.clone()), ..MemberData::default() },
     })
 }

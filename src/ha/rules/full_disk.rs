@@ -7,12 +7,12 @@ use crate::ha::memory::DemoteMode;
 
 /// A standby without room cannot be promoted: it leaves that to somebody who has some, if there is anybody.
 pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    let chosen = candidates::request(&cycle.cluster).is_some();
+    let chosen = candidates::request(cycle).is_some();
     if !cycle.view.server.facts.disk_full || cycle.facts.paused || chosen {
         return Ok(false);
     }
     cycle.warn("The disk is full");
-    candidates::exists(cycle, None, false)
+    candidates::exists(cycle, None)
 }
 
 /// The lock is mine and my server a primary: it makes room for somebody whose disk is not full, when its own has been for longer
@@ -31,7 +31,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.warn("The disk is full");
-    if cycle.view.server.job.is_some() || !candidates::exists(cycle, None, false)? {
+    if cycle.view.server.job.is_some() || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
     cycle.memory.disk_full_since = None;

@@ -1,29 +1,35 @@
 //! `history`: how the cluster came to its timeline.
 
-use crate::cluster::{History, HistoryLine};
+use super::timelines;
+use crate::cluster::{History, HistoryLine, NodeStatus};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, Outcome};
-use crate::types::Timeline;
 
-/// Writes `history` when it does not fit the primary's timeline.
-pub(super) fn maintain(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<(), Stop> {
-    let stored = cycle.cluster.history.clone().unwrap_or_default();
-    if timeline.0 <= 1 {
-        if timeline.0 == 1 && !stored.lines.is_empty() {
-            cycle.tail(Command::WriteHistory(History::default()));
+/// Writes `history` and `timeline` when they do not describe the primary's timeline.
+pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), Stop> {
+    let (stored, timeline) = (cycle.cluster.history.clone().unwrap_or_default(), status.timeline);
+    let lineage = cycle.cluster.lineage();
+    let is_mine = lineage.published().map(|current| current.timeline == timeline && !lineage.is_twin(status.wal_end()));
+    let is_complete = stored.lines.last().is_some_and(|line| line.timestamp.is_some() && line.new_leader.is_some());
+    let changed = match timeline.0 {
+        0 => return Ok(()),
+        1 => Some(History::default()).filter(|_| !stored.lines.is_empty()),
+        _ if is_mine == Some(true) && is_complete => None,
+        _ => {
+            let Outcome::History(local) = cycle.ask(Command::ReadHistory(timeline))? else { return Ok(()) };
+            let end = |history: &History| history.lines.last().map(|line| (line.timeline, line.lsn));
+            if local.lines.is_empty() {
+                return Ok(());
+            }
+            // The file names this member as the new leader, which it need not be.
+            let fits = is_mine.is_none() && is_complete && end(&local) == end(&stored);
+            Some(merge(local, &stored, cycle.view.global.max_timelines_history)).filter(|new| !fits && *new != *stored)
         }
-        return Ok(());
-    }
-    let complete = |line: &HistoryLine| line.timestamp.is_some() && line.new_leader.is_some();
-    let fits = |line: &HistoryLine| line.timeline.0 == timeline.0 - 1 && complete(line);
-    if stored.lines.last().is_some_and(fits) {
-        return Ok(());
-    }
-    if let Outcome::History(local) = cycle.ask(Command::ReadHistory(timeline))? {
-        let history = merge(local, &stored, cycle.view.global.max_timelines_history);
-        if !history.lines.is_empty() && Some(&history) != cycle.cluster.history.as_deref() {
-            cycle.tail(Command::WriteHistory(history));
-        }
+    };
+    // First: on Kubernetes both keys are in one object, and a write of `history` changes the version.
+    timelines::publish(cycle, status, changed.as_ref().unwrap_or(&stored));
+    if let Some(history) = changed {
+        cycle.tail(Command::WriteHistory(history));
     }
     Ok(())
 }
@@ -47,7 +53,7 @@ fn merge(local: History, stored: &History, limit: u32) -> History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Lsn;
+    use crate::types::{Lsn, Timeline};
 
     fn line(timeline: u32, lsn: u64, by: Option<&str>) -> HistoryLine {
         HistoryLine {

@@ -34,6 +34,13 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(None)
 }
 
+/// A primary has left the timeline on which it was a standby. This comes before all stages, since it can step down in any of them.
+pub(super) fn forget_standby_timeline(cycle: &mut Cycle<'_>) {
+    if cycle.facts.is_primary || matches!(cycle.role, Role::Promoted | Role::Primary) {
+        cycle.memory.last_timeline = None;
+    }
+}
+
 fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
     let failed = match &end.result {
         JobResult::Failed(text) | JobResult::TryAgain(text) => Some(text.clone()),
@@ -265,7 +272,7 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
     if let Ok(cluster) = &cycle.view.cluster
         && (!cluster.is_unlocked() || cycle.memory.last_led.is_none())
     {
-        super::comparison::remember_expired(cycle, cluster);
+        super::poll::remember_expired(cycle, cluster);
         cycle.memory.last_led = Some(std::sync::Arc::clone(cluster));
     }
     failsafe::remember(cycle);
@@ -273,5 +280,8 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
         cycle.forget_lock();
     } else if !cycle.facts.has_lock {
         cycle.forget_lease();
+    }
+    if !cycle.facts.has_lock {
+        cycle.memory.reserving_since = None;
     }
 }

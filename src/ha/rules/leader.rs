@@ -2,7 +2,7 @@
 
 use super::{
     candidates, demote, diverged, failover, failsafe, full_disk, history, replica, retention, slots, sync_primary,
-    unresponsive,
+    timelines, unresponsive,
 };
 use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
@@ -16,7 +16,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.info(format!("Lock owner: {0}; I am {0}", cycle.me()));
-    let chosen = candidates::request(&cycle.cluster).is_some_and(|k| k.candidate.as_deref() == Some(cycle.me()));
+    let chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
     let waiting = cycle.facts.paused && !cycle.facts.is_primary;
     let standby_cluster = cycle.in_standby_cluster();
     if waiting && !chosen && !standby_cluster {
@@ -37,6 +37,11 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if standby_cluster {
         return lead_standby_cluster(cycle).map(Some);
+    }
+    if cycle.role != Role::Promoted
+        && let Some(rule) = candidates::check_own_data(cycle)?
+    {
+        return Ok(Some(rule));
     }
     enforce(cycle, lease, Rule::Leader, Rule::PromotedWithLock).map(Some)
 }
@@ -83,6 +88,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.pre_promote_failed = false;
             cycle.memory.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+            timelines::cancel_reservation(cycle)?;
             cycle.release(None)?;
             return Ok(Rule::PromotionCancelled);
         }
@@ -92,14 +98,13 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
     }
     if cycle.facts.is_primary {
         let Some(status) = &cycle.view.status else { return unresponsive::rule(cycle) };
-        let timeline = status.timeline;
         if let Some(rule) = full_disk::rule(cycle)? {
             return Ok(rule);
         }
         cycle.set_role(Role::Primary);
         cycle.memory.last_timeline = None;
         sync_primary::maintain(cycle)?;
-        history::maintain(cycle, timeline)?;
+        history::maintain(cycle, status)?;
         checkpoint(cycle);
         help_starting_members(cycle);
         return Ok(message);
@@ -124,10 +129,10 @@ fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
 }
 
 fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
-    if cycle.view.status.is_none() || cycle.facts.starting {
+    let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else {
         // Who does not answer cannot be told to promote.
         return Ok(Rule::ServerSilent);
-    }
+    };
     if full_disk::gives_way(cycle)? {
         cycle.release(None)?;
         return Ok(Rule::NotPromotedDiskFull);
@@ -136,10 +141,13 @@ fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
         cycle.wake_at(moment);
         return Ok(Rule::JobInProgress("promote".to_owned()));
     }
+    let Some(timeline) = timelines::reserve(cycle, status)? else {
+        return Ok(Rule::JobInProgress("promote".to_owned()));
+    };
     if !sync_primary::before_promotion(cycle)? {
         return Ok(Rule::PromotionPostponed);
     }
-    let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: None };
+    let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: Some(timeline) };
     let refused = cycle.start("promote", job)?.err();
     if refused.is_none() {
         slots::warn_of_unproven(cycle);

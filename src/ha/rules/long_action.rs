@@ -49,7 +49,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     let since = cycle.memory.crash_recovery.unwrap_or(job.since);
     let patience = cycle.view.global.primary_start_timeout;
     let too_long = job.job.kind() == JobKind::CrashRecovery && cycle.view.now.since(since) >= patience;
-    if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None, false)? {
+    if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None)? {
         cycle.info("Demoting self because crash recovery is taking too long");
         demote::begin(cycle, DemoteMode::Immediate)?;
         return Ok(Rule::CrashRecoveryTimedOut);

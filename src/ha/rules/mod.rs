@@ -1,12 +1,13 @@
 //! The rules, by topic, and their order.
 
+mod abandoned;
 mod bootstrap;
 mod candidates;
-mod comparison;
 mod cut_off;
 mod data_dir;
 mod demote;
 mod diverged;
+mod election_log;
 mod failover;
 mod failsafe;
 mod full_disk;
@@ -16,13 +17,13 @@ mod leader;
 mod long_action;
 mod member_key;
 mod pause;
+mod poll;
 mod race;
 mod recover;
 mod replica;
 mod requests;
 mod restart;
 mod retention;
-mod returning;
 mod silent;
 mod slots;
 mod starting;
@@ -31,6 +32,7 @@ mod sync;
 mod sync_primary;
 mod sync_priority;
 mod sync_quorum;
+mod sync_reconnect;
 mod timelines;
 mod unresponsive;
 
@@ -64,7 +66,7 @@ const STAGES: [Stage; 16] = [
     Stage {
         name: "members",
         says: "a fresh agent that sees nobody gives the others time to come back",
-        run: returning::begin_patience,
+        run: race::await_members,
     },
     Stage { name: "demotion", says: "one that is under way: stop, release, wait, follow", run: demote::rule },
     Stage {
@@ -90,7 +92,7 @@ const STAGES: [Stage; 16] = [
 /// Walks the stages.
 pub(super) fn walk(view: &View) -> Round {
     let mut cycle = Cycle::new(view);
-    timelines::forget_former(&mut cycle);
+    jobs::forget_standby_timeline(&mut cycle);
     let step = match stages(&mut cycle) {
         Err(Stop::Silent) => silent::step_down(&mut cycle),
         other => other,
@@ -107,6 +109,7 @@ pub(super) fn walk(view: &View) -> Round {
         }
     };
     requests::refuse_rest(&mut cycle);
+    diverged::note_fault(&mut cycle);
     let member_key = member_key::command(&mut cycle, &rule);
     cycle.into_finish(rule, member_key)
 }

@@ -1,49 +1,175 @@
-//! No leader: who takes over? The rules and their reasons stand in docs/rules.md.
+//! No leader: this member holds the election, and acts on its result. docs/rules.md gives the reasons.
 
-use super::{candidates, comparison, failover, failsafe, full_disk, leader, replica, returning, sync};
-use crate::cluster::{Failover, NodeStatus};
+use super::{candidates, election_log, failsafe, leader, poll, replica};
+use crate::cluster::{Member, NodeStatus, PeerStatus, Upstream};
+use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
-use crate::ha::{Command, Rule};
+use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, elect};
+use crate::ha::memory::RaceMemory;
+use crate::ha::{Command, Outcome, Rule, upstream};
 use crate::types::lease::scaled;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Positions of others that are older than this are asked for again before a promotion.
+/// Answers that are older than this are asked for again before a promotion.
 const ANSWERS_HOLD: Duration = Duration::from_secs(3);
+/// How soon an election without a new leader is repeated. Positions change while standbys replay or catch up.
+const RETRY: Duration = Duration::from_secs(1);
+/// How often the winner checks whether it has caught up, and how long its position may stand still meanwhile.
+const CATCH_UP_CHECK: Duration = Duration::from_millis(200);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What this member does after an election.
+enum Action {
+    TakeLock,
+    /// Stay a standby, and stream from this member if there is one.
+    StandBack(Option<Upstream>),
+}
 
 /// Nobody has the lock.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+    cycle.memory.unfenced_primary = None;
     if !cycle.facts.unlocked {
-        cycle.memory.newer_awaited_since = None;
+        cycle.memory.race = RaceMemory { newest_seen: cycle.memory.race.newest_seen, ..RaceMemory::default() };
         return Ok(None);
     }
     if let Some(left) = backoff(cycle) {
         cycle.wake_within(left);
         return Ok(Some(Rule::RaceBackoff(left.as_secs_f64().round() as u64)));
     }
-    if !is_healthiest(cycle)? || !failsafe::may_race(cycle)? {
-        return stand_back(cycle).map(Some);
+    if let Action::StandBack(source) = take_part(cycle)? {
+        return stand_back(cycle, source).map(Some);
     }
-    match cycle.acquire()? {
-        Some(lease) if !is_still_first(cycle, lease)? => {
-            cycle.warn("The store was slow, and I am not the healthiest node any more: releasing the leader key");
-            cycle.release(None)?;
-            stand_back(cycle).map(Some)
-        }
-        Some(lease) => won(cycle, lease).map(Some),
-        None => {
-            cycle.reload()?;
-            replica::follow(cycle, Rule::LostRaceDemoted, Rule::LostRaceFollowing).map(Some)
-        }
+    let Some(lease) = cycle.acquire()? else {
+        cycle.reload()?;
+        return replica::follow(cycle, Rule::LostRaceDemoted, Rule::LostRaceFollowing).map(Some);
+    };
+    // Another member can have led while a slow DCS was granting the lock.
+    let is_fresh = lease.took <= scaled(ANSWERS_HOLD, cycle.view.global.ttl);
+    if !is_fresh && !cycle.facts.is_primary && !matches!(take_part(cycle)?, Action::TakeLock) {
+        cycle.warn("The store was slow, and I am not the healthiest node any more: releasing the leader key");
+        cycle.release(None)?;
+        return stand_back(cycle, None).map(Some);
     }
+    won(cycle, lease).map(Some)
 }
 
-/// What the others said holds no longer when the store took its time to give the key: somebody may have led in between.
-fn is_still_first(cycle: &mut Cycle<'_>, lease: Lease) -> Result<bool, Stop> {
-    let fresh = lease.took <= scaled(ANSWERS_HOLD, cycle.view.global.ttl);
-    if fresh || cycle.facts.is_primary || candidates::request(&cycle.cluster).is_some() {
+/// Never ends the cycle. An agent that starts in an existing cluster and sees no other member gives the others one `loop_wait`
+/// to publish their keys, which may all have expired during an outage of the DCS. With a short lease it waits one `ttl`.
+pub(super) fn await_members(cycle: &mut Cycle<'_>) -> Maybe {
+    if cycle.memory.members_awaited.is_none() && cycle.view.cluster.is_ok() {
+        let (cluster, global) = (&cycle.cluster, &cycle.view.global);
+        let exists = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
+            || cluster.history.as_ref().is_some_and(|history| !history.lines.is_empty());
+        let alone = cluster.members.iter().all(|m| m.name == cycle.me());
+        let wait = if global.has_short_lease() { global.ttl } else { global.loop_wait };
+        cycle.memory.members_awaited = Some(cycle.view.now + if exists && alone { wait } else { Duration::ZERO });
+    }
+    Ok(None)
+}
+
+/// Whether this member skips the election for a reason that only it knows.
+fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    let (now, facts) = (cycle.view.now, &cycle.facts);
+    let is_chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
+    if cycle.memory.no_race_until.is_some_and(|until| now < until) {
+        cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
         return Ok(true);
     }
-    is_healthiest(cycle)
+    if facts.starting || !facts.is_primary && (facts.nofailover || facts.paused && !is_chosen) {
+        return Ok(true);
+    }
+    if facts.paused {
+        let mine = facts.system_id.map(|id| id.to_string());
+        let initialize = cycle.cluster.initialize.as_deref().filter(|text| !text.is_empty());
+        return Ok(initialize.is_some() && initialize != mine.as_deref());
+    }
+    let Some(until) = cycle.memory.members_awaited.filter(|until| now < *until && !is_chosen) else { return Ok(false) };
+    cycle.info("No other member was there when I started, waiting for their keys before the leader race");
+    cycle.wake_at(until);
+    let is_current = cycle.view.status.as_ref().is_none_or(|status| status.timeline >= cycle.facts.cluster_timeline);
+    if cycle.facts.is_primary && is_current { Err(Stop::End(Box::new(Rule::AwaitingMembers))) } else { Ok(true) }
+}
+
+fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
+    if abstains(cycle)? {
+        return Ok(Action::StandBack(None));
+    }
+    let (view, me) = (cycle.view, cycle.me());
+    let Some(status) = &view.status else { return Err(Stop::End(Box::new(Rule::ServerSilent))) };
+    let members = poll::members(cycle);
+    let mut answers = poll::ask(cycle, &members)?;
+    let own = poll::own_answer(cycle, status, &answers)?;
+    answers.push(own);
+    cycle.memory.race.newest_seen = answers.iter().filter_map(PeerStatus::evidence).max();
+
+    let (cluster, last_led) = (Arc::clone(&cycle.cluster), cycle.memory.last_led.clone());
+    let former_leader = last_led.as_ref().and_then(|led| led.leader_name()).map(|name| name.as_str());
+    let elapsed = view.now.since(*cycle.memory.race.since.get_or_insert(view.now));
+    let (request, occasion) =
+        (Request::due(&cluster, &view.global, view.wall), Occasion::Vacancy { former_leader, elapsed });
+    let election = Election { cluster: &cluster, global: &view.global, answers: &answers, request, occasion };
+    let result = elect(&election);
+    let has_won = result.winners().iter().any(|name| name == me);
+    election_log::race(cycle, &election, &result);
+    if let Some(Verdict::Undecided { left, .. }) = result.candidate(me).map(|own| &own.verdict) {
+        cycle.wake_within(RETRY.min(*left));
+        return Err(Stop::End(Box::new(Rule::AwaitingMembers)));
+    }
+    if cycle.facts.is_primary {
+        return Ok(if has_won { Action::TakeLock } else { Action::StandBack(None) });
+    }
+    let source = catch_up_source(cycle, &election, &result, &members, elapsed);
+    if has_won && source.is_none() && failsafe::may_race(cycle, &answers) && !finds_unfenced_primary(cycle, &answers)? {
+        return Ok(Action::TakeLock);
+    }
+    // A vacancy that lasts is checked at the usual interval.
+    if elapsed < view.global.usual_ttl() || source.is_some() {
+        cycle.wake_within(if has_won && source.is_some() { CATCH_UP_CHECK } else { scaled(RETRY, view.global.ttl) });
+    }
+    Ok(Action::StandBack(source))
+}
+
+/// The standby to stream from while nobody leads. In a synchronous mode and in a switchover the winner first gets all
+/// WAL that another standby has. Other members catch up when nobody is eligible, or the winner does not take the lock.
+fn catch_up_source(
+    cycle: &mut Cycle<'_>,
+    election: &Election<'_>,
+    result: &ElectionResult,
+    members: &[Member],
+    elapsed: Duration,
+) -> Option<Upstream> {
+    let (view, me) = (cycle.view, cycle.me());
+    let name = result.candidate(me)?.source.as_deref()?;
+    let source = upstream::to_member(members.iter().find(|member| member.name == name)?, view)?;
+    let is_wanted = if result.winners().iter().any(|winner| winner == me) {
+        let position = cycle.facts.position?;
+        let progress = cycle.memory.race.catching_up.filter(|(before, _)| *before >= position);
+        let (_, since) = *cycle.memory.race.catching_up.insert(progress.unwrap_or((position, view.now)));
+        let is_lossless = election.request.map_or(election.mode() != SynchronousMode::Off, |r| r.leader.is_some());
+        is_lossless && view.now.since(since) < CATCH_UP_TIMEOUT
+    } else {
+        result.winners().is_empty() && election.mode() != SynchronousMode::Off || elapsed >= view.global.loop_wait
+    };
+    if !is_wanted || view.me.tags.nostream() || cycle.facts.paused || cycle.in_standby_cluster() {
+        return None;
+    }
+    cycle.info(format!("Streaming from {name}, which has WAL that I lack"));
+    Some(Upstream { slot: None, ..source })
+}
+
+/// A leader that announced a guard is stopped when its lease ends, unless the guard was killed too. So its server is asked.
+fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Result<bool, Stop> {
+    let is_silent = |former: &&Member| answers.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
+    let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_silent);
+    let Some(server) = former.and_then(|former| upstream::to_member(former, cycle.view)) else { return Ok(false) };
+    let name = server.name.clone();
+    if cycle.ask(Command::ProbeServer(Box::new(server)))? != Outcome::Writable(true) {
+        return Ok(false);
+    }
+    election_log::unfenced(cycle, &name);
+    cycle.memory.unfenced_primary = Some(name);
+    Ok(true)
 }
 
 /// How long a standby leaves the lost key alone still: its primary may only have an agent that hangs. It does so as long as
@@ -52,7 +178,7 @@ fn is_still_first(cycle: &mut Cycle<'_>, lease: Lease) -> Result<bool, Stop> {
 fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let global = &cycle.view.global;
     let wanted = global.primary_race_backoff;
-    let chosen = candidates::request(&cycle.cluster).and_then(|k| candidates::named(k.candidate.as_deref())).is_some();
+    let chosen = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
     let before = cycle.view.memory.position?;
     if wanted.is_zero() || chosen || cycle.facts.paused || cycle.facts.is_primary || global.standby_cluster.is_some() {
         return None;
@@ -65,97 +191,51 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     (!left.is_zero() && (moves || first)).then_some(left)
 }
 
-fn stand_back(cycle: &mut Cycle<'_>) -> Step {
-    let key = candidates::request(&cycle.cluster);
-    let chosen = key.is_some_and(|k| candidates::named(k.candidate.as_deref()).is_some());
-    // A new leader by choice need not be ahead of everybody, and a member that never leads may be ahead of all.
-    if chosen || cycle.facts.nofailover && !cycle.facts.paused {
+fn stand_back(cycle: &mut Cycle<'_>, source: Option<Upstream>) -> Step {
+    let is_requested = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
+    // A requested leader need not be ahead of everybody, and a `nofailover` member can be ahead of the winner.
+    if is_requested || cycle.facts.nofailover && !cycle.facts.paused {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }
-    if cycle.facts.nofailover {
-        return replica::follow(cycle, Rule::NotAllowedDemoted, Rule::NotAllowedFollowing);
+    let whom = source.or_else(|| upstream::to_follow(cycle.view, &cycle.cluster));
+    match cycle.facts.nofailover {
+        true => replica::follow_server(cycle, whom, Rule::NotAllowedDemoted, Rule::NotAllowedFollowing),
+        false => replica::follow_server(cycle, whom, Rule::NotHealthiestDemoted, Rule::NotHealthiestFollowing),
     }
-    replica::follow(cycle, Rule::NotHealthiestDemoted, Rule::NotHealthiestFollowing)
 }
 
 fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
     failsafe::end(cycle);
-    // A primary that took its own key back has a switchover from it still before it.
-    let me = cycle.me();
-    let open = |key: &&Failover| cycle.facts.is_primary && !cycle.facts.paused && key.leader.as_deref() == Some(me);
-    if let Some(key) = candidates::request(&cycle.cluster).filter(|key| !open(key)).cloned() {
-        let expect = Some(key.revision);
-        let promotes = !cycle.in_standby_cluster();
-        if cycle.facts.paused && promotes && key.leader.is_some() && key.candidate.is_some() {
-            cycle.info("Updating failover key after acquiring leader lock...");
-            // Without its time a request for later would be one for now.
-            let (candidate, scheduled_at) = (key.candidate, key.scheduled_text);
-            cycle.tail(Command::WriteFailover { leader: None, candidate, scheduled_at, expect });
-        } else {
-            cycle.info("Cleaning up failover key after acquiring leader lock...");
-            cycle.tail(Command::WriteFailover { leader: None, candidate: None, scheduled_at: None, expect });
-        }
-    }
+    settle_request(cycle);
     if cycle.in_standby_cluster() {
-        // Who leads it follows the remote server from now on.
+        // The standby leader follows the remote server from now on.
         cycle.reload()?;
         return replica::follow(cycle, Rule::DemotingCluster, Rule::AcquiredStandbyLock);
     }
     leader::enforce(cycle, lease, Rule::AcquiredLock, Rule::Promoted)
 }
 
-/// The questions of docs/rules.md, in their order.
-fn is_healthiest(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    if cycle.memory.no_race_until.is_some_and(|until| cycle.view.now < until) {
-        let text = "backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily";
-        cycle.info(text);
-        return Ok(false);
+/// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over.
+fn settle_request(cycle: &mut Cycle<'_>) {
+    let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else { return };
+    let (me, expect, is_primary) = (cycle.me(), Some(key.revision), cycle.facts.is_primary);
+    let is_running = key.candidate.as_deref().is_some_and(|name| cycle.cluster.member(name).is_some());
+    let is_open = match key.leader.as_deref() {
+        Some(leader) => leader == me && !cycle.facts.paused,
+        None => is_running && key.candidate.as_deref() != Some(me),
+    };
+    if is_primary && is_open {
+        return;
     }
-    let key = candidates::request(&cycle.cluster).cloned();
-    if let Some(key) = &key
-        && cycle.facts.paused
-        && !cycle.facts.nofailover
-        && key.scheduled_at.is_none()
-        && let Some(answer) = failover::without_leader(cycle, key)?
-    {
-        return Ok(answer);
+    let request = candidates::request(cycle).filter(|request| request.candidate.is_some() && !is_running);
+    if let Some(action) = request.filter(|_| is_primary && cycle.facts.paused).map(Request::action) {
+        cycle.warn(format!("{action}: removing failover key because failover candidate is not running"));
+    } else if cycle.facts.paused && !cycle.in_standby_cluster() && key.leader.is_some() && key.candidate.is_some() {
+        cycle.info("Updating failover key after acquiring leader lock...");
+        // Without its time a scheduled request would be due at once.
+        let (candidate, scheduled_at) = (key.candidate, key.scheduled_text);
+        return cycle.tail(Command::WriteFailover { leader: None, candidate, scheduled_at, expect });
     }
-    if cycle.facts.starting {
-        return Ok(false);
-    }
-    if cycle.facts.is_primary {
-        return returning::may_lead(cycle);
-    }
-    if cycle.facts.paused || cycle.facts.nofailover {
-        return Ok(false);
-    }
-    let chosen = key.as_ref().and_then(|k| candidates::named(k.candidate.as_deref())) == Some(cycle.me());
-    if !chosen && returning::must_await_members(cycle) {
-        return Ok(false);
-    }
-    if let Some(key) = &key {
-        // A switchover in a synchronous mode is a matter of synchronous members and the former leader.
-        let switchover = candidates::named(key.leader.as_deref()).is_some();
-        if switchover && sync::is_active(cycle) && !cycle.cluster.sync.matches(cycle.me(), true) {
-            return Ok(false);
-        }
-        return Ok(failover::without_leader(cycle, key)?.unwrap_or(false));
-    }
-    if cycle.view.watchdog.required && !cycle.view.watchdog.healthy {
-        cycle.warn("Watchdog device is not usable");
-        return Ok(false);
-    }
-    if full_disk::gives_way(cycle)? {
-        return Ok(false);
-    }
-    if sync::excludes_me(cycle) {
-        return Ok(false);
-    }
-    let last_led = cycle.memory.last_led.clone();
-    let former = last_led.as_ref().and_then(|c| c.leader_name()).map(|n| n.as_str().to_owned());
-    let mut members = comparison::known_members(cycle);
-    if sync::is_active(cycle) {
-        members.retain(|m| cycle.cluster.sync.matches(m.name.as_str(), true));
-    }
-    comparison::nobody_is_better(cycle, &members, true, former.as_deref())
+    cycle.info("Cleaning up failover key after acquiring leader lock...");
+    cycle.tail(Command::WriteFailover { leader: None, candidate: None, scheduled_at: None, expect });
 }

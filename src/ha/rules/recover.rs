@@ -46,7 +46,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.warn("Postgresql is not running.");
     let lease = if cycle.facts.has_lock { cycle.renew()? } else { None };
     let patience = cycle.view.global.primary_start_timeout;
-    if lease.is_some() && patience.is_zero() && candidates::exists(cycle, None, false)? {
+    if lease.is_some() && patience.is_zero() && candidates::exists(cycle, None)? {
         cycle.info("Primary crashed. Failing over.");
         demote::begin(cycle, DemoteMode::Immediate)?;
         return Ok(Some(Rule::FailedOverAfterCrash));
@@ -60,6 +60,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return start_primary(cycle).map(Some);
     }
     cycle.disable_watchdog();
+    if let Some(rule) = diverged::awaits_pg_rewind(cycle) {
+        return Ok(Some(rule));
+    }
     if let Some(rule) = clean_up(cycle)? {
         return Ok(Some(rule));
     }

@@ -1,6 +1,6 @@
 //! Following.
 
-use super::{cut_off, demote, diverged, slots, sync};
+use super::{abandoned, cut_off, demote, diverged, slots, sync, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -13,12 +13,17 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.in_standby_cluster() {
         return follow(cycle, Rule::DemotedInStandbyCluster, Rule::StandbyReplica(leader)).map(Some);
     }
+    timelines::withdraw_outdated(cycle);
     follow(cycle, Rule::DemotedWithoutLock, Rule::Replica(leader)).map(Some)
 }
 
 /// Makes the server follow whom it should. A running primary is demoted (rule `demoted`), but not in pause.
 pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> Step {
-    let whom = upstream::to_follow(cycle.view, &cycle.cluster);
+    follow_server(cycle, upstream::to_follow(cycle.view, &cycle.cluster), demoted, followed)
+}
+
+/// The same with a given upstream.
+pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demoted: Rule, followed: Rule) -> Step {
     // A promotion that was signalled makes a primary of it in a moment.
     let soon_primary = cycle.role == Role::Promoted && cycle.facts.running && !cycle.facts.paused;
     if cycle.facts.is_primary || soon_primary {
@@ -34,6 +39,7 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
         // Nobody feeds it without the lock, and a standby is no reason to reset the machine.
         cycle.disable_watchdog();
     }
+    diverged::arm_by_lineage(cycle);
     let repairs = diverged::is_at_issue(cycle);
     if cycle.facts.paused && (!repairs || cycle.facts.unlocked) {
         if cycle.role != Role::StandbyLeader {
@@ -65,14 +71,15 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
         keep_or_become_replica(cycle);
         return Ok(Rule::KeepsOldStandbyLeader);
     }
-    if adjust_recovery(cycle, whom, role)? {
+    if adjust_recovery(cycle, whom.clone(), role)? {
         return Ok(followed);
     }
-    if timeline_grew(cycle) && may_repair(cycle) {
+    if let Some(own) = timeline_behind_leader(cycle).filter(|_| may_repair(cycle)) {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
         if let Some(rule) = diverged::repair(cycle)? {
             return Ok(rule);
         }
+        abandoned::restart(cycle, whom, own)?;
     }
     Ok(followed)
 }
@@ -175,8 +182,9 @@ fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     !silent && (known.is_none() || known != cycle.facts.leader_timeline)
 }
 
-fn timeline_grew(cycle: &Cycle<'_>) -> bool {
+/// My timeline, if the leader is on a later one.
+fn timeline_behind_leader(cycle: &Cycle<'_>) -> Option<Timeline> {
     let received = cycle.view.status.as_ref().and_then(|s| s.receiver.as_ref()).map(|r| r.timeline);
     let mine = received.filter(|t| t.0 > 0).or(cycle.memory.last_timeline);
-    mine.zip(cycle.facts.leader_timeline).is_some_and(|(mine, leader)| mine < leader)
+    mine.filter(|mine| Some(*mine) < cycle.facts.leader_timeline)
 }

@@ -1,11 +1,13 @@
 //! What the leader publishes in `status`: its position, the positions of slots, the slots of members that are away
 //! (SLOT-03, SLOT-04, SLOT-23).
 
+use super::sync;
 use crate::cluster::slot_name;
-use crate::cluster::{MemberTags, Role, Status};
+use crate::cluster::{Confirmed, MemberTags, Role, Status};
 use crate::ha::Command;
 use crate::ha::cycle::Cycle;
 use crate::ha::slot_plan::{Node, is_permanent_physical, is_published_permanent, retention};
+use crate::ha::sync::appearance::Changed;
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -25,9 +27,41 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     let slots = positions(cycle, position);
     let retain_slots = retained(cycle, &slots);
     // Empty parts are written too: a part that is not mentioned would stay as it was, and nobody would drop the slots.
-    let status =
-        Status { optime: Some(position), slots: Some(slots), retain_slots: Some(retain_slots), confirmed: None };
+    let status = Status {
+        optime: Some(position),
+        slots: Some(slots),
+        retain_slots: Some(retain_slots),
+        confirmed: confirmed(cycle),
+    };
     cycle.tail(Command::WriteStatus(status));
+}
+
+/// The position that enough standbys of the `sync` key have for every election to find it. `None` leaves the published one.
+/// Replay positions are used because they end at a record: a restarted standby does not report a partial one.
+fn confirmed(cycle: &Cycle<'_>) -> Option<Confirmed> {
+    let (key, published) = (&cycle.cluster.sync, cycle.cluster.status.confirmed);
+    let withdrawn = published.map(|published| Confirmed { lsn: Lsn(0), ..published });
+    if !sync::is_active(cycle) {
+        return withdrawn;
+    }
+    let status = cycle.latest_status.as_deref().or(cycle.view.status.as_ref());
+    let status = status.filter(|status| !status.in_recovery && key.leader_matches(cycle.me()))?;
+    let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
+    let replayed = |name: &String| {
+        let rows =
+            status.replication.iter().filter(|row| renamed.member(&row.application_name).eq_ignore_ascii_case(name));
+        rows.filter_map(|row| row.replay_lsn).min()
+    };
+    let mut positions: Vec<Lsn> = key.sync_standby.iter().filter_map(replayed).collect();
+    positions.sort_unstable_by_key(|lsn| std::cmp::Reverse(*lsn));
+    let needed = key.sync_standby.len().checked_sub(key.quorum as usize + 1);
+    // A standby that was restored from a snapshot must not lower it. One that this primary never wrote is from other data.
+    let is_foreign = |at: &Confirmed| (at.timeline, at.lsn) > (status.timeline, status.write_lsn);
+    let before = published.filter(|at| at.timeline == status.timeline && !is_foreign(at)).map(|at| at.lsn);
+    match needed.and_then(|at| positions.get(at).copied()) {
+        Some(lsn) => Some(Confirmed { timeline: status.timeline, lsn: lsn.max(before.unwrap_or_default()) }),
+        None => withdrawn.filter(|_| published.as_ref().is_some_and(is_foreign)),
+    }
 }
 
 /// With retention all slots and my own; without it the permanent ones.

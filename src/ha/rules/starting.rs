@@ -28,7 +28,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let patience = cycle.memory.start_timeout.unwrap_or(cycle.view.global.primary_start_timeout);
     let left = patience.saturating_sub(cycle.view.now.since(cycle.view.server.state_since));
     if left.is_zero() {
-        if candidates::exists(cycle, None, false)? {
+        if candidates::exists(cycle, None)? {
             cycle.info("Demoting self because primary startup is taking too long");
             demote::begin(cycle, DemoteMode::Immediate)?;
             return Ok(Some(Rule::StartTimedOut));

@@ -156,7 +156,7 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
         return Ok(Rule::Stopping);
     }
     let Some((checkpoint, release)) = demote::shut_down_point(cycle) else { return Ok(Rule::Stopping) };
-    if candidates::exists(cycle, Some(checkpoint), false)? {
+    if candidates::exists(cycle, Some(checkpoint))? {
         cycle.release(Some(release))?;
         if let Some(now) = cycle.memory.process_end.as_mut() {
             now.released = true;

@@ -45,11 +45,6 @@ pub(super) fn quorum_is_active(cycle: &Cycle<'_>) -> bool {
     is_active(cycle) && (mode(cycle) == SynchronousMode::Quorum || cycle.cluster.sync.quorum > 0)
 }
 
-/// Mode by priority is active, and the key does not know me: I may miss commits.
-pub(super) fn excludes_me(cycle: &Cycle<'_>) -> bool {
-    is_active(cycle) && !quorum_is_active(cycle) && !cycle.cluster.sync.matches(cycle.me(), true)
-}
-
 /// Voters and leader of the key.
 pub(super) fn members(state: &SyncState) -> NameSet {
     state.sync_standby.iter().chain(&state.leader).collect()
@@ -217,6 +212,7 @@ pub(super) fn forget(cycle: &mut Cycle<'_>) {
     sync.quorum_since = None;
     sync.confirm_until = None;
     sync.holding = false;
+    sync.missing_since = None;
 }
 
 /// A standby waits for nobody. Its list is emptied, so that nobody wonders about it.

@@ -5,7 +5,7 @@
 //! take effect, so that it is made impossible first (`settle`), and nothing is decided before.
 
 use super::sync::{self, alone, filler, mode, quorum_is_active, set_list, voters, write};
-use super::{sync_priority, sync_quorum};
+use super::{sync_priority, sync_quorum, sync_reconnect};
 use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
@@ -21,7 +21,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     }
     match mode(cycle) {
         SynchronousMode::Off => switch_off(cycle),
-        _ if !is_in_force(cycle)? => Ok(()),
+        _ if !is_in_force(cycle)? || sync_reconnect::awaits_standby(cycle)? => Ok(()),
         SynchronousMode::On => sync_priority::maintain(cycle),
         SynchronousMode::Quorum => sync_quorum::maintain(cycle),
     }

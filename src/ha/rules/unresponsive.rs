@@ -36,7 +36,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
         cycle.wake_within(left);
         return Ok(Rule::ServerSilent);
     }
-    if !candidates::exists(cycle, None, false)? {
+    if !candidates::exists(cycle, None)? {
         return Ok(Rule::ServerSilent);
     }
     demote::begin(cycle, DemoteMode::Immediate)?;

@@ -29,6 +29,9 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) history: Option<History>,
     pub(in crate::ha) slots: Vec<(String, Option<Lsn>, bool)>,
     pub(in crate::ha) write_sync: Option<Outcome>,
+    pub(in crate::ha) write_timeline: Option<Outcome>,
+    /// The server of the former leader accepts writes.
+    pub(in crate::ha) writable: bool,
     pub(in crate::ha) set_names: Option<Outcome>,
     /// What standbys are after a change of the list: name, `sync_state`, position; `None`: as they were.
     pub(in crate::ha) standbys: Option<Vec<(String, String, u64)>>,
@@ -153,6 +156,8 @@ impl World {
                     .collect(),
             },
             Command::WriteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Written(Revision(77))),
+            Command::WriteTimeline(_) => self.write_timeline.clone().unwrap_or(Outcome::Written(Revision(78))),
+            Command::ProbeServer(_) => Outcome::Writable(self.writable),
             Command::DeleteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Ok),
             Command::SetSyncNames(names) => self.set_names.clone().unwrap_or_else(|| self.listed(view, names)),
             Command::WatchdogActivate => self.watchdog.clone().unwrap_or(Outcome::Ok),

@@ -236,6 +236,11 @@ impl View {
         })
     }
 
+    /// Its position has not moved while it streamed from a standby that is ahead.
+    pub(in crate::ha) fn cannot_catch_up(self) -> Self {
+        self.change(|v| v.memory.race.catching_up = v.status.as_ref().map(|s| (s.position(), v.now - secs(3))))
+    }
+
     pub(in crate::ha) fn silent(mut self) -> Self {
         self.cluster = Err(StoreFailure { reason: "no answer".to_owned() });
         self

@@ -79,10 +79,11 @@ fn a_request_that_cannot_be_met_is_cleared() {
     let old = leading().change(|v| v.global.check_timeline = true).history(&[(1, 10)]).failover(None, Some("b"));
     let course = says(old, both(), STAYS);
     assert!(course.logged("Timeline 1 of member b is behind the cluster timeline 2"));
-    // without the setting only a member that was chosen may be behind: it takes over all the same
-    let behind = |candidate| leading().history(&[(1, 10)]).failover(Some("a"), candidate);
-    cleared(&says(behind(None), both(), STAYS));
-    does(behind(Some("b")), both(), "switchover: demoting myself", Some(JobKind::Stop));
+    // only a manual failover promotes a member that has diverged
+    let diverged = |leader, candidate| leading().history(&[(1, 10)]).failover(leader, candidate);
+    cleared(&says(diverged(Some("a"), None), both(), STAYS));
+    assert!(says(diverged(Some("a"), Some("b")), both(), STAYS).logged("Member b is diverged"));
+    does(diverged(None, Some("b")), both(), "manual failover: demoting myself", Some(JobKind::Stop));
     let nofailover = leading()
         .failover(Some("a"), Some("b"))
         .member_with("b", |m| m.data.tags = tags(serde_json::json!({"nofailover": true})));

@@ -243,13 +243,13 @@ fn nobody_waits_for_a_member_that_does_not_race() {
     let primary = PeerStatus { in_recovery: Some(false), ..peer("c", 0) };
     let both = world().peer(peer("b", 900)).peer(primary);
     assert!(says(free(&["a", "b"]), both, NOT_FIRST).logged("Primary (c) is still alive"));
-    // Nor when it was chosen.
-    let chosen = |names: &[&str]| free(names).failover(None, Some("c"));
+    // Nor when a switchover names it.
+    let chosen = |names: &[&str]| free(names).failover(Some("b"), Some("c")).cannot_catch_up();
     assert!(!run(&chosen(&["a", "b", "c"]), &ahead()).asked.contains(&Command::AcquireLeader));
     assert_eq!(run(&chosen(&["a", "b"]), &ahead()).finish.rule, Rule::Promoted);
     // Nor does the former leader of a switchover.
     for candidate in [None, Some("c")] {
-        let former = |names: &[&str]| free(names).failover(Some("a"), candidate);
+        let former = |names: &[&str]| free(names).failover(Some("a"), candidate).cannot_catch_up();
         assert!(!run(&former(&["a", "b"]), &ahead()).asked.contains(&Command::AcquireLeader), "{candidate:?}");
         assert_eq!(run(&former(&["a"]), &ahead()).finish.rule, Rule::Promoted, "{candidate:?}");
     }
@@ -263,7 +263,7 @@ fn a_new_process_may_have_promised_something() {
     let answers = |names: &[&str]| names.iter().fold(world(), |world, name| world.peer(peer(name, 900)));
     let course = says(free(), answers(&["b"]), NOT_FIRST);
     assert!(course.logged("c may lead by a promise"));
-    assert_eq!(course.finish.wake_in, Some(secs(8)));
+    assert_eq!(course.finish.wake_in, Some(secs(1)));
     assert_eq!(run(&free(), &answers(&["b", "c"])).finish.rule, Rule::Promoted);
     assert_eq!(
         run(&on(view(), &["a"]).change(|v| v.memory = fresh(view()).memory), &world()).finish.rule,

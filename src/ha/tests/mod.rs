@@ -6,6 +6,7 @@ mod demotion;
 mod down;
 mod failover;
 mod failsafe;
+mod histories;
 mod jobs;
 mod properties;
 mod publish;

@@ -119,7 +119,7 @@ fn what_was_received_counts_as_what_was_replayed() {
             (status.receive_lsn, status.replay_lsn) = (received.map(Lsn), Some(Lsn(replayed)));
         })
     };
-    let b = || world().peer(peer("b", 1000));
+    let b = || world().peer(PeerStatus { replayed: Lsn(400), ..peer("b", 1000) });
     for far in [at(Some(1000), 400), at(Some(400), 1000), at(None, 1000)] {
         wins(far, b());
     }
@@ -137,8 +137,11 @@ fn lag_and_timeline_decide() {
     wins(lag(1100, 100), world());
     assert!(stands_back(lag(1101, 100), world()).logged("My wal position exceeds maximum replication lag"));
     wins(lag(0, 0), world());
-    let timeline = |check| cluster().history(&[(1, 10)]).change(|v| v.global.check_timeline = check);
-    // who does not know his timeline is disqualified by the setting only, who knows that it is old in any case
+    let timeline = |check| {
+        let view = cluster().history(&[(1, 10)]).change(|v| v.global.check_timeline = check);
+        view.change(|v| v.status.as_mut().unwrap().receiver = None)
+    };
+    // an unknown timeline disqualifies only with the setting; one that has diverged always does
     wins(timeline(false), world());
     stands_back(timeline(true), world());
     for check in [false, true] {
@@ -155,13 +158,16 @@ fn lag_and_timeline_decide() {
         wins(key(Some("a"), Some("c")), own(2).peer(peer("b", 9000)));
         let current = PeerStatus { timeline: Some(Timeline(2)), ..peer("b", 9000) };
         stands_back(key(Some("a"), None), own(2).peer(current));
-        assert!(wins(key(Some("b"), Some("a")), own(1)).logged("take over because I was chosen"));
-        assert!(!wins(key(Some("b"), Some("a")), own(2)).logged("take over because I was chosen"));
+        stands_back(key(Some("b"), Some("a")), own(1));
+        wins(key(Some("b"), Some("a")), own(2));
+        wins(key(None, Some("a")), own(1));
         // whoever is behind is not in the way of whoever is not, as long as he is no primary
         let far = peer("b", 9000);
-        assert!(wins(timeline(check), own(2).peer(far.clone())).logged("Ignoring b: its timeline is behind"));
+        let reason = if check { "Ignoring b: it is on an old timeline" } else { "Ignoring b: it is diverged" };
+        assert!(wins(timeline(check), own(2).peer(far.clone())).logged(reason));
         stands_back(timeline(check), own(2).peer(PeerStatus { timeline: Some(Timeline(2)), ..far.clone() }));
-        stands_back(timeline(check), own(2).peer(PeerStatus { timeline: None, ..far.clone() }));
+        let unknown = run(&timeline(check), &own(2).peer(PeerStatus { timeline: None, ..far.clone() }));
+        assert_eq!(unknown.sentence(), if check { WON } else { NOT_FIRST });
         stands_back(timeline(check), own(2).peer(PeerStatus { in_recovery: Some(false), ..far }));
     }
     let cached = timeline(true).change(|v| v.memory.last_timeline = Some(Timeline(2)));
@@ -318,10 +324,11 @@ fn a_failover_key_decides_who_may_race() {
     assert!(wins(key(Some("b"), Some("c")), world()).logged("switchover: member c is not reachable"));
     wins(key(None, Some("gone")), world());
     stands_back(key(None, Some("c")), world().peer(peer("c", 0)));
-    // the old leader is not asked, and lag does not count
-    wins(key(Some("b"), None), world().peer(peer("b", 9000)));
+    // the old leader does not compete, but its WAL is fetched first, and lag counts
+    assert!(stands_back(key(Some("b"), None), world().peer(peer("b", 9000))).logged("Streaming from b"));
+    wins(key(Some("b"), None).cannot_catch_up(), world().peer(peer("b", 9000)));
     stands_back(key(Some("b"), None), world().peer(peer("c", 9000)));
-    wins(key(Some("b"), None).cluster_with(|c| c.status.optime = Some(Lsn(u64::MAX))), world());
+    stands_back(key(Some("b"), None).cluster_with(|c| c.status.optime = Some(Lsn(u64::MAX))), world());
     // I was the leader: only when nobody else can
     wins(key(Some("a"), None), world());
     stands_back(key(Some("a"), None), world().peer(peer("b", 1000)));

@@ -47,12 +47,12 @@ fn waits(view: View, world: World) -> Option<Mono> {
     let course = says(view, world, WAITS);
     assert!(course.jobs().is_empty() && !course.asked.contains(&crate::ha::Command::AcquireLeader));
     assert_eq!(course.finish.wake_in, Some(secs(1)));
-    course.finish.memory.newer_awaited_since
+    course.finish.memory.race.since
 }
 
 /// So many seconds after the wait began.
 fn waited(view: View, seconds: u64) -> View {
-    view.change(|v| v.memory.newer_awaited_since = Some(v.now - secs(seconds)))
+    view.change(|v| v.memory.race.since = Some(v.now - secs(seconds)))
 }
 
 // rows: RACE-03
@@ -103,7 +103,7 @@ fn a_returning_primary_waits_for_members_that_cannot_tell_yet() {
     }
     // each time without a leader has a wait of its own
     let led = waited(view().primary().leader("a"), 5);
-    assert_eq!(run(&led, &world()).finish.memory.newer_awaited_since, None);
+    assert_eq!(run(&led, &world()).finish.memory.race.since, None);
     let paused = cluster().primary().paused();
     says(paused, world().peer(down("b", None)), &format!("PAUSE: {LEADS}"));
 }
@@ -205,13 +205,12 @@ fn in_the_race_a_newer_timeline_comes_before_a_position() {
     let wins = |view: View, world: World| does(view, world, WON, Some(JobKind::Promote));
     for b in [told(2, None, 900), told(2, Some(2), 900), down("b", Some(2))] {
         let course = stands_back(cluster(), world().peer(b.clone()).change(mine(1)));
-        assert_eq!(course.finish.memory.newer_awaited_since, Some(view().now));
+        assert_eq!(course.finish.memory.race.since, Some(view().now));
         // I am on it too, which is seen when I am asked
         wins(cluster(), world().peer(b.clone()).change(mine(2)));
         // as long as a leader has for its start (300 s), then it counts as lost
         stands_back(waited(cluster(), 299), world().peer(b.clone()).change(mine(1)));
-        let course = wins(waited(cluster(), 300), world().peer(b.clone()).change(mine(1)));
-        assert!(course.logged("not waiting any longer"));
+        wins(waited(cluster(), 300), world().peer(b.clone()).change(mine(1)));
         let at_once = cluster().change(|v| v.global.primary_start_timeout = secs(0));
         wins(at_once, world().peer(b).change(mine(1)));
     }
@@ -226,7 +225,7 @@ fn in_the_race_a_newer_timeline_comes_before_a_position() {
     // one that was left behind, however far it went
     let ahead = cluster().change(|v| v.memory.last_timeline = Some(Timeline(2)));
     let ahead = || ahead.clone().change(|v| v.status.as_mut().unwrap().receiver = None);
-    assert!(wins(ahead(), world().peer(told(1, None, 5000))).logged("Ignoring b: its timeline is behind mine"));
+    wins(ahead(), world().peer(told(1, None, 5000)));
     stands_back(ahead(), world().peer(told(2, None, 5000)));
     stands_back(ahead(), world().peer(told(0, None, 5000)));
 }
@@ -245,11 +244,11 @@ fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vot
         v.memory.last_timeline = Some(Timeline(2));
         v.status.as_mut().unwrap().receiver = None;
     });
-    let newer = key(newer, "a", 0, &["b", "c"]);
+    let newer = key(newer, "a", 1, &["b", "c"]);
     let ask = |timeline, newest| c(timeline, newest, 5000).change(|w| w.own_timeline = Some(2));
     assert_eq!(run(&newer, &ask(1, Some(1))).sentence(), WON);
     assert_eq!(run(&newer, &ask(1, Some(3))).sentence(), NOT_FIRST);
-    assert_eq!(run(&newer, &ask(1, None)).sentence(), NOT_FIRST);
+    assert_eq!(run(&newer, &ask(1, None)).sentence(), WON);
 }
 
 // rows: RACE-05
@@ -268,9 +267,9 @@ fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
     does(saw_it_lead, own().peer(down("b", Some(2))), WON, Some(JobKind::Promote));
     says(standby(1000, 2), own().peer(on(2, peer("b", 1100))), NOT_FIRST);
     says(standby(1000, 2).change(|v| v.global.check_timeline = true), own(), NOT_FIRST);
-    says(standby(1000, 2).change(|v| v.global.synchronous_mode = On), own(), NOT_FIRST);
-    for (switch_point, on_disk) in [(1000, 1), (1000, 3), (999, 2), (1001, 2)] {
-        says(standby(switch_point, on_disk), own(), NOT_FIRST);
+    // The promotion reserves a new number, so the standby need not have the history file.
+    for (switch_point, on_disk, expected) in [(1000, 1, WON), (1000, 3, WON), (1001, 2, WON), (999, 2, NOT_FIRST)] {
+        assert_eq!(run(&standby(switch_point, on_disk), &own()).sentence(), expected, "{switch_point} {on_disk}");
     }
 }
 

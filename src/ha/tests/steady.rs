@@ -235,8 +235,8 @@ fn history_follows_the_timeline() {
     assert_eq!(written(&says(on(1).history(&[(1, 10)]), world(), LEADER)), Some(0));
     assert_eq!(written(&says(on(3), world(), LEADER)), Some(2));
     assert_eq!(written(&says(on(3).history(&[(1, 10)]), world(), LEADER)), Some(2));
-    let course = says(on(3).history(&[(1, 10), (2, 20)]), world(), LEADER);
-    assert!(!course.asked.iter().any(|c| matches!(c, Command::ReadHistory(_))));
+    assert_eq!(written(&says(on(3).history(&[(1, 10), (2, 20)]), world(), LEADER)), None);
+    assert_eq!(written(&says(on(3).history(&[(1, 10), (2, 21)]), world(), LEADER)), Some(2), "that of a twin");
     let trimmed = on(3).change(|v| v.global.max_timelines_history = 1);
     assert_eq!(written(&says(trimmed, world(), LEADER)), Some(1));
     assert_eq!(written(&says(on(3), self::world(), LEADER)), None, "no history file yet");

@@ -4,7 +4,7 @@ use super::sync::{STAYS, key, leading, listed, steps, streams};
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::*;
 use crate::ha::testing::*;
-use crate::ha::{Command, JobKind, Outcome, View};
+use crate::ha::{JobKind, Outcome, View};
 
 const PROMOTED: &str = "promoted self to leader because I had the session lock";
 const POSTPONED: &str = "Postponing promotion because synchronous replication state was updated by somebody else";
@@ -112,7 +112,7 @@ fn the_race_is_for_members_of_the_key() {
         ("by priority now, but the key wants a vote", key(racer(On), "b", 1, &["a", "c"]), peers(0, 900), true),
         ("the same without one", key(racer(On), "b", 1, &["a", "c"]), peers(0, 0), false),
     ] {
-        let course = run(&view, &world);
+        let course = run(&view.cannot_catch_up(), &world);
         assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", course.finish.log);
     }
 }
@@ -155,7 +155,7 @@ fn a_voter_that_never_leads_has_its_vote_and_no_veto() {
         assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", course.finish.log);
     }
     // where its vote is not needed it is in nobody's way
-    let enough = key(racer(), "b", 0, &["a", "c"]);
+    let enough = key(racer(), "b", 0, &["a", "c"]).cannot_catch_up();
     assert_eq!(run(&enough, &world().peer(voter(2000))).sentence(), WON);
 }
 
@@ -212,24 +212,17 @@ fn with_a_quorum_nobody_takes_over_by_choice_who_may_lack_commits() {
         ("the old leader, another is not ahead", old(Some("b")), world().peer(peer("c", 900)), true),
         ("the old leader, the chosen one has led since", old(Some("b")), world().peer(peer("c", 2000)), false),
     ] {
-        let course = run(&view, &world);
+        let course = run(&view.cannot_catch_up(), &world);
         assert_eq!(course.sentence() == WON, wins, "{what}: {:#?}", course.finish.log);
     }
     // A named member may be told to take over whatever it lacks, and by priority the key alone decides.
     assert_eq!(run(&chosen(""), &b_and_c(2000, 2000)).sentence(), WON);
     let by_priority = key(chosen("b").change(|v| v.global.synchronous_mode = On), "b", 0, &["a", "c"]);
-    assert_eq!(run(&by_priority, &b_and_c(2000, 2000)).sentence(), WON);
-    // The request that cannot be met any more goes, so that others may race; with too few answers it stays.
-    let empty =
-        |c: &Command| matches!(c, Command::WriteFailover { leader: None, candidate: None, expect: Some(_), .. });
-    for (view, world, void) in [
-        (old(Some("b")), world().peer(peer("c", 2000)), true),
-        (chosen("b"), b_and_c(2000, 2000), true),
-        (chosen("b"), world(), false),
-    ] {
-        let course = run(&view, &world);
-        assert_eq!(course.finish.commands.iter().any(empty), void, "{:#?}", course.finish.log);
-    }
+    assert_eq!(run(&by_priority.cannot_catch_up(), &b_and_c(2000, 2000)).sentence(), WON);
+    // A request that cannot be met keeps no other member from leading.
+    let other = view().member("b", 1000).member("c", 1000).failover(Some("b"), Some("c"));
+    let other = key(other.change(|v| v.global.synchronous_mode = Quorum), "b", 1, &["a", "c"]);
+    assert_eq!(run(&other, &world().peer(peer("c", 900))).sentence(), WON);
 }
 
 // rows: SYNC-14

@@ -154,6 +154,10 @@ impl World3 {
             }
             Command::WriteStatus(status) => self.store.status = status.clone(),
             Command::WriteHistory(history) => self.store.history = Some(history.clone().into()),
+            Command::WriteTimeline(state) => {
+                self.store.timeline_state = (**state).clone();
+                return Outcome::Written(Revision(1));
+            }
             Command::TouchMember(data) => {
                 self.store.members.retain(|m| m.name != me);
                 let data = (**data).clone();

@@ -183,7 +183,7 @@ pub(super) fn gives_no_answer(cycle: &Cycle<'_>) -> bool {
 }
 
 fn failover_action(cycle: &Cycle<'_>) -> String {
-    format!("{}: demote", candidates::action_name(&cycle.cluster))
+    format!("{}: demote", candidates::request(cycle).map_or("failover", |request| request.action()))
 }
 
 /// `primary_stop_timeout` is obeyed in synchronous mode only (HA-39).
@@ -205,7 +205,7 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if demotion.released || !cycle.facts.is_leader {
         return Ok(());
     }
-    if candidates::exists(cycle, Some(checkpoint), false)? {
+    if candidates::exists(cycle, Some(checkpoint))? {
         cycle.set_role(Role::Demoted);
         give_up_key(cycle, Some(optime))?;
     } else {

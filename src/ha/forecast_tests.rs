@@ -1,6 +1,7 @@
 use super::*;
 use crate::cluster::{History, Leader, MemberTags, Revision, Status, SyncState};
 use crate::ha::testing::member;
+use crate::types::Timeline;
 use serde_json::json;
 
 fn peer(name: &str, position: u64) -> PeerStatus {
@@ -8,6 +9,7 @@ fn peer(name: &str, position: u64) -> PeerStatus {
         reachable: true,
         in_recovery: Some(true),
         position: Lsn(position),
+        replayed: Lsn(position),
         timeline: Some(Timeline(3)),
         ..PeerStatus::unreachable(name)
     }
@@ -47,13 +49,13 @@ fn each_obstacle_is_named_and_the_furthest_wins() {
     let dog = PeerStatus { watchdog_failed: true, ..peer("b", 5000) };
     let old = PeerStatus { timeline: Some(Timeline(2)), ..peer("d", 5000) };
     let found = succession(&cluster(), &global(), None, &[dog, peer("c", 3999), old]);
-    let timeline = Obstacle::OldTimeline { own: Timeline(2), cluster: Timeline(3) };
     let lag = Obstacle::Lagging { behind: 1001, allowed: 1000 };
-    assert_eq!(obstacles(&found), [Some(Obstacle::NoWatchdog), Some(lag), Some(timeline)]);
+    assert_eq!(obstacles(&found), [Some(Obstacle::NoWatchdog), Some(lag), Some(Obstacle::Diverged)]);
     assert_eq!((found.next, found.missing, found.standstill), (None, None, Some(Standstill::NobodyFit)));
     let silent = succession(&cluster(), &global(), None, &[peer("c", 5000)]);
     assert_eq!(obstacles(&silent), [Some(Obstacle::NotReachable), None, Some(Obstacle::NotReachable)]);
-    let told_apart = silent.with_answers(|name| name != "b");
+    let stopped = PeerStatus { answered: true, ..PeerStatus::unreachable("d") };
+    let told_apart = succession(&cluster(), &global(), None, &[peer("c", 5000), stopped]);
     assert_eq!(obstacles(&told_apart), [Some(Obstacle::NotReachable), None, Some(Obstacle::NoServer)]);
 }
 
@@ -91,7 +93,7 @@ fn in_synchronous_modes_the_key_says_who() {
     let nobody = succession(&key(sync(&[], 0)), &on, None, &peers);
     assert_eq!((nobody.standstill, nobody.commits_are_safe), (Some(Standstill::NobodyFit), false));
     let off = succession(&key(sync(&["b"], 0)), &global(), None, &peers);
-    assert_eq!(off.next.as_deref(), Some("d"), "a key that is left over binds nobody");
+    assert_eq!(off.tied, ["c", "d"], "a key that is left over binds nobody");
 
     let quorum = Global { synchronous_mode: SynchronousMode::Quorum, ..global() };
     let two_of_three = key(sync(&["b", "c", "d"], 1));
@@ -104,21 +106,20 @@ fn in_synchronous_modes_the_key_says_who() {
 }
 
 #[test]
-fn whoever_was_chosen_may_be_behind_history_unless_it_is_checked() {
-    let old = PeerStatus { timeline: Some(Timeline(2)), ..peer("b", 5000) };
-    let mute = PeerStatus { timeline: None, ..peer("b", 5000) };
+fn a_tie_is_named_and_a_delayed_standby_is_no_part_of_it() {
+    let delayed = PeerStatus { replayed: Lsn(4000), ..peer("b", 5000) };
+    let found = succession(&cluster(), &global(), None, &[delayed, peer("c", 5000), peer("d", 5000)]);
+    assert_eq!((found.next.as_deref(), found.tied), (Some("c"), vec!["c".to_owned(), "d".to_owned()]));
+}
+
+#[test]
+fn check_timeline_refuses_an_ancestor_and_an_unknown_timeline() {
+    let near = Cluster { status: Status { optime: Some(Lsn(200)), ..Status::default() }, ..cluster() };
     let strict = Global { check_timeline: true, ..global() };
-    for (global, peer, chosen, fit) in [
-        (global(), &old, false, false),
-        (global(), &old, true, true),
-        (strict.clone(), &old, true, false),
-        (global(), &mute, false, true),
-        (strict, &mute, false, false),
-    ] {
-        let terms = Terms::new(&cluster(), &global);
-        assert_eq!(terms.obstacle(peer, None, chosen).is_none(), fit, "{peer:?} {chosen}");
+    for timeline in [Some(Timeline(2)), None] {
+        let peers = [PeerStatus { timeline, ..peer("b", 200) }];
+        assert_eq!(obstacles(&succession(&near, &global(), None, &peers))[0], None);
+        let old = Obstacle::OldTimeline { own: timeline.unwrap_or_default(), cluster: Timeline(3) };
+        assert_eq!(obstacles(&succession(&near, &strict, None, &peers))[0], Some(old));
     }
-    let terms = Terms::new(&cluster(), &global());
-    assert_eq!(terms.obstacle(&peer("b", 5000), Some(Lsn(5001)), false), Some(Obstacle::NotCaughtUp));
-    assert_eq!(terms.obstacle(&peer("b", 5001), Some(Lsn(5001)), false), None);
 }

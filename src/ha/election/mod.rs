@@ -1,0 +1,269 @@
+//! Who leads next. The leader race, switchover, failover, the REST API, `explain` and `doctor` all ask [`elect`].
+
+mod eligibility;
+mod verdict;
+
+pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
+
+use crate::cluster::{Branch, Cluster, PeerStatus, WalPosition};
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
+use crate::types::{Lsn, Wall};
+use std::cmp::Ordering;
+use std::time::Duration;
+
+/// A switchover or a manual failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request<'a> {
+    /// The leader that steps down. `None` in a manual failover.
+    pub leader: Option<&'a str>,
+    /// The member that is to take over.
+    pub candidate: Option<&'a str>,
+}
+
+impl<'a> Request<'a> {
+    /// The request in the `failover` key, if it is due. A scheduled one is never due in maintenance mode.
+    #[must_use]
+    pub fn due(cluster: &'a Cluster, global: &Global, now: Wall) -> Option<Self> {
+        let key = cluster.failover.as_ref().filter(|key| !key.is_empty())?;
+        let is_due = key.scheduled_at.is_none_or(|at| at <= now && !global.pause);
+        is_due.then_some(Self { leader: key.leader.as_deref(), candidate: key.candidate.as_deref() })
+    }
+
+    /// `switchover` or `manual failover`, as in the log.
+    #[must_use]
+    pub fn action(self) -> &'static str {
+        if self.leader.is_some() { "switchover" } else { "manual failover" }
+    }
+}
+
+/// Why a leader is looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion<'a> {
+    /// The leader lock is free.
+    Vacancy {
+        /// Who held it last.
+        former_leader: Option<&'a str>,
+        /// For how long the election has had no result.
+        elapsed: Duration,
+    },
+    /// The leader asks whether it can step down.
+    Handover {
+        /// The shutdown checkpoint that the successor must have received.
+        reached: Option<Lsn>,
+    },
+}
+
+/// The input of [`elect`].
+#[derive(Clone, Copy, Debug)]
+pub struct Election<'a> {
+    /// The DCS.
+    pub cluster: &'a Cluster,
+    /// The dynamic configuration.
+    pub global: &'a Global,
+    /// One answer for each member that takes part, also for those that are unreachable.
+    pub answers: &'a [PeerStatus],
+    /// The request that is due.
+    pub request: Option<Request<'a>>,
+    /// The occasion.
+    pub occasion: Occasion<'a>,
+}
+
+/// An answer with its position. That is `None` if the server does not answer or has diverged.
+struct Entry<'a> {
+    peer: &'a PeerStatus,
+    position: Option<WalPosition>,
+}
+
+impl Entry<'_> {
+    fn is_primary(&self) -> bool {
+        self.peer.reachable && self.peer.in_recovery == Some(false)
+    }
+
+    fn compare(&self, other: &Self) -> Option<Ordering> {
+        self.position?.compare(other.position?)
+    }
+
+    fn shares_history(&self, other: &Self) -> bool {
+        self.position.zip(other.position).is_some_and(|(own, other)| own.shares_history(other))
+    }
+}
+
+/// Gives a verdict for each answer, and the result. All members come to the same result from the same answers.
+#[must_use]
+pub fn elect(election: &Election<'_>) -> ElectionResult {
+    let entries = election.entries();
+    let mut verdicts: Vec<Verdict> = entries.iter().map(|entry| election.eligibility(entry, &entries)).collect();
+    let choice = election.choose(&entries, &mut verdicts);
+    let candidate = |(entry, verdict): (&Entry<'_>, Verdict)| {
+        // An eligible member stays on its history: on another one it would discard WAL that it has not replayed yet.
+        let may_follow = |other: &Entry<'_>| verdict != Verdict::Eligible || other.shares_history(entry);
+        let is_ahead = |other: &&Entry<'_>| other.compare(entry) == Some(Ordering::Greater);
+        let sources = entries.iter().filter(is_ahead).filter(|other| !other.is_primary() && may_follow(other));
+        let source = sources.max_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
+        Candidate {
+            name: entry.peer.name.clone(),
+            votes: election.votes(entry, &entries).map(|voter| voter.peer.name.clone()).collect(),
+            source: source.map(|source| source.peer.name.clone()),
+            verdict,
+        }
+    };
+    ElectionResult { candidates: entries.iter().zip(verdicts).map(candidate).collect(), choice }
+}
+
+impl<'a> Election<'a> {
+    /// The synchronous mode that the `sync` key was written in; `Off` if the key does not apply.
+    #[must_use]
+    pub fn mode(&self) -> SynchronousMode {
+        match self.global.synchronous_mode {
+            _ if self.global.standby_cluster.is_some() || self.cluster.sync.is_empty() => SynchronousMode::Off,
+            SynchronousMode::On if self.cluster.sync.quorum > 0 => SynchronousMode::Quorum,
+            mode => mode,
+        }
+    }
+
+    /// The leader that has lost the lock. It does not outrank others by priority, nor by position in a synchronous mode.
+    #[must_use]
+    pub fn is_former_leader(&self, name: &str) -> bool {
+        match (self.mode(), self.occasion) {
+            (SynchronousMode::Off, Occasion::Vacancy { former_leader, .. }) => former_leader == Some(name),
+            (SynchronousMode::Off, Occasion::Handover { .. }) => false,
+            _ => self.cluster.sync.leader_matches(name),
+        }
+    }
+
+    fn is_requested(&self, entry: &Entry<'_>) -> bool {
+        self.request.is_some_and(|request| request.candidate == Some(entry.peer.name.as_str()))
+    }
+
+    /// What is left of a wait of this length.
+    fn left_of(&self, timeout: Duration) -> Option<Duration> {
+        let Occasion::Vacancy { elapsed, .. } = self.occasion else { return None };
+        Some(timeout.saturating_sub(elapsed)).filter(|left| !left.is_zero())
+    }
+
+    fn entries(&self) -> Vec<Entry<'a>> {
+        let lineage = self.cluster.lineage();
+        let locate = |peer: &PeerStatus| match self.global.standby_cluster {
+            // The timelines of a standby cluster are made elsewhere, and `history` is not written.
+            Some(_) => Some(WalPosition { branch: Branch::Published, lsn: peer.position }),
+            None => lineage.locate(peer.wal_end()),
+        };
+        let entry = |peer| Entry { peer, position: locate(peer).filter(|_| peer.reachable) };
+        let mut entries: Vec<Entry<'a>> = self.answers.iter().map(entry).collect();
+        // A member that does not report its timeline counts as being on the newest one, which keeps the order transitive.
+        let known = entries.iter().filter_map(|entry| entry.position).filter(|at| at.branch != Branch::Unknown);
+        let newest = known.max_by(|a, b| a.compare(*b).unwrap_or(Ordering::Equal)).map(|at| at.branch);
+        for position in entries.iter_mut().filter_map(|entry| entry.position.as_mut()) {
+            if position.branch == Branch::Unknown {
+                position.branch = newest.unwrap_or(Branch::Published);
+            }
+        }
+        entries
+    }
+
+    fn choose(&self, entries: &[Entry<'_>], verdicts: &mut [Verdict]) -> Choice {
+        let wait = |member: &str, reason| Choice::Wait { member: member.to_owned(), reason };
+        let rank = |(entry, verdict): (&Entry<'_>, &Verdict)| self.rank(entry, verdict);
+        let ranks: Vec<Option<Rank>> = entries.iter().zip(verdicts.iter()).map(rank).collect();
+        let best = ranks.iter().flatten().min().copied();
+        if matches!(self.occasion, Occasion::Vacancy { .. }) && best != Some(Rank::Primary) {
+            if let Some(primary) = entries.iter().find(|entry| entry.is_primary()) {
+                return wait(&primary.peer.name, WaitReason::StillPrimary);
+            }
+            // The report of a member whose key has expired may be old.
+            let mut reports = self.answers.iter().filter(|peer| self.cluster.member(&peer.name).is_some());
+            if let Some(primary) = reports.find_map(|peer| peer.unfenced_primary.as_deref()) {
+                return wait(primary, WaitReason::Unfenced);
+            }
+        }
+        let is_finalist = |at: &usize| best.is_some() && ranks.get(*at) == Some(&best);
+        let finalists = || entries.iter().enumerate().filter(|(at, _)| is_finalist(at));
+        let mut winners = Vec::new();
+        for (at, entry) in finalists() {
+            match (finalists().find_map(|(_, rival)| self.outranks(rival, entry)), verdicts.get_mut(at)) {
+                (Some(lost), Some(verdict)) => *verdict = lost,
+                _ => winners.push(entry),
+            }
+        }
+        let starting = entries.iter().find(|other| winners.iter().all(|winner| self.may_have_more(other, winner)));
+        match (winners.as_slice(), starting.zip(self.left_of(self.global.primary_start_timeout))) {
+            ([], _) => Choice::Nobody,
+            (_, Some((other, left))) if best > Some(Rank::Requested) => {
+                wait(&other.peer.name, WaitReason::Starting { left })
+            }
+            ([winner], _) => Choice::One(winner.peer.name.clone()),
+            _ => Choice::Tie(winners.iter().map(|winner| winner.peer.name.clone()).collect()),
+        }
+    }
+
+    /// The group of candidates that this member is in. Only the best group that is not empty is compared by position.
+    fn rank(&self, entry: &Entry<'_>, verdict: &Verdict) -> Option<Rank> {
+        let is_vacancy = matches!(self.occasion, Occasion::Vacancy { .. });
+        // A leader steps down for the requested candidate or not at all.
+        let only_requested = self.global.pause || !is_vacancy && self.request.is_some_and(|r| r.candidate.is_some());
+        match verdict {
+            Verdict::Eligible if entry.is_primary() => Some(Rank::Primary),
+            Verdict::Eligible if self.is_requested(entry) => Some(Rank::Requested),
+            _ if only_requested && (is_vacancy || self.request.is_some()) => None,
+            Verdict::Eligible if self.request.is_some_and(|r| r.leader == Some(&entry.peer.name)) => {
+                Some(Rank::SteppedDown)
+            }
+            Verdict::Eligible => Some(Rank::Standby),
+            Verdict::Ineligible(Obstacle::DiskFull) if is_vacancy => Some(Rank::DiskFull),
+            _ => None,
+        }
+    }
+
+    /// The verdict for `entry` if `rival` comes before it.
+    fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
+        let (member, is_former) = (rival.peer.name.clone(), self.is_former_leader(&rival.peer.name));
+        let preference = |entry: &Entry<'_>| (entry.peer.tags.failover_priority(), entry.peer.replayed);
+        let is_synchronous = self.mode() != SynchronousMode::Off;
+        match rival.compare(entry)? {
+            Ordering::Greater if is_synchronous && is_former => None,
+            Ordering::Greater if rival.shares_history(entry) => {
+                Some(Verdict::Behind { member, bytes: rival.position?.lsn.ahead_of(entry.position?.lsn) })
+            }
+            Ordering::Greater if is_synchronous || self.left_of(self.global.primary_start_timeout).is_some() => {
+                Some(Verdict::OnOlderTimeline { member })
+            }
+            // A member without a key may be unable to reach the DCS, and so to take the lock.
+            Ordering::Equal if !is_former && self.cluster.member(&member).is_some() => {
+                (preference(rival) > preference(entry)).then_some(Verdict::Outranked { member })
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether `other` cannot report its position yet, and has a newer timeline on disk than `winner` has reached.
+    fn may_have_more(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
+        let (peer, lineage) = (other.peer, self.cluster.lineage());
+        let is_alive = |timeline: &_| *timeline == lineage.timeline() || *timeline > lineage.highest();
+        let newer = peer.evidence().filter(is_alive).zip(winner.peer.wal_end().timeline());
+        // The former leader has had `primary_start_timeout` already.
+        let has_had_time = self.is_former_leader(&peer.name) && winner.peer.evidence() >= peer.evidence();
+        let is_starting = match peer.reachable {
+            true => peer.replays_own_wal && self.mode() == SynchronousMode::Off && peer.name != winner.peer.name,
+            false => !has_had_time,
+        };
+        is_starting
+            && newer.is_some_and(|(theirs, own)| theirs > own)
+            && !peer.tags.nofailover()
+            && self.global.standby_cluster.is_none()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// A running primary takes the lock back.
+    Primary,
+    Requested,
+    Standby,
+    /// The leader of a switchover takes the lock back if nobody else can lead.
+    SteppedDown,
+    DiskFull,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,199 @@
+//! All elections of three members over a small set of states.
+
+use super::*;
+use crate::cluster::{Confirmed, History, PublishedTimeline, Status, SyncState, TimelineStart, TimelineState};
+use crate::ha::testing::{SYSTEM_ID, member, peer, secs, tags};
+use crate::types::Timeline;
+use serde_json::json;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const CONFIRMED: u64 = 150;
+const OPTIME: u64 = 200;
+const MAX_LAG: u64 = 80;
+
+/// Timeline 2 began at 100 and is the cluster's.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum State {
+    Unreachable,
+    Starting,
+    AtSwitchPoint,
+    PastSwitchPoint,
+    Twin,
+    At(u64),
+    ReplayDelayed,
+    HigherPriority,
+    NoFailover,
+    Unpublished,
+    Primary,
+    FormerPrimary,
+}
+
+const STATES: [State; 14] = [
+    State::Unreachable,
+    State::Starting,
+    State::AtSwitchPoint,
+    State::PastSwitchPoint,
+    State::Twin,
+    State::At(130),
+    State::At(150),
+    State::At(200),
+    State::ReplayDelayed,
+    State::HigherPriority,
+    State::NoFailover,
+    State::Unpublished,
+    State::Primary,
+    State::FormerPrimary,
+];
+
+impl State {
+    fn answer(self, name: &str) -> PeerStatus {
+        let on = |timeline: u32, crc, lsn| {
+            let timeline_start = (timeline > 1).then_some(TimelineStart { timeline: Timeline(timeline), crc });
+            PeerStatus { timeline: Some(Timeline(timeline)), timeline_start, ..peer(name, lsn) }
+        };
+        let primary = |peer| PeerStatus { in_recovery: Some(false), position: Lsn(0), ..peer };
+        match self {
+            Self::Unreachable => PeerStatus::unreachable(name),
+            Self::Starting => {
+                PeerStatus { answered: true, newest_timeline: Some(Timeline(2)), ..PeerStatus::unreachable(name) }
+            }
+            Self::AtSwitchPoint => on(1, 0, 100),
+            Self::PastSwitchPoint => on(1, 0, 300),
+            Self::Twin => on(2, 99, 300),
+            Self::At(lsn) => on(2, 7, lsn),
+            Self::ReplayDelayed => PeerStatus { replayed: Lsn(110), ..on(2, 7, 200) },
+            Self::HigherPriority => PeerStatus { tags: tags(json!({"failover_priority": 2})), ..on(2, 7, 200) },
+            Self::NoFailover => PeerStatus { tags: tags(json!({"nofailover": true})), ..on(2, 7, 200) },
+            Self::Unpublished => on(3, 8, 180),
+            Self::Primary => primary(on(2, 7, 200)),
+            Self::FormerPrimary => primary(on(1, 0, 300)),
+        }
+    }
+
+    /// Timeline and LSN of a standby that has not diverged. Timeline 1 counts as 2, of which it is the ancestor.
+    fn wal(self) -> Option<(u32, u64)> {
+        match self {
+            Self::AtSwitchPoint => Some((2, 100)),
+            Self::At(lsn) => Some((2, lsn)),
+            Self::ReplayDelayed | Self::HigherPriority | Self::NoFailover => Some((2, 200)),
+            Self::Unpublished => Some((3, 180)),
+            _ => None,
+        }
+    }
+
+    fn is_primary(self) -> bool {
+        matches!(self, Self::Primary | Self::FormerPrimary)
+    }
+}
+
+/// `a` was the leader. With a key: its standbys and its quorum.
+fn cluster(key: Option<(&[&str], u32)>) -> Cluster {
+    let current = PublishedTimeline {
+        timeline: Timeline(2),
+        leader: "a".to_owned(),
+        parent: Some((Timeline(1), Lsn(100))),
+        highest: Timeline(2),
+        starts: vec![TimelineStart { timeline: Timeline(2), crc: 7 }],
+    };
+    let sync = key.map(|(standbys, quorum)| SyncState {
+        leader: Some("a".to_owned()),
+        sync_standby: standbys.iter().map(|name| (*name).to_owned()).collect(),
+        quorum,
+        revision: None,
+    });
+    let confirmed = Some(Confirmed { timeline: Timeline(2), lsn: Lsn(CONFIRMED) });
+    Cluster {
+        initialize: Some(SYSTEM_ID.to_string()),
+        members: NAMES.map(|name| member(name, 0)).into(),
+        history: History::parse(br#"[[1,100,"x"]]"#).map(Into::into),
+        timeline_state: TimelineState {
+            system_id: SYSTEM_ID.to_string(),
+            reserved: Timeline(2),
+            current: Some(current),
+            ..TimelineState::default()
+        },
+        status: Status { optime: Some(Lsn(OPTIME)), confirmed, ..Status::default() },
+        sync: sync.unwrap_or_default(),
+        ..Cluster::default()
+    }
+}
+
+/// The conditions of docs/rules.md for a standby, written without the election's code.
+fn is_fit(states: [State; 3], at: usize, election: &Election<'_>) -> bool {
+    let Some((timeline, lsn)) = states[at].wal().filter(|_| states[at] != State::NoFailover) else { return false };
+    let (key, is_within_lag) = (&election.cluster.sync, lsn + MAX_LAG >= OPTIME);
+    let has_confirmed = (timeline == 3 || lsn >= CONFIRMED) && (at != 0 || is_within_lag);
+    let voters = (0..3).filter(|other| key.matches(NAMES[*other], true)).filter_map(|other| states[other].wal());
+    let votes = voters.clone().filter(|theirs| theirs.0 == timeline && theirs.1 <= lsn).count();
+    let is_writer = at == 0 && voters.clone().all(|theirs| theirs <= (timeline, lsn));
+    match election.global.synchronous_mode {
+        SynchronousMode::Off => is_within_lag,
+        SynchronousMode::On => has_confirmed && key.matches(NAMES[at], true),
+        SynchronousMode::Quorum => has_confirmed && (votes > key.quorum as usize || is_writer),
+    }
+}
+
+fn check(states: [State; 3], election: &Election<'_>) {
+    let result = elect(election);
+    let case = || {
+        format!("{states:?} {:?} {:?} {:?}: {result:#?}", election.cluster.sync, election.request, election.occasion)
+    };
+    let winners: Vec<usize> = (0..3).filter(|at| result.winners().iter().any(|name| name == NAMES[*at])).collect();
+
+    // Each member puts its own answer last.
+    for shift in [1, 2] {
+        let mut answers = election.answers.to_vec();
+        answers.rotate_left(shift);
+        let mut names = elect(&Election { answers: &answers, ..*election }).winners().to_vec();
+        names.sort();
+        assert_eq!(names, result.winners(), "{}", case());
+    }
+    if states.iter().any(|state| state.is_primary()) {
+        return assert!(winners.iter().all(|at| states[*at] == State::Primary), "{}", case());
+    }
+    let is_forced = election.request.is_some_and(|request| request.leader.is_none());
+    if is_forced && !matches!(states[2], State::Unreachable | State::Starting | State::NoFailover) {
+        return assert_eq!(winners, [2], "{}", case());
+    }
+    let fit: Vec<usize> = (0..3).filter(|at| is_fit(states, *at, election)).collect();
+    assert!(winners.iter().all(|at| fit.contains(at)), "{}", case());
+    let is_overdue = election.left_of(election.global.primary_start_timeout).is_none();
+    let waits = matches!(result.choice, Choice::Wait { reason: WaitReason::Starting { .. }, .. });
+    assert!(!waits || !is_overdue && states.contains(&State::Starting), "{}", case());
+    assert!(fit.is_empty() || waits || !winners.is_empty(), "{}", case());
+    if election.request.is_some_and(|request| request.candidate == Some("b")) && fit.contains(&1) {
+        return assert_eq!(winners, [1], "{}", case());
+    }
+    // Apart from the former leader, nobody wins beside a fit member that is better. So a tie is between equals.
+    for (winner, other) in winners.iter().flat_map(|winner| fit.iter().map(move |other| (*winner, *other))) {
+        let merit =
+            |at: usize| (states[at].wal(), states[at] == State::HigherPriority, states[at] != State::ReplayDelayed);
+        let is_given_up = is_overdue && election.mode() == SynchronousMode::Off && states[other] == State::Unpublished;
+        assert!(other == 0 || is_given_up || merit(winner) >= merit(other), "{}", case());
+    }
+}
+
+#[test]
+fn the_best_fit_member_wins_whenever_there_is_one() {
+    let keys: [(SynchronousMode, Option<(&[&str], u32)>); 5] = [
+        (SynchronousMode::Off, None),
+        (SynchronousMode::On, Some((&["b"], 0))),
+        (SynchronousMode::On, Some((&["b", "c"], 0))),
+        (SynchronousMode::Quorum, Some((&["b", "c"], 0))),
+        (SynchronousMode::Quorum, Some((&["b", "c"], 1))),
+    ];
+    let switchover = Request { leader: Some("a"), candidate: Some("b") };
+    let failover = Request { leader: None, candidate: Some("c") };
+    for (synchronous_mode, key) in keys {
+        let (cluster, global) =
+            (cluster(key), Global { synchronous_mode, maximum_lag_on_failover: MAX_LAG, ..Global::default() });
+        for (request, elapsed) in [(None, 0), (None, 300), (Some(switchover), 0), (Some(failover), 0)] {
+            let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
+            for number in 0..STATES.len().pow(3) {
+                let states = [0, 1, 2].map(|at| STATES[number / STATES.len().pow(at) % STATES.len()]);
+                let answers = [0, 1, 2].map(|at| states[at].answer(NAMES[at]));
+                check(states, &Election { cluster: &cluster, global: &global, answers: &answers, request, occasion });
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The result of an election. The log, the REST API, `explain` and `doctor` only put it into words.
+
+use crate::types::Timeline;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Why a member cannot take over. `patronictl explain --format json` shows these names and fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// Its REST API does not answer.
+    NotReachable,
+    /// Its agent answers, but its PostgreSQL does not.
+    NoServer,
+    /// Its tags forbid it.
+    NoFailover,
+    /// It requires a watchdog and has none that works.
+    NoWatchdog,
+    /// Its disk is full.
+    DiskFull,
+    /// It runs as a primary beside the leader.
+    NotStandby,
+    /// A primary in fail-safe mode would not have asked it for consent.
+    NotInFailsafeMap,
+    /// It has replayed WAL that is not in the cluster's history.
+    Diverged,
+    /// It is `behind` bytes behind the position that the leader published, and `maximum_lag_on_failover` is `allowed`.
+    #[allow(missing_docs)]
+    Lagging { behind: u64, allowed: u64 },
+    /// It has not received the shutdown checkpoint of the leader.
+    NotCaughtUp,
+    /// It is on timeline `own` (0: unknown), and the cluster has been on `cluster`.
+    #[allow(missing_docs)]
+    OldTimeline { own: Timeline, cluster: Timeline },
+    /// The `sync` key does not name it.
+    NotSynchronous,
+    /// It lacks `behind` bytes of the WAL that synchronous standbys have confirmed.
+    #[allow(missing_docs)]
+    LacksConfirmedCommits { behind: u64 },
+    /// It has `votes` votes and needs more than `quorum`.
+    #[allow(missing_docs)]
+    NoQuorum { votes: u32, quorum: u32 },
+}
+
+/// What the election says about one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Verdict {
+    /// It can take over, and no member of its rank comes before it.
+    Eligible,
+    /// It could take over, but `member` has `bytes` more WAL.
+    Behind { member: String, bytes: u64 },
+    /// It could take over, but `member` is on a newer timeline.
+    OnOlderTimeline { member: String },
+    /// It could take over, but `member` has the same WAL and a higher priority, or has replayed more.
+    Outranked { member: String },
+    /// A running primary that waits for `member` to report its timeline, for `left` at most.
+    Undecided { member: String, left: Duration },
+    /// A running primary on timeline `own`, after `member` has reserved or seen timeline `newer`.
+    Superseded { member: String, own: Timeline, newer: Timeline },
+    /// It cannot take over.
+    Ineligible(Obstacle),
+}
+
+/// A member in an election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// Its name.
+    pub name: String,
+    /// Its verdict.
+    pub verdict: Verdict,
+    /// In quorum mode, the members of the `sync` key that have nothing that it lacks. It can be one of them.
+    pub votes: Vec<String>,
+    /// The standby that is furthest ahead of it, from which it can catch up.
+    pub source: Option<String>,
+}
+
+/// Who leads next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Choice {
+    /// This member.
+    One(String),
+    /// Any of these. The leader lock decides.
+    Tie(Vec<String>),
+    /// Nobody yet, because of `member`.
+    Wait { member: String, reason: WaitReason },
+    /// Nobody. The verdicts give the reasons.
+    Nobody,
+}
+
+/// Why an election waits for a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum WaitReason {
+    /// It runs as a primary and has to step down first.
+    StillPrimary,
+    /// Its agent and its guard are gone, and its PostgreSQL accepts writes.
+    Unfenced,
+    /// It has a newer timeline on disk and cannot report its position yet. The wait ends after `left`.
+    Starting { left: Duration },
+}
+
+/// The output of [`super::elect`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElectionResult {
+    /// One for each answer, in the same order.
+    pub candidates: Vec<Candidate>,
+    /// Who leads next.
+    pub choice: Choice,
+}
+
+impl ElectionResult {
+    /// The members that may take the lock.
+    #[must_use]
+    pub fn winners(&self) -> &[String] {
+        match &self.choice {
+            Choice::One(name) => std::slice::from_ref(name),
+            Choice::Tie(names) => names,
+            Choice::Wait { .. } | Choice::Nobody => &[],
+        }
+    }
+
+    /// The member with this name.
+    #[must_use]
+    pub fn candidate(&self, name: &str) -> Option<&Candidate> {
+        self.candidates.iter().find(|candidate| candidate.name == name)
+    }
+}
+
+impl Candidate {
+    /// Why it cannot take over.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        match self.verdict {
+            Verdict::Ineligible(obstacle) => Some(obstacle),
+            Verdict::Superseded { own, newer, .. } => Some(Obstacle::OldTimeline { own, cluster: newer }),
+            _ => None,
+        }
+    }
+}

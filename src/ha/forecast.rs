@@ -1,0 +1,104 @@
+//! What the election would give if the leader were lost now, for `explain`, `doctor` and the page.
+
+use super::election::{Choice, Election, Obstacle, Occasion, WaitReason, elect};
+use crate::cluster::{Cluster, PeerStatus};
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
+use crate::types::Lsn;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Why no member would take over automatically.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs)]
+pub enum Standstill {
+    /// Maintenance mode.
+    Paused,
+    /// The leader is the only member.
+    Alone,
+    /// Each of the other members has an obstacle.
+    NobodyFit,
+    /// The best candidate has `votes` votes and needs more than `quorum`.
+    NoQuorum { votes: u32, quorum: u32 },
+    /// PostgreSQL of `member` accepts writes without the leader lock.
+    PrimaryAlive { member: String },
+    /// `member` has a newer timeline on disk and is still starting.
+    MemberStarting { member: String },
+}
+
+/// A member other than the leader.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Candidate {
+    /// Its name.
+    pub name: String,
+    /// Why it could not take over; `None`: it could.
+    pub obstacle: Option<Obstacle>,
+    /// What it has received or replayed; `None`: it does not answer.
+    pub position: Option<Lsn>,
+}
+
+/// The forecast.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Succession {
+    /// All members but the leader, by name.
+    pub candidates: Vec<Candidate>,
+    /// Why no member would take over automatically.
+    pub standstill: Option<Standstill>,
+    /// The winner, or the first of `tied`. In maintenance mode, the member that would win without it.
+    pub next: Option<String>,
+    /// All members that could win, if there are several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tied: Vec<String>,
+    /// Bytes of the leader's WAL that the winner lacks; `None` without a winner or a position.
+    pub missing: Option<u64>,
+    /// The winner has every acknowledged commit.
+    pub commits_are_safe: bool,
+}
+
+/// Runs the election without the leader. `position` is where the leader writes now. A member that is not in `peers` is unreachable.
+#[must_use]
+pub fn succession(cluster: &Cluster, global: &Global, position: Option<Lsn>, peers: &[PeerStatus]) -> Succession {
+    let former_leader = cluster.leader_name().map(|name| name.as_str());
+    let names = cluster.members.iter().map(|member| member.name.as_str()).filter(|name| Some(*name) != former_leader);
+    let answer = |name| peers.iter().find(|peer| peer.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
+    let answers: Vec<PeerStatus> = names.map(answer).collect();
+    let unpaused = Global { pause: false, ..global.clone() };
+    let occasion = Occasion::Vacancy { former_leader, elapsed: Duration::ZERO };
+    let election = Election { cluster, global: &unpaused, answers: &answers, request: None, occasion };
+    let result = elect(&election);
+    let most_votes = result.candidates.iter().filter_map(|candidate| match candidate.obstacle()? {
+        Obstacle::NoQuorum { votes, quorum } => Some((votes, quorum)),
+        _ => None,
+    });
+    let standstill = match (result.choice.clone(), most_votes.max()) {
+        (Choice::One(_) | Choice::Tie(_), _) => global.pause.then_some(Standstill::Paused),
+        (Choice::Wait { member, reason: WaitReason::Starting { .. } }, _) => {
+            Some(Standstill::MemberStarting { member })
+        }
+        (Choice::Wait { member, .. }, _) => Some(Standstill::PrimaryAlive { member }),
+        (Choice::Nobody, _) if answers.is_empty() => Some(Standstill::Alone),
+        (Choice::Nobody, Some((votes, quorum))) => Some(Standstill::NoQuorum { votes, quorum }),
+        (Choice::Nobody, None) => Some(Standstill::NobodyFit),
+    };
+    let winners = result.winners();
+    let least =
+        answers.iter().filter(|peer| winners.contains(&peer.name)).map(|peer| peer.position.max(peer.replayed)).min();
+    let candidates = answers.iter().zip(&result.candidates).map(|(peer, candidate)| Candidate {
+        name: peer.name.clone(),
+        obstacle: candidate.obstacle(),
+        position: peer.reachable.then_some(peer.position),
+    });
+    Succession {
+        candidates: candidates.collect(),
+        standstill,
+        next: winners.first().cloned(),
+        tied: if winners.len() > 1 { winners.to_vec() } else { Vec::new() },
+        missing: least.zip(position.or(cluster.status.optime)).map(|(least, written)| written.ahead_of(least)),
+        commits_are_safe: election.mode() != SynchronousMode::Off && !winners.is_empty(),
+    }
+}
+
+#[cfg(test)]
+#[path = "forecast_tests.rs"]
+mod tests;

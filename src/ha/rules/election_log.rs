@@ -1,0 +1,162 @@
+//! The result of an election as log lines. Where Patroni has a sentence for a verdict, it is used unchanged.
+
+use crate::cluster::PeerStatus;
+use crate::ha::cycle::Cycle;
+use crate::ha::election::{Candidate, Choice, Election, ElectionResult, Obstacle, Verdict, WaitReason};
+
+/// For a member in the leader race.
+pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &ElectionResult) {
+    let me = cycle.me();
+    let Some((own, answer)) = result.candidate(me).zip(election.answers.iter().find(|p| p.name == me)) else { return };
+    for (other, peer) in result.candidates.iter().zip(election.answers).filter(|(other, _)| other.name != me) {
+        rival(cycle, election, (other, peer), (own, answer));
+    }
+    for voter in own.votes.iter().filter(|voter| *voter != me) {
+        cycle.info(format!("Got quorum vote from {voter}"));
+    }
+    own_verdict(cycle, election, &own.verdict, answer);
+    match (&result.choice, election.request) {
+        (Choice::One(name), Some(request)) if name != me && request.candidate == Some(name) => {
+            cycle.info(format!("{}: to {name}, i am {me}", request.action()));
+        }
+        (Choice::Wait { member, .. }, _) if member == me => {}
+        (Choice::Wait { member, reason: WaitReason::StillPrimary }, _) => {
+            cycle.warn(format!("Primary ({member}) is still alive"));
+        }
+        (Choice::One(name), _) if election.answers.iter().any(|p| p.name == *name && p.in_recovery == Some(false)) => {
+            if name != me {
+                cycle.warn(format!("Primary ({name}) is still alive"));
+            }
+        }
+        (Choice::Wait { member, reason: WaitReason::Unfenced }, _) => unfenced(cycle, member),
+        (Choice::Wait { member, reason: WaitReason::Starting { left } }, _) => {
+            let left = left.as_secs();
+            cycle.info(format!("{member} is on a newer timeline than me, leaving the lead to it for {left} s"));
+        }
+        (Choice::Nobody, _) if !election.global.pause => cycle.warn(
+            "No member may take over. `patronictl explain` shows why; \
+             `patronictl failover --candidate NAME` promotes a member and accepts the loss of what it lacks",
+        ),
+        _ => {}
+    }
+}
+
+/// Nobody is promoted beside this member's server.
+pub(super) fn unfenced(cycle: &mut Cycle<'_>, member: &str) {
+    cycle
+        .warn(format!("PostgreSQL of {member} accepts writes without its agent. Start that agent or stop that server"));
+}
+
+fn rival(
+    cycle: &mut Cycle<'_>,
+    election: &Election<'_>,
+    other: (&Candidate, &PeerStatus),
+    own: (&Candidate, &PeerStatus),
+) {
+    let (name, obstacle) = (&other.0.name, other.0.obstacle());
+    let request = election.request.filter(|request| request.candidate == Some(name));
+    if let Some((request, obstacle)) = request.zip(obstacle) {
+        cycle.warn(format!("{}: member {name} is {}", request.action(), limitation(obstacle)));
+    } else if let Some(obstacle @ (Obstacle::Diverged | Obstacle::OldTimeline { .. } | Obstacle::NotInFailsafeMap)) =
+        obstacle
+    {
+        cycle.info(format!("Ignoring {name}: it is {}", limitation(obstacle)));
+    } else if election.is_former_leader(name) && obstacle.is_none() && own.0.verdict == Verdict::Eligible {
+        let (theirs, mine) = (other.1.tags.failover_priority(), own.1.tags.failover_priority());
+        if other.1.position > own.1.position {
+            cycle.info(format!("Wal position of {name} is ahead of my wal position"));
+            cycle.info("Ignoring the former leader being ahead of us");
+        } else if other.1.position == own.1.position && theirs > mine {
+            cycle.info(format!(
+                "Ignoring former leader {name} having priority {theirs} higher than this nodes {mine} priority"
+            ));
+        }
+    }
+}
+
+fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict, answer: &PeerStatus) {
+    let (own, cluster) = (answer.wal_end().timeline().unwrap_or_default(), election.cluster.timeline());
+    match verdict {
+        Verdict::Eligible => {}
+        Verdict::Behind { member, .. } | Verdict::OnOlderTimeline { member } => {
+            cycle.info(format!("Wal position of {member} is ahead of my wal position"));
+        }
+        Verdict::Outranked { member } => {
+            let mine = answer.tags.failover_priority();
+            let theirs =
+                election.answers.iter().find(|p| p.name == *member).map_or(mine, |p| p.tags.failover_priority());
+            cycle.info(match theirs > mine {
+                true => format!(
+                    "{member} has equally tolerable WAL position and priority {theirs}, while this node has priority {mine}"
+                ),
+                false => format!("{member} has the same WAL position and has replayed more of it"),
+            });
+        }
+        Verdict::Undecided { member, .. } => {
+            cycle.info(format!("Waiting for {member} to tell whether somebody has led on a newer timeline"));
+        }
+        Verdict::Superseded { member, own, newer } => {
+            cycle.warn(format!("My timeline {own} is behind timeline {newer} of {member}"));
+        }
+        Verdict::Ineligible(Obstacle::OldTimeline { .. } | Obstacle::Diverged) if own.0 > 0 && own < cluster => {
+            cycle.info(format!("My timeline {own} is behind last known cluster timeline {cluster}"));
+        }
+        Verdict::Ineligible(Obstacle::Lagging { .. }) => cycle.info("My wal position exceeds maximum replication lag"),
+        Verdict::Ineligible(Obstacle::NoWatchdog) => cycle.warn("Watchdog device is not usable"),
+        Verdict::Ineligible(Obstacle::DiskFull) => cycle.warn("The disk is full"),
+        Verdict::Ineligible(obstacle) => cycle.info(format!("I cannot take over: I am {}", limitation(*obstacle))),
+    }
+}
+
+/// For a leader that looks for a successor.
+pub(super) fn handover(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &ElectionResult) {
+    let action = election.request.map_or("failover", |request| request.action());
+    let is_excluded = |c: &Candidate| matches!(c.obstacle(), Some(Obstacle::NotSynchronous));
+    if result.candidates.iter().all(is_excluded) {
+        let is_synchronous = election.global.synchronous_mode != crate::config::settings::SynchronousMode::Off;
+        let standbys = Some(election.cluster.sync.sync_standby.join(",")).filter(|names| !names.is_empty());
+        cycle.warn(match election.request.and_then(|request| request.candidate).filter(|_| is_synchronous) {
+            Some(name) => {
+                let standbys = standbys.as_deref().unwrap_or("None");
+                format!("{} candidate={name} does not match with sync_standbys={standbys}", title(action))
+            }
+            None => format!("{action}: candidates list is empty"),
+        });
+    }
+    for (name, obstacle) in result.candidates.iter().filter_map(|c| Some((&c.name, c.obstacle()?))) {
+        match obstacle {
+            Obstacle::NotSynchronous => {}
+            Obstacle::NoQuorum { .. } if !result.winners().is_empty() => {}
+            Obstacle::NoQuorum { quorum, .. } => cycle.info(format!("Quorum requirement {quorum} can not be reached")),
+            Obstacle::Lagging { .. } | Obstacle::NotCaughtUp => {
+                cycle.info(format!("Member {name} exceeds maximum replication lag"));
+            }
+            Obstacle::OldTimeline { own, cluster } => {
+                cycle.info(format!("Timeline {own} of member {name} is behind the cluster timeline {cluster}"));
+            }
+            _ => cycle.info(format!("Member {name} is {}", limitation(obstacle))),
+        }
+    }
+}
+
+/// The action at the start of a sentence.
+pub(super) fn title(action: &str) -> &'static str {
+    if action == "switchover" { "Switchover" } else { "Manual Failover" }
+}
+
+fn limitation(obstacle: Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::NotReachable | Obstacle::NoServer => "not reachable",
+        Obstacle::NoFailover => "not allowed to promote",
+        Obstacle::NoWatchdog => "not watchdog capable",
+        Obstacle::DiskFull => "out of disk space",
+        Obstacle::NotStandby => "running as a primary",
+        Obstacle::NotInFailsafeMap => "not in the failsafe map",
+        Obstacle::Diverged => "diverged from the cluster's history",
+        Obstacle::Lagging { .. } | Obstacle::NotCaughtUp => "lagging",
+        Obstacle::OldTimeline { .. } => "on an old timeline",
+        Obstacle::NotSynchronous => "not synchronous",
+        Obstacle::LacksConfirmedCommits { .. } => "missing confirmed commits",
+        Obstacle::NoQuorum { .. } => "short of quorum votes",
+    }
+}

@@ -1,0 +1,103 @@
+//! The answers that an election is held on: which members are asked, and what this member says itself.
+
+use super::sync;
+use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision};
+use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::{Command, Outcome};
+use indexmap::IndexMap;
+
+/// A slow DCS lets the short leases of running members expire. They are asked until a usual lease would have expired too
+/// and a primary runs without them.
+pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
+    let (view, memory) = (cycle.view, &mut cycle.memory);
+    let is_gone = |member: &Member| view.global.has_short_lease() && cluster.member(member.name.as_str()).is_none();
+    let has_primary = cluster.leader_member().is_some_and(Member::is_primary);
+    let is_over = |since| has_primary && view.now.since(since) >= view.global.usual_ttl();
+    memory.expired_members.retain(|(member, since)| is_gone(member) && !is_over(*since));
+    let gone = memory.last_led.iter().flat_map(|led| &led.members).filter(|member| is_gone(member));
+    memory.expired_members.extend(gone.map(|member| (member.clone(), view.now)));
+}
+
+/// The other members that take part in an election. A leader hands over only to a member with a key. Without a leader
+/// the members of the failsafe map and those whose keys have just expired are asked too.
+pub(super) fn members(cycle: &Cycle<'_>) -> Vec<Member> {
+    let in_map = |(name, url): (&String, &String)| Member {
+        name: name.as_str().into(),
+        revision: Revision(0),
+        own_session: false,
+        data: MemberData { api_url: Some(url.clone()), ..MemberData::default() },
+    };
+    let map = cycle.cluster.failsafe.iter().flatten().filter(|_| cycle.view.global.failsafe_mode).map(in_map);
+    let expired = cycle.memory.expired_members.iter().map(|(member, _)| member.clone());
+    let before = cycle.memory.last_led.iter().flat_map(|led| led.members.iter().cloned());
+    let absent = map.chain(expired).chain(before).filter(|_| cycle.facts.unlocked);
+    let all = absent.chain(cycle.cluster.members.iter().cloned());
+    let known: IndexMap<String, Member> = all.map(|member| (member.name.as_str().to_owned(), member)).collect();
+    // A `nofailover` member matters only as a voter, as a source of WAL, or as a primary in fail-safe mode.
+    let needs_all = sync::is_active(cycle) || cycle.view.global.failsafe_mode;
+    let is_asked = |member: &Member| {
+        let has_api = member.data.api_url.as_deref().is_some_and(|url| !url.is_empty());
+        member.name != cycle.me() && has_api && (needs_all || !member.data.tags.nofailover())
+    };
+    known.into_values().filter(is_asked).collect()
+}
+
+/// The member that held the lock in the last view that had a leader.
+pub(super) fn former_leader<'c>(cycle: &'c Cycle<'_>) -> Option<&'c Member> {
+    cycle.memory.last_led.as_ref()?.leader_member()
+}
+
+/// Asks the members for their status. The answers come in the same order.
+pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerStatus>, Stop> {
+    if members.is_empty() {
+        return Ok(Vec::new());
+    }
+    // A guarded leader whose member key expired with the lock, while mine did not, is probably down: it is not waited for.
+    let has_key = |name: &str| cycle.cluster.member(name).is_some();
+    let is_lost = |former: &&Member| former.data.guard == Some(GuardState::Armed) && !has_key(former.name.as_str());
+    let lost = former_leader(cycle).filter(is_lost).filter(|_| has_key(cycle.me()));
+    let address = |m: &Member| (m.name.as_str().to_owned(), m.data.api_url.clone().unwrap_or_default());
+    let mut asked: Vec<_> = members.iter().map(address).collect();
+    let command = match members.iter().position(|member| lost.is_some_and(|lost| lost.name == member.name)) {
+        Some(at) => Command::PollPeersAndLost { lost: asked.remove(at), members: asked },
+        None => Command::PollPeers(asked),
+    };
+    let answers = match cycle.ask(command)? {
+        Outcome::Peers(answers) => answers,
+        _ => Vec::new(),
+    };
+    let answer = |name: &str| answers.iter().find(|p| p.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
+    Ok(members.iter().map(|member| answer(member.name.as_str())).collect())
+}
+
+/// What this member's REST API would answer. A standby asks its server for the timeline if it may be on a newer one than it knows.
+pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
+    let (view, end) = (cycle.view, status.wal_end());
+    let newest_timeline = view.server.facts.newest_timeline;
+    let seen = peers.iter().filter_map(PeerStatus::evidence).max().max(Some(cycle.facts.cluster_timeline));
+    let remembered = cycle.memory.last_timeline.filter(|timeline| Some(*timeline) >= newest_timeline);
+    let mut timeline = end.timeline().or(remembered);
+    let is_in_doubt = timeline < seen.filter(|seen| seen.0 > 1) || timeline.is_none() && view.global.check_timeline;
+    if status.in_recovery && is_in_doubt && !cycle.in_standby_cluster() {
+        match cycle.ask(Command::QueryOwnTimeline)? {
+            Outcome::Timeline(told) if told.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(told), Some(told)),
+            _ if timeline.is_none() => cycle.info("Can not figure out my timeline"),
+            _ => {}
+        }
+    }
+    Ok(PeerStatus {
+        reachable: true,
+        answered: true,
+        in_recovery: Some(status.in_recovery),
+        position: end.received,
+        replayed: end.replayed,
+        timeline,
+        timeline_start: end.start,
+        newest_timeline,
+        tags: view.me.tags.clone(),
+        watchdog_failed: view.watchdog.required && !view.watchdog.healthy && !cycle.facts.paused,
+        disk_full: view.server.facts.disk_full,
+        replays_own_wal: status.replays_own_wal,
+        ..PeerStatus::unreachable(cycle.me())
+    })
+}

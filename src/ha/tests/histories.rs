@@ -1,0 +1,348 @@
+//! Elections after several events in a row: reserved timelines, confirmed positions, diverged and unfenced members.
+
+use super::sync::{STAYS, key, leading, listed, steps, streams};
+use crate::cluster::*;
+use crate::config::settings::SynchronousMode::{self, On, Quorum};
+use crate::ha::rewind::RewindState;
+use crate::ha::testing::*;
+use crate::ha::{Command, Job, JobKind, Outcome, View};
+use crate::types::{Lsn, Timeline};
+
+const WON: &str = "promoted self to leader by acquiring session lock";
+const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
+const PROMOTED: &str = "promoted self to leader because I had the session lock";
+
+fn cluster() -> View {
+    view().member("b", 1000).member("c", 1000)
+}
+
+fn reserved(view: View, number: u32, by: Option<&str>) -> View {
+    view.cluster_with(|c| {
+        let state = &mut c.timeline_state;
+        (state.revision, state.system_id) = (Some(Revision(4)), SYSTEM_ID.to_string());
+        (state.reserved, state.reserved_by) = (Timeline(number), by.map(str::to_owned));
+    })
+}
+
+/// `b` has published timeline 2, which began at this position and has the identity 7.
+fn published(view: View, switch_point: u64) -> View {
+    reserved(view.history(&[(1, switch_point)]), 2, None).cluster_with(|c| {
+        c.timeline_state.current = Some(PublishedTimeline {
+            timeline: Timeline(2),
+            leader: "b".to_owned(),
+            parent: Some((Timeline(1), Lsn(switch_point))),
+            highest: Timeline(2),
+            starts: vec![TimelineStart { timeline: Timeline(2), crc: 7 }],
+        });
+    })
+}
+
+fn on(view: View, timeline: u32, crc: u32) -> View {
+    view.change(|v| {
+        let status = v.status.as_mut().unwrap();
+        status.timeline_start = Some(TimelineStart { timeline: Timeline(timeline), crc });
+        match &mut status.receiver {
+            Some(receiver) => receiver.timeline = Timeline(timeline),
+            None => status.timeline = Timeline(timeline),
+        }
+        v.server.facts.newest_timeline = Some(Timeline(timeline));
+    })
+}
+
+fn written(course: &Course) -> Option<&TimelineState> {
+    course.all().find_map(|command| match command {
+        Command::WriteTimeline(state) => Some(&**state),
+        _ => None,
+    })
+}
+
+fn promoted_to(course: &Course) -> Option<u32> {
+    match course.job()? {
+        Job::Promote { timeline, .. } => timeline.map(|timeline| timeline.0),
+        _ => None,
+    }
+}
+
+fn synchronous(mode: SynchronousMode, confirmed: u64, optime: u64) -> View {
+    let standbys: &[&str] = if mode == On { &["a"] } else { &["a", "c"] };
+    key(cluster(), "b", u32::from(mode == Quorum), standbys).change(|v| v.global.synchronous_mode = mode).cluster_with(
+        |c| {
+            c.status.optime = Some(Lsn(optime));
+            c.status.confirmed = Some(Confirmed { timeline: Timeline(1), lsn: Lsn(confirmed) });
+        },
+    )
+}
+
+/// Whom the standby is told to stream from, and with which slot.
+fn upstream(course: &Course) -> Option<(&str, Option<&str>)> {
+    course.asked.iter().find_map(|command| match command {
+        Command::CheckRecovery { upstream: Some(to) } => Some((to.name.as_str(), to.slot.as_deref())),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_promotion_reserves_a_number_that_no_member_has_used() {
+    let heard = PeerStatus { newest_timeline: Some(Timeline(5)), ..peer("b", 900) };
+    let upgraded = reserved(cluster(), 9, None).cluster_with(|c| c.timeline_state.system_id = "1".to_owned());
+    for (case, view, world, number, writes) in [
+        ("the first", cluster(), world(), 2, true),
+        ("a promotion that was lost", reserved(cluster(), 2, Some("b")), world(), 3, true),
+        ("a leader that was lost", published(cluster(), 1000), world(), 3, true),
+        ("only in history", cluster().history(&[(1, 1000)]), world(), 3, true),
+        ("only on another disk", cluster(), world().peer(heard), 6, true),
+        ("my own, unused", reserved(cluster(), 2, Some("a")), world(), 2, false),
+        ("my own, used", on(reserved(cluster(), 2, Some("a")), 2, 7), world(), 3, true),
+        ("of another system identifier", upgraded, world(), 2, true),
+        ("not plausible", reserved(cluster(), u32::MAX, Some("b")), world(), 2, true),
+    ] {
+        let course = does(view, world, WON, Some(JobKind::Promote));
+        assert_eq!(promoted_to(&course), Some(number), "{case}");
+        let reservation = written(&course).map(|state| (state.reserved.0, state.reserved_by.as_deref()));
+        assert_eq!(reservation, writes.then_some((number, Some("a"))), "{case}");
+    }
+}
+
+#[test]
+fn a_promotion_waits_for_its_reservation_for_one_ttl() {
+    let refused = || world().change(|w| w.write_timeline = Some(Outcome::Unknown("late".to_owned())));
+    let first = run(&cluster().leader("a"), &refused());
+    assert_eq!(first.job(), None);
+    for (later, promotes) in [(29, false), (30, true)] {
+        let view = cluster().leader("a").change(|v| v.memory.reserving_since = Some(v.now - secs(later)));
+        assert_eq!(promoted_to(&run(&view, &refused())), promotes.then_some(2));
+    }
+    let failed = reserved(cluster().leader("a"), 2, Some("a")).change(|v| v.memory.pre_promote_failed = true);
+    assert_eq!(written(&run(&failed, &world())).map(|state| state.reserved), Some(Timeline(1)));
+}
+
+#[test]
+fn a_primary_publishes_its_timeline_once() {
+    let view = on(reserved(published(cluster(), 900), 3, Some("a")).primary().leader("a"), 3, 8);
+    let file = view.clone().history(&[(1, 950)]).cluster.unwrap().history.as_deref().cloned();
+    let course = says(view.clone(), world().change(|w| w.history.clone_from(&file)), STAYS);
+    let state = written(&course).unwrap().clone();
+    let current = state.current.as_ref().unwrap();
+    assert_eq!(
+        (current.timeline, current.parent, &state.reserved_by),
+        (Timeline(3), Some((Timeline(1), Lsn(950))), &None)
+    );
+    assert_eq!(current.starts, [TimelineStart { timeline: Timeline(3), crc: 8 }]);
+    assert!(course.finish.commands.contains(&Command::WriteHistory(file.unwrap())));
+    let again = says(view.history(&[(1, 950)]).cluster_with(|c| c.timeline_state = state), world(), STAYS);
+    assert!(written(&again).is_none() && !again.all().any(|c| matches!(c, Command::ReadHistory(_))));
+}
+
+#[test]
+fn a_standby_withdraws_an_identity_that_the_leader_did_not_publish() {
+    let follows = |leader| run(&on(published(cluster(), 900), 2, 7).leader(leader), &world());
+    assert_eq!(written(&follows("b")), None);
+    assert_eq!(written(&follows("c")).map(|state| (state.reserved, &state.current)), Some((Timeline(2), &None)));
+}
+
+#[test]
+fn a_returning_primary_steps_down_after_another_member_has_reserved_a_timeline() {
+    let view = reserved(cluster().primary(), 2, Some("b"));
+    let course = does(view, world(), "demoting self because i am not the healthiest node", Some(JobKind::Stop));
+    assert!(course.logged("My timeline 1 is behind timeline 2 of b"));
+}
+
+#[test]
+fn a_diverged_standby_does_not_lead_and_says_so() {
+    for (case, view, is_diverged) in [
+        ("before the switch point", published(cluster(), 1000), false),
+        ("past it", published(cluster(), 999), true),
+        ("on the cluster's timeline", on(published(cluster(), 900), 2, 7), false),
+        ("on its twin", on(published(cluster(), 900), 2, 8), true),
+    ] {
+        assert_eq!(run(&view, &world()).sentence(), if is_diverged { NOT_FIRST } else { WON }, "{case}");
+        assert_eq!(run(&view.clone().failover(None, Some("a")), &world()).sentence(), WON, "{case}");
+        let fault = run(&view.leader("b"), &world()).member_key().unwrap().replication_fault;
+        assert_eq!(fault, is_diverged.then_some(ReplicationFault::Diverged), "{case}");
+    }
+}
+
+#[test]
+fn a_twin_that_began_at_the_same_position_is_copied_again() {
+    let view =
+        on(published(cluster(), 900), 2, 8).leader("b").member_with("b", |m| m.data.timeline = Some(Timeline(2)));
+    let history = vec![(Timeline(1), Lsn(900))];
+    let world = world().change(|w| {
+        w.own_timeline = Some(2);
+        w.history = view.cluster.clone().unwrap().history.as_deref().cloned();
+        w.leader_point =
+            Some(Outcome::LeaderPoint { read_write: true, timeline: Timeline(2), lsn: Lsn(5000), history });
+    });
+    let rewinds = view.change(|v| v.global.use_pg_rewind = true);
+    let course = run(&rewinds, &world);
+    assert_eq!((course.finish.memory.rewind, course.job()), (RewindState::Twin, None));
+    let copies = rewinds.change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
+    assert_eq!(run(&copies, &world).job().map(Job::kind), Some(JobKind::Reinitialize));
+}
+
+#[test]
+fn a_former_primary_is_not_started_before_pg_rewind_was_looked_for() {
+    for (waited, starts) in [(9, false), (10, true)] {
+        let view = cluster().primary().leader("b").down(ControlState::InProduction).change(|v| {
+            (v.global.use_pg_rewind, v.server.pg_rewind_works) = (true, None);
+            v.server.state_since = v.now - secs(waited);
+        });
+        assert_eq!(run(&view, &world()).job().is_some(), starts);
+    }
+}
+
+#[test]
+fn a_scheduled_switchover_steers_no_failover() {
+    for (ahead, optime, wins) in [(60, 1000, "c"), (-1, 1000, "a"), (-1, 2_000_000, "c")] {
+        let view = cluster().failover(Some("b"), Some("a")).cluster_with(|c| {
+            c.failover.as_mut().unwrap().scheduled_at = Some(view().wall + jiff::SignedDuration::from_secs(ahead));
+            c.status.optime = Some(Lsn(optime));
+        });
+        let view = view.cannot_catch_up();
+        let course = run(&view, &world().peer(peer("c", 2_000_000)));
+        assert_eq!(course.sentence(), if wins == "a" { WON } else { NOT_FIRST }, "{ahead} {optime}");
+    }
+}
+
+#[test]
+fn a_synchronous_standby_is_judged_by_the_confirmed_position() {
+    for mode in [On, Quorum] {
+        let voter = || world().peer(peer("c", 900));
+        does(synchronous(mode, 1000, 900_000_000), voter(), WON, Some(JobKind::Promote));
+        assert!(says(synchronous(mode, 1001, 1001), voter(), NOT_FIRST).logged("missing confirmed commits"));
+        does(synchronous(mode, 1001, 1001).failover(None, Some("a")), voter(), WON, Some(JobKind::Promote));
+        // A leader that publishes none.
+        says(synchronous(mode, 0, 900_000_000), voter(), NOT_FIRST);
+    }
+}
+
+#[test]
+fn a_synchronous_standby_catches_up_before_it_leads() {
+    let ahead = || world().peer(peer("c", 2000));
+    let since = |view: View, position, seconds| {
+        view.change(|v| v.memory.race.catching_up = Some((Lsn(position), v.now - secs(seconds))))
+    };
+    for (case, view, waits) in [
+        ("it lacks confirmed commits", since(synchronous(On, 1500, 1500), 1000, 100), true),
+        ("it may lack later ones", synchronous(On, 1000, 1000), true),
+        ("it makes progress", since(synchronous(On, 1000, 1000), 999, 100), true),
+        ("it makes none", since(synchronous(On, 1000, 1000), 1000, 3), false),
+    ] {
+        let course = run(&view, &ahead());
+        assert_eq!(course.sentence(), if waits { NOT_FIRST } else { WON }, "{case}");
+        assert_eq!(upstream(&course), waits.then_some(("c", None)), "{case}");
+    }
+    // An asynchronous standby does so when the member that is ahead does not take the lock.
+    let waited = |seconds| cluster().change(|v| v.memory.race.since = Some(v.now - secs(seconds)));
+    assert_eq!(upstream(&says(waited(9), ahead(), NOT_FIRST)), None);
+    assert_eq!(upstream(&says(waited(10), ahead(), NOT_FIRST)), Some(("c", None)));
+}
+
+#[test]
+fn a_lock_holder_that_was_restored_from_a_snapshot_is_not_promoted() {
+    let holder = |confirmed| key(synchronous(On, confirmed, 1000), "a", 0, &["b"]).leader("a");
+    does(holder(1000), world(), PROMOTED, Some(JobKind::Promote));
+    assert_eq!(says(holder(1001), world(), NOT_FIRST).release(), Some(None));
+    let replays = run(&holder(1001).change(|v| v.status.as_mut().unwrap().replays_own_wal = true), &world());
+    assert_eq!((replays.release(), replays.job()), (None, None));
+    does(reserved(holder(1001), 2, Some("a")), world(), PROMOTED, Some(JobKind::Promote));
+    let lagging = || cluster().leader("a").cluster_with(|c| c.status.optime = Some(Lsn(2_000_000)));
+    assert_eq!(says(lagging(), world().peer(peer("b", 2_000_000)), NOT_FIRST).release(), Some(None));
+    does(lagging(), world(), PROMOTED, Some(JobKind::Promote));
+}
+
+#[test]
+fn the_confirmed_position_is_one_that_every_election_finds() {
+    let rows = [("b", "sync", 800), ("c", "sync", 900)];
+    for (case, mode, quorum, names, rows, before, expected) in [
+        ("all of two", On, 0, "2 (b,c)", &rows[..], 0, Some(800)),
+        ("any of two", Quorum, 1, "ANY 1 (b,c)", &rows[..], 0, Some(900)),
+        ("a standby was set back", On, 0, "2 (b,c)", &rows[..], 850, Some(850)),
+        ("of other data", On, 0, "2 (b,c)", &rows[..], 5000, Some(800)),
+        ("one is reconnecting", On, 0, "2 (b,c)", &rows[1..], 850, None),
+    ] {
+        let view = listed(streams(key(leading(mode), "a", quorum, &["b", "c"]), rows), names)
+            .change(|v| v.global.synchronous_node_count = 2 - quorum)
+            .cluster_with(|c| c.status.confirmed = Some(Confirmed { timeline: Timeline(1), lsn: Lsn(before) }));
+        let course = says(view, world().peer(peer("b", 800)), STAYS);
+        assert_eq!(course.status().unwrap().confirmed.map(|at| at.lsn.0), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_healthy_synchronous_standby_gets_time_to_reconnect() {
+    for (mode, names) in [(On, "b"), (Quorum, "ANY 1 (b)")] {
+        let view = |seconds| {
+            listed(streams(key(leading(mode), "a", 0, &["b"]), &[]), names).change(|v| {
+                v.memory.sync.missing_since = Some(v.now - secs(seconds));
+                v.memory.sync.quorum_since = Some(v.now - secs(100));
+            })
+        };
+        let healthy = || world().peer(peer("b", 1000));
+        assert!(steps(&says(view(6), healthy(), STAYS)).is_empty(), "{mode:?}");
+        assert!(!steps(&says(view(7), healthy(), STAYS)).is_empty(), "{mode:?}");
+        assert!(!steps(&says(view(0), world(), STAYS)).is_empty(), "{mode:?}: it is down");
+    }
+}
+
+#[test]
+fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
+    let after = |guard| {
+        let led = cluster().leader("b").member_with("b", |m| m.data.guard = guard).cluster.ok();
+        view().member("c", 1000).change(|v| v.memory.last_led = led)
+    };
+    let writable = || world().change(|w| w.writable = true);
+    for view in [after(Some(GuardState::Armed)), after(Some(GuardState::Armed)).failover(None, Some("a"))] {
+        let course = says(view.clone(), writable(), NOT_FIRST);
+        assert_eq!(course.finish.memory.unfenced_primary.as_deref(), Some("b"));
+        assert_eq!(does(view, world(), WON, Some(JobKind::Promote)).finish.memory.unfenced_primary, None);
+    }
+    // Without a guard nothing ever stops it.
+    does(after(None), writable(), WON, Some(JobKind::Promote));
+    let reported = PeerStatus { unfenced_primary: Some("b".to_owned()), ..peer("c", 900) };
+    says(cluster(), world().peer(reported), NOT_FIRST);
+}
+
+#[test]
+fn the_failsafe_map_keeps_a_member_that_streams_and_an_operator_overrides_it() {
+    let map = |view: View, names: &[&str]| {
+        let map = names.iter().map(|name| ((*name).to_owned(), format!("http://{name}:8008/patroni"))).collect();
+        view.change(|v| v.global.failsafe_mode = true).cluster_with(|c| c.failsafe = Some(map))
+    };
+    for (rows, absent, keeps) in
+        [(&[("b", "async", 1000)][..], 89, true), (&[("b", "async", 1000)], 90, false), (&[], 0, false)]
+    {
+        let view = map(streams(view().primary().leader("a"), rows), &["a", "b"]).change(|v| {
+            v.memory.failsafe.absent_since.insert("b".to_owned(), v.now - secs(absent));
+        });
+        assert_eq!(!says(view, world(), STAYS).all().any(|c| matches!(c, Command::WriteFailsafe(_))), keeps);
+    }
+    let outside = || map(view().member("c", 1000), &["b"]).change(|v| v.memory.failsafe.promised_until = Some(v.now));
+    says(outside(), world(), NOT_FIRST);
+    does(outside().failover(None, Some("a")), world(), WON, Some(JobKind::Promote));
+    let primary = PeerStatus { in_recovery: Some(false), ..peer("b", 1000) };
+    says(outside().failover(None, Some("a")), world().peer(primary), NOT_FIRST);
+}
+
+#[test]
+fn among_equals_the_member_that_has_replayed_most_leads() {
+    let delayed = || cluster().change(|v| v.status.as_mut().unwrap().replay_lsn = Some(Lsn(500)));
+    assert!(says(delayed(), world().peer(peer("b", 1000)), NOT_FIRST).logged("has replayed more"));
+    let preferred = delayed().tagged(serde_json::json!({"failover_priority": 2}));
+    does(preferred, world().peer(peer("b", 1000)), WON, Some(JobKind::Promote));
+}
+
+#[test]
+fn a_standby_that_has_fetched_an_abandoned_timeline_is_restarted_once() {
+    let view = published(cluster(), 1000).leader("b").member_with("b", |m| m.data.timeline = Some(Timeline(3)));
+    let view = view.change(|v| v.server.facts.newest_timeline = Some(Timeline(3))).cluster_with(|c| {
+        let current = c.timeline_state.current.as_mut().unwrap();
+        (current.timeline, current.highest) = (Timeline(3), Timeline(3));
+    });
+    let file = |history| world().change(|w| w.history = history);
+    assert_eq!(run(&view, &file(Some(History::default()))).job(), None, "a placeholder");
+    let real = file(view.cluster.clone().unwrap().history.as_deref().cloned());
+    let course = run(&view, &real);
+    assert_eq!(course.job().map(Job::kind), Some(JobKind::Follow));
+    assert_eq!(run(&view.change(|v| v.memory = course.finish.memory), &real).job(), None);
+}
