@@ -7,6 +7,8 @@
 mod node;
 #[path = "common/settings.rs"]
 mod test_settings;
+#[path = "postgres_edge/timelines.rs"]
+mod timelines;
 
 use node::{as_postgres, settings};
 use patroni::clock::Clock;

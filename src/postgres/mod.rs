@@ -16,6 +16,7 @@ mod server;
 pub mod slots;
 #[cfg(test)]
 mod test_settings;
+mod timelines;
 
 pub use connection::session::SessionEnd;
 pub use server::Server;
@@ -196,6 +197,14 @@ pub trait PostgresControl {
 
     /// Tells a standby to promote. Its new timeline gets the number `timeline` or a higher one.
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
+
+    /// Whether [`PostgresControl::archive_placeholders`] should run, by the last status. Does no I/O.
+    fn placeholders_due(&self) -> bool {
+        false
+    }
+
+    /// One attempt to archive the empty history files of skipped timeline numbers. Failures are logged.
+    async fn archive_placeholders(&self) {}
 
     /// Runs `pre_promote` (with the environment it gets); an error is a refusal.
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError>;

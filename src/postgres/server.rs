@@ -21,6 +21,8 @@ use super::provision::{archive, bootstrap, create_replica, rewind, single_user};
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
 use super::slots::{copy, reconcile};
+use super::timelines::archiver::PlaceholderArchiver;
+use super::timelines::files::TimelineFiles;
 use super::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
 use crate::clock::Clock;
 use crate::cluster::{
@@ -60,6 +62,8 @@ pub struct Server {
     progress: ProgressBoard,
     disk_room: DiskRoom,
     newest_timeline: NewestTimeline,
+    timeline_files: TimelineFiles,
+    placeholder_archiver: PlaceholderArchiver,
     /// A look at disks and certificates is under way.
     reading_files: Arc<AtomicBool>,
 }
@@ -76,6 +80,8 @@ impl Server {
             configuration: Configuration::new(Rc::clone(&connection), Rc::clone(&control)),
             slots: Slots::new(Rc::clone(&connection), Rc::clone(&recent_slots)),
             status: StatusQuery::new(Rc::clone(&connection), recent_slots),
+            timeline_files: TimelineFiles::new(Rc::clone(&instance), Rc::clone(&control)),
+            placeholder_archiver: PlaceholderArchiver::default(),
             instance,
             connection,
             control,
@@ -135,6 +141,9 @@ impl PostgresControl for Server {
     async fn status(&self) -> Result<NodeStatus, PgError> {
         let result = self.status.status().await;
         self.instance.remember_status(result.as_ref().ok().cloned());
+        if let Some(start) = result.as_ref().ok().and_then(|status| status.timeline_start) {
+            self.timeline_files.store_identity(start);
+        }
         result
     }
 
@@ -189,6 +198,7 @@ impl PostgresControl for Server {
             return Ok(running);
         }
         postmaster::ensure_unused(instance).await?;
+        self.timeline_files.before_start().await;
         let parameters = config_writer::effective(&self.configuration, start).await?.parameters;
         launch::launch(instance, &postgresql_conf(instance), &parameters::command_line(&parameters)).await
     }
@@ -213,16 +223,31 @@ impl PostgresControl for Server {
         local::checkpoint(&self.instance, patience).await.map_err(PgError::from)
     }
 
-    async fn promote(&self, _: Option<Timeline>) -> Result<(), PgError> {
+    async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
+        let placeholders = match timeline {
+            Some(timeline) => self.timeline_files.skip_to(timeline).await,
+            None => Vec::new(),
+        };
         let program =
             Program::of_server(&self.instance, "pg_ctl").args(["promote", "-W", "-D"]).arg(self.instance.data_dir());
-        let finished =
-            uncancelled(|cancel| async move { program.keep_output().within(PROMOTE_TIMEOUT).run(&cancel).await })
-                .await?;
-        if finished.success() {
-            return Ok(());
-        }
-        Err(PgError::Program(format!("pg_ctl promote failed: {}{}", finished.stdout, finished.stderr)))
+        let run = |cancel| async move { program.keep_output().within(PROMOTE_TIMEOUT).run(&cancel).await };
+        let error = match uncancelled(run).await {
+            Ok(finished) if finished.success() => return Ok(()),
+            Ok(finished) => PgError::Program(format!("pg_ctl promote failed: {}{}", finished.stdout, finished.stderr)),
+            // The server may have got the signal, and then the placeholders must stay.
+            Err(error @ PgError::TimedOut(_)) => return Err(error),
+            Err(error) => error,
+        };
+        self.timeline_files.undo_skip(placeholders).await;
+        Err(error)
+    }
+
+    fn placeholders_due(&self) -> bool {
+        self.placeholder_archiver.is_due(&self.instance)
+    }
+
+    async fn archive_placeholders(&self) {
+        uncancelled(|cancel| async move { self.placeholder_archiver.attempt(&self.instance, &cancel).await }).await;
     }
 
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {
@@ -273,14 +298,19 @@ impl PostgresControl for Server {
         cancel: Cancel,
     ) -> Result<(), PgError> {
         directory::settle(&self.instance).await?;
-        create_replica::create_replica(&self.instance, &self.progress, source, basebackup_only, &cancel).await
+        directory::refuse_while_running(&self.instance)?;
+        let former = self.timeline_files.before_copy().await?;
+        create_replica::create_replica(&self.instance, &self.progress, source, basebackup_only, &cancel).await?;
+        self.timeline_files.after_copy(former).await
     }
 
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
+        self.timeline_files.before_start().await;
         rewind::run(&self.instance, &self.control, &self.progress, leader, &cancel).await
     }
 
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
+        self.timeline_files.before_start().await;
         single_user::crash_recovery(&self.configuration, &cancel).await
     }
 

@@ -4,15 +4,12 @@
 use super::node::{Node, append, as_postgres, bin_dir};
 use super::{eventually, sql, standby_of, status_of};
 use patroni::cluster::Readiness;
-use patroni::config::settings::SynchronousMode;
-use patroni::postgres::PostgresControl;
 use patroni::postgres::connection::local;
 use patroni::postgres::connection::options::SessionOptions;
 use patroni::postgres::provision::users;
 use patroni::types::{Lsn, Timeline};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 fn psql(node: &Node, text: &str) -> Child {
@@ -152,13 +149,7 @@ fn two_promotions_at_the_same_position_are_told_apart() {
         let (mut one, other) = (standby_of(&primary).await, standby_of(&primary).await);
         let mut follower = standby_of(&one).await;
         let start = async |node: &Node| status_of(&node.server).await.timeline_start;
-        let set_quorum_mode = |node: &Node| {
-            let mut settings = (*node.server.instance.settings()).clone();
-            settings.global.synchronous_mode = SynchronousMode::Quorum;
-            node.server.configure(Arc::new(settings));
-        };
         for node in [&one, &follower] {
-            set_quorum_mode(node);
             assert_eq!(start(node).await, None, "the first timeline");
         }
         for node in [&one, &other] {
@@ -170,8 +161,6 @@ fn two_promotions_at_the_same_position_are_told_apart() {
         }
         let history = |node: &Node| std::fs::read_to_string(node.data().join("pg_wal/00000002.history")).unwrap();
         assert_eq!(history(&one), history(&other));
-        assert_eq!(start(&other).await, None, "not in quorum mode");
-        set_quorum_mode(&other);
         let (first, second) = (start(&one).await.unwrap(), start(&other).await.unwrap());
         assert_eq!((first.timeline, second.timeline), (Timeline(2), Timeline(2)));
         assert_ne!(first.crc, second.crc);

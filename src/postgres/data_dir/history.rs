@@ -7,15 +7,16 @@ use crate::types::{Lsn, Timeline};
 use jiff::tz::TimeZone;
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use tracing::error;
 
-/// How this timeline came to be; empty when it has no history file. The line of the timeline just before it is completed
+/// How this timeline came to be; empty when it has no history file. The last line, that of its parent, is completed
 /// with the file's time of change and this member's name: it is this member that promoted.
 ///
 /// # Errors
 /// [`PgError::File`] when the file is there and cannot be read.
 pub fn read(instance: &Instance, timeline: Timeline) -> Result<History, PgError> {
-    let path = instance.wal_dir().join(format!("{:08X}.history", timeline.0));
+    let path = instance.wal_dir().join(file_name(timeline));
     let failed = |e: io::Error| PgError::File(format!("Failed to read and parse {}: {e}", path.display()));
     let text = match std::fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(History::default()),
@@ -23,13 +24,62 @@ pub fn read(instance: &Instance, timeline: Timeline) -> Result<History, PgError>
     };
     let meta = std::fs::metadata(&path).map_err(failed)?;
     let mut lines = parse(&text);
-    if let Some(last) = lines.last_mut()
-        && last.timeline.0.checked_add(1) == Some(timeline.0)
-    {
+    if let Some(last) = lines.last_mut() {
         last.timestamp = local_time(meta.mtime(), meta.mtime_nsec());
         last.new_leader = Some(instance.settings().name.clone());
     }
     Ok(History { lines })
+}
+
+/// The name of a timeline's history file.
+#[must_use]
+pub fn file_name(timeline: Timeline) -> String {
+    format!("{:08X}.history", timeline.0)
+}
+
+/// The history files of a WAL directory.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct HistoryFiles {
+    /// Those with content, in ascending order.
+    pub real: Vec<Timeline>,
+    /// The empty ones, in ascending order. They make PostgreSQL skip their numbers.
+    pub placeholders: Vec<Timeline>,
+}
+
+impl HistoryFiles {
+    /// Lists them. A missing directory has none.
+    pub fn list(wal_dir: &Path) -> io::Result<Self> {
+        let mut files = Self::default();
+        let entries = match std::fs::read_dir(wal_dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(files),
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            let Some(timeline) = entry.file_name().to_str().and_then(timeline_of) else { continue };
+            match entry.metadata() {
+                Ok(meta) if meta.len() == 0 => files.placeholders.push(timeline),
+                Ok(_) => files.real.push(timeline),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        files.real.sort_unstable();
+        files.placeholders.sort_unstable();
+        Ok(files)
+    }
+
+    /// The newest timeline with a real history file, or 0.
+    #[must_use]
+    pub fn newest(&self) -> Timeline {
+        self.real.last().copied().unwrap_or_default()
+    }
+}
+
+/// The timeline that this file is the history of.
+fn timeline_of(name: &str) -> Option<Timeline> {
+    let number = name.strip_suffix(".history").filter(|number| number.len() == 8)?;
+    u32::from_str_radix(number, 16).ok().map(Timeline)
 }
 
 /// Lines of timeline, switch point and reason with tabs between; others are no history.
@@ -85,6 +135,8 @@ mod tests {
         assert_eq!(history.lines[1].new_leader.as_deref(), Some("node1"));
         let time = history.lines[1].timestamp.clone().unwrap();
         assert!(time.parse::<jiff::Timestamp>().is_ok(), "{time}");
+        std::fs::rename(&file, file.with_file_name("00000005.history")).unwrap();
+        assert_eq!(read(&instance, Timeline(5)).unwrap(), history, "after skipped numbers");
     }
 
     #[test]

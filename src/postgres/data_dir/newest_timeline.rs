@@ -1,5 +1,6 @@
 //! The newest timeline that a data directory knows of, whether or not a server runs on it.
 
+use super::history::HistoryFiles;
 use crate::cluster::{ControlData, ControlState, DataDir};
 use crate::postgres::instance::Instance;
 use crate::types::Timeline;
@@ -89,24 +90,9 @@ async fn in_wal(wal_dir: PathBuf, reading: &Arc<AtomicBool>) -> io::Result<Timel
     tokio::time::timeout(TIMEOUT, look).await.map_err(|_| io::Error::other("its disk does not answer"))??
 }
 
-/// The newest timeline with a history file, or 0.
+/// The newest timeline with a real history file, or 0.
 fn in_files(wal_dir: &Path) -> io::Result<Timeline> {
-    let entries = match std::fs::read_dir(wal_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Timeline(0)),
-        entries => entries?,
-    };
-    let mut newest = Timeline(0);
-    for entry in entries {
-        let timeline = entry?.file_name().to_str().and_then(of_file);
-        newest = newest.max(timeline.unwrap_or_default());
-    }
-    Ok(newest)
-}
-
-/// The timeline that this file is the history of.
-fn of_file(name: &str) -> Option<Timeline> {
-    let number = name.strip_suffix(".history").filter(|number| number.len() == 8)?;
-    u32::from_str_radix(number, 16).ok().map(Timeline)
+    Ok(HistoryFiles::list(wal_dir)?.newest())
 }
 
 #[cfg(test)]
@@ -144,7 +130,7 @@ mod tests {
         for (file, control, expected) in
             [(2, &primary, 2), (3, &primary, 2), (4, &later, 4), (5, &standby, 5), (6, &standby, 6)]
         {
-            std::fs::write(dir.path().join(format!("pg_wal/{file:08X}.history")), "").unwrap();
+            std::fs::write(dir.path().join(format!("pg_wal/{file:08X}.history")), "x").unwrap();
             assert_eq!(newest.look(&instance, &DataDir::Present(None), Some(control)).await, Some(Timeline(expected)));
         }
     }
@@ -168,8 +154,10 @@ mod tests {
         for name in
             ["0000000A.history", "0000000B.history.tmp", "000000FF0000000000000001", "C.history", "xxxxxxxx.history"]
         {
-            std::fs::write(wal.join(name), "").unwrap();
+            std::fs::write(wal.join(name), "x").unwrap();
         }
+        // A placeholder.
+        std::fs::write(wal.join("0000000D.history"), "").unwrap();
         assert_eq!(
             (seen(None).await, seen(Some(control(3, 4))).await, seen(Some(control(11, 0))).await),
             (Some(10), Some(10), Some(11))

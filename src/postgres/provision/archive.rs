@@ -1,4 +1,4 @@
-//! The user's archive and restore commands, run while the server is stopped (REW-07, REW-08).
+//! The user's archive and restore commands, run by the agent itself (REW-07, REW-08).
 
 use crate::postgres::configuration::guc;
 use crate::postgres::data_dir::controldata::ControlFile;
@@ -86,6 +86,12 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
     Ok(())
 }
 
+/// An archive or restore command for the file `name` at `path`, which is relative to the data directory.
+#[must_use]
+pub fn command_for(instance: &Instance, command: &str, path: &Path, name: &str) -> Program {
+    Program::shell(instance, &in_data_dir(instance, &expand_path(command, path, name)))
+}
+
 fn in_data_dir(instance: &Instance, line: &str) -> String {
     let dir = instance.data_dir();
     match shlex::try_quote(&dir.to_string_lossy()) {
@@ -131,13 +137,17 @@ pub async fn restore_segment(
 /// Replaces `%p`, `%f`, `%r` and `%%` as PostgreSQL does. `%r` (the oldest segment still needed) is not known here: the
 /// first of all segments keeps everything.
 fn expand(command: &str, wal_dir: &Path, segment: &str) -> String {
+    expand_path(command, &wal_dir.join(segment), segment)
+}
+
+fn expand_path(command: &str, path: &Path, name: &str) -> String {
     let mut line = String::with_capacity(command.len());
     let mut rest = command.chars().peekable();
     while let Some(c) = rest.next() {
         let follows = if c == '%' { rest.peek().copied() } else { None };
         match follows {
-            Some('p') => line.push_str(&wal_dir.join(segment).to_string_lossy()),
-            Some('f') => line.push_str(segment),
+            Some('p') => line.push_str(&path.to_string_lossy()),
+            Some('f') => line.push_str(name),
             Some('r') => line.push_str("000000010000000000000001"),
             Some('%') => line.push('%'),
             _ => {

@@ -220,14 +220,14 @@ fn missing(instance: &Instance, finished: &Finished) -> Option<String> {
 }
 
 /// Where missing WAL can be fetched.
-struct Restore {
-    command: Option<String>,
+pub(crate) struct Restore {
+    pub command: Option<String>,
     /// The server's files have it, where pg_rewind reads it by itself.
     is_in_files: bool,
 }
 
 /// By the server's files from 12 on. Those of a primary need not have it: then, and before, it is that of the configuration.
-async fn restore_command(instance: &Instance) -> Restore {
+pub(crate) async fn restore_command(instance: &Instance) -> Restore {
     if instance.any_version().await.at_least(120_000) {
         match guc::offline(instance, "restore_command").await {
             Ok(Some(command)) => return Restore { command: Some(command), is_in_files: true },

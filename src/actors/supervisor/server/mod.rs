@@ -356,6 +356,9 @@ impl Server {
                 self.refresh_pending_restart(Duration::ZERO);
             }
         }
+        if answered {
+            self.archive_placeholders();
+        }
         let changed = {
             let mut inner = self.inner_mut();
             inner.answered = answered;
@@ -366,6 +369,19 @@ impl Server {
         if changed {
             self.moved();
         }
+    }
+
+    /// Archives placeholder history files in the background if that is due. The attempt ends with the postmaster.
+    fn archive_placeholders(self: &Rc<Self>) {
+        let Some(postmaster) = self.postmaster().filter(|_| self.control.placeholders_due()) else { return };
+        let server = Rc::clone(self);
+        actix::spawn(async move {
+            tokio::select! {
+                biased;
+                () = server.control.archive_placeholders() => {}
+                () = server.control.exited(postmaster) => {}
+            }
+        });
     }
 
     /// Forgets why a restart was pending (a start is one).
