@@ -6,8 +6,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod simulation {
+    pub mod availability;
+    pub mod broken_rules;
     pub mod checked_rules;
     pub mod checker;
+    pub mod episodes;
+    pub mod events;
     pub mod faults;
     pub mod faulty_dcs;
     pub mod life;
@@ -17,13 +21,19 @@ mod simulation {
     pub mod model_guard;
     pub mod model_peers;
     pub mod model_postgres;
+    pub mod model_process;
     pub mod model_status;
     pub mod node;
     pub mod operator;
     pub mod outage;
+    pub mod prediction;
     pub mod promise;
+    pub mod published;
+    pub mod replication;
     pub mod server;
+    pub mod service;
     pub mod standby;
+    pub mod stories;
     pub mod successor;
     pub mod trace;
     pub mod wal;
@@ -33,13 +43,16 @@ mod simulation {
 mod test_settings;
 
 use patroni::clock::Clock;
-use patroni::cluster::{Cluster, Keys, NodeStatus, SyncNames};
-use patroni::config::settings::SynchronousMode;
+use patroni::cluster::Keys;
 use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
-use patroni::ha::{Command, Job, Outcome as Asked, Round, View, decide};
+use patroni::ha::{Round, View, decide};
+use simulation::broken_rules::{
+    credulous, deaf, disorderly, forgetful, frugal, hasty, newborn, obstinate, timid, unheeding, unprepared, usurping,
+};
 use simulation::checked_rules::{check, checked};
 use simulation::life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
+use simulation::stories::Story;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,6 +88,8 @@ fn options(seed: u64, length: Duration) -> Options {
         synchronous: seed % 2 == 1,
         returns_only: false,
         short_leases: false,
+        wipes: seed % 5 == 4,
+        story: None,
     }
 }
 
@@ -84,7 +99,6 @@ struct Totals {
     commits: u64,
     promotions: u64,
     switchovers: u64,
-    reinitialised_by_hand: u64,
     turns: u64,
     fenced: u64,
     guarded: u64,
@@ -97,7 +111,6 @@ impl Totals {
         self.commits += outcome.commits;
         self.promotions += outcome.promotions;
         self.switchovers += outcome.switchovers;
-        self.reinitialised_by_hand += outcome.twins;
         self.turns += outcome.turns;
         self.fenced += outcome.fenced;
         self.guarded += outcome.guarded;
@@ -228,6 +241,35 @@ fn a_seed_tells_the_same_story_twice() {
     assert_eq!(life(failsafe(7, hour)), life(failsafe(7, hour)));
 }
 
+/// Plays a story with a few seeds, or with `PATRONI_SIM_SEED`.
+fn play(story: Story) {
+    for seed in number("PATRONI_SIM_SEED").map_or(0..3, |seed| seed..seed + 1) {
+        let story = Some(story);
+        let outcome = life(Options { story, synchronous: true, wipes: false, ..options(seed, Duration::ZERO) });
+        assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+    }
+}
+
+#[test]
+fn story_an_unpublished_promotion_leaves_no_twin_that_confirms_commits() {
+    play(Story::UnpublishedPromotion);
+}
+
+#[test]
+fn story_a_switchover_that_is_not_due_does_not_choose_the_leader() {
+    play(Story::ScheduledSwitchover);
+}
+
+#[test]
+fn story_a_restarted_primary_keeps_its_sync_standby() {
+    play(Story::PrimaryRestart);
+}
+
+#[test]
+fn story_a_restored_sync_standby_does_not_lead_without_commits_that_another_member_has() {
+    play(Story::RestoredStandby);
+}
+
 /// Runs lives that are broken on purpose until the checker has said what it should.
 fn caught(text: &str, broken: impl Fn(u64) -> Options) {
     let mut seen = Vec::new();
@@ -247,18 +289,6 @@ fn the_checker_sees_a_store_that_gives_the_leader_key_twice() {
     caught("the leader key is held by", broken);
 }
 
-/// Rules that do nothing while the store is silent: the old primary outlives its lease.
-fn deaf(view: &View) -> Round {
-    let mut round = decide(view);
-    if view.cluster.is_err() {
-        match &mut round {
-            Round::Need { commands, .. } => commands.retain(|c| !matches!(c, Command::StartJob(_))),
-            Round::Done(finish) => finish.commands.clear(),
-        }
-    }
-    round
-}
-
 #[test]
 fn the_checker_sees_a_primary_that_outlives_its_lease() {
     caught("without a lease for too long", |seed| Options {
@@ -266,18 +296,6 @@ fn the_checker_sees_a_primary_that_outlives_its_lease() {
         fence: false,
         ..options(seed, Duration::from_secs(3600))
     });
-}
-
-/// Rules that promote before they have the key.
-fn hasty(view: &View) -> Round {
-    match decide(view) {
-        Round::Need { commands, log } if commands.contains(&Command::AcquireLeader) => {
-            let mut commands = commands;
-            commands.push(Command::StartJob(Job::Promote { wait: Duration::from_secs(10), timeline: None }));
-            Round::Need { commands, log }
-        }
-        round => round,
-    }
 }
 
 #[test]
@@ -291,27 +309,6 @@ fn the_checker_sees_a_promotion_without_the_key() {
 #[test]
 fn the_checker_sees_a_round_that_breaks_an_invariant() {
     caught("INV-2", |seed| Options { decide: |view| check(hasty, view), ..options(seed, Duration::from_secs(1800)) });
-}
-
-/// Rules that take every answer to their calls for a yes.
-fn obstinate(view: &View) -> Round {
-    let mut view = view.clone();
-    for (_, outcome) in &mut view.done {
-        if let patroni::ha::Outcome::Failsafe { answers, .. } = outcome {
-            answers.iter_mut().for_each(|answer| answer.accepted = true);
-        }
-    }
-    decide(&view)
-}
-
-/// Rules that do not heed the section while nobody leads: the winner of the race is promoted.
-fn usurping(view: &View) -> Round {
-    let mut view = view.clone();
-    let unlocked = |c: &Arc<Cluster>| c.leader_name().is_none() && c.system_id().is_some();
-    if view.cluster.as_ref().is_ok_and(unlocked) {
-        view.global.standby_cluster = None;
-    }
-    decide(&view)
 }
 
 // rows: FSM-03
@@ -330,24 +327,10 @@ fn the_checker_sees_a_standby_that_breaks_its_promise() {
     caught("was left in the lead", |seed| Options { forgets: true, ..failsafe(seed, Duration::from_secs(3600)) });
 }
 
-/// Rules that do not count with what an earlier process has promised.
-fn newborn(view: &View) -> Round {
-    let mut view = view.clone();
-    view.memory.failsafe.promised_until = Some(view.now);
-    decide(&view)
-}
-
 // rows: FSM-08
 #[test]
 fn the_checker_sees_a_new_process_that_breaks_the_promise_of_an_earlier_one() {
     caught("was left in the lead", |seed| Options { decide: newborn, ..failsafe(seed, Duration::from_secs(7200)) });
-}
-
-/// Rules that ask nobody.
-fn timid(view: &View) -> Round {
-    let mut view = view.clone();
-    view.memory.failsafe.members = None;
-    decide(&view)
 }
 
 // rows: HA-13, FSM-03
@@ -372,32 +355,9 @@ fn synchronous(decide: fn(&View) -> Round) -> impl Fn(u64) -> Options {
 
 const LOST: &str = "acknowledged commits are lost";
 
-/// The view, with changes in the cluster as the store has it while nobody leads.
-fn unled(view: &View, change: impl Fn(&mut View)) -> View {
-    let mut view = view.clone();
-    if view.cluster.as_ref().is_ok_and(|c| c.leader.is_none()) {
-        change(&mut view);
-    }
-    view
-}
-
-/// Rules that forget in the race that a synchronous mode is on: whoever is there takes over.
-fn forgetful(view: &View) -> Round {
-    decide(&unled(view, |v| v.global.synchronous_mode = SynchronousMode::Off))
-}
-
 #[test]
 fn the_checker_sees_a_leader_that_lacks_acknowledged_commits() {
     caught(LOST, synchronous(forgetful));
-}
-
-/// Rules that win a race without the votes of others.
-fn frugal(view: &View) -> Round {
-    decide(&unled(view, |v| {
-        if let Ok(cluster) = &mut v.cluster {
-            Arc::make_mut(cluster).sync.quorum = 0;
-        }
-    }))
 }
 
 #[test]
@@ -405,59 +365,9 @@ fn the_checker_sees_a_leader_that_was_not_voted_for() {
     caught(LOST, synchronous(frugal));
 }
 
-/// Rules that take every standby that is connected for one that has everything.
-fn credulous(view: &View) -> Round {
-    let mut view = view.clone();
-    let reports = view.done.iter_mut().filter_map(|(_, outcome)| match outcome {
-        Asked::Status(status) => Some(&mut **status),
-        _ => None,
-    });
-    for status in view.status.iter_mut().chain(reports) {
-        let quorum = status.synchronous_standby_names.starts_with("ANY");
-        for standby in &mut status.replication {
-            standby.flush_lsn = Some(status.write_lsn);
-            standby.sync_state = if quorum { "quorum" } else { "sync" }.to_owned();
-        }
-    }
-    decide(&view)
-}
-
 #[test]
 fn the_checker_sees_a_standby_in_the_key_that_has_not_confirmed() {
     caught(LOST, synchronous(credulous));
-}
-
-/// Rules some of whose questions are never sent, and are taken for answered.
-fn pretending(view: &View, pretend: impl Fn(&View, &Command) -> Option<Asked>) -> Round {
-    let mut real = view.done.iter().cloned();
-    let mut seen = View { done: Vec::new(), ..view.clone() };
-    loop {
-        let round = decide(&seen);
-        let Round::Need { commands, .. } = &round else { return round };
-        if let [command] = commands.as_slice()
-            && let Some(outcome) = pretend(view, command)
-        {
-            seen.done.push((command.clone(), outcome));
-            continue;
-        }
-        let answered: Vec<_> = real.by_ref().take(commands.len()).collect();
-        if answered.is_empty() {
-            return round;
-        }
-        seen.done.extend(answered);
-    }
-}
-
-/// Rules that do not take a standby out of the key before the server ceases to wait for it.
-fn disorderly(view: &View) -> Round {
-    pretending(view, |view, command| match (command, &view.cluster) {
-        (Command::WriteSync(state), Ok(cluster)) => {
-            let leads = cluster.sync.leader == state.leader && state.quorum == cluster.sync.quorum;
-            let smaller = state.sync_standby.len() < cluster.sync.sync_standby.len();
-            cluster.sync.revision.filter(|_| leads && smaller).map(Asked::Written)
-        }
-        _ => None,
-    })
 }
 
 #[test]
@@ -465,39 +375,9 @@ fn the_checker_sees_a_standby_in_the_key_that_is_not_waited_for() {
     caught(LOST, synchronous(disorderly));
 }
 
-/// Rules that have no commits wait as long as the key is that of the leader before.
-fn unprepared(view: &View) -> Round {
-    let own = |view: &View| view.cluster.as_ref().is_ok_and(|c| c.sync.leader.as_deref() == Some(&*view.me.name));
-    pretending(view, |view, command| match (command, &view.status) {
-        (Command::SetSyncNames(SyncNames::Own(text)), Some(status)) if !own(view) => {
-            let status = NodeStatus { synchronous_standby_names: text.clone(), ..status.clone() };
-            Some(Asked::Status(Box::new(status)))
-        }
-        _ => None,
-    })
-}
-
 #[test]
 fn the_checker_sees_a_new_primary_that_does_not_wait() {
     caught(LOST, synchronous(unprepared));
-}
-
-/// Rules that believe neither a disk nor the `sync` key when a primary finds no leader.
-fn unheeding(view: &View) -> Round {
-    let mut view = unled(view, |v| {
-        let primary = v.status.as_ref().is_some_and(|status| !status.in_recovery);
-        if let Ok(cluster) = &mut v.cluster
-            && primary
-        {
-            Arc::make_mut(cluster).sync.leader = Some(v.me.name.clone());
-        }
-    });
-    for (_, outcome) in &mut view.done {
-        if let Asked::Peers(peers) = outcome {
-            peers.iter_mut().for_each(|peer| (peer.answered, peer.newest_timeline) = (peer.reachable, None));
-        }
-    }
-    decide(&view)
 }
 
 // rows: RACE-03

@@ -1,7 +1,5 @@
 //! The invariants, looked at after every step of the world.
 
-use super::server::Data;
-use super::wal::Position;
 use super::world::{Inner, World};
 use patroni::types::Mono;
 use std::time::Duration;
@@ -25,6 +23,8 @@ pub fn check(world: &World) {
     check_primaries(&mut inner, now);
     check_split(&mut inner, now);
     inner.check_standby(now);
+    inner.check_takeover(now);
+    inner.check_readers(now);
     for node in 0..inner.nodes.len() {
         check_unleased(&mut inner, node, now);
         check_cycles(&mut inner, node, now);
@@ -36,7 +36,7 @@ pub fn check_leases(inner: &mut Inner, now: Mono) {
     let holders: Vec<String> =
         (0..inner.nodes.len()).filter(|n| inner.has_lease(*n, now)).map(|n| inner.name(n)).collect();
     if holders.len() > 1 {
-        once(inner, now, format!("the leader key is held by {}", holders.join(" and ")));
+        inner.violate_once(now, format!("the leader key is held by {}", holders.join(" and ")));
     }
 }
 
@@ -47,7 +47,7 @@ pub fn check_promises(inner: &mut Inner, now: Mono) {
     let holder = (0..inner.nodes.len()).find(|n| *n != primary && inner.has_lease(*n, now));
     if let Some(holder) = holder {
         let text = format!("{} holds the key while {} was left in the lead", inner.name(holder), inner.name(primary));
-        once(inner, now, text);
+        inner.violate_once(now, text);
     }
 }
 
@@ -55,12 +55,13 @@ pub fn check_promises(inner: &mut Inner, now: Mono) {
 fn check_outage(inner: &mut Inner, now: Mono) {
     if let Some(primary) = inner.failsafe.must_stay.filter(|n| !inner.nodes[*n].server.writable(now)) {
         let text = format!("{} stepped down although all members were reached", inner.name(primary));
-        once(inner, now, text);
+        inner.violate_once(now, text);
         inner.failsafe.must_stay = None;
     }
 }
 
-/// INV-1: never two writable primaries under a valid lease each, by the store's account or by the agents' own.
+/// INV-1: never two writable primaries under a valid lease each, by the store's account or by the agents' own. A lease that
+/// was wiped with the DCS is not valid.
 fn check_primaries(inner: &mut Inner, now: Mono) {
     let believes = |inner: &Inner, n: usize| {
         let snapshot = inner.nodes[n].snapshot.as_ref().filter(|_| inner.nodes[n].agent);
@@ -68,23 +69,26 @@ fn check_primaries(inner: &mut Inner, now: Mono) {
     };
     let primaries: Vec<String> = (0..inner.nodes.len())
         .filter(|n| inner.nodes[*n].server.writable(now) && (inner.has_lease(*n, now) || believes(inner, *n)))
+        .filter(|n| inner.has_lease(*n, now) || !inner.has_wiped_lease(*n, now))
         .map(|n| inner.name(n))
         .collect();
     if primaries.len() > 1 {
-        once(inner, now, format!("two writable primaries under a lease: {}", primaries.join(" and ")));
+        inner.violate_once(now, format!("two writable primaries under a lease: {}", primaries.join(" and ")));
     }
 }
 
-/// With guards never two servers that accept writes, whatever became of their agents; but for what was done in pause.
+/// With guards never two servers that accept writes, whatever became of their agents; but for what was done in pause,
+/// and until a lease that was wiped with the DCS would have expired.
 fn check_split(inner: &mut Inner, now: Mono) {
     let was_paused = inner.resumed_at.is_some_and(|at| now.since(at) < AFTER_PAUSE);
-    if !inner.guards || inner.paused_since.is_some() || was_paused {
+    let wiped = (0..inner.members()).any(|n| inner.has_wiped_lease(n, now));
+    if !inner.guards || inner.paused_since.is_some() || was_paused || wiped {
         return;
     }
     let writable: Vec<String> =
         (0..inner.members()).filter(|n| inner.nodes[*n].server.writable(now)).map(|n| inner.name(n)).collect();
     if writable.len() > 1 {
-        once(inner, now, format!("two servers accept writes: {}", writable.join(" and ")));
+        inner.violate_once(now, format!("two servers accept writes: {}", writable.join(" and ")));
     }
 }
 
@@ -96,7 +100,7 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     let bootstrap = it.server.data.as_ref().is_some_and(|d| inner.wal.timeline(d.end.branch).0 == 1)
         && inner.promotions == 0
         && inner.nodes.iter().all(|n| n.lease.is_none());
-    if !it.server.writable(now) || inner.has_lease(node, now) || inner.is_promised(node, now) || alone || bootstrap {
+    if !it.server.writable(now) || inner.may_lead(node, now) || inner.is_promised(node, now) || alone || bootstrap {
         inner.nodes[node].unleased_since = None;
         return;
     }
@@ -105,7 +109,7 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     let since = since.max(inner.nodes[node].agent_since + Duration::from_secs(30));
     if now.since(since) > UNLEASED_BOUND {
         let name = inner.name(node);
-        once(inner, now, format!("{name} is a writable primary without a lease for too long"));
+        inner.violate_once(now, format!("{name} is a writable primary without a lease for too long"));
         inner.nodes[node].unleased_since = None;
     }
 }
@@ -113,17 +117,11 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
 /// Every agent that lives begins cycles.
 fn check_cycles(inner: &mut Inner, node: usize, now: Mono) {
     let it = &inner.nodes[node];
-    let started = it.snapshot.as_ref().filter(|_| it.agent).map(|s| s.borrow().cycle_started);
+    let started =
+        it.snapshot.as_ref().filter(|_| it.agent).map(|s| s.borrow().cycle_started.max(it.availability.stalled));
     if started.is_some_and(|at| now.since(at) > CYCLE_BOUND) {
         let name = inner.name(node);
-        once(inner, now, format!("{name} has begun no cycle for {} s", CYCLE_BOUND.as_secs()));
-    }
-}
-
-/// One report of a kind is enough.
-fn once(inner: &mut Inner, now: Mono, text: String) {
-    if !inner.violations.contains(&text) {
-        inner.violate(now, text);
+        inner.violate_once(now, format!("{name} has begun no cycle for {} s", CYCLE_BOUND.as_secs()));
     }
 }
 
@@ -150,40 +148,4 @@ pub fn whole(world: &World) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// Standbys that can never stream from the leader and cannot know it: both began a timeline of the same number, one of them
-/// unseen by the other. PostgreSQL numbers timelines by what it has seen, and Patroni's rules compare numbers; an operator
-/// has to reinitialise such a member. Where the leader has gone on to another timeline, that is so only when both began the
-/// twins at the very same point, so that the history files are equal. The operator is also needed for a standby that has left its twin
-/// without a checkpoint: pg_rewind takes it to be on the leader's timeline.
-pub fn twins(world: &World) -> Vec<usize> {
-    let now = world.now();
-    let inner = world.lock();
-    let nodes = 0..inner.nodes.len();
-    let leads = |n: &usize| inner.nodes[*n].server.writable(now) && inner.has_lease(*n, now);
-    let Some(leader) = nodes.clone().find(leads) else { return Vec::new() };
-    let Some(end) = inner.nodes[leader].server.end() else { return Vec::new() };
-    let twin = |n: &usize| {
-        let server = &inner.nodes[*n].server;
-        let settled = inner.nodes[*n].agent && server.ready(now);
-        let theirs = inner.wal.timeline(end.branch);
-        let is_unrewindable = |d: &Data| d.checkpoint_timeline == theirs && inner.wal.timeline(d.end.branch) > theirs;
-        settled && server.data.as_ref().is_some_and(|d| are_twins(&inner, end, d.end) || is_unrewindable(d))
-    };
-    nodes.filter(|n| *n != leader).filter(twin).collect()
-}
-
-fn are_twins(inner: &Inner, leader: Position, mine: Position) -> bool {
-    let number = inner.wal.timeline(mine.branch);
-    if inner.wal.contains(leader, mine) || number > inner.wal.timeline(leader.branch) {
-        return false;
-    }
-    if number == inner.wal.timeline(leader.branch) {
-        return true;
-    }
-    let history = inner.wal.history(leader.branch);
-    let left = history.iter().find(|(timeline, _)| *timeline == number);
-    let before = history.iter().filter(|(timeline, _)| *timeline < number);
-    left.is_some_and(|(_, at)| mine.lsn <= *at) && before.eq(&inner.wal.history(mine.branch))
 }

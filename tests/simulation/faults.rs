@@ -1,7 +1,8 @@
 //! What befalls a cluster: drawn from the seed, begun, and undone.
 
 use super::life::Cluster;
-use super::world::StoreFault;
+use super::world::{Inner, StoreFault};
+use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
 /// One kind of harm, with those it befalls.
@@ -35,8 +36,20 @@ pub enum Fault {
     PostgresFrozen(usize),
     /// Files hang.
     DiskDead(usize),
-    /// Replication to a member stands still.
+    /// A member cannot open a replication connection.
     Lagging(usize),
+    /// A member's replication connection stays open, but no WAL arrives.
+    StreamStalled(usize),
+    /// The agent's actors are suspended while PostgreSQL runs.
+    AgentStalled(usize),
+    /// POST /restart.
+    Restarted(usize),
+    /// A standby's machine is switched off and returns from a snapshot.
+    Restored(usize),
+    /// A standby outside the cluster connects to the leader under this member's name.
+    ForeignStandby(usize),
+    /// The primary writes this many bytes of WAL at once.
+    BulkLoad(u64),
 }
 
 impl Fault {
@@ -46,7 +59,7 @@ impl Fault {
         // Harm to the primary is what matters most.
         let one = primary.filter(|_| rng.bool()).unwrap_or(any);
         let other = (one + rng.usize(1..nodes)) % nodes;
-        match rng.u32(0..16) {
+        match rng.u32(0..22) {
             0 | 1 => Self::AgentKilled(one),
             2 => Self::AgentStopped(one),
             3 => Self::PostgresKilled(one),
@@ -61,7 +74,13 @@ impl Fault {
             12 => Self::PeersSlow,
             13 => Self::PostgresFrozen(one),
             14 => Self::DiskDead(one),
-            _ => Self::Lagging(any),
+            15 => Self::Lagging(any),
+            16 => Self::StreamStalled(any),
+            17 => Self::AgentStalled(one),
+            18 => Self::Restarted(one),
+            19 => Self::Restored(other),
+            20 => Self::ForeignStandby(other),
+            _ => Self::BulkLoad(rng.u64(2..=6) << 20),
         }
     }
 
@@ -76,16 +95,20 @@ impl Fault {
             Self::PostgresKilled(node) => {
                 world.lock().end_process(node, now, "kill -9");
             }
-            Self::NodeLost(node) | Self::DiskReplaced(node) => {
-                cluster.kill_agent(node);
-                let mut inner = world.lock();
-                inner.end_process(node, now, "power lost");
-                inner.nodes[node].guard = None;
-                inner.nodes[node].off = true;
-                if matches!(self, Self::DiskReplaced(_)) {
-                    inner.nodes[node].server.data = None;
-                }
+            Self::NodeLost(node) => cluster.power_off(node),
+            Self::DiskReplaced(node) => {
+                cluster.power_off(node);
+                world.lock().nodes[node].server.data = None;
             }
+            Self::Restored(node) => {
+                cluster.power_off(node);
+                world.lock().restore(node, now);
+            }
+            Self::StreamStalled(node) => world.lock().nodes[node].server.stream_stalled = true,
+            Self::AgentStalled(node) => cluster.stall_agent(node, true),
+            Self::Restarted(node) => cluster.restart_server(node),
+            Self::ForeignStandby(node) => world.lock().connect_foreign(node, now),
+            Self::BulkLoad(bytes) => world.lock().load_in_bulk(bytes, now),
             Self::StoreCut(node) => world.lock().nodes[node].store.cut = true,
             Self::StoreDown => world.lock().nodes.iter_mut().for_each(|n| n.store.cut = true),
             Self::AnswersLost(node, n) => world.lock().nodes[node].store.lose_one_in = Some(n),
@@ -118,11 +141,14 @@ impl Fault {
                 cluster.kill_agent(node);
                 cluster.start_agent(node);
             }
-            Self::NodeLost(node) | Self::DiskReplaced(node) => {
+            Self::NodeLost(node) | Self::DiskReplaced(node) | Self::Restored(node) => {
                 world.lock().nodes[node].off = false;
                 cluster.start_agent(node);
             }
-            Self::PostgresKilled(_) => {}
+            Self::PostgresKilled(_) | Self::Restarted(_) | Self::BulkLoad(_) => {}
+            Self::StreamStalled(node) => world.lock().nodes[node].server.stream_stalled = false,
+            Self::AgentStalled(node) => cluster.stall_agent(node, false),
+            Self::ForeignStandby(_) => world.lock().foreign = None,
             Self::StoreCut(_) | Self::StoreDown | Self::AnswersLost(..) | Self::StoreSlow(_) => {
                 world.lock().nodes.iter_mut().for_each(|n| n.store = StoreFault::default());
             }
@@ -138,5 +164,35 @@ impl Fault {
             Self::Lagging(node) => world.lock().nodes[node].server.lagging = false,
         }
         world.changed.notify_waiters();
+    }
+}
+
+impl Inner {
+    /// Takes a snapshot of each standby's data directory.
+    pub fn take_images(&mut self, now: Mono) {
+        for node in self.nodes.iter_mut().filter(|node| node.server.is_standby(now)) {
+            node.image.clone_from(&node.server.data);
+        }
+    }
+
+    /// Whether the member is a standby without the leader key, of which there is a snapshot.
+    pub fn can_restore(&self, node: usize, now: Mono) -> bool {
+        let it = &self.nodes[node];
+        it.image.is_some() && it.server.is_standby(now) && !self.may_lead(node, now)
+    }
+
+    fn restore(&mut self, node: usize, now: Mono) {
+        let image = self.nodes[node].image.clone().unwrap();
+        self.log(now, format!("{} is restored to {}", self.name(node), self.wal.show(image.end)));
+        self.nodes[node].server.data = Some(image);
+        self.promise.restored = true;
+    }
+
+    fn load_in_bulk(&mut self, bytes: u64, now: Mono) {
+        let primaries = self.nodes.iter_mut().filter(|node| node.server.writable(now));
+        for data in primaries.filter_map(|node| node.server.data.as_mut()) {
+            data.end.lsn = Lsn(data.end.lsn.0 + bytes);
+            data.replayed = data.end.lsn;
+        }
     }
 }

@@ -1,11 +1,11 @@
 //! The store as one node reaches it: unreachable, slow, or with answers lost after the request was carried out.
 
-use super::world::World;
+use super::world::{Inner, World};
 use async_trait::async_trait;
 use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
 use patroni::config::Store;
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease};
-use patroni::types::{SystemId, Wall};
+use patroni::types::{Mono, SystemId, Wall};
 use serde_json::{Map, Value};
 use std::future::Future;
 use std::sync::Arc;
@@ -92,6 +92,7 @@ impl FaultyDcs {
                 if !world.has_lease(self.node, now) {
                     let name = world.name(self.node);
                     world.log(now, format!("{name} got the leader key"));
+                    world.nodes[self.node].acquired = now;
                 }
                 world.nodes[self.node].lease = Some(lease.until);
                 super::checker::check_leases(&mut world, now);
@@ -103,6 +104,17 @@ impl FaultyDcs {
 }
 
 fn nothing<T>(_: &FaultyDcs, _: &Result<T, DcsError>) {}
+
+/// Tells the checker of a write that the DCS has applied.
+fn on_success<T>(
+    note: impl FnOnce(&mut Inner, usize, Mono) + Send,
+) -> impl FnOnce(&FaultyDcs, &Result<T, DcsError>) + Send {
+    |dcs, result| {
+        if result.is_ok() {
+            note(&mut dcs.world.lock(), dcs.node, dcs.world.now());
+        }
+    }
+}
 
 #[async_trait]
 impl Dcs for FaultyDcs {
@@ -178,23 +190,31 @@ impl Dcs for FaultyDcs {
     }
 
     async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.write_status(status, budget), nothing).await
+        self.send(
+            budget,
+            self.inner.write_status(status, budget),
+            on_success(|world, node, _| world.note_status(node, status)),
+        )
+        .await
     }
 
     async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.write_history(history, budget), nothing).await
+        self.send(budget, self.inner.write_history(history, budget), on_success(Inner::note_timeline)).await
     }
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
-        self.send(budget, self.inner.write_sync(state, budget), nothing).await
+        let written = on_success(|world, node, now| world.note_sync(node, state, now));
+        self.send(budget, self.inner.write_sync(state, budget), written).await
     }
 
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
-        self.send(budget, self.inner.write_timeline(state, budget), nothing).await
+        let written = on_success(|world, node, now| world.note_timeline_key(node, state, now));
+        self.send(budget, self.inner.write_timeline(state, budget), written).await
     }
 
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.delete_sync(expect, budget), nothing).await
+        let deleted = on_success(|world, node, now| world.note_sync(node, &SyncState::default(), now));
+        self.send(budget, self.inner.delete_sync(expect, budget), deleted).await
     }
 
     async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError> {

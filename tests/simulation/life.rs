@@ -2,16 +2,16 @@
 //! whole again.
 
 use super::checked_rules::take_violations;
-use super::checker::{check, twins};
-use super::faults::Fault;
+use super::checker::check;
 use super::faulty_dcs::FaultyDcs;
 use super::model_config::{NO_SYNC, SyncWish};
 use super::node::{Agent, Build};
 use super::operator::CATCH_UP;
 use super::standby::REMOTE;
+use super::stories::Story;
 use super::world::World;
 use patroni::clock::Clock;
-use patroni::dcs::{Dcs, DcsError, FailoverRequest};
+use patroni::dcs::{Dcs, DcsError};
 use patroni::ha::{Round, View};
 use patroni::types::Wall;
 use std::cell::{Cell, RefCell};
@@ -26,8 +26,6 @@ pub(super) const STEP: Duration = Duration::from_millis(200);
 pub(super) const HEAL_BOUND: Duration = Duration::from_secs(3 * 10 + 30);
 /// The first bootstrap with two copies.
 const BOOTSTRAP_BOUND: Duration = Duration::from_secs(120);
-/// After this a member that cannot stream is looked at by the operator.
-const TWIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub const BUDGET: Duration = Duration::from_secs(5);
 
 /// Makes a client of one store: for a member, or for the operator (`None`).
@@ -54,6 +52,10 @@ pub struct Options {
     pub returns_only: bool,
     /// Short leases come and go.
     pub short_leases: bool,
+    /// The DCS is wiped at times, and members replace data directories that pg_rewind cannot repair.
+    pub wipes: bool,
+    /// A fixed sequence of events instead of random episodes.
+    pub story: Option<Story>,
 }
 
 /// Whether members have guards.
@@ -83,8 +85,6 @@ pub struct Outcome {
     pub commits: u64,
     pub promotions: u64,
     pub switchovers: u64,
-    /// Members that the operator had to reinitialise.
-    pub twins: u64,
     /// How often the cluster became a standby cluster or a primary one.
     pub turns: u64,
     /// How often a fence had to end a server that accepted writes.
@@ -113,7 +113,8 @@ pub struct Cluster {
 pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'static) -> Outcome {
     // Other subjects have lives of their own.
     let synchronous = options.synchronous && options.standby == StandbyLife::Never && !options.failsafe;
-    let options = Options { synchronous, ..options };
+    let wipes = options.wipes && options.standby == StandbyLife::Never && !options.failsafe;
+    let options = Options { synchronous, wipes, ..options };
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _printing =
         std::env::var_os("PATRONI_SIM_LOG").map(|_| tracing::subscriber::set_default(super::trace::Printer));
@@ -163,9 +164,14 @@ impl Cluster {
             self.wait(0, 3000).await;
         }
         self.heal("bootstrap", BOOTSTRAP_BOUND).await;
-        if self.options.synchronous {
-            self.world.lock().promise.slow = true;
-            self.change_sync().await;
+        self.world.lock().promise.slow = self.options.synchronous;
+        if self.options.wipes {
+            self.write_config().await;
+        }
+        match self.options.story {
+            Some(story) => self.play(story).await,
+            None if self.options.synchronous => self.change_sync().await,
+            None => {}
         }
         while self.world.now() < end && self.world.lock().violations.is_empty() {
             self.wait(5_000, 60_000).await;
@@ -184,7 +190,6 @@ impl Cluster {
             commits: world.commits,
             promotions: world.promotions,
             switchovers: world.switchovers,
-            twins: world.twins,
             turns: world.standby.turns,
             fenced: world.fenced,
             guarded: world.guarded,
@@ -213,208 +218,12 @@ impl Cluster {
         }
     }
 
-    async fn episode(&self) {
-        if self.options.returns_only {
-            return self.lose_successor().await;
-        }
-        if self.options.failsafe && self.world.lock().rng.bool() {
-            return self.outage().await;
-        }
-        let synchronous = self.options.synchronous.then(|| self.world.lock().rng.u32(0..6));
-        match synchronous {
-            Some(0) => return self.change_sync().await,
-            Some(1 | 2) => return self.lose_primary_after_standby().await,
-            _ => {}
-        }
-        let turns = self.options.standby != StandbyLife::Never;
-        let kinds = if turns { 14 } else { 12 };
-        let kind = self.world.lock().rng.u32(0..kinds);
-        match kind {
-            10.. if turns => self.turn().await,
-            10.. => self.lose_successor().await,
-            0..=5 => self.harm().await,
-            6..=7 => self.switchover().await,
-            8 => self.harm_in_switchover().await,
-            _ => self.pause().await,
-        }
-    }
-
-    /// One to three faults at once or after each other.
-    async fn harm(&self) {
-        self.world.lock().faults = true;
-        let mut faults = Vec::new();
-        let many = self.world.lock().rng.usize(1..=3);
-        for _ in 0..many {
-            faults.push(self.draw());
-            faults[faults.len() - 1].begin(self);
-            self.wait(0, 15_000).await;
-        }
-        self.wait(1_000, 90_000).await;
-        for fault in &faults {
-            fault.end(self);
-        }
-        self.heal("faults", HEAL_BOUND).await;
-        self.world.lock().faults = false;
-    }
-
-    pub fn draw(&self) -> Fault {
-        let primary = self.leader();
-        let mut world = self.world.lock();
-        let nodes = world.members();
-        loop {
-            let fault = Fault::draw(&mut world.rng, nodes, primary);
-            // The last copy of the data is not thrown away.
-            let spared = match fault {
-                Fault::DiskReplaced(node) => {
-                    let now = self.world.now();
-                    let leads = |n: &usize| world.nodes[*n].server.writable(now) && world.has_lease(*n, now);
-                    let leader = (0..nodes).find(leads);
-                    leader.is_none_or(|l| l == node)
-                }
-                _ => false,
-            };
-            if !spared {
-                return fault;
-            }
-        }
-    }
-
-    /// Waits until the store knows every member again: its key may have run out in an outage.
-    pub(super) async fn members_known(&self) {
-        for _ in 0..150 {
-            if self.operator.load(BUDGET).await.is_ok_and(|c| c.members.len() == self.nodes()) {
-                return;
-            }
-            sleep(STEP).await;
-        }
-        let now = self.world.now();
-        self.world.lock().violate(now, "a member did not come back to the store".to_owned());
-    }
-
-    /// A switchover in a healthy cluster takes place.
-    async fn switchover(&self) {
-        self.members_known().await;
-        self.catch_up().await;
-        // Somebody whose server was frozen may have stepped down since.
-        self.heal("the time before a switchover", HEAL_BOUND).await;
-        let Some(leader) = self.ask_for_switchover().await else { return };
-        let deadline = self.world.now() + HEAL_BOUND;
-        while self.leader().is_none_or(|p| p == leader) && self.world.now() < deadline {
-            sleep(STEP).await;
-        }
-        if self.leader().is_none_or(|p| p == leader) {
-            let now = self.world.now();
-            let mut world = self.world.lock();
-            let name = world.name(leader);
-            world.violate(now, format!("a switchover from {name} in a healthy cluster did not take place"));
-        }
-        self.world.lock().switchovers += 1;
-        self.heal("switchover", HEAL_BOUND).await;
-        self.world.lock().switchover_from = None;
-    }
-
-    /// Asked for as operators do: from the member that the store shows as the leader.
-    async fn ask_for_switchover(&self) -> Option<usize> {
-        let leader = self.leader()?;
-        let name = self.world.lock().name(leader);
-        let shown = self.operator.load(BUDGET).await.ok()?;
-        if shown.leader_name().is_none_or(|n| n.as_str() != name) {
-            return None;
-        }
-        let candidates = self.candidates(leader).await;
-        let request = {
-            let mut world = self.world.lock();
-            let named = world.rng.bool() && !candidates.is_empty();
-            let candidate = named.then(|| candidates[world.rng.usize(0..candidates.len())].clone());
-            world.switchover_from = Some(leader);
-            world.must_have = None;
-            FailoverRequest { leader: Some(name), candidate, scheduled_at: None }
-        };
-        self.world.log(format!("switchover asked for: {request:?}"));
-        if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {
-            self.world.log(format!("the operator failed: {error}"));
-            return None;
-        }
-        Some(leader)
-    }
-
-    async fn harm_in_switchover(&self) {
-        self.world.lock().faults = true;
-        self.ask_for_switchover().await;
-        self.wait(0, 5_000).await;
-        let fault = self.draw();
-        fault.begin(self);
-        self.wait(1_000, 60_000).await;
-        fault.end(self);
-        self.heal("faults in a switchover", HEAL_BOUND).await;
-        let mut world = self.world.lock();
-        world.faults = false;
-        world.switchover_from = None;
-        world.must_have = None;
-    }
-
-    /// In pause nobody is promoted, started or stopped, whatever happens.
-    async fn pause(&self) {
-        self.set_pause(true).await;
-        self.wait(40_000, 60_000).await;
-        let before = self.world.lock().promotions;
-        let node = self.world.lock().rng.usize(0..3);
-        let what = self.world.lock().rng.u32(0..4);
-        let fault = match what {
-            0 => Some(Fault::AgentKilled(node)),
-            1 => Some(Fault::AgentStopped(node)),
-            2 => Some(Fault::PostgresKilled(node)),
-            _ => None,
-        };
-        if let Some(fault) = &fault {
-            fault.begin(self);
-            self.wait(1_000, 120_000).await;
-            fault.end(self);
-        }
-        self.wait(1_000, 60_000).await;
-        let now = self.world.now();
-        if self.world.lock().promotions != before {
-            self.world.lock().violate(now, "somebody was promoted in pause".to_owned());
-        }
-        self.set_pause(false).await;
-        self.heal("pause", HEAL_BOUND).await;
-    }
-
-    async fn set_pause(&self, pause: bool) {
-        let mut data = self.config();
-        if pause {
-            data.insert("pause".to_owned(), true.into());
-        }
-        self.world.log(format!("pause: {pause}"));
-        let now = self.world.now();
-        let result = self.operator.write_config(&data, None, BUDGET).await;
-        let mut world = self.world.lock();
-        if let Err(error) = result {
-            world.violate(now, format!("the operator failed: {error}"));
-        }
-        world.paused = pause;
-        world.paused_since = pause.then_some(now);
-        world.resumed_at = (!pause).then_some(now);
-        world.nodes.iter_mut().for_each(|n| n.agent_since = now);
-    }
-
     /// Waits until the cluster is whole, with every agent that ended by itself started again.
     pub(super) async fn heal(&self, what: &str, bound: Duration) {
         let bound = if self.options.synchronous { bound + CATCH_UP } else { bound };
-        let mut since = self.world.now();
-        let mut asked = Vec::new();
+        let since = self.world.now();
         loop {
             self.restart_ended();
-            // The operator looks after a while, and then everything has its time again.
-            if self.world.now().since(since) > TWIN_TIMEOUT {
-                for node in twins(&self.world) {
-                    if !asked.contains(&node) {
-                        asked.push(node);
-                        self.reinitialise(node);
-                        since = self.world.now();
-                    }
-                }
-            }
             let mut state = self.is_whole();
             if state.is_ok() && self.options.synchronous {
                 state = self.sync_settled().await;
@@ -434,14 +243,9 @@ impl Cluster {
         let mut slowest = self.slowest_heal.borrow_mut();
         *slowest = took.max(*slowest);
         self.settle();
-    }
-
-    fn reinitialise(&self, node: usize) {
-        self.world.log(format!("operator reinitialises {node}: a timeline has two stories"));
-        self.world.lock().twins += 1;
-        if let Some(agent) = &self.agents.borrow()[node] {
-            agent.reinitialise();
-        }
+        let mut world = self.world.lock();
+        world.promise.settle();
+        world.take_images(self.world.now());
     }
 
     pub fn restart_ended(&self) {
@@ -480,7 +284,7 @@ impl Cluster {
     }
 
     pub fn start_agent(&self, node: usize) {
-        if self.agents.borrow()[node].is_some() {
+        if self.agents.borrow()[node].is_some() || self.world.lock().nodes[node].off {
             return;
         }
         let name = self.world.lock().name(node);
@@ -504,8 +308,46 @@ impl Cluster {
             let mut world = self.world.lock();
             let name = world.name(node);
             world.nodes[node].agent = false;
+            world.nodes[node].stalled = false;
             world.nodes[node].snapshot = None;
             world.log(now, format!("{name} agent is gone"));
+        }
+    }
+
+    pub fn stall_agent(&self, node: usize, stalled: bool) {
+        if let Some(agent) = &self.agents.borrow()[node] {
+            agent.stall(stalled);
+            self.world.lock().nodes[node].stalled = stalled;
+        }
+    }
+
+    pub fn restart_server(&self, node: usize) {
+        if let Some(agent) = &self.agents.borrow()[node] {
+            agent.restart_server();
+        }
+    }
+
+    pub fn power_off(&self, node: usize) {
+        self.kill_agent(node);
+        let mut world = self.world.lock();
+        world.end_process(node, self.world.now(), "power lost");
+        world.nodes[node].guard = None;
+        world.nodes[node].off = true;
+    }
+
+    pub fn violate(&self, text: String) {
+        self.world.lock().violate(self.world.now(), text);
+    }
+
+    /// Waits until `find` returns something, for at most `timeout`.
+    pub async fn wait_for<T>(&self, timeout: Duration, find: impl Fn() -> Option<T>) -> Option<T> {
+        let deadline = self.world.now() + timeout;
+        loop {
+            let found = find();
+            if found.is_some() || self.world.now() >= deadline {
+                return found;
+            }
+            sleep(STEP / 2).await;
         }
     }
 

@@ -8,6 +8,11 @@ use patroni::config::{Global, Settings, StandbyCluster};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
+/// `maximum_lag_on_failover`, in every mode.
+pub const MAXIMUM_LAG: u64 = 1024 * 1024;
+/// The setting that repairs twin timelines.
+pub const REMOVE_DIVERGED: &str = "remove_data_directory_on_diverged_timelines";
+
 /// The dynamic configuration of a primary cluster, or of a standby cluster.
 pub fn dynamic_for(standby: bool) -> Map<String, Value> {
     let mut data = dynamic();
@@ -19,7 +24,7 @@ pub fn dynamic_for(standby: bool) -> Map<String, Value> {
 
 fn dynamic() -> Map<String, Value> {
     let value = json!({
-        "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": 1_048_576,
+        "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": MAXIMUM_LAG,
         "postgresql": {"use_pg_rewind": true, "use_slots": true}
     });
     value.as_object().cloned().unwrap()
@@ -48,6 +53,12 @@ pub struct SyncWish {
 
 /// None.
 pub const NO_SYNC: SyncWish = SyncWish { mode: SynchronousMode::Off, strict: false, count: 1 };
+
+impl Default for SyncWish {
+    fn default() -> Self {
+        NO_SYNC
+    }
+}
 
 impl SyncWish {
     pub fn draw(rng: &mut fastrand::Rng) -> Self {
@@ -98,10 +109,11 @@ fn global(data: &Map<String, Value>) -> Global {
         failsafe_mode: data.get("failsafe_mode").and_then(Value::as_bool).unwrap_or(false),
         pause: data.get("pause").and_then(Value::as_bool).unwrap_or(false),
         use_pg_rewind: true,
+        remove_data_directory_on_diverged_timelines: data["postgresql"][REMOVE_DIVERGED] == true,
         standby_cluster: data
             .get("standby_cluster")
             .map(|section| StandbyCluster { host: Some(section["host"].to_string()), ..StandbyCluster::default() }),
-        maximum_lag_on_failover: data.get("maximum_lag_on_failover").and_then(Value::as_u64).unwrap_or(1_048_576),
+        maximum_lag_on_failover: data.get("maximum_lag_on_failover").and_then(Value::as_u64).unwrap_or(MAXIMUM_LAG),
         synchronous_mode: sync.mode,
         synchronous_mode_strict: sync.strict,
         synchronous_node_count: sync.count,

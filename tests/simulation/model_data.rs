@@ -107,6 +107,13 @@ impl ModelPostgres {
             inner.log(now, format!("{name} not rewound: source and target cluster are on the same timeline"));
             return RewindEnd::Done;
         }
+        // pg_rewind finds the point of divergence by comparing numbers and switch points.
+        let twin = inner.wal.ancestor(theirs.end.branch, inner.wal.timeline(mine.end.branch));
+        let same_history = |twin| inner.wal.history(twin) == inner.wal.history(mine.end.branch);
+        if twin.is_some_and(|twin| twin != mine.end.branch && (twin == theirs.end.branch || same_history(twin))) {
+            inner.log(now, format!("{name} not rewound: pg_rewind cannot distinguish the twin timelines"));
+            return RewindEnd::Done;
+        }
         inner.nodes[self.node].server.data = Some(Data {
             replayed: theirs.end.lsn,
             control: ControlState::InArchiveRecovery,

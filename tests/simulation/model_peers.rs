@@ -1,14 +1,14 @@
 //! The members' REST API as other members reach it: GET on the `api_url` and POST /failsafe, over links that may be cut or slow.
 
-use super::world::World;
+use super::world::{Inner, World};
 use async_trait::async_trait;
 use patroni::actors::messages::HearPrimary;
 use patroni::actors::peers::{PeerAnswer, PeerTransport};
-use patroni::api::{Snapshot, Verdict};
-use patroni::cluster::{FailsafeCall, Role};
-use patroni::config::settings::SynchronousMode;
-use patroni::types::Lsn;
-use serde_json::{Value, json};
+use patroni::api::status::status;
+use patroni::api::{Facts, Verdict};
+use patroni::cluster::FailsafeCall;
+use patroni::types::Mono;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -37,7 +37,7 @@ impl PeerTransport for ModelPeers {
             let mut world = self.world.lock();
             let most = if world.slow_peers { 3000 } else { 5 };
             let lost = world.slow_peers && world.rng.u32(0..4) == 0;
-            (lost || !world.linked(self.node, other), world.span(1, most))
+            (lost || !world.linked(self.node, other) || world.nodes[other].stalled, world.span(1, most))
         };
         sleep(delay.min(patience)).await;
         if silent || delay >= patience {
@@ -55,7 +55,7 @@ impl PeerTransport for ModelPeers {
             // The API asks its server with a short patience and answers from memory.
             sleep(Duration::from_millis(500)).await;
         }
-        answer(&self.world, other).map(|value| value.to_string().into_bytes())
+        answer(&self.world, other)
     }
 
     async fn post(&self, url: &str, body: &Value, patience: Duration) -> Result<PeerAnswer, String> {
@@ -121,39 +121,17 @@ async fn deliver(world: &World, caller: usize, node: usize, body: &Value) -> Res
     }
 }
 
-/// What the member says of itself: its server asked now, the rest from its agent's snapshot.
-fn answer(world: &World, node: usize) -> Result<Value, String> {
-    let now = world.now();
-    let inner = world.lock();
+/// What the member's REST API sees at this moment. `None`: its agent does not run.
+pub fn facts(inner: &Inner, node: usize, now: Mono) -> Option<Facts> {
     let it = &inner.nodes[node];
-    let snapshot: Arc<Snapshot> = it.snapshot.as_ref().map(|s| s.borrow().clone()).ok_or("connection refused")?;
-    let state = snapshot.server.state.as_str();
-    let tags = &snapshot.settings.tags;
-    let mut body = json!({"state": state, "tags": tags, "patroni": {"version": "4.1.5", "name": it.name}});
-    if let Some(newest) = snapshot.server.facts.newest_timeline {
-        body["newest_timeline"] = json!(newest);
-    }
-    if it.server.ready(now)
-        && let (Some(data), Some(process)) = (&it.server.data, &it.server.process)
-    {
-        let role = if process.in_recovery { Role::Replica } else { Role::Primary };
-        body["role"] = json!(role.as_str());
-        body["timeline"] = json!(inner.wal.timeline(data.end.branch));
-        if snapshot.settings.global.synchronous_mode == SynchronousMode::Quorum {
-            body["timeline_start"] = json!(inner.wal.start(data.end.branch));
-        }
-        let replays = process.in_recovery && now < process.replayed_at;
-        if replays {
-            body["replays_own_wal"] = json!(true);
-        }
-        body["xlog"] = if process.in_recovery {
-            let received = if replays { Lsn(0) } else { data.end.lsn };
-            json!({"received_location": received, "replayed_location": data.replayed, "paused": false})
-        } else {
-            json!({"location": data.end.lsn})
-        };
-    } else {
-        body["role"] = json!(snapshot.server.role.as_str());
-    }
-    Ok(body)
+    let snapshot = it.snapshot.as_ref().filter(|_| it.agent && !it.stalled)?.borrow().clone();
+    Some(Facts::new(snapshot, inner.status(node, now).map(Arc::new), now))
+}
+
+/// The body of GET /patroni.
+pub fn answer(world: &World, node: usize) -> Result<Vec<u8>, String> {
+    let facts = facts(&world.lock(), node, world.now()).ok_or("connection refused")?;
+    let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
+    let facts = Facts { newest_timeline: facts.newest_on_disk(), timeline_start, ..facts };
+    Ok(serde_json::to_vec(&status(&facts)).unwrap())
 }

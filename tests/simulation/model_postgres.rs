@@ -1,6 +1,6 @@
 //! `PostgresControl` over a model server of the world.
 
-use super::server::{Process, Server, Source, Stopping};
+use super::server::{Server, Source};
 use super::world::World;
 use async_trait::async_trait;
 use patroni::cluster::{
@@ -174,11 +174,14 @@ impl PostgresControl for ModelPostgres {
     }
 
     async fn reload(&self) -> Result<(), PgError> {
+        let now = self.world.now();
         self.server(|s| {
             if let (Some(data), Some(process)) = (&s.data, &mut s.process)
                 && process.in_recovery
+                && process.upstream != data.upstream
             {
                 process.upstream = data.upstream.clone();
+                process.connect_at = now;
             }
         });
         Ok(())
@@ -190,96 +193,11 @@ impl PostgresControl for ModelPostgres {
     }
 
     async fn launch(&self, _: &StartAs) -> Result<Postmaster, PgError> {
-        self.disk().await;
-        let now = self.world.now();
-        let mut inner = self.world.lock();
-        let pid = inner.next_pid();
-        let (start, recovery) = (inner.span(100, 1500), inner.span(300, 5000));
-        let replay = if inner.rng.u32(0..3) == 0 { inner.span(100, 8000) } else { Duration::ZERO };
-        let left = if replay.is_zero() { 0 } else { inner.rng.u64(0..300) * 1024 };
-        let name = inner.name(self.node);
-        let leased = inner.has_lease(self.node, now);
-        let paused = inner.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40));
-        let server = &mut inner.nodes[self.node].server;
-        if server.process.is_some() {
-            return Err(PgError::Program("lock file \"postmaster.pid\" already exists".to_owned()));
-        }
-        let Some(data) = &mut server.data else { return Err(PgError::File("no data directory".to_owned())) };
-        let standby = data.standby_signal;
-        let crashed = matches!(data.control, ControlState::InProduction | ControlState::ShuttingDown);
-        let was_standby = matches!(data.control, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
-        let fresh = data.fresh;
-        // All of the log that is on disk is replayed; a standby answers before the end of it.
-        data.replayed = if standby { Lsn((data.end.lsn.0 - left).max(FIRST_LSN.0)) } else { data.end.lsn };
-        if standby {
-            data.control = ControlState::InArchiveRecovery;
-        } else if crashed {
-            data.control = ControlState::InCrashRecovery;
-        }
-        let postmaster = Postmaster { pid, start_ticks: u64::try_from(now.0.as_millis()).unwrap() };
-        server.process = Some(Process {
-            postmaster,
-            started: now,
-            ready_at: now + start + if crashed { recovery } else { Duration::ZERO },
-            replayed_at: now + start + replay,
-            waits_at: now,
-            seen_waiting_at: now,
-            in_recovery: standby,
-            upstream: data.upstream.clone(),
-            streaming: false,
-            promote_at: None,
-            stopping: None,
-            in_flight: 0,
-        });
-        let how = if standby { "standby" } else { "primary" };
-        let end = inner.nodes[self.node].server.end();
-        inner.log(now, format!("{name} postgres started as {how} {end:?}"));
-        if !standby && was_standby {
-            inner.violate(now, format!("{name} started a standby's data as a primary, on the same timeline"));
-        }
-        if !standby && !fresh && !leased {
-            inner.violate(now, format!("{name} started as primary without the leader key"));
-        }
-        if paused {
-            inner.violate(now, format!("{name} started postgres in a paused cluster"));
-        }
-        drop(inner);
-        self.world.changed.notify_waiters();
-        Ok(postmaster)
+        self.start_process().await
     }
 
     async fn signal_stop(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
-        let now = self.world.now();
-        let mut inner = self.world.lock();
-        let name = inner.name(self.node);
-        let work = inner.span(100, 3000);
-        let archiving = if inner.rng.u32(0..10) == 0 { inner.span(1000, 20_000) } else { inner.span(10, 300) };
-        let at_once = inner.span(50, 500);
-        let paused = inner.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40));
-        let Some(process) = inner.process(self.node).filter(|p| p.postmaster == postmaster) else {
-            return Err(PgError::Program("no such process".to_owned()));
-        };
-        let (shut_at, exit_at) = match mode {
-            StopMode::Fast => (now + work, now + work + archiving),
-            StopMode::Immediate => (now + at_once, now + at_once),
-        };
-        let earlier = process.stopping.filter(|s| s.mode == StopMode::Immediate || mode == StopMode::Fast);
-        let shut = process.stopping.is_some_and(|s| s.shut);
-        process.stopping = Some(earlier.unwrap_or(Stopping { mode, shut_at, exit_at, shut }));
-        let primary = !process.in_recovery;
-        if primary
-            && !shut
-            && let Some(data) = &mut inner.nodes[self.node].server.data
-            && data.control == ControlState::InProduction
-            && mode == StopMode::Fast
-        {
-            data.control = ControlState::ShuttingDown;
-        }
-        inner.log(now, format!("{name} postgres is stopped {mode:?}"));
-        if paused {
-            inner.violate(now, format!("{name} stopped postgres in a paused cluster"));
-        }
-        Ok(())
+        self.stop_process(postmaster, mode)
     }
 
     async fn kill_all(&self, postmaster: Postmaster, _: Duration) -> Result<(), PgError> {
@@ -320,19 +238,20 @@ impl PostgresControl for ModelPostgres {
         Ok(())
     }
 
-    async fn promote(&self, _: Option<Timeline>) -> Result<(), PgError> {
+    async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
         self.connect().await?;
         let now = self.world.now();
         let mut inner = self.world.lock();
         let name = inner.name(self.node);
         let takes = inner.span(100, 1500);
-        if !inner.has_lease(self.node, now) {
+        if !inner.may_lead(self.node, now) {
             inner.violate(now, format!("{name} promotes without the leader key"));
         }
         inner.log(now, format!("{name} promotes"));
         match inner.process(self.node).filter(|p| p.in_recovery) {
             Some(process) => {
                 process.promote_at = Some(process.replayed_at.max(now) + takes);
+                process.promote_to = timeline;
                 Ok(())
             }
             None => Err(PgError::Program("server is not in standby mode".to_owned())),

@@ -20,16 +20,19 @@ use patroni::actors::{CallbackRunner, PostgresMonitor, PostgresSupervisor, SlotM
 use patroni::dcs::Dcs;
 use patroni::fencing::watchdog::{Keeper, WatchdogLine, WatchdogPlan, driver};
 use patroni::fencing::{Fencing, NoFence};
+use patroni::ha::request::RestartFilter;
 use patroni::ha::{Memory, Request, Round, View};
 use patroni::postgres::PostgresControl;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use tokio::sync::watch;
 use tokio::task::{JoinHandle, LocalSet};
 
 /// An agent that runs.
 pub struct Agent {
     tasks: JoinHandle<()>,
+    stalled: watch::Sender<bool>,
     coordinator: Rc<RefCell<Option<Addr<Coordinator>>>>,
 }
 
@@ -66,7 +69,8 @@ impl Agent {
         tasks.spawn_local(async move {
             *slot.borrow_mut() = Some(wire(&build));
         });
-        Self { tasks: actix::spawn(tasks), coordinator }
+        let (stalled, changes) = watch::channel(false);
+        Self { tasks: actix::spawn(run_unless_stalled(tasks, changes)), stalled, coordinator }
     }
 
     /// SIGTERM.
@@ -76,17 +80,40 @@ impl Agent {
         }
     }
 
-    /// POST /reinitialize.
-    pub fn reinitialise(&self) {
+    /// POST /restart.
+    pub fn restart_server(&self) {
         if let Some(coordinator) = &*self.coordinator.borrow() {
-            let (answer, _) = tokio::sync::oneshot::channel();
-            coordinator.do_send(Ask { request: Request::Reinitialize { force: true, from_leader: true }, answer });
+            let request = Request::Restart {
+                schedule: None,
+                schedule_text: None,
+                filter: RestartFilter::default(),
+                timeout: None,
+                body: serde_json::Map::new(),
+            };
+            let (answer, answered) = tokio::sync::oneshot::channel();
+            coordinator.do_send(Ask { request, answer });
+            actix::spawn(answered);
         }
+    }
+
+    /// Suspends or resumes all actors of the agent.
+    pub fn stall(&self, stalled: bool) {
+        self.stalled.send_replace(stalled);
     }
 
     /// kill -9.
     pub fn kill(self) {
         self.tasks.abort();
+    }
+}
+
+async fn run_unless_stalled(mut tasks: LocalSet, mut stalled: watch::Receiver<bool>) {
+    while stalled.wait_for(|stalled| !stalled).await.is_ok() {
+        tokio::select! {
+            biased;
+            _ = stalled.wait_for(|stalled| *stalled) => {}
+            () = &mut tasks => return,
+        }
     }
 }
 

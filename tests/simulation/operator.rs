@@ -2,7 +2,7 @@
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP};
-use super::model_config::{SyncWish, dynamic_for, failsafe};
+use super::model_config::{REMOVE_DIVERGED, SyncWish, dynamic_for, failsafe};
 use patroni::config::settings::SynchronousMode;
 use patroni::ha::sync::names;
 use serde_json::{Map, Value};
@@ -86,9 +86,8 @@ impl Cluster {
         if let Some(ttl) = self.short_ttl.get() {
             super::model_config::shorten(&mut data, ttl);
         }
-        if self.options.synchronous {
-            // The rules of the mode, not the lag, decide who may lead.
-            data.insert("maximum_lag_on_failover".to_owned(), (1_u64 << 30).into());
+        if self.options.wipes {
+            data["postgresql"][REMOVE_DIVERGED] = true.into();
         }
         data
     }
@@ -104,19 +103,22 @@ impl Cluster {
     /// Another synchronous mode, at run time.
     pub async fn change_sync(&self) {
         let wish = SyncWish::draw(&mut self.world.lock().rng);
+        self.set_sync(wish).await;
+        self.heal("another synchronous mode", HEAL_BOUND).await;
+    }
+
+    /// Sets the mode without waiting for the members to apply it.
+    pub async fn set_sync(&self, wish: SyncWish) {
         self.sync.set(wish);
         self.world.log(format!("operator wants {wish:?}"));
-        if !wish.on() {
-            self.world.lock().promise.end();
-        }
-        let config = self.config();
-        if let Err(error) = self.operator.write_config(&config, None, BUDGET).await {
-            let now = self.world.now();
-            return self.world.lock().violate(now, format!("the operator failed: {error}"));
-        }
-        self.heal("another synchronous mode", HEAL_BOUND).await;
-        if wish.on() {
-            self.world.lock().promise.begin(wish.mode == SynchronousMode::Quorum);
+        self.world.lock().promise.request(wish);
+        self.write_config().await;
+    }
+
+    /// Writes the dynamic configuration.
+    pub async fn write_config(&self) {
+        if let Err(error) = self.operator.write_config(&self.config(), None, BUDGET).await {
+            self.violate(format!("the operator failed: {error}"));
         }
     }
 

@@ -1,67 +1,98 @@
 //! What clients were told to be committed: by the rules of `synchronous_standby_names`, as PostgreSQL has them. In a
 //! synchronous mode all of it must be on whoever is promoted later.
 
+use super::model_config::{MAXIMUM_LAG, SyncWish};
+use super::replication::Connection;
 use super::wal::{BranchId, Position};
 use super::world::Inner;
+use patroni::config::settings::SynchronousMode;
 use patroni::ha::sync::names::{self, Listed};
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
-/// What a connection carries in a step; less where it matters how long a standby takes to catch up.
-const CARRIED: u64 = 256 * 1024;
-const CARRIED_SLOWLY: u64 = 96 * 1024;
 /// Clients that wait for standbys write no more than this beside each other.
 pub const IN_FLIGHT: u64 = 100 * 1024;
 /// An agent that has just come back needs a cycle to find out that its server has no lease.
 const LOOK_AROUND: Duration = Duration::from_secs(30);
+/// A sync standby must have been available for this long before the primary may not run without it.
+const HEALTHY: Duration = Duration::from_secs(30);
+/// A member counts as reachable in an election if it was so for this long before the winner took the leader key.
+const REACHABLE: Duration = Duration::from_secs(15);
+
+/// The promise that is in force.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Level {
+    /// None: the mode is being changed, or the `sync` key was wiped and has not been written again.
+    #[default]
+    Suspended,
+    /// A failover loses at most `maximum_lag_on_failover` of the position that was published last.
+    BoundedLoss,
+    /// A failover loses no acknowledged commit.
+    NoLoss,
+}
 
 /// What the cluster has promised.
 #[derive(Default)]
 pub struct Promise {
     /// Connections are slow.
     pub slow: bool,
-    /// A synchronous mode is in force.
-    pub kept: bool,
-    /// It is the one with a quorum.
-    pub quorum: bool,
+    pub level: Level,
+    /// The mode in the dynamic configuration.
+    wish: SyncWish,
+    /// Quorum mode is in force, or may still be.
+    quorum: bool,
+    /// Since the cluster last healed, a member may have been promoted that the former primary does not wait for.
+    unsettled: bool,
+    /// The candidate of a manual failover. The operator accepts the loss of what it lacks at its promotion.
+    pub forced: Option<usize>,
+    /// A standby was restored from a snapshot after `last` was acknowledged.
+    pub restored: bool,
     /// How often a client was told that its commits are safe.
     pub given: u64,
     /// The newest commit that a client was told to be safe.
-    last: Option<Position>,
+    pub last: Option<Position>,
     /// The branch that the newest promotion began.
-    newest: Option<BranchId>,
+    pub newest: Option<BranchId>,
+    /// For each member that has been healthy since it was a sync standby: the leader, and when that took the leader key.
+    protects: [Option<(usize, Mono)>; 3],
 }
 
 impl Promise {
-    /// From now on it is kept.
-    pub fn begin(&mut self, quorum: bool) {
-        (self.kept, self.quorum) = (true, quorum);
+    /// The operator sets a mode. Leaving the synchronous modes ends the promise at once.
+    pub fn request(&mut self, wish: SyncWish) {
+        let (before, mode) = (std::mem::replace(&mut self.wish, wish).mode, wish.mode);
+        if mode == before {
+            return;
+        }
+        if mode == SynchronousMode::Off || before == SynchronousMode::Off {
+            self.suspend();
+        }
+        self.quorum |= mode == SynchronousMode::Quorum;
+        self.unsettled = true;
     }
 
-    /// No synchronous mode is in force any more: what was acknowledged may be lost.
-    pub fn end(&mut self) {
-        (self.kept, self.last) = (false, None);
+    /// The DCS was wiped, with the leader key and the `sync` key. Any member may take over, so commits can be lost until a
+    /// primary has written the `sync` key again. From then on the promise covers all commits that this primary has.
+    pub fn suspend(&mut self) {
+        (self.level, self.last, self.unsettled) = (Level::Suspended, None, true);
+        self.protects = Default::default();
+    }
+
+    /// The primary has written a `sync` key that names a standby.
+    pub fn note_sync_standby(&mut self) {
+        if self.wish.on() {
+            self.level = Level::NoLoss;
+        }
+    }
+
+    /// The cluster has healed and runs in the configured mode.
+    pub fn settle(&mut self) {
+        self.level = if self.wish.on() { Level::NoLoss } else { Level::BoundedLoss };
+        (self.quorum, self.unsettled) = (self.wish.mode == SynchronousMode::Quorum, false);
     }
 }
 
 impl Inner {
-    /// What has come of the source's log in this step: now and then nothing.
-    pub(super) fn arrived(&mut self, node: usize, end: Position) -> Position {
-        let Some(mine) = self.nodes[node].server.end() else { return end };
-        if self.rng.u32(0..4) == 0 {
-            return mine;
-        }
-        let most = Lsn(mine.lsn.0 + if self.promise.slow { CARRIED_SLOWLY } else { CARRIED });
-        if end.lsn <= most { end } else { self.wal.along(end, most) }
-    }
-
-    /// Standbys that stream from this server: node and position.
-    fn standbys(&self, node: usize, now: Mono) -> Vec<(usize, Lsn)> {
-        let streams = |n: &usize| *n != node && self.streams_from(*n, now) == Some(node);
-        let others = (0..self.nodes.len()).filter(streams);
-        others.filter_map(|n| Some((n, self.nodes[n].server.end()?.lsn))).collect()
-    }
-
     /// By what commits go, not by what is shown.
     fn list(&self, node: usize, now: Mono) -> (Listed, bool) {
         let server = &self.nodes[node].server;
@@ -74,42 +105,65 @@ impl Inner {
         listed.star || listed.names.contains(&self.nodes[node].name)
     }
 
-    /// `sync_state` of a standby, as `pg_stat_replication` shows it.
-    pub(super) fn sync_state(&self, node: usize, standby: usize, now: Mono) -> &'static str {
+    /// `sync_state` of each of the server's connections, as `pg_stat_replication` shows it.
+    pub(super) fn sync_states(&self, node: usize, connections: &[Connection], now: Mono) -> Vec<&'static str> {
         let (listed, any) = self.list(node, now);
-        if !self.is_listed(&listed, standby) {
-            return "async";
-        }
-        let before = self.standbys(node, now).into_iter().filter(|(n, _)| *n < standby && self.is_listed(&listed, *n));
-        match any {
+        let is_listed = |connection: &&Connection| self.is_listed(&listed, connection.name);
+        let state = |(index, connection)| match any {
+            _ if !is_listed(&connection) => "async",
             true => "quorum",
-            false if before.count() < listed.num => "sync",
+            false if connections[..index].iter().filter(is_listed).count() < listed.num => "sync",
             false => "potential",
+        };
+        connections.iter().enumerate().map(state).collect()
+    }
+
+    /// Up to where these connections have confirmed the primary's WAL.
+    fn confirmed(&self, (listed, any): &(Listed, bool), connections: &[Connection], end: Lsn) -> Option<Lsn> {
+        let mut positions: Vec<Lsn> =
+            connections.iter().filter(|c| self.is_listed(listed, c.name)).map(|c| c.flushed).collect();
+        if *any {
+            positions.sort_unstable_by_key(|lsn| std::cmp::Reverse(*lsn));
+        }
+        Some(positions.get(..listed.num)?.iter().copied().fold(end, Lsn::min))
+    }
+
+    /// Tracks which members have been healthy all the time since they were sync standbys of the present leader.
+    pub(super) fn note_protection(&mut self, now: Mono) {
+        let leader = self.holder(now).filter(|_| self.promise.level == Level::NoLoss);
+        for node in 0..self.members() {
+            let healthy = |leader: &usize| self.could_replicate(node, *leader, now - HEALTHY);
+            let term = leader.filter(healthy).map(|leader| (leader, self.nodes[leader].acquired));
+            let in_key = self.published.sync_leader == leader && self.published.sync_standbys.contains(&node);
+            self.promise.protects[node] = term.filter(|_| in_key || self.promise.protects[node] == term);
         }
     }
 
-    /// Up to where the standbys have confirmed what this primary wrote.
-    fn confirmed(&self, node: usize, now: Mono) -> Option<Lsn> {
-        let end = self.nodes[node].server.end()?.lsn;
-        let (listed, any) = self.list(node, now);
-        if listed.num == 0 {
-            return Some(end);
+    /// A primary waits for some standby as long as its sync standby is healthy. Otherwise that standby could not take over.
+    fn check_protection(&mut self, node: usize, listed: &Listed, end: Position, now: Mono) {
+        for standby in 0..self.members() {
+            if self.promise.protects[standby].is_none_or(|(leader, _)| leader != node) {
+                continue;
+            }
+            if listed.num > 0 && !self.is_listed(listed, standby) {
+                self.promise.protects[standby] = None;
+            } else if listed.num == 0 && self.nodes[standby].server.end().is_some_and(|at| at.lsn < end.lsn) {
+                let (name, standby) = (self.name(node), self.name(standby));
+                let text = format!(
+                    "{name} acknowledges commits without a standby although {standby} was a healthy sync standby"
+                );
+                self.violate_once(now, text);
+            }
         }
-        let standbys = self.standbys(node, now);
-        let mut positions: Vec<Lsn> =
-            standbys.into_iter().filter(|(n, _)| self.is_listed(&listed, *n)).map(|(_, lsn)| lsn).collect();
-        if any {
-            positions.sort_unstable_by_key(|lsn| std::cmp::Reverse(*lsn));
-        }
-        let waited_for = positions.get(..listed.num)?;
-        waited_for.iter().min().map(|lsn| (*lsn).min(end))
     }
 
     /// With a quorum a standby may confirm what an old primary writes after it has told the new one how far it is: only
-    /// the end of the old primary's lease stands against that, and only its agent or its guard sees to it.
+    /// the end of the old primary's lease stands against that, and only its agent or its guard sees to it. The same holds
+    /// after a manual failover, a change of mode or a wiped DCS.
     fn is_fenced(&self, node: usize, now: Mono) -> bool {
         let it = &self.nodes[node];
-        self.guards || self.has_lease(node, now) || it.agent && now.since(it.agent_since) > LOOK_AROUND
+        let watched = self.guards || it.agent && now.since(it.agent_since) > LOOK_AROUND;
+        self.has_lease(node, now) || watched && !self.has_wiped_lease(node, now)
     }
 
     /// Clients of this server hear of what has been confirmed.
@@ -117,53 +171,98 @@ impl Inner {
         if !self.nodes[node].server.writable(now) {
             return;
         }
-        let Some((end, confirmed)) = self.nodes[node].server.end().zip(self.confirmed(node, now)) else { return };
+        let Some(end) = self.nodes[node].server.end() else { return };
+        let (list, mut connections) = (self.list(node, now), self.connections(node, now));
+        let Some(mut confirmed) = self.confirmed(&list, &connections, end.lsn) else { return };
         if let Some(process) = self.process(node) {
             process.in_flight = process.in_flight.min(end.lsn.0 - confirmed.0);
         }
-        if !self.promise.kept || self.promise.quorum && !self.is_fenced(node, now) {
+        let needs_fence = self.promise.quorum || self.promise.unsettled;
+        if self.promise.level != Level::NoLoss || needs_fence && !self.is_fenced(node, now) {
             return;
+        }
+        self.check_protection(node, &list.0, end, now);
+        // PostgreSQL accepts the confirmations of a foreign standby until the leader has been able to react to it.
+        if self.foreign.is_some_and(|foreign| !foreign.is_known(now)) {
+            connections.retain(|connection| connection.member.is_some());
+            let Some(by_members) = self.confirmed(&list, &connections, end.lsn) else { return };
+            confirmed = confirmed.min(by_members);
         }
         let at = self.wal.along(end, confirmed);
         self.promise.given += 1;
         if let Some(newest) = self.promise.newest
             && !self.wal.contains(Position { branch: newest, lsn: Lsn(u64::MAX) }, at)
         {
-            let name = self.name(node);
-            self.violate(now, format!("{name} acknowledges a commit that is lost already: {at:?}"));
-            return;
+            let (name, timeline) = (self.name(node), self.wal.timeline(newest));
+            let text = format!("{name} acknowledges a commit that is lost already: timeline {timeline} lacks it");
+            return self.violate_once(now, text);
         }
-        if self.promise.last.is_none_or(|last| self.wal.contains(at, last)) {
-            self.promise.last = Some(at);
+        if self.promise.last.is_none_or(|last| at != last && self.wal.contains(at, last)) {
+            (self.promise.last, self.promise.restored) = (Some(at), false);
         }
     }
 
-    /// Whoever is promoted has what was acknowledged.
+    /// Whoever is promoted has what was acknowledged, unless the operator forced the promotion.
     pub(super) fn judge_promotion(&mut self, node: usize, at: Position, branch: BranchId, now: Mono) {
+        if self.promise.forced.take_if(|forced| *forced == node).is_some() {
+            self.log(now, format!("the operator has accepted the loss of what {} lacks", self.name(node)));
+            (self.promise.last, self.promise.unsettled) = (None, true);
+            self.published.loss_accepted = true;
+        } else if node < self.members() {
+            self.judge_loss(node, at, now);
+        }
         self.judge_takeover(node, at, branch, "is promoted", now);
+    }
+
+    /// A diverged member is not promoted, and asynchronous loss is bounded.
+    fn judge_loss(&mut self, node: usize, at: Position, now: Mono) {
+        let what = format!("{} is promoted at {}", self.name(node), self.wal.show(at));
+        if self.is_diverged(at) {
+            self.violate(now, format!("{what}, which has diverged from the published timeline"));
+        }
+        let lag = self.lag(at);
+        if self.promise.level == Level::BoundedLoss && lag > MAXIMUM_LAG && !self.published.loss_accepted {
+            let text =
+                format!("loss exceeds maximum_lag_on_failover: {what}, without {lag} bytes of the published WAL");
+            self.violate(now, text);
+        }
     }
 
     /// So has a primary that takes the key back after another was promoted. With a quorum it may do so when that one has
     /// acknowledged nothing, without a synchronous mode in any case, and from then on its log is the one that counts.
     pub(super) fn judge_return(&mut self, node: usize, now: Mono) {
-        let may_return = !self.promise.kept || self.promise.quorum;
-        if !may_return || !self.nodes[node].server.writable(now) || !self.has_lease(node, now) {
+        let may_return = self.promise.level != Level::NoLoss || self.promise.quorum;
+        if !may_return || !self.leads(node, now) {
             return;
         }
         let Some((at, newest)) = self.nodes[node].server.end().zip(self.promise.newest) else { return };
         if !self.wal.contains(at, Position { branch: newest, lsn: Lsn(0) }) {
+            self.judge_loss(node, at, now);
             self.judge_takeover(node, at, at.branch, "goes on", now);
         }
     }
 
+    /// The commits that this member must have to take over. After a standby was restored from a snapshot, those are the
+    /// commits up to the published `confirmed` and all that a reachable member has.
+    fn required(&self, node: usize) -> Option<Position> {
+        let last = self.promise.last?;
+        if !self.promise.restored {
+            return Some(last);
+        }
+        let since = self.nodes[node].acquired - REACHABLE;
+        let reachable = (0..self.members()).filter(|other| self.could_fetch(node, *other, since));
+        let copies = reachable.filter_map(|other| self.nodes[other].server.end()).chain(self.published.confirmed);
+        Some(self.wal.along(last, copies.map(|copy| self.wal.common(copy, last)).max()?))
+    }
+
     fn judge_takeover(&mut self, node: usize, at: Position, branch: BranchId, how: &str, now: Mono) {
         self.promise.newest = Some(branch);
-        if let Some(last) = self.promise.last
-            && !self.wal.contains(at, last)
+        if let Some(required) = self.required(node)
+            && !self.wal.contains(at, required)
         {
-            let name = self.name(node);
-            self.violate(now, format!("acknowledged commits are lost: {name} {how} at {at:?} without {last:?}"));
-            self.promise.last = None;
+            let (name, at, required) = (self.name(node), self.wal.show(at), self.wal.show(required));
+            self.violate(now, format!("acknowledged commits are lost: {name} {how} at {at} without {required}"));
         }
+        self.promise.last = self.promise.last.map(|last| self.wal.along(last, self.wal.common(at, last)));
     }
 }

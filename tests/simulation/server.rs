@@ -54,7 +54,13 @@ pub struct Process {
     pub in_recovery: bool,
     pub upstream: Option<Source>,
     pub streaming: bool,
+    /// The next attempt to connect to the upstream, while it does not stream.
+    pub connect_at: Mono,
+    /// The end of WAL that was received from a twin timeline. It is confirmed but cannot be replayed.
+    pub unusable: Option<Lsn>,
     pub promote_at: Option<Mono>,
+    /// The lowest number that the promotion may give its timeline.
+    pub promote_to: Option<Timeline>,
     pub stopping: Option<Stopping>,
     /// When a standby has replayed what lay on its disk at its start. Until then it says less than it has.
     pub replayed_at: Mono,
@@ -75,8 +81,10 @@ pub struct Server {
     pub frozen: bool,
     /// Reads and writes of files hang.
     pub dead_disk: bool,
-    /// Replication to this server stands still.
+    /// This server cannot open a replication connection.
     pub lagging: bool,
+    /// Its replication connection stays open, but no WAL arrives.
+    pub stream_stalled: bool,
 }
 
 impl Server {
@@ -90,7 +98,18 @@ impl Server {
         self.ready(now) && self.process.as_ref().is_some_and(|p| !p.in_recovery)
     }
 
-    /// Would be writable if it were not frozen.
+    /// It accepts connections as a standby.
+    pub fn is_standby(&self, now: Mono) -> bool {
+        self.ready(now) && !self.writable(now)
+    }
+
+    /// The position that it reports as received.
+    pub fn received(&self) -> Option<Lsn> {
+        let unusable = self.process.as_ref().and_then(|p| p.unusable);
+        self.end().map(|end| end.lsn.max(unusable.unwrap_or_default()))
+    }
+
+    /// The end of the WAL that it can replay.
     pub fn end(&self) -> Option<Position> {
         self.data.as_ref().map(|d| d.end)
     }

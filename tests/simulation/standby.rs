@@ -74,7 +74,10 @@ impl Inner {
             waits_at: now,
             seen_waiting_at: now,
             in_flight: 0,
+            connect_at: now,
+            unusable: None,
             promote_at: None,
+            promote_to: None,
             stopping: None,
         });
     }

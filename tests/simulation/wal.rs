@@ -64,6 +64,39 @@ impl WalTree {
         self.left(at, other.branch).is_some_and(|end| end >= other.lsn)
     }
 
+    /// The end of the WAL that the two positions have in common.
+    pub fn common(&self, a: Position, b: Position) -> Lsn {
+        let (mut here, mut end) = (a.branch, a.lsn);
+        loop {
+            if let Some(other) = self.left(b, here) {
+                return end.min(other);
+            }
+            let Some(parent) = self.0[here.0].parent else { return Lsn(0) };
+            (here, end) = parent;
+        }
+    }
+
+    /// Whether `at` is outside the history of `branch`, and on a branch that was created before it.
+    pub fn has_diverged(&self, at: Position, branch: BranchId) -> bool {
+        at.branch.0 < branch.0 && !self.contains(Position { branch, lsn: Lsn(u64::MAX) }, at)
+    }
+
+    /// This branch or the ancestor of it that has the given number.
+    pub fn ancestor(&self, branch: BranchId, timeline: Timeline) -> Option<BranchId> {
+        let mut ancestors = std::iter::successors(Some(branch), |here| Some(self.0[here.0].parent?.0));
+        ancestors.find(|here| self.timeline(*here) == timeline)
+    }
+
+    /// Whether two different branches have the same number.
+    pub fn are_twins(&self, a: BranchId, b: BranchId) -> bool {
+        a != b && self.timeline(a) == self.timeline(b)
+    }
+
+    /// A position for the event log.
+    pub fn show(&self, at: Position) -> String {
+        format!("{} on timeline {} (branch {})", at.lsn, self.timeline(at.branch), at.branch.0)
+    }
+
     /// Where a server was that is at `at` now, when its log ended at `lsn`.
     pub fn along(&self, at: Position, lsn: Lsn) -> Position {
         let mut here = Position { branch: at.branch, lsn: at.lsn.min(lsn) };
@@ -102,6 +135,10 @@ fn branches_of_the_same_number_are_told_apart() {
     let knowing = tree.fork(at(root, 160), Timeline(3));
     assert_eq!((tree.timeline(third), tree.timeline(knowing)), (Timeline(3), Timeline(4)));
     assert_eq!(tree.history(third), [(Timeline(1), Lsn(100)), (Timeline(2), Lsn(300))]);
+    assert_eq!(tree.common(at(third, 350), at(other, 200)), Lsn(100));
+    assert_eq!(tree.common(at(one, 400), at(third, 350)), Lsn(300));
+    assert!(tree.has_diverged(at(one, 301), third) && !tree.has_diverged(at(one, 300), third));
+    assert_eq!((tree.ancestor(third, Timeline(2)), tree.ancestor(knowing, Timeline(2))), (Some(one), None));
     for (lsn, place) in [(50, at(root, 50)), (100, at(root, 100)), (200, at(one, 200)), (400, at(third, 350))] {
         assert_eq!(tree.along(at(third, 350), Lsn(lsn)), place);
     }

@@ -1,16 +1,19 @@
 //! The world outside the agents: servers, network, store faults, leases as they were really granted, and the event log.
 
+use super::availability::Availability;
 use super::model_fence::FenceState;
 use super::model_guard::ModelGuard;
 use super::outage::{Failsafe, Word};
 use super::promise::{IN_FLIGHT, Promise};
-use super::server::{Process, Server, Source, Stopping};
+use super::published::Published;
+use super::replication::Foreign;
+use super::server::{Data, Process, Server, Stopping};
 use super::standby::{REMOTE, Standby};
 use super::wal::{Position, WalTree};
 use patroni::api::Snapshot;
 use patroni::clock::Clock;
 use patroni::cluster::{ControlState, Revision, StopMode};
-use patroni::types::{Lsn, Mono};
+use patroni::types::{Lsn, Mono, Timeline};
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -38,12 +41,21 @@ pub struct Node {
     pub name: String,
     pub server: Server,
     pub agent: bool,
+    /// The agent's actors and its REST API do not run. Its fence does.
+    pub stalled: bool,
     /// Switched off: not even a refusal comes back.
     pub off: bool,
     pub snapshot: Option<watch::Receiver<Arc<Snapshot>>>,
     pub store: StoreFault,
     /// The leader key is bound to this node's session until then, by the store's own account.
     pub lease: Option<Mono>,
+    /// When it last acquired the leader key.
+    pub acquired: Mono,
+    /// The end of a lease that was lost when the DCS was wiped. The node cannot know of the loss before its next request.
+    pub wiped_lease: Option<Mono>,
+    /// A snapshot of the data directory, taken while it was a standby's.
+    pub image: Option<Data>,
+    pub availability: Availability,
     /// Since when the server has been writable without a lease, with an agent that could have stopped it.
     pub unleased_since: Option<Mono>,
     pub agent_since: Mono,
@@ -74,7 +86,12 @@ pub struct Inner {
     pub commits: u64,
     pub promotions: u64,
     pub switchovers: u64,
-    pub twins: u64,
+    pub published: Published,
+    pub foreign: Option<Foreign>,
+    /// Clients write nothing.
+    pub idle: bool,
+    /// Since when there has been no primary although a member is fit to lead.
+    pub leaderless_since: Option<Mono>,
     pub standby: Standby,
     pub fenced: u64,
     /// There are guards.
@@ -106,10 +123,15 @@ impl World {
             name: (*name).to_owned(),
             server: Server::default(),
             agent: false,
+            stalled: false,
             off: false,
             snapshot: None,
             store: StoreFault::default(),
             lease: None,
+            acquired: now,
+            wiped_lease: None,
+            image: None,
+            availability: Availability::default(),
             unleased_since: None,
             agent_since: now,
             fence: FenceState::default(),
@@ -133,7 +155,10 @@ impl World {
             commits: 0,
             promotions: 0,
             switchovers: 0,
-            twins: 0,
+            published: Published::default(),
+            foreign: None,
+            idle: false,
+            leaderless_since: None,
             standby: Standby { remote: names.iter().position(|name| *name == REMOTE), ..Standby::default() },
             fenced: 0,
             guards: false,
@@ -180,6 +205,9 @@ impl World {
         for node in 0..inner.nodes.len() {
             inner.stream(node, now);
         }
+        inner.stream_foreign(now);
+        inner.note_availability(now);
+        inner.note_protection(now);
         for node in 0..inner.nodes.len() {
             inner.judge_return(node, now);
             inner.acknowledge(node, now);
@@ -209,6 +237,13 @@ impl Inner {
     pub fn violate(&mut self, now: Mono, text: String) {
         self.log(now, format!("VIOLATION {text}"));
         self.violations.push(text);
+    }
+
+    /// Records a violation unless the same one is recorded already.
+    pub fn violate_once(&mut self, now: Mono, text: String) {
+        if !self.violations.contains(&text) {
+            self.violate(now, text);
+        }
     }
 
     /// The event log so far, as one number, and how many events it has.
@@ -244,6 +279,26 @@ impl Inner {
 
     pub fn has_lease(&self, node: usize, now: Mono) -> bool {
         self.nodes[node].lease.is_some_and(|until| now < until)
+    }
+
+    /// Whether its lease would still run if the DCS had not been wiped.
+    pub fn has_wiped_lease(&self, node: usize, now: Mono) -> bool {
+        self.nodes[node].wiped_lease.is_some_and(|until| now < until)
+    }
+
+    /// Whether it has a lease or may assume so.
+    pub fn may_lead(&self, node: usize, now: Mono) -> bool {
+        self.has_lease(node, now) || self.has_wiped_lease(node, now)
+    }
+
+    /// The member that holds the leader key.
+    pub fn holder(&self, now: Mono) -> Option<usize> {
+        (0..self.members()).find(|n| self.has_lease(*n, now))
+    }
+
+    /// Whether it accepts writes and holds the leader key.
+    pub fn leads(&self, node: usize, now: Mono) -> bool {
+        self.nodes[node].server.writable(now) && self.has_lease(node, now)
     }
 
     /// The process ends. Whether there was one.
@@ -328,7 +383,7 @@ impl Inner {
         data.end.lsn = Lsn(data.end.lsn.0 + CHECKPOINT_RECORD);
         let end = data.end;
         for other in 0..self.nodes.len() {
-            if other != node && self.streams_from(other, now) == Some(node) {
+            if self.streams_from(other, now) == Some(node) && !self.nodes[other].server.stream_stalled {
                 self.receive(other, end);
             }
         }
@@ -343,7 +398,8 @@ impl Inner {
         let Some((at, newest)) = self.nodes[node].server.data.as_ref().map(|d| (d.end, d.newest_timeline)) else {
             return;
         };
-        let branch = self.wal.fork(at, newest);
+        let skipped = self.process(node).and_then(|p| p.promote_to).map(|wanted| Timeline(wanted.0.saturating_sub(1)));
+        let branch = self.wal.fork(at, newest.max(skipped.unwrap_or_default()));
         if let Some(needed) = self.must_have.take()
             && !self.wal.contains(at, needed)
         {
@@ -365,14 +421,15 @@ impl Inner {
             process.in_recovery = false;
             process.upstream = None;
             process.streaming = false;
+            process.unusable = None;
             process.promote_at = None;
         }
         let name = self.name(node);
-        self.log(now, format!("{name} promoted to timeline {timeline} at {}", at.lsn));
+        self.log(now, format!("{name} promoted to timeline {timeline} (branch {}) at {}", branch.0, at.lsn));
     }
 
     fn commit(&mut self, node: usize, now: Mono) {
-        if !self.nodes[node].server.writable(now) {
+        if self.idle || !self.nodes[node].server.writable(now) {
             return;
         }
         let bytes = self.rng.u64(0..4000) * 8;
@@ -387,70 +444,7 @@ impl Inner {
         }
     }
 
-    /// From which node this one could stream now, and the log would fit.
-    pub fn streams_from(&self, node: usize, now: Mono) -> Option<usize> {
-        let me = &self.nodes[node];
-        let process = me.server.process.as_ref().filter(|p| p.in_recovery && p.stopping.is_none())?;
-        let starts = now < process.started + Duration::from_millis(100) || now < process.replayed_at;
-        if me.server.frozen || me.server.lagging || starts {
-            return None;
-        }
-        let Source { name, slot } = process.upstream.as_ref()?;
-        let source = self.find(name).filter(|s| *s != node && self.linked(node, *s))?;
-        let server = &self.nodes[source].server;
-        // A server that shuts down cleanly serves its standbys to the end.
-        let stopping = server.process.as_ref().and_then(|p| p.stopping);
-        let serving = server.ready(now) || (!server.frozen && stopping.is_some_and(|s| s.mode == StopMode::Fast));
-        let data = server.data.as_ref().filter(|_| serving)?;
-        if slot.as_ref().is_some_and(|s| !data.slots.contains_key(s)) {
-            return None;
-        }
-        self.wal.contains(data.end, me.server.end()?).then_some(source)
-    }
-
-    /// A standby that connects fetches the history files of all timelines of the other side, also when it turns out that
-    /// its own log does not fit.
-    fn fetch_history(&mut self, node: usize, now: Mono) {
-        let server = &self.nodes[node].server;
-        let connects = !server.frozen && !server.lagging && server.ready(now);
-        let process = server.process.as_ref().filter(|p| connects && p.in_recovery);
-        let source = process.and_then(|p| p.upstream.as_ref()).and_then(|source| self.find(&source.name));
-        let other = source.filter(|s| *s != node && self.linked(node, *s)).map(|s| &self.nodes[s].server);
-        let Some(theirs) = other.filter(|s| s.ready(now)).and_then(|s| s.data.as_ref()) else { return };
-        let timeline = self.wal.timeline(theirs.end.branch);
-        if let Some(data) = &mut self.nodes[node].server.data {
-            data.newest_timeline = data.newest_timeline.max(timeline);
-        }
-    }
-
-    fn stream(&mut self, node: usize, now: Mono) {
-        self.fetch_history(node, now);
-        let source = self.streams_from(node, now);
-        let server = &mut self.nodes[node].server;
-        if let Some(process) = &mut server.process {
-            process.streaming = source.is_some();
-            // What was received a step ago is replayed now.
-            if let Some(data) =
-                server.data.as_mut().filter(|_| process.in_recovery && now >= process.replayed_at && !server.frozen)
-            {
-                data.replayed = data.end.lsn;
-            }
-        }
-        if let Some(end) = source.and_then(|s| self.nodes[s].server.end()) {
-            let end = self.arrived(node, end);
-            self.receive(node, end);
-        }
-    }
-
-    fn receive(&mut self, node: usize, end: Position) {
-        let timeline = self.wal.timeline(end.branch);
-        if let Some(data) = &mut self.nodes[node].server.data {
-            data.end = end;
-            data.newest_timeline = data.newest_timeline.max(timeline);
-        }
-    }
-
-    /// Whether any server runs as primary or will be one.
+    /// The server process of a node.
     pub fn process(&mut self, node: usize) -> Option<&mut Process> {
         self.nodes[node].server.process.as_mut()
     }

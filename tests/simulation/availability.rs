@@ -1,0 +1,83 @@
+//! When each part of a member was last unavailable. The conditions of the promises are stated in these terms.
+
+use super::world::{Inner, StoreFault};
+use patroni::types::Mono;
+
+/// The last step in which each condition was true.
+#[derive(Default)]
+pub struct Availability {
+    /// The member was not operational.
+    pub impaired: Mono,
+    /// Its agent was stalled.
+    pub stalled: Mono,
+    /// Its server was no standby that accepts connections and has replayed its own WAL.
+    no_standby: Mono,
+    /// It could not receive WAL.
+    not_receiving: Mono,
+    /// A foreign standby used its name.
+    name_in_use: Mono,
+    /// The link to each other node was cut or slow.
+    unlinked: [Mono; 4],
+    /// Since when it has answered 200 on /replica with diverged data.
+    pub serves_diverged: Option<Mono>,
+}
+
+impl Inner {
+    /// Whether the agent runs and can use the DCS, the disk and its server.
+    pub fn is_operational(&self, node: usize) -> bool {
+        let it = &self.nodes[node];
+        let local = it.agent && !it.stalled && !it.off && !it.server.dead_disk && !it.server.frozen;
+        local && it.store == StoreFault::default()
+    }
+
+    pub(super) fn note_availability(&mut self, now: Mono) {
+        for node in 0..self.members() {
+            let operational = self.is_operational(node);
+            let name_in_use = self.foreign.is_some_and(|foreign| foreign.has_name_of(node));
+            let it = &mut self.nodes[node];
+            let (server, last) = (&it.server, &mut it.availability);
+            let replayed = server.process.as_ref().is_some_and(|p| now >= p.replayed_at);
+            let conditions = [
+                (&mut last.impaired, !operational),
+                (&mut last.stalled, it.stalled),
+                (&mut last.no_standby, !server.is_standby(now) || !replayed),
+                (&mut last.not_receiving, server.lagging || server.stream_stalled),
+                (&mut last.name_in_use, name_in_use),
+            ];
+            let links = last.unlinked.iter_mut().zip(self.cut[node].iter().map(|cut| *cut || self.slow_peers));
+            conditions.into_iter().chain(links).filter(|(_, holds)| *holds).for_each(|(at, _)| *at = now);
+        }
+    }
+
+    /// Whether the member has been an operational standby without interruption from `since` on.
+    pub fn was_standby(&self, node: usize, since: Mono) -> bool {
+        let last = &self.nodes[node].availability;
+        last.impaired.max(last.no_standby) < since
+    }
+
+    /// Whether it has been able to receive WAL from `since` on.
+    pub fn could_receive(&self, node: usize, since: Mono) -> bool {
+        self.nodes[node].availability.not_receiving < since
+    }
+
+    /// Whether the link between the two has worked from `since` on.
+    pub fn was_linked(&self, node: usize, other: usize, since: Mono) -> bool {
+        self.nodes[node].availability.unlinked[other] < since
+    }
+
+    /// Whether `node` has been able to stream from the standby `other` from `since` on.
+    pub fn could_fetch(&self, node: usize, other: usize, since: Mono) -> bool {
+        self.was_standby(other, since) && self.was_linked(node, other, since) && self.could_receive(node, since)
+    }
+
+    /// Whether no fault of its own has kept the member from being a sync standby of `leader` from `since` on.
+    pub fn could_replicate(&self, node: usize, leader: usize, since: Mono) -> bool {
+        let ends = self.nodes[leader].server.end().zip(self.nodes[node].server.end());
+        node != leader
+            && self.was_standby(node, since)
+            && self.could_receive(node, since)
+            && self.was_linked(node, leader, since)
+            && self.nodes[node].availability.name_in_use < since
+            && ends.is_some_and(|(theirs, mine)| self.wal.contains(theirs, mine))
+    }
+}

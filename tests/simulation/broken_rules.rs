@@ -1,0 +1,169 @@
+//! Rules with deliberate defects, which the checker must detect.
+
+use patroni::cluster::{Cluster, NodeStatus, SyncNames};
+use patroni::config::settings::SynchronousMode;
+use patroni::ha::{Command, Job, Outcome as Asked, Round, View, decide};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Rules that do nothing while the store is silent: the old primary outlives its lease.
+pub fn deaf(view: &View) -> Round {
+    let mut round = decide(view);
+    if view.cluster.is_err() {
+        match &mut round {
+            Round::Need { commands, .. } => commands.retain(|c| !matches!(c, Command::StartJob(_))),
+            Round::Done(finish) => finish.commands.clear(),
+        }
+    }
+    round
+}
+
+/// Rules that promote before they have the key.
+pub fn hasty(view: &View) -> Round {
+    match decide(view) {
+        Round::Need { commands, log } if commands.contains(&Command::AcquireLeader) => {
+            let mut commands = commands;
+            commands.push(Command::StartJob(Job::Promote { wait: Duration::from_secs(10), timeline: None }));
+            Round::Need { commands, log }
+        }
+        round => round,
+    }
+}
+
+/// Rules that take every answer to their calls for a yes.
+pub fn obstinate(view: &View) -> Round {
+    let mut view = view.clone();
+    for (_, outcome) in &mut view.done {
+        if let patroni::ha::Outcome::Failsafe { answers, .. } = outcome {
+            answers.iter_mut().for_each(|answer| answer.accepted = true);
+        }
+    }
+    decide(&view)
+}
+
+/// Rules that do not heed the section while nobody leads: the winner of the race is promoted.
+pub fn usurping(view: &View) -> Round {
+    let mut view = view.clone();
+    let unlocked = |c: &Arc<Cluster>| c.leader_name().is_none() && c.system_id().is_some();
+    if view.cluster.as_ref().is_ok_and(unlocked) {
+        view.global.standby_cluster = None;
+    }
+    decide(&view)
+}
+
+/// Rules that do not count with what an earlier process has promised.
+pub fn newborn(view: &View) -> Round {
+    let mut view = view.clone();
+    view.memory.failsafe.promised_until = Some(view.now);
+    decide(&view)
+}
+
+/// Rules that ask nobody.
+pub fn timid(view: &View) -> Round {
+    let mut view = view.clone();
+    view.memory.failsafe.members = None;
+    decide(&view)
+}
+
+/// The view, with changes in the cluster as the store has it while nobody leads.
+fn unled(view: &View, change: impl Fn(&mut View)) -> View {
+    let mut view = view.clone();
+    if view.cluster.as_ref().is_ok_and(|c| c.leader.is_none()) {
+        change(&mut view);
+    }
+    view
+}
+
+/// Rules that forget in the race that a synchronous mode is on: whoever is there takes over.
+pub fn forgetful(view: &View) -> Round {
+    decide(&unled(view, |v| v.global.synchronous_mode = SynchronousMode::Off))
+}
+
+/// Rules that win a race without the votes of others.
+pub fn frugal(view: &View) -> Round {
+    decide(&unled(view, |v| {
+        if let Ok(cluster) = &mut v.cluster {
+            Arc::make_mut(cluster).sync.quorum = 0;
+        }
+    }))
+}
+
+/// Rules that take every standby that is connected for one that has everything.
+pub fn credulous(view: &View) -> Round {
+    let mut view = view.clone();
+    let reports = view.done.iter_mut().filter_map(|(_, outcome)| match outcome {
+        Asked::Status(status) => Some(&mut **status),
+        _ => None,
+    });
+    for status in view.status.iter_mut().chain(reports) {
+        let quorum = status.synchronous_standby_names.starts_with("ANY");
+        for standby in &mut status.replication {
+            standby.flush_lsn = Some(status.write_lsn);
+            standby.sync_state = if quorum { "quorum" } else { "sync" }.to_owned();
+        }
+    }
+    decide(&view)
+}
+
+/// Rules some of whose questions are never sent, and are taken for answered.
+fn pretending(view: &View, pretend: impl Fn(&View, &Command) -> Option<Asked>) -> Round {
+    let mut real = view.done.iter().cloned();
+    let mut seen = View { done: Vec::new(), ..view.clone() };
+    loop {
+        let round = decide(&seen);
+        let Round::Need { commands, .. } = &round else { return round };
+        if let [command] = commands.as_slice()
+            && let Some(outcome) = pretend(view, command)
+        {
+            seen.done.push((command.clone(), outcome));
+            continue;
+        }
+        let answered: Vec<_> = real.by_ref().take(commands.len()).collect();
+        if answered.is_empty() {
+            return round;
+        }
+        seen.done.extend(answered);
+    }
+}
+
+/// Rules that do not take a standby out of the key before the server ceases to wait for it.
+pub fn disorderly(view: &View) -> Round {
+    pretending(view, |view, command| match (command, &view.cluster) {
+        (Command::WriteSync(state), Ok(cluster)) => {
+            let leads = cluster.sync.leader == state.leader && state.quorum == cluster.sync.quorum;
+            let smaller = state.sync_standby.len() < cluster.sync.sync_standby.len();
+            cluster.sync.revision.filter(|_| leads && smaller).map(Asked::Written)
+        }
+        _ => None,
+    })
+}
+
+/// Rules that have no commits wait as long as the key is that of the leader before.
+pub fn unprepared(view: &View) -> Round {
+    let own = |view: &View| view.cluster.as_ref().is_ok_and(|c| c.sync.leader.as_deref() == Some(&*view.me.name));
+    pretending(view, |view, command| match (command, &view.status) {
+        (Command::SetSyncNames(SyncNames::Own(text)), Some(status)) if !own(view) => {
+            let status = NodeStatus { synchronous_standby_names: text.clone(), ..status.clone() };
+            Some(Asked::Status(Box::new(status)))
+        }
+        _ => None,
+    })
+}
+
+/// Rules that believe neither a disk nor the `sync` key when a primary finds no leader.
+pub fn unheeding(view: &View) -> Round {
+    let mut view = unled(view, |v| {
+        let primary = v.status.as_ref().is_some_and(|status| !status.in_recovery);
+        if let Ok(cluster) = &mut v.cluster
+            && primary
+        {
+            Arc::make_mut(cluster).sync.leader = Some(v.me.name.clone());
+        }
+    });
+    for (_, outcome) in &mut view.done {
+        if let Asked::Peers(peers) = outcome {
+            peers.iter_mut().for_each(|peer| (peer.answered, peer.newest_timeline) = (peer.reachable, None));
+        }
+    }
+    decide(&view)
+}

@@ -1,0 +1,212 @@
+//! The episodes of a life: faults, switchovers and pauses. The cluster must heal after each.
+
+use super::faults::Fault;
+use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP, StandbyLife};
+use patroni::dcs::FailoverRequest;
+use std::time::Duration;
+use tokio::time::sleep;
+
+impl Cluster {
+    pub(super) async fn episode(&self) {
+        if self.options.returns_only {
+            return self.lose_successor().await;
+        }
+        if self.options.failsafe && self.world.lock().rng.bool() {
+            return self.outage().await;
+        }
+        let synchronous = self.options.synchronous.then(|| self.world.lock().rng.u32(0..6));
+        match synchronous {
+            Some(0) => return self.change_sync().await,
+            Some(1 | 2) => return self.lose_primary_after_standby().await,
+            _ => {}
+        }
+        let is_primary_cluster = !self.world.lock().standby.section;
+        let extra = self.world.lock().rng.u32(0..12);
+        match extra {
+            0..=2 if is_primary_cluster => return self.events_in_a_row().await,
+            3 if is_primary_cluster => return self.lose_primary_as_predicted().await,
+            _ => {}
+        }
+        let turns = self.options.standby != StandbyLife::Never;
+        let kinds = if turns { 14 } else { 12 };
+        let kind = self.world.lock().rng.u32(0..kinds);
+        match kind {
+            10.. if turns => self.turn().await,
+            10.. => self.lose_successor().await,
+            0..=5 => self.harm().await,
+            6..=7 => self.switchover().await,
+            8 => self.harm_in_switchover().await,
+            _ => self.pause().await,
+        }
+    }
+
+    /// One to three faults at once or after each other.
+    async fn harm(&self) {
+        self.world.lock().faults = true;
+        let mut faults = Vec::new();
+        let many = self.world.lock().rng.usize(1..=3);
+        for _ in 0..many {
+            faults.push(self.draw());
+            faults[faults.len() - 1].begin(self);
+            self.wait(0, 15_000).await;
+        }
+        self.wait(1_000, 90_000).await;
+        for fault in &faults {
+            fault.end(self);
+        }
+        self.heal("faults", HEAL_BOUND).await;
+        self.world.lock().faults = false;
+    }
+
+    pub fn draw(&self) -> Fault {
+        let primary = self.leader();
+        let mut world = self.world.lock();
+        let nodes = world.members();
+        loop {
+            let fault = Fault::draw(&mut world.rng, nodes, primary);
+            // The last copy of the data is not thrown away.
+            let spared = match fault {
+                Fault::DiskReplaced(node) => {
+                    let now = self.world.now();
+                    let leads = |n: &usize| world.nodes[*n].server.writable(now) && world.has_lease(*n, now);
+                    let leader = (0..nodes).find(leads);
+                    leader.is_none_or(|l| l == node)
+                }
+                Fault::Restored(node) => !world.can_restore(node, self.world.now()),
+                _ => false,
+            };
+            if !spared {
+                return fault;
+            }
+        }
+    }
+
+    /// Waits until the store knows every member again: its key may have run out in an outage.
+    pub(super) async fn members_known(&self) {
+        for _ in 0..150 {
+            if self.operator.load(BUDGET).await.is_ok_and(|c| c.members.len() == self.nodes()) {
+                return;
+            }
+            sleep(STEP).await;
+        }
+        let now = self.world.now();
+        self.world.lock().violate(now, "a member did not come back to the store".to_owned());
+    }
+
+    /// A switchover in a healthy cluster takes place.
+    async fn switchover(&self) {
+        self.members_known().await;
+        self.catch_up().await;
+        // Somebody whose server was frozen may have stepped down since.
+        self.heal("the time before a switchover", HEAL_BOUND).await;
+        let delay = {
+            let mut world = self.world.lock();
+            (world.rng.u32(0..3) == 0).then(|| world.span(5_000, 40_000))
+        };
+        let Some(leader) = self.ask_for_switchover(delay).await else { return };
+        if let Some(delay) = delay {
+            sleep(delay - STEP).await;
+            if self.leader() != Some(leader) {
+                self.violate("a scheduled switchover began before it was due".to_owned());
+            }
+        }
+        let deadline = self.world.now() + HEAL_BOUND;
+        while self.leader().is_none_or(|p| p == leader) && self.world.now() < deadline {
+            sleep(STEP).await;
+        }
+        if self.leader().is_none_or(|p| p == leader) {
+            let now = self.world.now();
+            let mut world = self.world.lock();
+            let name = world.name(leader);
+            world.violate(now, format!("a switchover from {name} in a healthy cluster did not take place"));
+        }
+        self.world.lock().switchovers += 1;
+        self.heal("switchover", HEAL_BOUND).await;
+        self.world.lock().switchover_from = None;
+    }
+
+    /// Asked for as operators do: from the member that the store shows as the leader.
+    pub(super) async fn ask_for_switchover(&self, delay: Option<Duration>) -> Option<usize> {
+        let leader = self.leader()?;
+        let name = self.world.lock().name(leader);
+        let shown = self.operator.load(BUDGET).await.ok()?;
+        if shown.leader_name().is_none_or(|n| n.as_str() != name) {
+            return None;
+        }
+        let candidates = self.candidates(leader).await;
+        let request = {
+            let mut world = self.world.lock();
+            let named = world.rng.bool() && !candidates.is_empty();
+            let candidate = named.then(|| candidates[world.rng.usize(0..candidates.len())].clone());
+            world.switchover_from = Some(leader);
+            world.must_have = None;
+            FailoverRequest { leader: Some(name), candidate, scheduled_at: delay.map(|delay| self.time_in(delay)) }
+        };
+        self.world.log(format!("switchover asked for: {request:?}"));
+        if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {
+            self.world.log(format!("the operator failed: {error}"));
+            return None;
+        }
+        Some(leader)
+    }
+
+    async fn harm_in_switchover(&self) {
+        self.world.lock().faults = true;
+        self.ask_for_switchover(None).await;
+        self.wait(0, 5_000).await;
+        let fault = self.draw();
+        fault.begin(self);
+        self.wait(1_000, 60_000).await;
+        fault.end(self);
+        self.heal("faults in a switchover", HEAL_BOUND).await;
+        let mut world = self.world.lock();
+        world.faults = false;
+        world.switchover_from = None;
+        world.must_have = None;
+    }
+
+    /// In pause nobody is promoted, started or stopped, whatever happens.
+    async fn pause(&self) {
+        self.set_pause(true).await;
+        self.wait(40_000, 60_000).await;
+        let before = self.world.lock().promotions;
+        let node = self.world.lock().rng.usize(0..3);
+        let what = self.world.lock().rng.u32(0..4);
+        let fault = match what {
+            0 => Some(Fault::AgentKilled(node)),
+            1 => Some(Fault::AgentStopped(node)),
+            2 => Some(Fault::PostgresKilled(node)),
+            _ => None,
+        };
+        if let Some(fault) = &fault {
+            fault.begin(self);
+            self.wait(1_000, 120_000).await;
+            fault.end(self);
+        }
+        self.wait(1_000, 60_000).await;
+        let now = self.world.now();
+        if self.world.lock().promotions != before {
+            self.world.lock().violate(now, "somebody was promoted in pause".to_owned());
+        }
+        self.set_pause(false).await;
+        self.heal("pause", HEAL_BOUND).await;
+    }
+
+    async fn set_pause(&self, pause: bool) {
+        let mut data = self.config();
+        if pause {
+            data.insert("pause".to_owned(), true.into());
+        }
+        self.world.log(format!("pause: {pause}"));
+        let now = self.world.now();
+        let result = self.operator.write_config(&data, None, BUDGET).await;
+        let mut world = self.world.lock();
+        if let Err(error) = result {
+            world.violate(now, format!("the operator failed: {error}"));
+        }
+        world.paused = pause;
+        world.paused_since = pause.then_some(now);
+        world.resumed_at = (!pause).then_some(now);
+        world.nodes.iter_mut().for_each(|n| n.agent_since = now);
+    }
+}

@@ -1,0 +1,122 @@
+//! Several faults and operator actions in a row, without time to heal between them.
+
+use super::faults::Fault;
+use super::life::{BUDGET, Cluster, HEAL_BOUND};
+use super::model_config::SyncWish;
+use super::service::TAKEOVER_BOUND;
+use patroni::dcs::FailoverRequest;
+use std::time::Duration;
+
+/// The delay of a switchover that does not become due in an episode.
+pub const TOMORROW: Duration = Duration::from_secs(24 * 3600);
+
+impl Cluster {
+    /// Two to six events. Faults end in any order.
+    pub async fn events_in_a_row(&self) {
+        self.world.lock().faults = true;
+        let mut faults: Vec<Fault> = Vec::new();
+        let count = self.world.lock().rng.u32(2..=6);
+        for _ in 0..count {
+            if let Some(fault) = self.next_event().await {
+                fault.begin(self);
+                faults.push(fault);
+            }
+            self.pause_between_events().await;
+            if !faults.is_empty() && self.world.lock().rng.bool() {
+                let index = self.world.lock().rng.usize(0..faults.len());
+                faults.remove(index).end(self);
+                self.wait(0, 10_000).await;
+            }
+        }
+        // Long enough for the checker to see whether a fit member takes over while the others are away.
+        self.wait_for(TAKEOVER_BOUND + Duration::from_secs(40), || self.primary()).await;
+        faults.iter().for_each(|fault| fault.end(self));
+        self.heal("several events in a row", HEAL_BOUND).await;
+        self.withdraw_request().await;
+        self.heal("the withdrawal of requests", HEAL_BOUND).await;
+        let mut world = self.world.lock();
+        (world.faults, world.switchover_from, world.must_have, world.promise.forced) = (false, None, None, None);
+    }
+
+    /// Carries out an operator action, or returns the next fault.
+    async fn next_event(&self) -> Option<Fault> {
+        let (kind, node) = {
+            let mut world = self.world.lock();
+            (world.rng.u32(0..20), world.rng.usize(0..self.nodes()))
+        };
+        let leader = self.world.lock().holder(self.world.now());
+        match (kind, leader) {
+            (0, _) => self.schedule_switchover(node, TOMORROW).await,
+            (1, _) => drop(self.ask_for_switchover(None).await),
+            (2, _) => self.fail_over(node).await,
+            (3 | 4, _) if self.options.synchronous => {
+                let wish = SyncWish::draw(&mut self.world.lock().rng);
+                self.set_sync(wish).await;
+            }
+            (5 | 6, _) if self.options.wipes => self.wipe().await,
+            (7..=10, Some(leader)) => return Some(Fault::NodeLost(leader)),
+            (11, Some(leader)) => return Some(Fault::Restarted(leader)),
+            (12, Some(leader)) => return Some(Fault::PostgresKilled(leader)),
+            _ => return Some(self.draw()),
+        }
+        None
+    }
+
+    /// Waits for a random time, or until shortly after the next member has taken the leader key.
+    async fn pause_between_events(&self) {
+        if self.world.lock().rng.bool() {
+            return self.wait(0, 30_000).await;
+        }
+        let holder = || self.world.lock().holder(self.world.now());
+        let before = holder();
+        self.wait_for(Duration::from_secs(45), || holder().filter(|next| Some(*next) != before)).await;
+        self.wait(0, 3_000).await;
+    }
+
+    /// The wall-clock time after `delay`, as the `failover` key has it.
+    pub fn time_in(&self, delay: Duration) -> String {
+        (self.world.clock.wall() + delay).to_string()
+    }
+
+    pub async fn schedule_switchover(&self, candidate: usize, delay: Duration) {
+        let Some(leader) = self.primary().filter(|leader| *leader != candidate) else { return };
+        let [leader, candidate] = [leader, candidate].map(|node| Some(self.world.lock().name(node)));
+        self.request(FailoverRequest { leader, candidate, scheduled_at: Some(self.time_in(delay)) }).await;
+    }
+
+    /// A manual failover. There is at most one in an episode, so that the accepted loss is that of one candidate.
+    async fn fail_over(&self, candidate: usize) {
+        let name = {
+            let mut world = self.world.lock();
+            if world.promise.forced.is_some() || world.has_lease(candidate, self.world.now()) {
+                return;
+            }
+            world.promise.forced = Some(candidate);
+            world.name(candidate)
+        };
+        self.request(FailoverRequest { leader: None, candidate: Some(name), scheduled_at: None }).await;
+    }
+
+    pub async fn withdraw_request(&self) {
+        self.request(FailoverRequest { leader: None, candidate: None, scheduled_at: None }).await;
+    }
+
+    async fn request(&self, request: FailoverRequest) {
+        self.world.log(format!("operator writes {request:?}"));
+        if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {
+            self.violate(format!("the operator failed: {error}"));
+        }
+    }
+
+    /// Deletes all keys. Not while a member has no data: that one would initialize a new cluster.
+    async fn wipe(&self) {
+        if self.world.lock().nodes.iter().any(|node| node.server.data.is_none()) {
+            return;
+        }
+        self.world.log("the DCS is wiped".to_owned());
+        self.operator.delete_cluster(BUDGET).await.unwrap();
+        self.world.lock().note_wipe();
+        // The model's agents have no cache file from which they could restore the configuration.
+        self.write_config().await;
+    }
+}

@@ -1,0 +1,55 @@
+//! What `patronictl explain` predicts for the loss of the leader is what happens.
+
+use super::faults::Fault;
+use super::life::{BUDGET, Cluster, HEAL_BOUND};
+use super::model_peers::answer;
+use super::service::TAKEOVER_BOUND;
+use patroni::cluster::PeerStatus;
+use patroni::ha::candidacy::succession;
+use std::time::Duration;
+
+impl Cluster {
+    /// The members that may take over according to `explain`; none if it predicts that nobody does.
+    async fn predict(&self, leader: usize) -> Vec<String> {
+        let cluster = self.operator.load(BUDGET).await.unwrap();
+        let ask = |node| {
+            let name = self.world.lock().name(node);
+            PeerStatus::parse(&name, &answer(&self.world, node).ok()?, self.world.clock.wall())
+        };
+        let peers: Vec<PeerStatus> = (0..self.nodes()).filter(|node| *node != leader).filter_map(ask).collect();
+        let world = self.world.lock();
+        let settings = world.nodes[leader].snapshot.as_ref().unwrap().borrow().settings.clone();
+        let position = world.nodes[leader].server.end().map(|end| end.lsn);
+        let forecast = succession(&cluster, &settings.global, position, &peers);
+        forecast.next.into_iter().collect()
+    }
+
+    /// Standbys may fall behind. Then clients stop, and the leader is lost at the moment of the prediction.
+    pub async fn lose_primary_as_predicted(&self) {
+        self.members_known().await;
+        let behind = (0..self.nodes()).filter(|_| self.world.lock().rng.u32(0..3) == 0);
+        let stalls: Vec<Fault> = behind.map(Fault::StreamStalled).collect();
+        stalls.iter().for_each(|fault| fault.begin(self));
+        self.wait(0, 30_000).await;
+        self.world.lock().idle = true;
+        self.wait(12_000, 15_000).await;
+        let prediction = match self.primary() {
+            Some(leader) => Some((leader, self.predict(leader).await)),
+            None => None,
+        };
+        stalls.iter().for_each(|fault| fault.end(self));
+        self.world.lock().idle = false;
+        if let Some((leader, predicted)) = prediction {
+            self.world.log(format!("explain predicts {predicted:?}"));
+            let lost = Fault::NodeLost(leader);
+            lost.begin(self);
+            let next = self.wait_for(TAKEOVER_BOUND + Duration::from_secs(30), || self.primary()).await;
+            let next = next.map(|node| self.world.lock().name(node));
+            if next.as_ref().map_or(!predicted.is_empty(), |name| !predicted.contains(name)) {
+                self.violate(format!("explain predicted {predicted:?}, but the next primary is {next:?}"));
+            }
+            lost.end(self);
+        }
+        self.heal("a predicted failover", HEAL_BOUND).await;
+    }
+}

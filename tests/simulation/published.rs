@@ -1,0 +1,85 @@
+//! What the members have written to the DCS, as positions in the model's WAL.
+
+use super::wal::{BranchId, Position};
+use super::world::Inner;
+use patroni::cluster::{Status, SyncState, TimelineState};
+use patroni::types::Mono;
+
+/// The keys `status`, `sync`, `history` and `timeline`.
+#[derive(Default)]
+pub struct Published {
+    status: Status,
+    optime: Option<Position>,
+    /// A manual failover took place after `optime` was written.
+    pub loss_accepted: bool,
+    pub confirmed: Option<Position>,
+    pub sync_leader: Option<usize>,
+    pub sync_standbys: Vec<usize>,
+    pub quorum: usize,
+    /// The branch of the last primary that published its timeline, and when it did.
+    pub branch: Option<(BranchId, Mono)>,
+}
+
+impl Inner {
+    pub(super) fn note_status(&mut self, node: usize, update: &Status) {
+        let Some(end) = self.nodes[node].server.end() else { return };
+        let published = &mut self.published;
+        if let Some(optime) = update.optime.filter(|_| update.optime != published.status.optime) {
+            (published.optime, published.loss_accepted) = (Some(self.wal.along(end, optime)), false);
+            published.status.optime = update.optime;
+        }
+        if let Some(confirmed) = update.confirmed.filter(|_| update.confirmed != published.status.confirmed) {
+            published.confirmed = Some(self.wal.along(end, confirmed.lsn));
+            published.status.confirmed = update.confirmed;
+        }
+    }
+
+    pub(super) fn note_sync(&mut self, node: usize, state: &SyncState, now: Mono) {
+        let SyncState { leader, sync_standby, quorum, .. } = state;
+        let name = self.name(node);
+        self.log(now, format!("{name} writes sync: leader {leader:?}, standbys {sync_standby:?}, quorum {quorum}"));
+        self.published.sync_leader = leader.as_ref().and_then(|name| self.find(name));
+        self.published.sync_standbys = sync_standby.iter().filter_map(|name| self.find(name)).collect();
+        self.published.quorum = *quorum as usize;
+        if self.leads(node, now) && self.published.sync_leader == Some(node) && !sync_standby.is_empty() {
+            self.promise.note_sync_standby();
+        }
+    }
+
+    pub(super) fn note_timeline_key(&mut self, node: usize, state: &TimelineState, now: Mono) {
+        let current = state.current.as_ref().map(|current| current.timeline.0);
+        let (name, reserved) = (self.name(node), state.reserved);
+        self.log(now, format!("{name} writes timeline: reserved {reserved}, current {current:?}"));
+        if current == self.nodes[node].server.end().map(|end| self.wal.timeline(end.branch).0) {
+            self.note_timeline(node, now);
+        }
+    }
+
+    /// The member has written `history`, or its own timeline to `timeline`.
+    pub(super) fn note_timeline(&mut self, node: usize, now: Mono) {
+        let Some(end) = self.nodes[node].server.end().filter(|_| self.leads(node, now)) else { return };
+        if self.published.branch.is_none_or(|(branch, _)| branch != end.branch) {
+            self.published.branch = Some((end.branch, now));
+            self.log(now, format!("{} publishes timeline {}", self.name(node), self.wal.timeline(end.branch)));
+        }
+    }
+
+    /// All keys were deleted.
+    pub fn note_wipe(&mut self) {
+        self.published = Published::default();
+        self.promise.suspend();
+        for node in &mut self.nodes {
+            node.wiped_lease = node.wiped_lease.max(node.lease.take());
+        }
+    }
+
+    /// Whether this position is outside the published history and not on a later timeline.
+    pub fn is_diverged(&self, at: Position) -> bool {
+        self.published.branch.is_some_and(|(branch, _)| self.wal.has_diverged(at, branch))
+    }
+
+    /// How many bytes of the WAL up to the published position a server at `at` lacks.
+    pub fn lag(&self, at: Position) -> u64 {
+        self.published.optime.map_or(0, |optime| optime.lsn.ahead_of(self.wal.common(at, optime)))
+    }
+}

@@ -1,0 +1,109 @@
+//! What clients can expect at any time: a primary if a member is fit to be one, and no reads of diverged data.
+
+use super::model_config::MAXIMUM_LAG;
+use super::model_peers::facts;
+use super::promise::Level;
+use super::wal::Position;
+use super::world::Inner;
+use patroni::api::call::Target;
+use patroni::api::health;
+use patroni::types::Mono;
+use std::time::Duration;
+
+/// From the end of the lease to a writable primary: a `ttl` of waiting for absent members, some cycles, and catching up.
+pub const TAKEOVER_BOUND: Duration = Duration::from_secs(90);
+/// A member that can reach the DCS learns of a new timeline within two cycles.
+const LEARN_BOUND: Duration = Duration::from_secs(20);
+
+impl Inner {
+    /// If a member is fit to lead, there is a primary within the bound, whether or not the lost members return.
+    pub(super) fn check_takeover(&mut self, now: Mono) {
+        let fit = self.is_leaderless(now).then(|| (0..self.members()).find(|n| self.is_fit(*n, now))).flatten();
+        let Some(fit) = fit else {
+            self.leaderless_since = None;
+            return;
+        };
+        if now.since(*self.leaderless_since.get_or_insert(now)) > TAKEOVER_BOUND {
+            let (name, bound) = (self.name(fit), TAKEOVER_BOUND.as_secs());
+            self.violate_once(now, format!("no primary for {bound} s although {name} is fit to lead"));
+        }
+    }
+
+    /// No server runs as a primary, and the leader key is free or held by a standby that nothing keeps from promoting.
+    fn is_leaderless(&self, now: Mono) -> bool {
+        let is_primary = |n: usize| self.nodes[n].server.process.as_ref().is_some_and(|p| !p.in_recovery);
+        let can_promote = |n: usize| self.was_standby(n, now) && self.could_receive(n, now);
+        let automatic = !self.paused && !self.standby.section;
+        automatic && !(0..self.members()).any(is_primary) && self.holder(now).is_none_or(can_promote)
+    }
+
+    /// The end of a member's WAL, if it is an operational standby that has not diverged.
+    fn standby_end(&self, node: usize, now: Mono) -> Option<Position> {
+        self.nodes[node].server.end().filter(|end| self.was_standby(node, now) && !self.is_diverged(*end))
+    }
+
+    /// Whether the member could be promoted without breaking a promise, and could know that.
+    fn is_fit(&self, node: usize, now: Mono) -> bool {
+        let Some(end) = self.standby_end(node, now).filter(|_| self.could_receive(node, now)) else { return false };
+        // A reachable member on a later timeline has precedence.
+        let supersedes = |other: usize| {
+            let later =
+                |at: Position| at.branch.0 > end.branch.0 && !self.wal.contains(at, end) && !self.is_diverged(at);
+            self.nodes[other].agent && self.linked(node, other) && self.nodes[other].server.end().is_some_and(later)
+        };
+        let outside_map = self.failsafe.on && !self.failsafe.map.contains(&node);
+        if self.slow_peers || outside_map || (0..self.members()).any(supersedes) {
+            return false;
+        }
+        let bounded = self.lag(end) <= MAXIMUM_LAG;
+        match self.promise.level {
+            Level::BoundedLoss => bounded,
+            Level::NoLoss => self.is_synchronous(node, end, now),
+            Level::Suspended => {
+                bounded && (self.published.sync_leader.is_none() || self.is_synchronous(node, end, now))
+            }
+        }
+    }
+
+    /// The `sync` key names it, it has all acknowledged and confirmed WAL, and it reaches enough voters.
+    fn is_synchronous(&self, node: usize, end: Position, now: Mono) -> bool {
+        let key = &self.published;
+        let complete = self.promise.last.into_iter().chain(key.confirmed).all(|at| self.wal.contains(end, at));
+        let votes = |n: &&usize| **n != node && self.was_linked(node, **n, now) && self.standby_end(**n, now).is_some();
+        let elected = key.sync_standbys.contains(&node) && key.sync_standbys.iter().filter(votes).count() >= key.quorum;
+        complete && (elected || key.sync_leader == Some(node))
+    }
+
+    /// No member answers 200 on /replica with replayed WAL that is outside the history of the published timeline.
+    pub(super) fn check_readers(&mut self, now: Mono) {
+        // After a later promotion the published timeline is itself out of date.
+        let published = self.published.branch.filter(|(branch, _)| self.promise.newest == Some(*branch));
+        for node in 0..self.members() {
+            let served = published.and_then(|(_, at)| Some((at, self.diverged_data_served(node, now)?)));
+            let it = &mut self.nodes[node];
+            let Some((published_at, replayed)) = served else {
+                it.availability.serves_diverged = None;
+                continue;
+            };
+            let since = *it.availability.serves_diverged.get_or_insert(now);
+            let impaired = it.availability.impaired;
+            // An agent reads the DCS before it starts its server, so it needs no further time then.
+            let started = it.server.process.as_ref().map_or(now, |p| p.started);
+            let informed = started >= impaired && started > published_at + LEARN_BOUND;
+            if informed || now.since(since.max(impaired).max(published_at)) > LEARN_BOUND {
+                let (name, at) = (self.name(node), self.wal.show(replayed));
+                let text = format!("readers are routed to diverged data: {name} answers 200 on /replica");
+                if !self.violations.iter().any(|known| known.starts_with(&text)) {
+                    self.violate(now, format!("{text} at {at}"));
+                }
+            }
+        }
+    }
+
+    fn diverged_data_served(&self, node: usize, now: Mono) -> Option<Position> {
+        let server = &self.nodes[node].server;
+        let data = server.data.as_ref().filter(|_| server.is_standby(now))?;
+        let replayed = Some(self.wal.along(data.end, data.replayed)).filter(|at| self.is_diverged(*at))?;
+        (health::code(&Target::new("/replica", ""), &facts(self, node, now)?) == 200).then_some(replayed)
+    }
+}

@@ -1,0 +1,115 @@
+//! Fixed sequences of events. They run to their end, so the report lists every violation.
+
+use super::events::TOMORROW;
+use super::faults::Fault;
+use super::life::{Cluster, HEAL_BOUND};
+use super::model_config::SyncWish;
+use patroni::config::settings::SynchronousMode;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const SYNC: SyncWish = SyncWish { mode: SynchronousMode::On, strict: false, count: 1 };
+/// The time for the leader key to expire and for a standby to take over.
+const FAILOVER: Duration = Duration::from_secs(120);
+
+/// A sequence of events.
+#[derive(Clone, Copy, Debug)]
+pub enum Story {
+    /// A member is promoted and lost before it publishes its timeline. It returns as the only standby of the next primary.
+    UnpublishedPromotion,
+    /// The primary is lost while the candidate of tomorrow's switchover is far behind.
+    ScheduledSwitchover,
+    /// The primary is restarted, and lost shortly after it accepts commits again.
+    PrimaryRestart,
+    /// The primary is lost, and its sync standby is restored from a snapshot.
+    RestoredStandby,
+}
+
+impl Cluster {
+    pub async fn play(&self, story: Story) {
+        self.world.lock().faults = true;
+        sleep(Duration::from_secs(40)).await;
+        let played = match story {
+            Story::UnpublishedPromotion => self.unpublished_promotion().await,
+            Story::ScheduledSwitchover => self.scheduled_switchover().await,
+            Story::PrimaryRestart => self.primary_restart().await,
+            Story::RestoredStandby => self.restored_standby().await,
+        };
+        if played.is_none() {
+            self.violate(format!("{story:?} did not reach its end"));
+        }
+        (0..self.nodes()).for_each(|node| Fault::NodeLost(node).end(self));
+        self.heal("the story", HEAL_BOUND).await;
+    }
+
+    async fn expect_primary(&self, why: &str) -> Option<usize> {
+        let primary = self.wait_for(FAILOVER, || self.primary()).await;
+        if primary.is_none() {
+            self.violate(format!("no primary after {} s although {why}", FAILOVER.as_secs()));
+        }
+        primary
+    }
+
+    /// Enables synchronous mode. Returns the primary and its sync standby.
+    async fn synchronous_pair(&self) -> Option<(usize, usize)> {
+        self.set_sync(SYNC).await;
+        self.heal("synchronous mode", HEAL_BOUND).await;
+        self.wait(20_000, 30_000).await;
+        let standby = *self.world.lock().published.sync_standbys.first()?;
+        Some((self.primary()?, standby))
+    }
+
+    async fn unpublished_promotion(&self) -> Option<()> {
+        Fault::NodeLost(self.primary()?).begin(self);
+        let promotes = |node: &usize| self.world.lock().process(*node).is_some_and(|p| p.promote_at.is_some());
+        let first = self.wait_for(FAILOVER, || (0..self.nodes()).find(promotes)).await?;
+        Fault::Isolated(first).begin(self);
+        sleep(Duration::from_secs(4)).await;
+        Fault::NodeLost(first).begin(self);
+        Fault::Isolated(first).end(self);
+        sleep(Duration::from_secs(30)).await;
+        let second = self.expect_primary("the third member is current").await?;
+        sleep(Duration::from_secs(20)).await;
+        Fault::NodeLost(first).end(self);
+        self.set_sync(SYNC).await;
+        sleep(Duration::from_secs(120)).await;
+        Fault::NodeLost(second).begin(self);
+        self.expect_primary("the returned member had the time to become the sync standby").await.map(drop)
+    }
+
+    async fn scheduled_switchover(&self) -> Option<()> {
+        let primary = self.primary()?;
+        let candidate = (primary + 1) % self.nodes();
+        self.schedule_switchover(candidate, TOMORROW).await;
+        Fault::Lagging(candidate).begin(self);
+        Fault::BulkLoad(6 << 20).begin(self);
+        self.wait(40_000, 50_000).await;
+        Fault::NodeLost(primary).begin(self);
+        Fault::Lagging(candidate).end(self);
+        self.expect_primary("the third member is current").await.map(drop)
+    }
+
+    async fn primary_restart(&self) -> Option<()> {
+        let (primary, _) = self.synchronous_pair().await?;
+        Fault::Restarted(primary).begin(self);
+        self.wait_for(FAILOVER, || self.primary().is_none().then_some(())).await?;
+        self.wait_for(FAILOVER, || self.primary()).await?;
+        sleep(Duration::from_secs(2)).await;
+        Fault::NodeLost(primary).begin(self);
+        self.expect_primary("the sync standby was healthy all the time").await;
+        Some(())
+    }
+
+    /// The snapshot is recent enough for the standby to be within `maximum_lag_on_failover`.
+    async fn restored_standby(&self) -> Option<()> {
+        let (primary, standby) = self.synchronous_pair().await?;
+        self.world.lock().take_images(self.world.now());
+        sleep(Duration::from_secs(5)).await;
+        Fault::NodeLost(primary).begin(self);
+        Fault::Restored(standby).begin(self);
+        Fault::Restored(standby).end(self);
+        // Nobody has to take over: the third member may lack confirmed commits too.
+        self.wait_for(FAILOVER, || self.primary()).await;
+        Some(())
+    }
+}
