@@ -60,7 +60,7 @@ use std::time::Duration;
 
 /// Length of one cluster's life.
 const LIFE: Duration = Duration::from_secs(2 * 3600);
-const DEFAULT_HOURS: u64 = 240;
+const DEFAULT_HOURS: u64 = 210;
 
 /// A store for one cluster.
 fn memory_store(clock: &Clock) -> StoreClients {

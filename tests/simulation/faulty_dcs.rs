@@ -186,7 +186,11 @@ impl Dcs for FaultyDcs {
         expect: Option<Revision>,
         budget: Duration,
     ) -> Result<(), DcsError> {
-        self.send(budget, self.inner.write_failover(request, expect, budget), nothing).await
+        // A manual failover that another member has rejected accepts no loss.
+        let written = on_success(|world, node, _| {
+            world.promise.forced.take_if(|forced| *forced != node && request.candidate.is_none());
+        });
+        self.send(budget, self.inner.write_failover(request, expect, budget), written).await
     }
 
     async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
