@@ -5,7 +5,7 @@ use super::life::{BUDGET, Cluster, HEAL_BOUND};
 use super::model_peers::answer;
 use super::service::TAKEOVER_BOUND;
 use patroni::cluster::PeerStatus;
-use patroni::ha::candidacy::succession;
+use patroni::ha::forecast::succession;
 use std::time::Duration;
 
 impl Cluster {
@@ -21,7 +21,7 @@ impl Cluster {
         let settings = world.nodes[leader].snapshot.as_ref().unwrap().borrow().settings.clone();
         let position = world.nodes[leader].server.end().map(|end| end.lsn);
         let forecast = succession(&cluster, &settings.global, position, &peers);
-        forecast.next.into_iter().collect()
+        if forecast.tied.is_empty() { forecast.next.into_iter().collect() } else { forecast.tied }
     }
 
     /// Standbys may fall behind. Then clients stop, and the leader is lost at the moment of the prediction.

@@ -91,11 +91,11 @@ pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(true)
 }
 
-/// Who is synchronous from the first moment of a promotion by priority on: nobody, or, where the names of a strict mode
-/// are kept, all that have what the former leader acknowledged.
+/// The standbys that are synchronous from the start of a promotion by priority: all that have what the former leader
+/// acknowledged, if the names of a strict mode are kept or this member was that leader and has only been restarted. Otherwise none.
 fn kept_standbys(cycle: &Cycle<'_>) -> NameSet {
     let state = &cycle.cluster.sync;
-    if !cycle.view.global.keeps_sync_names() {
+    if !cycle.view.global.keeps_sync_names() && !state.leader_matches(cycle.me()) {
         return NameSet::default();
     }
     let others = sync::members(state).without(cycle.me());

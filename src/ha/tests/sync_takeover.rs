@@ -17,6 +17,7 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
     let strict = |v: &mut View| v.global.synchronous_mode_strict = true;
     for (what, view, wanted) in [
         ("by priority", key(holder(On), "b", 0, &["a"]), &["key a 0 ", "list "][..]),
+        ("the primary itself", key(holder(On), "a", 0, &["b"]), &["key a 0 b", "list b"]),
         ("strict", key(holder(On), "b", 0, &["a"]).change(strict), &["key a 0 ", "list *"]),
         ("quorum, a voter", key(holder(Quorum), "b", 1, &["a", "c"]), &["key a 1 b,c", "list ANY 1 (b,c)"]),
         ("quorum 0 of two", key(holder(Quorum), "b", 0, &["a", "c"]), &["key a 0 b,c", "list ANY 2 (b,c)"]),
