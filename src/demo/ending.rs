@@ -2,6 +2,7 @@
 
 use super::scene;
 use crate::clock::Clock;
+use crate::sys::guarding::unescape_argument;
 use crate::sys::{self, ProcessStat};
 use rustix::process::Signal;
 use std::ffi::OsStr;
@@ -104,7 +105,8 @@ fn programs(dir: &Path, names: &[&str]) -> Vec<ProcessStat> {
         !process.ended && sys::executable_name(process.pid).is_some_and(|name| names.contains(&name.as_str())) && {
             let words = sys::arguments(process.pid);
             let first = words.get(1).map(Vec::as_slice);
-            words.iter().any(|word| Path::new(OsStr::from_bytes(word)).starts_with(dir))
+            let is_below = |word: &OsStr| Path::new(word).starts_with(dir);
+            words.iter().any(|word| is_below(OsStr::from_bytes(word)) || is_below(&unescape_argument(word)))
                 && first != Some(b"demo")
                 && first != Some(KEEPER_COMMAND.as_bytes())
         }

@@ -35,13 +35,13 @@ fn wait_armed(cluster: &Cluster, node: usize) {
 
 /// The guards of a member.
 fn guards(cluster: &Cluster, node: usize) -> Vec<u32> {
-    let data_dir = cluster.nodes[node].data_dir.to_str().unwrap();
+    let data_dir = patroni::sys::guarding::escape_argument(cluster.nodes[node].data_dir.as_os_str());
     let pids = std::fs::read_dir("/proc").unwrap().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     pids.filter(|pid| {
         let words = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let mut words = words.split('\0');
-        words.next() == Some("patroni: guard") && words.nth(1) == Some(data_dir)
+        words.next() == Some("pg-lease-guard") && words.nth(1) == data_dir.to_str()
     })
     .collect()
 }
@@ -304,4 +304,23 @@ fn an_agent_that_asks_for_none_ends_the_guard_of_the_one_before() {
     std::thread::sleep(Duration::from_secs(22));
     assert_eq!(cluster.nodes[0].postmaster(), postmaster, "{}", cluster.logs());
     assert!(cluster.nodes[0].is_writable(), "{}", cluster.logs());
+}
+
+#[test]
+fn neither_name_nor_command_line_of_the_guard_contains_patroni() {
+    let Some(mut cluster) = guarded("guard-name", 1) else { return };
+    let check = |cluster: &Cluster| {
+        let guard = the_guard(cluster, 0);
+        let read = |file: &str| std::fs::read_to_string(format!("/proc/{guard}/{file}")).unwrap();
+        assert_eq!(read("comm"), "pg-lease-guard\n");
+        assert!(!read("cmdline").contains("patroni"), "{}", read("cmdline"));
+        guard
+    };
+    let first = check(&cluster);
+    // Without its own program the guard is the agent's, executed again.
+    std::fs::remove_file(cluster.dir.join("bin/patroni-guard")).unwrap();
+    cluster.nodes[0].kill_agent();
+    cluster.nodes[0].start();
+    cluster.wait("the first guard to be replaced", 20, || !guards(&cluster, 0).contains(&first));
+    check(&cluster);
 }

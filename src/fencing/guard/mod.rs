@@ -24,8 +24,10 @@ pub const RELEASE_COMMAND: &str = "release-leader";
 /// with that file must not find the guard by it.
 const AGENT_PROGRAM: &str = "GUARDED_AGENT_PROGRAM";
 const AGENT_CONFIG: &str = "GUARDED_AGENT_CONFIG";
-/// What a guard is called in the list of processes.
-const TITLE: &str = "patroni: guard";
+/// The name of the process. It does not contain "patroni", so that `pkill patroni` does not match it.
+const TITLE: &std::ffi::CStr = c"pg-lease-guard";
+/// The title of guards of earlier versions, whose arguments are not escaped.
+const FORMER_TITLE: &str = "patroni: guard";
 
 /// The guard acts this long before the end of a lease: after the fence, which has the first quarter of the margin.
 fn margin(ttl: Duration) -> Duration {

@@ -3,7 +3,7 @@
 
 use super::message::{ORDER_SIZE, Order};
 use super::plan::{Seen, Step, View, next};
-use super::{AGENT_CONFIG, AGENT_PROGRAM, GUARD_COMMAND, RELEASE_COMMAND, TITLE};
+use super::{AGENT_CONFIG, AGENT_PROGRAM, FORMER_TITLE, GUARD_COMMAND, RELEASE_COMMAND, TITLE};
 use crate::clock::Clock;
 use crate::fencing::kill::Target;
 use crate::fencing::say;
@@ -48,7 +48,8 @@ struct Arguments {
 }
 
 impl Arguments {
-    fn read(mut words: impl Iterator<Item = OsString>) -> Option<Self> {
+    fn read(words: impl Iterator<Item = OsString>) -> Option<Self> {
+        let mut words = words.map(|word| guarding::unescape_argument(word.as_bytes()));
         Some(Self {
             data_dir: words.next()?.into(),
             member: words.next()?,
@@ -73,7 +74,7 @@ pub fn run(words: impl Iterator<Item = OsString>) -> std::io::Result<()> {
     }
     guarding::ignore_polite_signals();
     // It was executed by a descriptor's number, which would be its name.
-    rustix::thread::set_name(c"patroni-guard")?;
+    rustix::thread::set_name(TITLE)?;
     if guarding::lock_memory().is_err() {
         say(NOT_LOCKED);
     }
@@ -308,13 +309,18 @@ pub fn stop_others(data_dir: &Path, member: &str, keep: i32) {
 
 /// The guards of this member, but the one with the pid `but`.
 fn guards_of(data_dir: &Path, member: &OsStr, but: i32) -> Vec<i32> {
-    let expected = [TITLE.as_bytes(), GUARD_COMMAND.as_bytes(), data_dir.as_os_str().as_bytes(), member.as_bytes()];
-    let ours = |pid: i32| {
-        let words = sys::arguments(pid);
-        words.len() > expected.len() && words.iter().zip(expected).all(|(word, expected)| word == expected)
-    };
     let all = sys::process_stats().into_iter().filter(|p| !p.ended && p.pid != but);
-    all.map(|p| p.pid).filter(|pid| ours(*pid)).collect()
+    all.map(|p| p.pid).filter(|pid| is_guard_of(&sys::arguments(*pid), data_dir, member)).collect()
+}
+
+/// Whether this is the command line of a guard of this member, started by this version or an earlier one.
+fn is_guard_of(words: &[Vec<u8>], data_dir: &Path, member: &OsStr) -> bool {
+    let [title, command, its_dir, its_member, _, ..] = words else { return false };
+    let is = |word: &[u8], expected: &OsStr| {
+        title == TITLE.to_bytes() && guarding::unescape_argument(word) == expected
+            || title == FORMER_TITLE.as_bytes() && word == expected.as_bytes()
+    };
+    command == GUARD_COMMAND.as_bytes() && is(its_dir, data_dir.as_os_str()) && is(its_member, member)
 }
 
 fn nanos(moment: Mono) -> u64 {

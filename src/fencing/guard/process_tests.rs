@@ -52,3 +52,18 @@ fn the_end_of_an_agent_is_noticed_without_pidfd() {
     guarding.join().unwrap();
     agent.wait().unwrap();
 }
+
+#[test]
+fn guards_of_this_and_of_earlier_versions_are_recognized() {
+    for (line, expected) in [
+        ("pg-lease-guard|guard|/%70atroni/data|s/a|postgres|1|2", true),
+        ("patroni: guard|guard|/patroni/data|s/a|postgres|1|2", true),
+        ("pg-lease-guard|guard|/%70atroni/data|s/b|postgres|1|2", false),
+        ("patroni: guard|guard|/patroni/other|s/a|postgres|1|2", false),
+        ("vi|guard|/patroni/data|s/a|postgres|1|2", false),
+        ("pg-lease-guard", false),
+    ] {
+        let words: Vec<Vec<u8>> = line.split('|').map(Vec::from).collect();
+        assert_eq!(is_guard_of(&words, Path::new("/patroni/data"), OsStr::new("s/a")), expected, "{line}");
+    }
+}

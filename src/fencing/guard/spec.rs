@@ -2,8 +2,11 @@
 
 use super::{AGENT_CONFIG, AGENT_PROGRAM, GUARD_COMMAND, TITLE};
 use crate::sys::ProcessStat;
+use crate::sys::guarding::escape_argument;
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -49,8 +52,8 @@ impl GuardSpec {
     /// What is executed as the guard of this agent.
     pub(super) fn command(&self, agent: ProcessStat) -> Command {
         let mut command = Command::new(self.program.path());
-        command.arg0(TITLE).arg(GUARD_COMMAND);
-        command.arg(&self.data_dir).arg(&self.member).arg(&self.executable);
+        command.arg0(OsStr::from_bytes(TITLE.to_bytes())).arg(GUARD_COMMAND);
+        command.args([self.data_dir.as_os_str(), self.member.as_ref(), self.executable.as_ref()].map(escape_argument));
         command.arg(agent.pid.to_string()).arg(agent.start_ticks.to_string());
         command
             .env(AGENT_PROGRAM, &self.agent)
