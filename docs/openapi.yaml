@@ -731,6 +731,10 @@ components:
           properties:
             timeline: {type: integer}
             crc: {type: integer}
+        foreign_standby_names:
+          type: array
+          items: {type: string}
+          description: On a primary in a synchronous mode, the members whose names are used by a replication connection that is not theirs
     Cluster:
       type: object
       required: [members, scope]

@@ -28,6 +28,8 @@ pub struct Snapshot {
     pub replication_fault: Option<ReplicationFault>,
     /// The former leader whose agent is gone and whose server this member found writable in the last race.
     pub unfenced_primary: Option<String>,
+    /// Members whose names a foreign replication connection to this primary uses.
+    pub foreign_standby_names: Vec<String>,
     /// A restart for later.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Start of the present or last cycle (for /liveness).

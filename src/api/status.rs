@@ -65,6 +65,9 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
     if let Some(name) = &snapshot.unfenced_primary {
         add("unfenced_primary", json!(name));
     }
+    if !snapshot.foreign_standby_names.is_empty() {
+        add("foreign_standby_names", json!(snapshot.foreign_standby_names));
+    }
     if let Some(guard) = facts.guard {
         add("guard", json!(guard));
     }

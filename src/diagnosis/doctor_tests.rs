@@ -123,6 +123,9 @@ fn a_healthy_cluster_has_nothing() {
 
 #[test]
 fn members_are_examined() {
+    one("CRITICAL standby name b: another standby is connected to a under its name", |w| {
+        w.members[0].status.as_mut().unwrap().insert("foreign_standby_names".into(), json!(["b"]));
+    });
     one("WARNING pause: the cluster is paused", |w| w.global.pause = true);
     one("WARNING member b: its REST API does not answer: refused", |w| w.members[1].status = Err("refused".into()));
     one("CRITICAL member a: its REST API does not answer: refused", |w| w.members[0].status = Err("refused".into()));

@@ -83,6 +83,7 @@ pub fn snapshot() -> Snapshot {
         replica_timeline: Some(Timeline(2)),
         replication_fault: None,
         unfenced_primary: None,
+        foreign_standby_names: Vec::new(),
         scheduled_restart: None,
         cycle_started: NOW,
         cycle_open: true,

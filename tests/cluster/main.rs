@@ -27,6 +27,7 @@ mod move_store;
 mod operate;
 mod python;
 mod rejoin;
+mod replication_faults;
 mod rest;
 mod rest_sweep;
 mod roles;

@@ -34,6 +34,7 @@ impl SnapshotPublisher {
             replica_timeline: None,
             replication_fault: None,
             unfenced_primary: None,
+            foreign_standby_names: Vec::new(),
             scheduled_restart: None,
             cycle_started: now,
             cycle_open: false,
@@ -117,11 +118,12 @@ impl SnapshotPublisher {
         }
     }
 
-    /// What the rules have found out about this standby.
+    /// What the rules have found out about replication.
     pub fn standby(&mut self, memory: &Memory) {
         self.state.replica_timeline = memory.last_timeline;
         self.state.replication_fault = memory.replication_fault;
         self.state.unfenced_primary.clone_from(&memory.unfenced_primary);
+        self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
     }
 
     /// What was remembered about a later restart.

@@ -16,6 +16,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             replication(report, member_report, out);
         }
         pending_restart(member_report, out);
+        foreign_standbys(member_report, out);
     }
     succession(report, out);
     versions(report, out);
@@ -103,6 +104,17 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         return out.add(Grade::Warning, "replication", name, "replay is paused", advice);
     }
     out.ok("replication", name, format!("{} and close behind", state.unwrap_or_default()));
+}
+
+fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
+    let names = primary.told("foreign_standby_names").and_then(Value::as_array);
+    for name in names.into_iter().flatten().filter_map(Value::as_str) {
+        let text =
+            format!("another standby is connected to {} under its name, so it cannot be synchronous", primary.name());
+        let advice =
+            "Find the connection in pg_stat_replication and give that standby another name (application_name).";
+        out.add(Grade::Critical, "standby name", Some(name), text, advice);
+    }
 }
 
 fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {

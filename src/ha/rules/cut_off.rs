@@ -6,10 +6,11 @@
 //! with the server.
 
 use super::sync;
-use crate::cluster::SyncNames;
+use crate::cluster::{ReplicationConnection, SyncNames};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
+use crate::ha::sync::senders::Context;
 use crate::ha::{Command, Outcome};
 
 /// Has commits wait, unless no other member was streaming: then there is nobody who could lead with less.
@@ -22,8 +23,14 @@ pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
         return;
     };
     let renamed = Changed::of(&cluster, cycle.facts.version);
-    let is_member = |name: &str| name != view.me.name && cluster.member(renamed.member(name)).is_some();
-    let streams = status.replication.iter().any(|row| row.state == "streaming" && is_member(&row.application_name));
+    let (me, version) = (cycle.me(), cycle.facts.version);
+    let context = Context { cluster: &cluster, global: &view.global, version, me, now: view.now };
+    let is_member = |row: &ReplicationConnection| {
+        let name = renamed.member(&row.application_name);
+        let is_fit = cluster.member(name).is_some_and(|member| member.data.replication_fault.is_none());
+        name != me && is_fit && context.fits_slot(row, name)
+    };
+    let streams = status.replication.iter().any(|row| row.state == "streaming" && is_member(row));
     if !streams || cycle.in_standby_cluster() {
         return;
     }

@@ -5,6 +5,7 @@ use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
 use crate::ha::sync::names::Filler;
+use crate::ha::sync::senders::Context;
 use crate::ha::sync::{NameSet, Observed, Tracker, Wanted};
 use crate::ha::{Command, Level, MAX_ROUNDS, Outcome, Request};
 use crate::types::Mono;
@@ -68,6 +69,14 @@ pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Re
     if !cycle.view.global.keeps_sync_names() || !observed.active.is_empty() {
         cycle.memory.sync.holding = false;
         return Ok(false);
+    }
+    if !observed.untrusted.intersection(&voters(&cycle.cluster.sync)).is_empty() {
+        // Commits are confirmed under a name that would be kept. The next cycle makes the list of the new key.
+        let alone = alone(cycle);
+        if write(cycle, alone)? {
+            cycle.wake_within(Duration::ZERO);
+        }
+        return Ok(true);
     }
     let status = cycle.latest_status.as_deref().or(cycle.view.status.as_ref());
     let kept = status.is_some_and(|status| status.synchronous_standby_names == text);
@@ -171,12 +180,15 @@ pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
         version: cycle.facts.version,
     };
     let cluster = Arc::clone(&cycle.cluster);
-    let (observed, changed, error) = cycle.memory.sync.tracker.observe(&status, &cluster, wanted);
+    let context = Context { cluster: &cluster, global, version: wanted.version, me: wanted.me, now: cycle.view.now };
+    let tracker = &mut cycle.memory.sync.tracker;
+    let findings = tracker.senders.examine(&status.replication, status.write_lsn, context);
+    let (observed, changed, error) = tracker.observe(&status, &cluster, wanted);
     cycle.latest_status = Some(status);
-    if let Some(error) = error {
-        cycle.warn(error);
+    for warning in findings.warnings.into_iter().chain(error) {
+        cycle.warn(warning);
     }
-    if changed {
+    if changed || findings.needs_wal {
         cycle.tail(Command::ProduceWal);
     }
     Some(observed)

@@ -5,6 +5,7 @@
 pub mod appearance;
 mod name_set;
 pub mod names;
+pub mod senders;
 mod tracker;
 
 pub use name_set::NameSet;

@@ -1,6 +1,7 @@
 //! Which standbys could be synchronous, and which of them are (SYNC-04 to SYNC-06, SYNC-16, SYNC-17).
 
 use super::appearance::Changed;
+use super::senders::Senders;
 use super::{NameSet, names};
 use crate::cluster::{Cluster, Member, NodeStatus, PgState, ReplicationConnection};
 use crate::types::{Lsn, PgVersion};
@@ -37,6 +38,8 @@ pub struct Observed {
     pub confirmed: NameSet,
     /// Standbys that should be in the list.
     pub active: NameSet,
+    /// Names under which commits can be confirmed that the member does not have or cannot replay.
+    pub untrusted: NameSet,
 }
 
 /// Follows the list of names: a standby that came into it is synchronous only once it has received what was written
@@ -55,6 +58,9 @@ pub struct Tracker {
     /// Members whose names PostgreSQL does not tell apart, as said last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     twins: Vec<String>,
+    /// Whose the replication connections are.
+    #[serde(default)]
+    pub senders: Senders,
 }
 
 /// A standby that could be synchronous.
@@ -91,7 +97,13 @@ impl Tracker {
             self.quorum = wanted.quorum;
             self.since = status.write_lsn;
         }
-        let standbys = standbys(status, cluster, &renamed, wanted.me);
+        let untrusted = self.senders.foreign.union(&self.senders.faulty);
+        if !untrusted.intersection(&listed.names).is_empty() {
+            // What was confirmed under such a name until now may be on no member.
+            self.ready = self.ready.difference(&untrusted);
+            self.since = status.write_lsn;
+        }
+        let standbys = standbys(status, cluster, &renamed, &self.senders, wanted.me);
         let waits_for_all = listed.num >= listed.names.len();
         for standby in &standbys {
             let is_listed = listed.names.contains(standby.name);
@@ -106,6 +118,7 @@ impl Tracker {
             star: listed.star,
             confirmed,
             active,
+            untrusted,
         };
         (observed, changed, error.filter(|_| changed).or_else(|| self.new_twins(&renamed)))
     }
@@ -166,10 +179,18 @@ impl Tracker {
 }
 
 /// Members that stream and may be synchronous, the best first: by `sync_priority`, synchronous ones, position.
-fn standbys<'a>(status: &'a NodeStatus, cluster: &'a Cluster, renamed: &Changed<'a>, me: &str) -> Vec<Standby<'a>> {
+fn standbys<'a>(
+    status: &'a NodeStatus,
+    cluster: &'a Cluster,
+    renamed: &Changed<'a>,
+    senders: &Senders,
+    me: &str,
+) -> Vec<Standby<'a>> {
     let fit = |m: &&Member| {
-        let runs = m.data.state == Some(PgState::Running);
-        runs && !m.data.tags.nosync() && m.name.as_str().to_lowercase() != me.to_lowercase()
+        let name = m.name.as_str();
+        let runs = m.data.state == Some(PgState::Running) && m.data.replication_fault.is_none();
+        let verified = !senders.foreign.contains(name) && !senders.pending.contains(name);
+        runs && verified && !m.data.tags.nosync() && name.to_lowercase() != me.to_lowercase()
     };
     let members: BTreeMap<String, &Member> =
         cluster.members.iter().filter(fit).map(|m| (m.name.as_str().to_lowercase(), m)).collect();
@@ -181,6 +202,7 @@ fn standbys<'a>(status: &'a NodeStatus, cluster: &'a Cluster, renamed: &Changed<
     let rows: BTreeMap<String, (&ReplicationConnection, Lsn)> = status
         .replication
         .iter()
+        .filter(|row| !senders.ignored.contains(&row.pid))
         .filter_map(|row| Some((renamed.member(&row.application_name).to_lowercase(), (row, position(row)?))))
         .filter(|(name, _)| members.contains_key(name))
         .collect();

@@ -40,6 +40,10 @@ fn commits_wait_for_any_standby_while_the_store_is_silent() {
         ("in pause the operator decides", cut_off().paused()),
         ("nobody streams", cut_off().change(|v| v.status.as_mut().unwrap().replication.clear())),
         ("only a stranger streams", streams(cut_off(), &[("backup", "streaming", 1000)])),
+        (
+            "only a foreign standby with a member's name streams",
+            cut_off().change(|v| v.status.as_mut().unwrap().replication[0].slot_name = None),
+        ),
         ("nobody else was ever there", cut_off().change(|v| v.memory.last_led = None)),
     ] {
         assert_eq!(lists(&view), [], "{what}");

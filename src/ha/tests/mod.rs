@@ -6,6 +6,7 @@ mod demotion;
 mod down;
 mod failover;
 mod failsafe;
+mod foreign_standby;
 mod histories;
 mod jobs;
 mod properties;

@@ -29,10 +29,13 @@ const HEAD: &str = "SELECT s.standby, \
         SELECT (SELECT rolname FROM pg_catalog.pg_authid WHERE oid = a.usesysid) AS usename, \
             a.application_name, pg_catalog.host(a.client_addr) AS client_addr, w.state, w.sync_state, \
             w.sync_priority, w.write_{lsn}::text AS write_lsn, w.flush_{lsn}::text AS flush_lsn, \
-            w.replay_{lsn}::text AS replay_lsn, w.pid \
+            w.replay_{lsn}::text AS replay_lsn, w.pid{slot} \
         FROM pg_catalog.pg_stat_get_wal_senders() w, pg_catalog.pg_stat_get_activity(w.pid) a) r)::text, \
     pg_catalog.current_setting('synchronous_standby_names'), pg_catalog.current_setting('synchronous_commit')";
 
+/// 9.5 and later: the slot of a WAL sender, in the place of `{slot}`.
+const SLOT_95: &str = ", (SELECT slot_name FROM pg_catalog.pg_replication_slots \
+    WHERE active_pid = w.pid ORDER BY slot_name LIMIT 1) AS slot_name";
 /// 9.6 and later: control data and the WAL receiver.
 const RECEIVER_96: &str = ", c.timeline_id, wr.status, wr.received_tli, wr.slot_name, wr.conninfo, \
     wr.latest_end_lsn::text";
@@ -168,7 +171,8 @@ fn query_text(version: PgVersion) -> String {
         text += FROM_96;
     }
     let flush = if version.at_least(90_600) { "_flush" } else { "" };
-    text.replace("{wal}", wal).replace("{lsn}", lsn).replace("{flush}", flush)
+    let slot = if version.at_least(90_500) { SLOT_95 } else { "" };
+    text.replace("{wal}", wal).replace("{lsn}", lsn).replace("{flush}", flush).replace("{slot}", slot)
 }
 
 fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
@@ -232,6 +236,7 @@ struct SenderJson {
     flush_lsn: Option<String>,
     replay_lsn: Option<String>,
     pid: i32,
+    slot_name: Option<String>,
 }
 
 fn replication(json: Option<&str>) -> Result<Vec<ReplicationConnection>, SqlError> {
@@ -250,7 +255,7 @@ fn replication(json: Option<&str>) -> Result<Vec<ReplicationConnection>, SqlErro
         flush_lsn: lsn(s.flush_lsn),
         replay_lsn: lsn(s.replay_lsn),
         pid: s.pid,
-        slot_name: None,
+        slot_name: s.slot_name,
     });
     Ok(connections.collect())
 }
@@ -281,7 +286,7 @@ mod tests {
     fn names_follow_the_version() {
         let text = query_text(PgVersion(90_300));
         assert!(text.contains("pg_xlogfile_name") && text.contains("pg_current_xlog_location()"), "{text}");
-        assert!(!text.contains("wal_receiver"), "{text}");
+        assert!(!text.contains("wal_receiver") && !text.contains("w.pid ORDER BY"), "{text}");
         let text = query_text(PgVersion(90_600));
         assert!(text.contains("pg_current_xlog_flush_location()") && text.contains("w.write_location"), "{text}");
         let text = query_text(PgVersion(100_000));
@@ -306,9 +311,11 @@ mod tests {
     #[test]
     fn replication_rows_are_read_from_json() {
         let json = r#"[{"usename":"replicator","application_name":"n2","client_addr":null,"state":"streaming",
-            "sync_state":"async","sync_priority":0,"write_lsn":"0/16","flush_lsn":"0/15","replay_lsn":null,"pid":7}]"#;
+            "sync_state":"async","sync_priority":0,"write_lsn":"0/16","flush_lsn":"0/15","replay_lsn":null,"pid":7,
+            "slot_name":"n2"}]"#;
         let rows = replication(Some(json)).unwrap();
         assert_eq!(rows[0].application_name, "n2");
+        assert_eq!(rows[0].slot_name.as_deref(), Some("n2"));
         assert_eq!((rows[0].write_lsn, rows[0].replay_lsn), (Some(Lsn(0x16)), None));
         assert!(replication(None).unwrap().is_empty());
         assert!(replication(Some("x")).is_err());

@@ -1,0 +1,122 @@
+//! A replication connection counts for a member only if it is that member's.
+
+use super::sync::{key, leading, listed, streams};
+use crate::cluster::{ReplicationConnection, ReplicationFault, SyncNames};
+use crate::config::settings::SynchronousMode;
+use crate::ha::testing::*;
+use crate::ha::{Command, View};
+use crate::types::{Lsn, Mono};
+
+const WARNING: &str = "application_name b does not belong to that member";
+
+/// `a` leads, and `b` is its synchronous standby.
+fn healthy(mode: SynchronousMode) -> View {
+    let (list, state) = if mode == SynchronousMode::Quorum { ("ANY 1 (b)", "quorum") } else { ("b", "sync") };
+    let view = key(streams(listed(leading(mode), list), &[("b", state, 1000)]), "a", 0, &["b"]);
+    view.change(|v| v.memory.sync.quorum_since = Some(Mono(secs(1))))
+}
+
+fn rows(view: View, change: impl FnOnce(&mut Vec<ReplicationConnection>)) -> View {
+    view.change(|v| change(&mut v.status.as_mut().unwrap().replication))
+}
+
+fn with_second(view: View) -> View {
+    rows(view, |rows| rows.push(ReplicationConnection { pid: 2, slot_name: None, ..rows[0].clone() }))
+}
+
+fn without_slots(view: View) -> View {
+    rows(view, |rows| rows[0].slot_name = None).change(|v| v.global.use_slots = false)
+}
+
+/// The standbys of the last `sync` key that the cycle writes.
+fn written(course: &Course) -> Option<Vec<String>> {
+    course.asked.iter().rev().find_map(|command| match command {
+        Command::WriteSync(state) => Some(state.sync_standby.clone()),
+        _ => None,
+    })
+}
+
+/// Runs a cycle and moves the view on to the next one.
+fn step(view: &mut View) -> Course {
+    let course = run(view, &world());
+    view.memory = course.finish.memory.clone();
+    view.now = view.now + view.global.loop_wait;
+    course
+}
+
+fn is_foreign(course: &Course) -> bool {
+    course.finish.memory.sync.tracker.senders.foreign.contains("b")
+}
+
+#[test]
+fn a_member_leaves_the_key_while_its_name_is_in_foreign_use() {
+    for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
+        let own = || healthy(mode);
+        let kept = |v: &mut View| (v.global.synchronous_mode_strict, v.global.strict_placeholder) = (true, true);
+        for (what, mut view, foreign) in [
+            ("its own slot", own(), false),
+            ("no slots, one connection", without_slots(own()), false),
+            ("a second one that confirms nothing", rows(with_second(own()), |r| r[1].flush_lsn = None), false),
+            ("a second one", with_second(own()), true),
+            ("one without a slot", rows(own(), |r| r[0].slot_name = None), true),
+            ("one with another slot", rows(own(), |r| r[0].slot_name = Some("site".into())), true),
+            ("no slots, two connections", with_second(without_slots(own())), true),
+            ("a strict mode that keeps its names", with_second(own()).change(kept), true),
+        ] {
+            let course = step(&mut view);
+            assert_eq!(written(&course), foreign.then(Vec::new), "{mode:?}: {what}");
+            assert_eq!(course.logged(WARNING), foreign, "{mode:?}: {what}");
+            assert!(!step(&mut view).logged(WARNING), "{mode:?}: {what}: it is logged once");
+        }
+    }
+}
+
+#[test]
+fn another_standby_takes_its_place() {
+    let view = rows(with_second(healthy(SynchronousMode::On)), |rows| rows.push(standby("c", "async", 900)));
+    assert!(run(&view, &world()).asked.contains(&Command::SetSyncNames(SyncNames::Own("c".into()))));
+}
+
+#[test]
+fn a_member_with_a_replication_fault_is_not_synchronous() {
+    for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
+        for keeps_names in [false, true] {
+            let mut view =
+                healthy(mode).member_with("b", |m| m.data.replication_fault = Some(ReplicationFault::Diverged));
+            (view.global.synchronous_mode_strict, view.global.strict_placeholder) = (keeps_names, keeps_names);
+            assert_eq!(written(&run(&view, &world())), Some(Vec::new()), "{mode:?}, {keeps_names}");
+        }
+    }
+}
+
+#[test]
+fn a_connection_is_foreign_if_the_member_does_not_get_what_it_confirms() {
+    let mut view = rows(healthy(SynchronousMode::On), |rows| rows[0].flush_lsn = Some(Lsn(2000)));
+    assert!(!is_foreign(&step(&mut view)));
+    view.now = view.now + secs(600);
+    assert_eq!([(); 3].map(|()| is_foreign(&step(&mut view))), [false, false, true], "after ttl, in cycles");
+    assert!(!is_foreign(&step(&mut view.member("b", 2000))));
+}
+
+#[test]
+fn the_last_of_several_connections_has_to_be_shown_to_be_the_members() {
+    let mut view = with_second(without_slots(healthy(SynchronousMode::On)));
+    assert!(is_foreign(&step(&mut view)));
+    let mut view = rows(view, |rows| drop(rows.remove(0)));
+    let course = step(&mut view);
+    assert!(is_foreign(&course) && course.finish.commands.contains(&Command::ProduceWal));
+    assert!(is_foreign(&step(&mut view)));
+    assert!(!is_foreign(&step(&mut view.member("b", 1001))));
+}
+
+#[test]
+fn without_slots_a_member_is_chosen_once_it_says_that_it_streams() {
+    for (state, chosen) in [(None, false), (Some("streaming"), true)] {
+        let view =
+            without_slots(streams(leading(SynchronousMode::On), &[("b", "async", 1000)])).member_with("b", |m| {
+                (m.data.replay_lsn, m.data.replication_state) = (Some(Lsn(1000)), state.map(str::to_owned));
+            });
+        let list = Command::SetSyncNames(SyncNames::Own("b".into()));
+        assert_eq!(run(&view, &world()).asked.contains(&list), chosen, "{state:?}");
+    }
+}
