@@ -726,11 +726,18 @@ components:
           description: 'The newest timeline that the data directory knows of, by control data and history files; 0: it is empty'
         timeline_start:
           type: object
-          description: In quorum mode, the WAL record with which a promotion began the server's timeline, as long as it is in `pg_wal`
+          description: The WAL record with which a promotion began the server's timeline, as long as it is in `pg_wal`
           required: [timeline, crc]
           properties:
             timeline: {type: integer}
             crc: {type: integer}
+        replication_fault:
+          type: string
+          enum: [diverged, missing_wal]
+          description: Why the standby cannot follow the leader; the health checks for replicas answer 503 meanwhile
+        unfenced_primary:
+          type: string
+          description: The name of a former leader whose agent is gone and whose PostgreSQL this member found writable
         foreign_standby_names:
           type: array
           items: {type: string}
@@ -755,6 +762,7 @@ components:
               pending_restart: {type: boolean}
               pending_restart_reason: {type: object}
               scheduled_restart: {type: object}
+              replication_fault: {type: string, enum: [diverged, missing_wal]}
               tags: {type: object}
               receive_lag: {description: 'Bytes, or `unknown`'}
               receive_lsn: {type: string}

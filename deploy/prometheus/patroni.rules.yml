@@ -85,6 +85,20 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) does not stream from another server"
           description: Its PostgreSQL's log says why the WAL receiver does not connect.
+      - alert: PatroniReplicaDiverged
+        expr: patroni_replication_diverged == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) has diverged from the leader"
+          description: It serves no reads and cannot take over. It needs pg_rewind or `patronictl reinit`.
+      - alert: PatroniReplicaMissingWal
+        expr: patroni_replication_missing_wal == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The WAL that {{ $labels.name }} ({{ $labels.scope }}) needs has been removed"
+          description: It serves no reads and cannot catch up. Run `patronictl reinit`.
       - alert: PatroniOldTimeline
         expr: >-
           max by (scope) (patroni_postgres_timeline)

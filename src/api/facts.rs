@@ -1,7 +1,7 @@
 //! What one request sees of the agent: a snapshot and the server's last answer, read once for codes and bodies.
 
 use super::Snapshot;
-use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, Role, TimelineStart};
+use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role, TimelineStart};
 use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
@@ -150,6 +150,12 @@ impl Facts {
             self.snapshot.settings.postgresql.recovery_conf.get("restore_command").map(String::as_str)
         };
         restore.is_some_and(|c| !c.is_empty()).then_some("in archive recovery")
+    }
+
+    /// Why the standby cannot follow the leader.
+    #[must_use]
+    pub fn replication_fault(&self) -> Option<ReplicationFault> {
+        self.snapshot.fault_with(self.status.as_deref())
     }
 
     /// The server's timeline.

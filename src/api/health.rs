@@ -48,6 +48,7 @@ impl Codes {
         let replica = !facts.noloadbalance()
             && role == Role::Replica
             && facts.state() == Some(PgState::Running)
+            && facts.replication_fault().is_none()
             && !is_lagging(target, facts)
             && target.parameter("replication_state").is_none_or(|wanted| facts.replication_state() == Some(wanted));
         if facts.cluster.is_none() && facts.paused() {
@@ -129,6 +130,9 @@ pub fn readiness(target: &Target, facts: &Facts) -> Result<(), String> {
     }
     if facts.snapshot.server.state != PgState::Running {
         return Err("PostgreSQL is not running".to_owned());
+    }
+    if let Some(fault) = facts.replication_fault() {
+        return Err(format!("Replication fault: {}", fault.label()));
     }
     if facts.replication_state() != Some("streaming") {
         return Err("PostgreSQL replication state is not streaming".to_owned());

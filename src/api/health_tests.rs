@@ -259,3 +259,26 @@ fn readiness_asks_for_a_streaming_standby_that_keeps_up() {
     no_store.failsafe_until = Some(NOW + Duration::from_secs(1));
     assert_eq!(ready("", &facts(no_store, Some(deaf))), Ok(()));
 }
+
+#[test]
+fn a_standby_with_a_replication_fault_gets_no_readers() {
+    use crate::cluster::{History, HistoryLine, ReplicationFault};
+    let reported = |fault| Snapshot { replication_fault: Some(fault), ..standby_snapshot() };
+    // The cluster left the standby's timeline before the position that it has replayed.
+    let mut left = standby_snapshot();
+    let timeline = standby_status().wal_end().timeline().unwrap();
+    let line = HistoryLine { timeline, lsn: Lsn(1), reason: String::new(), timestamp: None, new_leader: None };
+    Arc::make_mut(&mut left.cluster.as_mut().unwrap().0).history = Some(History { lines: vec![line] }.into());
+    for (snapshot, name) in [
+        (reported(ReplicationFault::Diverged), "diverged"),
+        (reported(ReplicationFault::MissingWal), "missing_wal"),
+        (left.clone(), "diverged"),
+    ] {
+        let facts = facts(snapshot, Some(standby_status()));
+        assert_eq!(fits(&facts), ["/health", "/patroni-health"], "{name}");
+        assert!(readiness(&Target::new("/readiness", ""), &facts).unwrap_err().starts_with("Replication fault"));
+        assert_eq!(crate::api::status::status(&facts)["replication_fault"], name);
+    }
+    Arc::make_mut(&mut left.settings).global.standby_cluster = Some(StandbyCluster::default());
+    assert_eq!(facts(left, Some(standby_status())).replication_fault(), None, "its history is another cluster's");
+}

@@ -2,7 +2,7 @@
 
 use super::Facts;
 use super::status::dcs_last_seen;
-use crate::cluster::{PgState, Role, ScheduleTime};
+use crate::cluster::{PgState, ReplicationFault, Role, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use std::fmt::Write as _;
 
@@ -126,6 +126,11 @@ fn own(page: &mut Page, facts: &Facts) {
     let help = "Value is 1 if this node is a member of failsafe, 0 otherwise.";
     page.gauge("patroni_failsafe_member", help, u8::from(member));
     page.gauge("patroni_failover_priority", "Failover priority of this node.", facts.failover_priority());
+    let fault = |wanted| u8::from(facts.replication_fault() == Some(wanted));
+    let help = "Value is 1 if this standby has diverged from the history of the cluster, 0 otherwise.";
+    page.gauge("patroni_replication_diverged", help, fault(ReplicationFault::Diverged));
+    let help = "Value is 1 if the WAL that this standby needs has been removed, 0 otherwise.";
+    page.gauge("patroni_replication_missing_wal", help, fault(ReplicationFault::MissingWal));
     if let Some(citus) = &facts.snapshot.settings.citus {
         page.gauge(
             "patroni_citus_group",

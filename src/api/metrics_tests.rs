@@ -101,3 +101,15 @@ fn the_manual_names_all_series_of_our_own() {
     named.sort_unstable();
     assert_eq!(shown, named);
 }
+
+#[test]
+fn each_replication_fault_has_a_series() {
+    for (fault, wanted) in
+        [(None, "00"), (Some(ReplicationFault::Diverged), "10"), (Some(ReplicationFault::MissingWal), "01")]
+    {
+        let mut facts = standby();
+        Arc::make_mut(&mut facts.snapshot).replication_fault = fault;
+        let series = ["patroni_replication_diverged", "patroni_replication_missing_wal"];
+        assert_eq!(series.map(|name| value(&facts, name)).concat(), wanted);
+    }
+}

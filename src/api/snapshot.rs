@@ -45,3 +45,14 @@ pub struct Snapshot {
     /// Log lines that wait to be written, and lines lost.
     pub log_queue: (usize, u64),
 }
+
+impl Snapshot {
+    /// The replication fault, given the server's latest answer. Divergence shows here before the next cycle finds it.
+    #[must_use]
+    pub fn fault_with(&self, status: Option<&NodeStatus>) -> Option<ReplicationFault> {
+        let standby = status.filter(|status| status.in_recovery && self.settings.global.standby_cluster.is_none());
+        let known = standby.zip(self.cluster.as_ref());
+        let diverged = known.is_some_and(|(status, (cluster, _))| cluster.lineage().locate(status.wal_end()).is_none());
+        diverged.then_some(ReplicationFault::Diverged).or(self.replication_fault)
+    }
+}

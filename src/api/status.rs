@@ -62,6 +62,9 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
     if let Some(start) = facts.timeline_start {
         add("timeline_start", json!(start));
     }
+    if let Some(fault) = facts.replication_fault() {
+        add("replication_fault", json!(fault));
+    }
     if let Some(name) = &snapshot.unfenced_primary {
         add("unfenced_primary", json!(name));
     }

@@ -27,6 +27,7 @@ impl Report {
             tags: MemberTags(snapshot.settings.tags.clone()),
             xlog_location: status.map(|status| status.position()),
             replay_lsn: status.and_then(|status| status.replay_lsn),
+            replication_fault: snapshot.fault_with(status.map(AsRef::as_ref)),
             ..MemberData::default()
         };
         Self { at: now, leads: snapshot.lease_until.is_some_and(|until| until > now), data }
@@ -46,6 +47,7 @@ impl Report {
             tags: MemberTags(body.get("tags").and_then(Value::as_object).cloned().unwrap_or_default()),
             xlog_location: position("/xlog/location"),
             replay_lsn: position("/xlog/replayed_location"),
+            replication_fault: body.get("replication_fault").and_then(|fault| Deserialize::deserialize(fault).ok()),
             ..MemberData::default()
         };
         Some(Self { at, leads: code == 200, data })

@@ -205,6 +205,7 @@ fn qualifies(data: &MemberData, leader: Lsn, proxy: &Proxy) -> bool {
     };
     (data.role, data.state) == (Some(Role::Replica), Some(PgState::Running))
         && !data.tags.noloadbalance()
+        && data.replication_fault.is_none()
         && proxy.max_lag.is_none_or(|limit| leader.0.saturating_sub(replayed.0) <= limit)
         && proxy.replica_tags.iter().all(has_tag)
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api::fixture::{self, NOW};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ReplicationFault};
 use serde_json::json;
 
 struct Case {
@@ -163,4 +163,20 @@ fn a_host_that_is_no_single_word_is_not_used() {
     let mut case = Case::new();
     case.read().members[0].data.conn_url = Some("postgres://x user=y\n:5432/postgres".into());
     assert_eq!(case.routes().leader.unwrap().address, None);
+}
+
+#[test]
+fn a_replica_with_a_replication_fault_is_avoided() {
+    let names = |case: &mut Case| case.routes().replicas.into_iter().map(|server| server.name).collect::<String>();
+    let mut case = Case::new();
+    case.snapshot.status = Some((Arc::new(fixture::standby_status()), NOW));
+    assert_eq!(names(&mut case), "bc");
+    case.snapshot.replication_fault = Some(ReplicationFault::MissingWal);
+    assert_eq!(names(&mut case), "c", "by its own state");
+    case.read().members[2].data.replication_fault = Some(ReplicationFault::Diverged);
+    assert_eq!(names(&mut case), "", "by its key");
+    let body = json!({"role": "replica", "state": "running", "xlog": {"replayed_location": 4000},
+        "replication_fault": "diverged", "patroni": {"scope": "s", "name": "c"}});
+    case.knowledge.reports.insert("c".into(), Report::parse(503, &body, "s", "c", NOW).unwrap());
+    assert_eq!(names(&mut case), "", "by its answer");
 }

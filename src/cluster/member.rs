@@ -154,6 +154,17 @@ pub enum ReplicationFault {
     MissingWal,
 }
 
+impl ReplicationFault {
+    /// The text for people.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Diverged => "diverged",
+            Self::MissingWal => "missing WAL",
+        }
+    }
+}
+
 /// Why a restart is pending: parameter to its present and its wanted value (PG-22).
 pub type PendingRestart = IndexMap<String, PendingRestartValue>;
 

@@ -1,6 +1,6 @@
 //! The cluster as `/cluster` and `patronictl list` show it (API-17, API-18).
 
-use super::{Cluster, GuardState, Member, Modes, PendingRestart, ScheduleTime, ScheduledRestartData};
+use super::{Cluster, GuardState, Member, Modes, PendingRestart, ReplicationFault, ScheduleTime, ScheduledRestartData};
 use crate::types::address::{bare, split_port};
 use crate::types::{Lsn, Timeline};
 use serde_json::{Map, Value, json};
@@ -50,6 +50,8 @@ pub struct MemberView {
     pub pending_restart_reason: Option<PendingRestart>,
     /// A restart that waits for its time.
     pub scheduled_restart: Option<ScheduledRestartData>,
+    /// Why it cannot follow the leader.
+    pub replication_fault: Option<ReplicationFault>,
     /// Its guard process; for people only, it is not in the JSON.
     pub guard: Option<GuardState>,
     /// Tags.
@@ -129,6 +131,7 @@ impl MemberView {
             ("pending_restart", json!(self.pending_restart)),
             ("pending_restart_reason", json!(self.pending_restart_reason)),
             ("scheduled_restart", json!(self.scheduled_restart)),
+            ("replication_fault", json!(self.replication_fault)),
             ("tags", if self.tags.is_empty() { Value::Null } else { json!(self.tags) }),
         ];
         out.extend(optional.into_iter().filter(|(_, v)| !v.is_null()).map(|(k, v)| (k.to_owned(), v)));
@@ -187,6 +190,7 @@ fn member_view(cluster: &Cluster, modes: Modes, member: &Member) -> MemberView {
         pending_restart: data.pending_restart,
         pending_restart_reason: data.pending_restart_reason.clone(),
         scheduled_restart: data.scheduled_restart.clone(),
+        replication_fault: data.replication_fault,
         guard: data.guard,
         tags: data.tags.0.clone(),
         positions: (!is_leader).then(|| Positions {

@@ -4,7 +4,7 @@ use super::groups::{Clusters, Extent};
 use super::output::{Format, Rows};
 use super::progress::AtWork;
 use super::topology;
-use crate::cluster::{Cluster, ClusterView, GuardState, MemberView, Position, Positions};
+use crate::cluster::{Cluster, ClusterView, GuardState, MemberView, Position, Positions, ReplicationFault};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
@@ -12,6 +12,8 @@ use std::collections::HashSet;
 const EXTRA: [&str; 4] = ["Pending restart", "Pending restart reason", "Scheduled restart", "Tags"];
 /// A column that Patroni does not have: shown when asked for where there are guards, and when one is broken.
 const GUARD: &str = "Guard";
+/// Another column that Patroni does not have: shown when a member has one.
+const FAULT: &str = "Replication fault";
 /// Longer reasons are hidden in tables.
 const REASON_LIMIT: usize = 50;
 
@@ -31,6 +33,7 @@ pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: 
     if anybody(&|m| m.guard.is_some_and(|guard| extended || guard == GuardState::Broken)) {
         extra.push(GUARD);
     }
+    extra.extend(anybody(&|m| m.replication_fault.is_some()).then_some(FAULT));
     let with_port = needs_port(&all);
     let has_groups = clusters.extent != Extent::NoGroups;
     let lag = if format.is_table() { ["Lag", "Lag"] } else { ["Receive Lag", "Replay Lag"] };
@@ -136,6 +139,7 @@ fn cells(member: &MemberView, format: Format, with_port: bool, extra: &[&str]) -
         "Pending restart reason" => json!(reason(member, format)),
         "Scheduled restart" => json!(scheduled(member)),
         GUARD => json!(member.guard.and_then(GuardState::word).unwrap_or_default()),
+        FAULT => json!(member.replication_fault.map_or("", ReplicationFault::label)),
         _ if member.tags.is_empty() => json!(""),
         _ => json!(member.tags),
     }));

@@ -187,3 +187,12 @@ fn work_under_way_has_a_column_of_its_own() {
         (&Value::Null, &json!("base backup 1.0 MB of 4.0 MB (25%)"))
     );
 }
+
+#[test]
+fn a_replication_fault_is_named() {
+    let mut cluster = full();
+    cluster.members[1].data.replication_fault = Some(ReplicationFault::MissingWal);
+    assert_eq!(ClusterView::of(&cluster).to_json()["members"][1]["replication_fault"], "missing_wal");
+    let rows: Value = serde_json::from_str(&members(&plain(cluster), "batman", false, Format::Json)).unwrap();
+    assert_eq!(rows[1]["Replication fault"], "missing WAL");
+}

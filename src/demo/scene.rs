@@ -187,6 +187,7 @@ mod tests {
             pending_restart: None,
             pending_restart_reason: None,
             scheduled_restart: None,
+            replication_fault: None,
             guard: None,
             tags: serde_json::Map::new(),
             positions: None,

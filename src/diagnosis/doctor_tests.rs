@@ -123,6 +123,11 @@ fn a_healthy_cluster_has_nothing() {
 
 #[test]
 fn members_are_examined() {
+    for (fault, text) in [("diverged", "it has diverged"), ("missing_wal", "the WAL that it needs has been removed")] {
+        one(&format!("CRITICAL replication b: {text}"), |w| {
+            w.members[1].status.as_mut().unwrap().insert("replication_fault".into(), json!(fault));
+        });
+    }
     one("CRITICAL standby name b: another standby is connected to a under its name", |w| {
         w.members[0].status.as_mut().unwrap().insert("foreign_standby_names".into(), json!(["b"]));
     });

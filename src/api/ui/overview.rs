@@ -118,6 +118,7 @@ fn member(
         "upstream": upstream.filter(|_| !view.is_leader()),
         "sync_state": sender.and_then(|(_, row)| row["sync_state"].as_str()),
         "obstacle": candidate.and_then(|candidate| candidate.obstacle).map(explain::reason),
+        "replication_fault": status["replication_fault"].as_str(),
         "pending_restart": status["pending_restart"] == true,
         "scheduled_restart": view.scheduled_restart.as_ref().map(|restart| &restart.schedule),
         "progress": status["progress"],

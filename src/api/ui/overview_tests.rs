@@ -61,3 +61,9 @@ fn answers_of_another_form_are_not_trusted() {
     let group = shown([json!([1]), json!({"xlog": 1, "replication": [1], "ui": []}), json!("text")]);
     assert_eq!((&group["members"][0]["reachable"], &group["next"]), (&json!(false), &Value::Null));
 }
+
+#[test]
+fn a_replication_fault_is_shown() {
+    let group = shown([json!({}), json!({"state": "running", "replication_fault": "diverged"}), json!({})]);
+    assert_eq!(group["members"][1]["replication_fault"], "diverged");
+}

@@ -1,9 +1,11 @@
 //! Who leads, who is there, who could take over, who lags.
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
+use crate::cluster::ReplicationFault;
 use crate::diagnosis::explain::reason;
 use crate::diagnosis::units::{bytes, server_version};
 use crate::ha::forecast::Standstill;
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -77,6 +79,9 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
 /// Whether a standby that runs is fed, and how far it is behind.
 fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
+    if let Some((text, advice)) = replication_fault(member_report) {
+        return out.add(Grade::Critical, "replication", name, text, advice);
+    }
     if member_report.told("state").and_then(Value::as_str) != Some("running") {
         return;
     }
@@ -104,6 +109,24 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         return out.add(Grade::Warning, "replication", name, "replay is paused", advice);
     }
     out.ok("replication", name, format!("{} and close behind", state.unwrap_or_default()));
+}
+
+/// The finding and its remedy, by the member's answer or else by its key.
+fn replication_fault(member_report: &MemberReport<'_>) -> Option<(&'static str, &'static str)> {
+    let fault = match &member_report.status {
+        Ok(status) => ReplicationFault::deserialize(status.get("replication_fault")?).ok(),
+        Err(_) => member_report.member.data.replication_fault,
+    };
+    Some(match fault? {
+        ReplicationFault::Diverged => (
+            "it has diverged: it has replayed WAL that is not in the history of the cluster",
+            "Run `patronictl reinit` for it, or set use_pg_rewind or remove_data_directory_on_diverged_timelines.",
+        ),
+        ReplicationFault::MissingWal => (
+            "the WAL that it needs has been removed from its upstream server",
+            "Run `patronictl reinit` for it, provide a restore_command, or set remove_data_directory_on_missing_wal.",
+        ),
+    })
 }
 
 fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {

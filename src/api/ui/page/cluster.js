@@ -1,6 +1,7 @@
 // The cluster as it is now.
 
 const SITE_TAGS = ['site', 'dc', 'datacenter', 'zone', 'az', 'region', 'location'];
+const FAULTS = { diverged: 'Has diverged from the leader', missing_wal: 'The WAL that it needs has been removed' };
 const MAX_DEPTH = 3;
 const MAX_POSITIONS = 600;
 let chosenTag = null;
@@ -64,7 +65,7 @@ function tiles(group) {
 }
 
 function memberTone(group, member) {
-  if (!member.reachable || /failed|crashed|stopped|unknown/.test(member.state)) return 'critical';
+  if (!member.reachable || member.replication_fault || /failed|crashed|stopped|unknown/.test(member.state)) return 'critical';
   const isFit = member.role === 'leader' ? member.state === 'running' : /streaming|archive/.test(member.state);
   return isFit && !(member.lag > group.maximum_lag) ? 'ok' : 'warning';
 }
@@ -75,6 +76,7 @@ function memberNotes(group, member) {
   const note = (tone, text) => h('div.muted', { 'data-key': tone }, iconed(tone, text));
   return [
     !leads && member.server_role === 'primary' && member.lsn && note('critical', 'Runs as a primary without the leader key'),
+    member.replication_fault && note('critical', FAULTS[member.replication_fault] ?? member.replication_fault),
     !leads && isUnusual && note('unknown', `It ${decision.what}: ${decision.why}`),
     progress && h('label.muted', {}, `${progress.work}: ${bytes(progress.bytes)}`, h('progress', { max: 100, value: progress.percent })),
     member.pending_restart && note('warning', 'A restart is pending'),
