@@ -58,6 +58,9 @@ fn dynamic_values_have_defaults_and_bounds() {
         (json!({"postgresql": {"remove_data_directory_on_diverged_timelines": true}}), |g| {
             g.remove_data_directory_on_diverged_timelines = true;
         }),
+        (json!({"postgresql": {"remove_data_directory_on_missing_wal": true}}), |g| {
+            g.remove_data_directory_on_missing_wal = true;
+        }),
         (json!({"postgresql": 5}), |_| {}),
         (json!({"standby_cluster": {"host": ""}}), |_| {}),
         (json!({"slots": "x", "ignore_slots": 3}), |g| g.ignore_slots = vec![json!({})]),

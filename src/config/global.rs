@@ -62,6 +62,7 @@ pub(super) fn read(
         use_pg_rewind: switch("use_pg_rewind"),
         remove_data_directory_on_rewind_failure: switch("remove_data_directory_on_rewind_failure"),
         remove_data_directory_on_diverged_timelines: switch("remove_data_directory_on_diverged_timelines"),
+        remove_data_directory_on_missing_wal: switch("remove_data_directory_on_missing_wal"),
         standby_cluster: reader.standby_cluster(),
         slots: reader.slots(),
         ignore_slots: reader.ignore_slots(),

@@ -123,6 +123,13 @@ pub enum Command {
     QueryLeader(Box<Upstream>),
     /// Ask another member's server whether it accepts writes. [`Outcome::Writable`].
     ProbeServer(Box<Upstream>),
+    /// Ask a server with the same history for the WAL that my standby is waiting for. [`Outcome::WalRemoved`].
+    ProbeWal {
+        /// The server.
+        upstream: Box<Upstream>,
+        /// The end of the standby's WAL.
+        from: Lsn,
+    },
     /// End of the latest checkpoint record in my WAL by pg_waldump. [`Outcome::Lsn`].
     QueryCheckpointEnd {
         /// Timeline to read on.
@@ -222,6 +229,8 @@ pub enum Outcome {
     },
     /// The server could be reached and is not in recovery.
     Writable(bool),
+    /// The server has my history and is ahead of my standby. `true`: it has removed the WAL that the standby needs next.
+    WalRemoved(bool),
     /// WAL is archived.
     Archiving(bool),
     /// A key was written and has this version now.

@@ -188,11 +188,26 @@ fn may_destroy(view: &View, job: &Job) -> bool {
     let global = &view.global;
     match job {
         Job::Clone { .. } | Job::Bootstrap => empty,
-        Job::Reinitialize { .. } => empty || asked || global.remove_data_directory_on_diverged_timelines,
+        Job::Reinitialize { .. } => {
+            empty || asked || global.remove_data_directory_on_diverged_timelines || wal_is_missing(view)
+        }
         Job::MoveDataAside => view.memory.bootstrapping,
         Job::RemoveData => view.memory.remove_data || rewind_failed(view),
         _ => true,
     }
+}
+
+/// The setting is on, and in this cycle the WAL was found removed and the leader was found ahead on the same history.
+fn wal_is_missing(view: &View) -> bool {
+    let leader = view.cluster.as_ref().ok().and_then(|cluster| cluster.leader_name());
+    let of_leader = |done: &(Command, Outcome)| match done {
+        (Command::ProbeWal { upstream, .. }, Outcome::WalRemoved(_)) => {
+            leader.is_some_and(|leader| *leader == upstream.name.as_str())
+        }
+        _ => false,
+    };
+    let removed = view.done.iter().any(|(_, outcome)| *outcome == Outcome::WalRemoved(true));
+    view.global.remove_data_directory_on_missing_wal && !view.global.pause && removed && view.done.iter().any(of_leader)
 }
 
 fn rewind_failed(view: &View) -> bool {

@@ -117,6 +117,8 @@ pub enum Rule {
     Rewinding(String),
     /// The data directory is copied anew because it diverged.
     ReinitializingDiverged,
+    /// The data directory is copied anew because the WAL that it needs has been removed.
+    ReinitializingMissingWal,
     /// The data directory is removed because a rewind failed.
     RemovingData,
 

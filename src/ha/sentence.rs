@@ -34,6 +34,7 @@ fn text(rule: &Rule, me: &str) -> String {
         ),
         Rule::DataDirInaccessible(error) => format!("data directory is not accessible: {error}"),
         Rule::Rewinding(leader) => format!("running pg_rewind from {leader}"),
+        Rule::ReinitializingMissingWal => "reinitializing due to missing WAL".to_owned(),
         Rule::Leader => format!("no action. I am ({me}), the leader with the lock"),
         Rule::DemotingFor(action) => format!("{action}: demoting myself"),
         Rule::Replica(leader) => format!("no action. I am ({me}), a secondary, and following a leader ({leader})"),

@@ -97,6 +97,7 @@ pub fn to_clone(view: &View, cluster: &Cluster, from_leader: bool) -> Option<(St
     let offers = |m: &&Member| {
         m.data.tags.clonefrom()
             && m.data.state == Some(PgState::Running)
+            && m.data.replication_fault.is_none()
             && m.name != view.me.name.as_str()
             && Some(&m.name) != leader
             && to_member(m, view).is_some()

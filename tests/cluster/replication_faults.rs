@@ -22,3 +22,32 @@ fn a_member_is_not_synchronous_while_another_standby_has_its_name() {
     cluster.nodes[far].stop();
     cluster.wait("its return", 30, || is_synchronous(&cluster));
 }
+
+#[test]
+fn a_standby_whose_wal_is_gone_is_reported_and_copied_anew_if_that_is_allowed() {
+    let Some(mut cluster) = Cluster::with_members("wal-gone", 2) else { return };
+    let patch = |cluster: &Cluster, section| {
+        assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"postgresql": section})).code, 200);
+    };
+    cluster.nodes[0].sql("CREATE TABLE t (x int)").unwrap();
+    cluster.nodes[1].stop();
+    patch(&cluster, json!({"use_slots": false}));
+    let keep = if cluster.nodes[0].sql("SHOW wal_keep_size").is_ok() { "wal_keep_size" } else { "wal_keep_segments" };
+    cluster.wait("no slot", 20, || cluster.nodes[0].sql("SELECT count(*) FROM pg_replication_slots").unwrap() == "0");
+    cluster.nodes[0].sql(&format!("ALTER SYSTEM SET {keep} = 0")).unwrap();
+    cluster.nodes[0].sql("SELECT pg_reload_conf()").unwrap();
+    for sql in ["INSERT INTO t VALUES (1)", "SELECT pg_switch_wal()", "CHECKPOINT"].repeat(4) {
+        cluster.nodes[0].sql(sql).unwrap();
+    }
+    cluster.nodes[1].start();
+    let standby = &cluster.nodes[1];
+    cluster.wait("the fault in the list", 40, || cluster.ctl(&["list"]).1.contains("missing WAL"));
+    assert_eq!(standby.get("/patroni").json()["replication_fault"], "missing_wal");
+    assert_eq!(standby.get("/replica").code, 503);
+    assert!(cluster.ctl(&["doctor"]).1.contains("has been removed from its upstream server"));
+    assert!(!standby.log().contains("reinitializing"), "{}", cluster.logs());
+
+    patch(&cluster, json!({"remove_data_directory_on_missing_wal": true}));
+    cluster.wait("the new copy", 60, || standby.sql("SELECT count(*) FROM t").as_deref() == Ok("4"));
+    cluster.wait("the end of the fault", 20, || standby.get("/replica").code == 200);
+}

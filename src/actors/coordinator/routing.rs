@@ -60,6 +60,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::QueryOwnTimeline
         | Command::QueryLeader(_)
         | Command::ProbeServer(_)
+        | Command::ProbeWal { .. }
         | Command::QueryCheckpointEnd { .. }
         | Command::ReadHistory(_)
         | Command::QueryArchiving => Route::Server,
@@ -102,6 +103,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::ProbeServer(_)
+        | Command::ProbeWal { .. }
         | Command::ReadHistory(_)
         | Command::QueryArchiving
         | Command::SyncSlots(_)

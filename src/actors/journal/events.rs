@@ -38,7 +38,7 @@ fn kind(rule: &Rule) -> Kind {
         R::ReleasedWithoutData(_) | R::ReleasedSystemIdMismatch | R::PausedReleasedNotRunning => Kind::Lease,
         R::StartingPrimary | R::StartingSecondary | R::StartingReadOnly | R::StartingStandbyLeader => Kind::Restart,
         R::StartingBehindRemote | R::StartingAfterDemotion | R::RestartInitiated | R::CrashRecovery => Kind::Restart,
-        R::Rewinding(_) | R::ReinitializingDiverged | R::Stopping => Kind::Restart,
+        R::Rewinding(_) | R::ReinitializingDiverged | R::ReinitializingMissingWal | R::Stopping => Kind::Restart,
         R::JobRefused(..) | R::NotAllowedFollowing | R::NotHealthiestFollowing | R::AwaitingMembers => Kind::Refusal,
         R::PromotionCancelled | R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull | R::Bug => Kind::Refusal,
         R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut | R::StartTimedOutAlone => Kind::Refusal,

@@ -104,6 +104,12 @@ pub const KEYS: &[Key] = &[
         "copy anew when timelines diverge and pg_rewind is not used or cannot help",
     )
     .default("false"),
+    key(
+        "remove_data_directory_on_missing_wal",
+        FLAG,
+        "copy a standby anew, at most once an hour, when the WAL that it needs has been removed",
+    )
+    .default("false"),
     key("create_replica_methods", TEXTS, "how a member is copied, tried in this order")
         .also(&["create_replica_method"])
         .default("[basebackup]")

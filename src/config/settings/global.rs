@@ -55,6 +55,9 @@ pub struct Global {
     pub remove_data_directory_on_rewind_failure: bool,
     /// `postgresql.remove_data_directory_on_diverged_timelines`.
     pub remove_data_directory_on_diverged_timelines: bool,
+    /// `postgresql.remove_data_directory_on_missing_wal`.
+    #[serde(default)]
+    pub remove_data_directory_on_missing_wal: bool,
     /// `standby_cluster`, when it has any of host, port, restore_command.
     pub standby_cluster: Option<StandbyCluster>,
     /// `slots`: permanent slots as written.

@@ -40,6 +40,8 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) slots_to_copy: Vec<String>,
     pub(in crate::ha) unproven_slots: Vec<String>,
     pub(in crate::ha) archives: bool,
+    /// The members that answer a probe for WAL, and whether they have removed it.
+    pub(in crate::ha) wal_removed: Vec<(&'static str, bool)>,
 }
 
 pub(in crate::ha) fn world() -> World {
@@ -137,6 +139,11 @@ impl World {
             }
             Command::ReadHistory(_) => {
                 self.history.clone().map_or_else(|| Outcome::Failed("no".to_owned()), Outcome::History)
+            }
+            Command::ProbeWal { upstream, .. } => {
+                let found = self.wal_removed.iter().find(|(name, _)| *name == upstream.name);
+                found
+                    .map_or_else(|| Outcome::Unreachable("no".to_owned()), |(_, removed)| Outcome::WalRemoved(*removed))
             }
             Command::QueryArchiving => Outcome::Archiving(self.archives),
             Command::SyncSlots(_) => Outcome::Slots(SlotReport {

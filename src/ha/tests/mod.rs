@@ -9,6 +9,7 @@ mod failsafe;
 mod foreign_standby;
 mod histories;
 mod jobs;
+mod missing_wal;
 mod properties;
 mod publish;
 mod race;

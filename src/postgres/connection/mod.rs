@@ -13,4 +13,5 @@ pub mod session;
 pub mod sql_error;
 pub mod text_query;
 pub mod tls;
+pub mod wal_probe;
 pub mod wire;

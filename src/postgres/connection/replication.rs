@@ -1,4 +1,4 @@
-//! Replication connections: log in as a WAL receiver would, ask IDENTIFY_SYSTEM and TIMELINE_HISTORY.
+//! Replication connections: log in as a WAL receiver would, ask IDENTIFY_SYSTEM and TIMELINE_HISTORY, or request WAL.
 
 use super::conninfo::{Conninfo, set_user};
 use super::local;
@@ -79,6 +79,27 @@ impl ReplicationSession {
             .nth(1)
             .flatten()
             .ok_or_else(|| SqlError::new(Stage::Statement, "unreadable answer to TIMELINE_HISTORY"))
+    }
+
+    /// START_REPLICATION without a slot: whether the server sends WAL from this position, or reports its segment as removed.
+    pub async fn sends_wal(mut self, timeline: Timeline, from: Lsn) -> Result<bool, SqlError> {
+        const UNDEFINED_FILE: &str = "58P01";
+        let command = format!("START_REPLICATION {from} TIMELINE {timeline}");
+        let first_data = async {
+            self.wire.send(|out| frontend::query(&command, out)).await?;
+            loop {
+                match self.wire.receive().await? {
+                    Message::CopyData(body) if body.data().first() == Some(&b'w') => return Ok(true),
+                    Message::ErrorResponse(body) => {
+                        let error = server_error(Stage::Statement, &body);
+                        return if error.is(UNDEFINED_FILE) { Ok(false) } else { Err(error) };
+                    }
+                    _ => {}
+                }
+            }
+        };
+        let late = |_| SqlError::new(Stage::TimedOut, format!("no answer to {command} within 2 seconds"));
+        timeout(QUERY_TIMEOUT, first_data).await.map_err(late)?
     }
 
     /// The first row of the answer. After a missed deadline the session must not be used again.

@@ -3,7 +3,7 @@
 
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use fallible_iterator::FallibleIterator;
 use indexmap::IndexMap;
 use openssl::hash::MessageDigest;
@@ -159,9 +159,16 @@ impl Wire {
         self.stream.flush().await.map_err(|e| io_error(Stage::Lost, &e))
     }
 
-    /// The next message that is no notice and no parameter report.
+    /// The next message that is no notice, no parameter report and no CopyBothResponse.
     pub async fn receive(&mut self) -> Result<Message, SqlError> {
         loop {
+            // The parser does not know CopyBothResponse, which only announces the stream.
+            if let [b'W', a, b, c, d, ..] = *self.inbox
+                && let Ok(length) = usize::try_from(u32::from_be_bytes([a, b, c, d]))
+                && length < self.inbox.len()
+            {
+                self.inbox.advance(length + 1);
+            }
             let parsed = Message::parse(&mut self.inbox).map_err(|e| io_error(Stage::Lost, &e))?;
             match parsed {
                 Some(Message::NoticeResponse(_) | Message::ParameterStatus(_)) => {}

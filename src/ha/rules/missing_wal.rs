@@ -1,0 +1,118 @@
+//! A standby whose next WAL segment has been removed from its upstream server.
+
+use super::diverged;
+use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::memory::{Stall, StartEvent};
+use crate::ha::rewind::RewindState;
+use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
+use crate::types::Lsn;
+use std::time::Duration;
+
+/// The upstream server is asked after this many cycles without progress, and at this interval afterwards.
+const STALLED_CYCLES: u32 = 3;
+/// `restore_command` is retried every 5 seconds by default.
+const SHORTEST_STALL: Duration = Duration::from_secs(6);
+/// The minimum interval between two copies. A replica method can restore a backup that is itself too old.
+const COPY_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// In each cycle: the fault ends when the standby progresses, is replaced, or no longer follows a member.
+pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
+    let Some(stall) = cycle.memory.stall else { return };
+    let moved = cycle.facts.position.is_some_and(|position| position > stall.position);
+    let server = &cycle.view.server;
+    let replaced = server.state == PgState::CreatingReplica || server.facts.data_dir == DataDir::Empty;
+    if moved || replaced || cycle.facts.has_lock || cycle.facts.is_primary || cycle.view.me.tags.nostream() {
+        cycle.memory.stall = None;
+        set_fault(cycle, false);
+    }
+}
+
+/// Asks the upstream server of a stalled standby for its WAL, and copies the standby anew if a setting allows it.
+pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
+    let Some((whom, position)) = stalled(cycle) else { return Ok(None) };
+    let now = cycle.view.now;
+    let next = Stall { position, probe_at: now + (cycle.view.global.loop_wait * STALLED_CYCLES).max(SHORTEST_STALL) };
+    // The position is lower for a while after a restart or a rewind.
+    let due = cycle.memory.stall.filter(|stall| stall.position == position).map(|stall| stall.probe_at <= now);
+    if due != Some(false) {
+        cycle.memory.stall = Some(next);
+    }
+    if due != Some(true) {
+        return Ok(None);
+    }
+    let Some(removed) = probe(cycle, &whom, position)? else { return Ok(None) };
+    if removed && cycle.memory.replication_fault.is_none() {
+        let text = format!(
+            "The WAL at {position} that this standby needs has been removed from {}. Run patronictl reinit, \
+             provide a restore_command, or set postgresql.remove_data_directory_on_missing_wal",
+            whom.name
+        );
+        cycle.log(Level::Error, text);
+    }
+    set_fault(cycle, removed);
+    if removed { copy_anew(cycle, &whom, position) } else { Ok(None) }
+}
+
+/// The upstream member and my position, if that member runs and is ahead while my standby does not stream.
+fn stalled(cycle: &Cycle<'_>) -> Option<(Upstream, Lsn)> {
+    let status = cycle.view.status.as_ref().filter(|status| status.in_recovery && !status.replay_paused)?;
+    // `receive_lsn` is set by the first attempt to stream, to the start of the segment that is needed.
+    let has_tried = status.receive_lsn.is_some() && cycle.facts.version_at_least(100_000);
+    let streams = status.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+    if streams || !has_tried || cycle.job.is_some() || cycle.facts.has_lock || is_diverged(cycle) {
+        return None;
+    }
+    let whom = upstream::to_follow(cycle.view, &cycle.cluster).filter(|whom| whom.is_member)?;
+    let data = &cycle.cluster.member(&whom.name)?.data;
+    let is_ahead = data.state == Some(PgState::Running) && data.xlog_location > Some(status.position());
+    is_ahead.then(|| (whom, status.position()))
+}
+
+fn is_diverged(cycle: &Cycle<'_>) -> bool {
+    let status = cycle.view.status.as_ref().filter(|_| !cycle.in_standby_cluster());
+    cycle.memory.replication_fault == Some(ReplicationFault::Diverged)
+        || matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin)
+        || status.is_some_and(|status| cycle.cluster.lineage().locate(status.wal_end()).is_none())
+}
+
+/// `None`: it is not known, or the server has another history.
+fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<bool>, Stop> {
+    Ok(match cycle.ask(Command::ProbeWal { upstream: Box::new(server.clone()), from })? {
+        Outcome::WalRemoved(removed) => Some(removed),
+        _ => None,
+    })
+}
+
+fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
+    if cycle.memory.replication_fault != Some(ReplicationFault::Diverged) {
+        cycle.memory.replication_fault = removed.then_some(ReplicationFault::MissingWal);
+    }
+}
+
+/// The data directory is given up only if the leader has shown in this cycle that it has all of its contents.
+fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
+    let (view, cluster) = (cycle.view, cycle.cluster.clone());
+    let allowed =
+        view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
+    let too_early = cycle.memory.copied_for_wal_at.is_some_and(|at| view.now.since(at) < COPY_INTERVAL);
+    // A member in the `sync` key may be the only one that can take over.
+    if !allowed || too_early || diverged::too_early(cycle).is_some() || cluster.sync.matches(cycle.me(), true) {
+        return Ok(None);
+    }
+    let Some((leader, to_leader)) = upstream::to_leader(view, &cluster) else { return Ok(None) };
+    let is_primary = (leader.data.role, leader.data.state) == (Some(Role::Primary), Some(PgState::Running));
+    if !is_primary || asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
+        return Ok(None);
+    }
+    let Some((_, source)) = upstream::to_clone(view, &cluster, false) else { return Ok(None) };
+    let (source, upstream) = (Some(Box::new(source)), Some(Box::new(asked.clone())));
+    let job = Job::Reinitialize { source, upstream, basebackup_only: false };
+    let refused = cycle.start("reinitializing due to missing WAL", job)?.err();
+    if refused.is_none() {
+        cycle.memory.copied_for_wal_at = Some(view.now);
+        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.start_event = Some(StartEvent::Start);
+    }
+    Ok(Some(refused.unwrap_or(Rule::ReinitializingMissingWal)))
+}

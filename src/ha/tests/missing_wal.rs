@@ -1,0 +1,123 @@
+//! A standby whose next WAL segment has been removed.
+
+use super::sync::key;
+use crate::cluster::ReplicationFault::{Diverged, MissingWal};
+use crate::cluster::{PgState, ReplicationFault, Role};
+use crate::ha::invariant::{Invariant, check_round};
+use crate::ha::testing::*;
+use crate::ha::{Command, Job, JobKind, Round, View};
+use crate::types::Lsn;
+use serde_json::json;
+
+/// `a` does not stream, and its leader `b` is ahead.
+fn stalled() -> View {
+    view().leader("b").member("b", 9000).change(|v| v.status.as_mut().unwrap().receiver = None)
+}
+
+fn allowed() -> View {
+    stalled().change(|v| v.global.remove_data_directory_on_missing_wal = true)
+}
+
+fn answers(removed: &[(&'static str, bool)]) -> World {
+    world().change(|w| w.wal_removed = removed.to_vec())
+}
+
+/// The view so many seconds after a cycle.
+fn later(view: View, world: &World, seconds: u64) -> View {
+    let memory = run(&view, world).finish.memory;
+    view.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds)))
+}
+
+fn probes(course: &Course) -> bool {
+    course.asked.iter().any(|command| matches!(command, Command::ProbeWal { .. }))
+}
+
+fn fault(course: &Course) -> Option<ReplicationFault> {
+    course.member_key().unwrap().replication_fault
+}
+
+#[test]
+fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
+    let gone = answers(&[("b", true)]);
+    let due = |view| later(view, &gone, 30);
+    for (what, view, asked) in [
+        ("stalled", due(stalled()), true),
+        ("in pause", due(stalled().paused()), true),
+        ("not for long", later(stalled(), &gone, 29), false),
+        ("it streams", due(stalled().replica(1000)), false),
+        (
+            "the archive helps",
+            due(stalled()).change(|v| v.status.as_mut().unwrap().replay_lsn = Some(Lsn(2000))),
+            false,
+        ),
+        ("it has not tried", due(stalled().change(|v| v.status.as_mut().unwrap().receive_lsn = None)), false),
+        ("nostream", due(stalled().tagged(json!({"nostream": true}))), false),
+        ("nothing is new", due(stalled().member("b", 1000)), false),
+        ("a stopped upstream", due(stalled().member_with("b", |m| m.data.state = Some(PgState::Stopped))), false),
+    ] {
+        let course = run(&view, &gone);
+        assert_eq!((probes(&course), fault(&course)), (asked, asked.then_some(MissingWal)), "{what}");
+        assert_eq!((course.logged("has been removed from b"), course.job()), (asked, None), "{what}");
+    }
+    for world in [answers(&[]), answers(&[("b", false)])] {
+        assert_eq!(fault(&run(&due(allowed()), &world)), None);
+    }
+    let diverged = stalled().history(&[(1, 500)]).change(|v| {
+        v.status.as_mut().unwrap().receiver = view().status.unwrap().receiver.map(|mut receiver| {
+            receiver.status = "waiting".into();
+            receiver
+        });
+        v.memory.replication_fault = Some(Diverged);
+    });
+    let course = run(&due(diverged), &gone);
+    assert_eq!((probes(&course), fault(&course)), (false, Some(Diverged)));
+}
+
+#[test]
+fn the_fault_lasts_until_the_standby_can_go_on() {
+    let gone = answers(&[("b", true)]);
+    let found = || later(later(stalled(), &gone, 30), &gone, 30);
+    for (what, view, world, expected) in [
+        ("no change", found(), gone.clone(), Some(MissingWal)),
+        ("no answer", found(), answers(&[]), Some(MissingWal)),
+        ("a failing attempt to stream", found().replica(1000), gone.clone(), Some(MissingWal)),
+        ("the WAL is there", found(), answers(&[("b", false)]), None),
+        ("progress", found().replica(1001), gone.clone(), None),
+        ("no data", found().empty(), gone.clone(), None),
+        ("promoted", found().primary().leader("a"), gone.clone(), None),
+    ] {
+        let course = run(&view, &world);
+        assert_eq!((fault(&course), course.logged("has been removed")), (expected, false), "{what}");
+    }
+}
+
+#[test]
+fn it_is_copied_anew_only_if_the_leader_has_all_of_its_data() {
+    let cascading = || allowed().member("c", 9000).tagged(json!({"replicatefrom": "c"}));
+    let copied = |ago| allowed().change(|v| v.memory.copied_for_wal_at = Some(v.now - secs(ago)));
+    for (what, view, world, copies) in [
+        ("allowed", allowed(), &[("b", true)][..], true),
+        ("not allowed", stalled(), &[("b", true)], false),
+        ("in pause", allowed().paused(), &[("b", true)], false),
+        ("in a standby cluster", allowed().standby_cluster(), &[("b", true)], false),
+        ("in the sync key", key(allowed(), "b", 0, &["a"]), &[("b", true)], false),
+        ("no primary yet", allowed().member_with("b", |m| m.data.role = Some(Role::Replica)), &[("b", true)], false),
+        ("copied recently", copied(3000), &[("b", true)], false),
+        ("copied an hour ago", copied(3600), &[("b", true)], true),
+        ("cascading", cascading(), &[("c", true), ("b", false)], true),
+        ("cascading, the leader does not answer", cascading(), &[("c", true)], false),
+    ] {
+        let world = answers(world);
+        let course = run(&later(view, &world, 30), &world);
+        assert_eq!(course.job().map(Job::kind), copies.then_some(JobKind::Reinitialize), "{what}");
+        assert_eq!(fault(&course), Some(MissingWal), "{what}");
+        assert!(!copies || course.finish.memory.copied_for_wal_at.is_some(), "{what}");
+    }
+}
+
+#[test]
+fn the_setting_alone_does_not_permit_a_copy() {
+    let job = Job::Reinitialize { source: None, upstream: None, basebackup_only: false };
+    let round = Round::Need { commands: vec![Command::StartJob(job)], log: Vec::new() };
+    assert_eq!(check_round(&allowed(), &round)[0].invariant, Invariant::KeepsData);
+}

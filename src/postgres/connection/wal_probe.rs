@@ -1,0 +1,82 @@
+//! Whether another server still has the WAL that the local standby is waiting for.
+
+use super::local::{self, LocalConnection};
+use super::replication::{ReplicationSession, member_connection};
+use super::sql_error::{SqlError, Stage};
+use crate::cluster::Upstream;
+use crate::postgres::PgError;
+use crate::postgres::data_dir::history;
+use crate::types::{Lsn, Timeline};
+use std::time::Duration;
+
+/// For the whole probe, during which the cycle does not notice a free leader key.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The startup process waits here only after `pg_wal` and `restore_command` have failed to provide the next segment. It does
+/// not while it runs `restore_command`, or while replay is delayed, paused or in conflict with a query.
+const WAITS_FOR_WAL: &str = "SELECT 1 FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup' \
+    AND wait_event IN ('RecoveryWalStream', 'RecoveryWalAll', 'RecoveryRetrieveRetryInterval')";
+
+/// The timelines of a server, each with its end. The last is the current one.
+type Timelines = Vec<(Timeline, Lsn)>;
+
+/// Whether `upstream` has removed the WAL at `from`. It is an error if the standby is not waiting for WAL, or if `upstream`
+/// has another history or is not ahead. Needs PostgreSQL 10 or later.
+pub async fn is_removed(own: &LocalConnection, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
+    let late = |_| PgError::TimedOut(format!("no answer from {} about its WAL", upstream.name));
+    Ok(tokio::time::timeout(TIMEOUT, probe(own, upstream, from)).await.map_err(late)??)
+}
+
+async fn probe(own: &LocalConnection, upstream: &Upstream, from: Lsn) -> Result<bool, SqlError> {
+    let unknown = |why: &str| SqlError::new(Stage::Statement, why);
+    if own.query(WAITS_FOR_WAL).await?.is_empty() {
+        return Err(unknown("the standby is not waiting for WAL"));
+    }
+    let instance = own.instance();
+    let (my_id, mine) = identify(&mut ReplicationSession::open(&local::replication_conninfo(instance)).await?).await?;
+    let mut conn = member_connection(instance, upstream, &instance.replication_user());
+    conn.shift_remove("dbname");
+    let mut session = ReplicationSession::open(&conn).await?;
+    let (its_id, its) = identify(&mut session).await?;
+    let timeline = timeline_of(from, &mine, &its).filter(|_| my_id == its_id);
+    let timeline = timeline.ok_or_else(|| unknown("the server has another history or is not ahead"))?;
+    Ok(!session.sends_wal(timeline, from).await?)
+}
+
+async fn identify(session: &mut ReplicationSession) -> Result<(String, Timelines), SqlError> {
+    let identity = session.identify_system().await?;
+    let text = if identity.timeline.0 > 1 { session.timeline_history(identity.timeline).await? } else { String::new() };
+    let former = history::parse(&text).into_iter().map(|line| (line.timeline, line.lsn));
+    Ok((identity.system_id, former.chain([(identity.timeline, identity.lsn)]).collect()))
+}
+
+/// The timeline on which the other server wrote the WAL at `from`, if its history continues mine.
+fn timeline_of(from: Lsn, mine: &[(Timeline, Lsn)], its: &[(Timeline, Lsn)]) -> Option<Timeline> {
+    let ((current, _), former) = mine.split_last()?;
+    let rest = its.strip_prefix(former)?;
+    rest.first().filter(|(timeline, end)| timeline == current && from <= *end)?;
+    rest.iter().find(|(_, end)| from < *end).map(|(timeline, _)| *timeline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_that_continues_my_history_is_asked() {
+        let timelines = |list: &[(u32, u64)]| list.iter().map(|(t, lsn)| (Timeline(*t), Lsn(*lsn))).collect::<Vec<_>>();
+        for (what, its, expected) in [
+            ("the same timeline", &[(1, 100), (2, 900)][..], Some(2)),
+            ("a later switch", &[(1, 100), (2, 700), (4, 900)], Some(2)),
+            ("a switch at my position", &[(1, 100), (2, 500), (4, 900)], Some(4)),
+            ("an earlier switch", &[(1, 100), (2, 499), (4, 900)], None),
+            ("not ahead", &[(1, 100), (2, 500)], None),
+            ("another timeline of the same number", &[(1, 101), (2, 900)], None),
+            ("without my timeline", &[(1, 100), (3, 900)], None),
+            ("an older timeline", &[(1, 900)], None),
+        ] {
+            let found = timeline_of(Lsn(500), &timelines(&[(1, 100), (2, 500)]), &timelines(its));
+            assert_eq!(found, expected.map(Timeline), "{what}");
+        }
+    }
+}
