@@ -109,6 +109,12 @@ pub struct Memory {
     /// The former leader whose agent is gone and whose server I found writable in the last race.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfenced_primary: Option<String>,
+    /// My standby does not stream although its upstream is ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stall: Option<Stall>,
+    /// When the data directory was last copied anew because of missing WAL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_for_wal_at: Option<Mono>,
 }
 
 /// What the leader race remembers.
@@ -175,6 +181,15 @@ impl Memory {
             (_, None) => {}
         }
     }
+}
+
+/// A standby that makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stall {
+    /// The end of its WAL.
+    pub position: Lsn,
+    /// When its upstream is asked for the WAL that follows.
+    pub probe_at: Mono,
 }
 
 /// A restart for later (HA-35).

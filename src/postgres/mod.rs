@@ -267,6 +267,11 @@ pub trait PostgresControl {
     /// Whether another member's server can be reached and is not in recovery.
     async fn accepts_writes(&self, server: &Upstream) -> bool;
 
+    /// Whether a server that is ahead on the same history has removed the WAL that this standby is waiting for.
+    async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
+        Err(PgError::NoConnection(format!("{} cannot be asked for the WAL at {from}", upstream.name)))
+    }
+
     /// End of the record that starts at `lsn`, by pg_waldump.
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError>;
 

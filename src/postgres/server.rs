@@ -348,6 +348,10 @@ impl PostgresControl for Server {
         replication::accepts_writes(&self.instance, server).await
     }
 
+    async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
+        super::connection::wal_probe::is_removed(&self.connection, upstream, from).await
+    }
+
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {
         waldump::record_end(&self.instance, timeline, lsn).await
     }

@@ -55,6 +55,9 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             history: p.history,
         }),
         Command::ProbeServer(server) => Outcome::Writable(control.accepts_writes(&server).await),
+        Command::ProbeWal { upstream, from } => {
+            answer(control.wal_is_removed(&upstream, from).await, Outcome::WalRemoved)
+        }
         Command::QueryCheckpointEnd { timeline, lsn } => answer(control.record_end(timeline, lsn).await, Outcome::Lsn),
         Command::ReadHistory(timeline) => answer(control.history(timeline).await, Outcome::History),
         Command::QueryArchiving => Outcome::Archiving(control.archives().await),

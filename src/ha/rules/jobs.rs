@@ -30,6 +30,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     remember_cluster(cycle);
     sync::bookkeeping(cycle);
     unresponsive::bookkeeping(cycle);
+    super::missing_wal::bookkeeping(cycle);
     requests::settle(cycle);
     Ok(None)
 }

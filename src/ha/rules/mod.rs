@@ -16,6 +16,7 @@ mod jobs;
 mod leader;
 mod long_action;
 mod member_key;
+mod missing_wal;
 mod pause;
 mod poll;
 mod race;

@@ -81,6 +81,9 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
         }
         abandoned::restart(cycle, whom, own)?;
     }
+    if let Some(rule) = super::missing_wal::check(cycle)? {
+        return Ok(rule);
+    }
     Ok(followed)
 }
 
