@@ -28,6 +28,8 @@ pub struct Snapshot {
     pub replication_fault: Option<ReplicationFault>,
     /// The former leader whose agent is gone and whose server this member found writable in the last race.
     pub unfenced_primary: Option<String>,
+    /// Members whose names a foreign replication connection to this primary uses.
+    pub foreign_standby_names: Vec<String>,
     /// A restart for later.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// Start of the present or last cycle (for /liveness).
@@ -42,4 +44,15 @@ pub struct Snapshot {
     pub failsafe_until: Option<Mono>,
     /// Log lines that wait to be written, and lines lost.
     pub log_queue: (usize, u64),
+}
+
+impl Snapshot {
+    /// The replication fault, given the server's latest answer. Divergence shows here before the next cycle finds it.
+    #[must_use]
+    pub fn fault_with(&self, status: Option<&NodeStatus>) -> Option<ReplicationFault> {
+        let standby = status.filter(|status| status.in_recovery && self.settings.global.standby_cluster.is_none());
+        let known = standby.zip(self.cluster.as_ref());
+        let diverged = known.is_some_and(|(status, (cluster, _))| cluster.lineage().locate(status.wal_end()).is_none());
+        diverged.then_some(ReplicationFault::Diverged).or(self.replication_fault)
+    }
 }
