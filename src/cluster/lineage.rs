@@ -1,6 +1,6 @@
 //! The cluster's history of timelines, and where a server stands relative to it.
 
-use super::{Cluster, History, PublishedTimeline, TimelineStart, TimelineState};
+use super::{Cluster, History, NodeStatus, PeerStatus, PublishedTimeline, TimelineStart, TimelineState};
 use crate::types::{Lsn, Timeline};
 use std::cmp::Ordering;
 
@@ -26,6 +26,26 @@ impl WalEnd {
 
     fn crc(&self) -> Option<u32> {
         self.start.filter(|start| Some(start.timeline) == self.timeline()).map(|start| start.crc)
+    }
+}
+
+impl NodeStatus {
+    /// The end of the server's WAL. A standby without a WAL receiver reports its timeline only in `timeline_start`.
+    #[must_use]
+    pub fn wal_end(&self) -> WalEnd {
+        let (timeline, replayed) = match self.in_recovery {
+            true => (self.receiver.as_ref().map(|receiver| receiver.timeline), self.replay_lsn.unwrap_or_default()),
+            false => (Some(self.timeline), self.write_lsn),
+        };
+        WalEnd { timeline, start: self.timeline_start, received: self.position(), replayed }
+    }
+}
+
+impl PeerStatus {
+    /// The end of its server's WAL.
+    #[must_use]
+    pub fn wal_end(&self) -> WalEnd {
+        WalEnd { timeline: self.timeline, start: self.timeline_start, received: self.position, replayed: self.replayed }
     }
 }
 

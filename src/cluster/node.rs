@@ -1,6 +1,6 @@
 //! What one PostgreSQL server is seen to be: by SQL, by its control file, by its agent's REST API.
 
-use super::{MemberTags, Role, WalEnd};
+use super::{MemberTags, Role};
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -66,16 +66,6 @@ impl NodeStatus {
         } else {
             self.write_lsn
         }
-    }
-
-    /// The end of the server's WAL. A standby without a WAL receiver reports its timeline only in `timeline_start`.
-    #[must_use]
-    pub fn wal_end(&self) -> WalEnd {
-        let (timeline, replayed) = match self.in_recovery {
-            true => (self.receiver.as_ref().map(|receiver| receiver.timeline), self.replay_lsn.unwrap_or_default()),
-            false => (Some(self.timeline), self.write_lsn),
-        };
-        WalEnd { timeline, start: self.timeline_start, received: self.position(), replayed }
     }
 }
 
@@ -287,12 +277,6 @@ impl PeerStatus {
             timeline_start: None,
             unfenced_primary: None,
         }
-    }
-
-    /// The end of its server's WAL.
-    #[must_use]
-    pub fn wal_end(&self) -> WalEnd {
-        WalEnd { timeline: self.timeline, start: self.timeline_start, received: self.position, replayed: self.replayed }
     }
 
     /// The newest timeline on which somebody has led as far as this member can tell, by its server or its data directory.
