@@ -134,7 +134,10 @@ impl Inner {
         for node in 0..self.members() {
             let healthy = |leader: &usize| self.could_replicate(node, *leader, now - HEALTHY);
             let term = leader.filter(healthy).map(|leader| (leader, self.nodes[leader].acquired));
-            let in_key = self.published.sync_leader == leader && self.published.sync_standbys.contains(&node);
+            // A key that is written ahead of a promotion, or needs the votes of all, says nothing about commits yet.
+            let key = &self.published;
+            let binds = key.quorum < key.sync_standbys.len() && leader.is_some_and(|leader| self.leads(leader, now));
+            let in_key = binds && key.sync_leader == leader && key.sync_standbys.contains(&node);
             self.promise.protects[node] = term.filter(|_| in_key || self.promise.protects[node] == term);
         }
     }
