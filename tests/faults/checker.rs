@@ -43,6 +43,18 @@ pub fn overlaps(accepted: &[Accepted]) -> Vec<Overlap> {
     found
 }
 
+/// Each reign with its first acknowledged write, in the order of time.
+pub fn takeovers(accepted: &[Accepted]) -> Vec<(Moment, Reign)> {
+    let mut first: BTreeMap<Reign, Moment> = BTreeMap::new();
+    for write in accepted {
+        let moment = first.entry(write.by).or_insert(write.acknowledged);
+        *moment = write.acknowledged.min(*moment);
+    }
+    let mut takeovers: Vec<_> = first.into_iter().map(|(reign, moment)| (moment, reign)).collect();
+    takeovers.sort_unstable();
+    takeovers
+}
+
 /// What a database holds of the workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {

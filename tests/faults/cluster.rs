@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 pub const NODES: usize = 3;
-const API_PORT: u16 = 8008;
+pub const API_PORT: u16 = 8008;
 pub const SCOPE: &str = "batman";
 
 /// How the cluster replicates.
@@ -24,7 +24,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    fn setting(self) -> Value {
+    pub fn setting(self) -> Value {
         match self {
             Self::Asynchronous => json!(false),
             Self::Synchronous => json!(true),
@@ -40,6 +40,8 @@ pub struct Make {
     /// Whether the guard watches over the agent.
     pub guard: bool,
     pub failsafe: bool,
+    /// Whether a member that pg_rewind cannot repair is copied again.
+    pub copies_diverged: bool,
     /// Seconds; below 20 with `short_leases`.
     pub ttl: u64,
     /// The agent's program when it is not ours: it gets no settings that only ours knows.
@@ -50,7 +52,7 @@ impl Make {
     /// Our agent as it is recommended. `PATRONI_FAULTS_TTL` may name a short lease.
     pub fn ours(mode: Mode) -> Self {
         let ttl = std::env::var("PATRONI_FAULTS_TTL").map_or(20, |text| text.parse().unwrap());
-        Self { mode, guard: true, failsafe: false, ttl, program: None }
+        Self { mode, guard: true, failsafe: false, copies_diverged: true, ttl, program: None }
     }
 
     /// Ours without anything that watches over it.
@@ -138,7 +140,7 @@ impl Cluster {
     }
 
     fn node(&self, number: usize) -> Option<Node> {
-        let name = format!("postgres-{number}");
+        let name = name(number);
         let dir = self.dir.join(&name);
         let mount = |disk: Disk, size: &str| disk::Small::mount(&disk.below(&dir), size);
         // Room for a database with its WAL and for a second copy of it while it is rewound or copied anew.
@@ -167,7 +169,7 @@ impl Cluster {
                 "data_dir": data_dir,
                 "bin_dir": pg_bin(),
                 "pgpass": dir.join("pgpass"),
-                "remove_data_directory_on_diverged_timelines": true,
+                "remove_data_directory_on_diverged_timelines": self.make.copies_diverged,
                 "authentication": {
                     "superuser": {"username": "postgres", "password": "super"},
                     "replication": {"username": "replicator", "password": "rep"},
@@ -405,11 +407,22 @@ impl Cluster {
         }
     }
 
+    /// The nodes whose log contains a text.
+    pub fn nodes_that_logged(&self, text: &str) -> Vec<usize> {
+        let log = |node: usize| std::fs::read(&self.nodes[node].log_file).unwrap();
+        (0..NODES).filter(|node| String::from_utf8_lossy(&log(*node)).contains(text)).collect()
+    }
+
     /// The ends of all logs.
     pub fn logs(&self) -> String {
         let tail = |file: &Path| process::tail(file, 120);
         self.nodes.iter().map(|node| format!("--- {} ---\n{}\n", node.name, tail(&node.log_file))).collect()
     }
+}
+
+/// The member name of a node.
+pub fn name(node: usize) -> String {
+    format!("postgres-{node}")
 }
 
 /// Calls a node; null when there is no answer within some seconds.

@@ -1,6 +1,6 @@
 //! One fault after the other in a cluster under load, and what came of each.
 
-use super::checker::{self, Overlap};
+use super::checker::{self, Found, Overlap};
 use super::cluster::{Cluster, Make, Mode, NODES};
 use super::faults::{Fault, Lasts};
 use super::harness::is_embedded;
@@ -20,7 +20,7 @@ const BESIDE: Duration = Duration::from_secs(3);
 const THAW: Duration = Duration::from_secs(2);
 /// Until another member has taken over, and until the cluster is whole again: long, for slow machines.
 const TAKEOVER: Duration = Duration::from_secs(90);
-const WHOLE: u64 = 120;
+pub const WHOLE: u64 = 120;
 
 /// Faults that befall a cluster together, and for how long.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub struct Outcome {
 pub struct Stage {
     pub cluster: Cluster,
     _load: Load,
-    record: Record,
+    pub record: Record,
     thaws: Vec<(usize, Moment)>,
 }
 
@@ -106,7 +106,7 @@ impl Stage {
     }
 
     /// Asks until there is an answer.
-    fn until<T>(&self, what: &str, ask: impl Fn() -> Option<T>) -> T {
+    pub fn until<T>(&self, what: &str, ask: impl Fn() -> Option<T>) -> T {
         let mut answer = None;
         self.cluster.wait(what, 30, || {
             answer = ask();
@@ -116,7 +116,7 @@ impl Stage {
     }
 
     /// Waits for some writes, and lets the cluster work for a while.
-    fn steady(&self) {
+    pub fn steady(&self) {
         let since = self.record.now();
         self.cluster.wait("writes", 30, || self.record.done_since(since).len() > 20);
         std::thread::sleep(STEADY);
@@ -148,8 +148,8 @@ impl Stage {
         }
     }
 
-    fn judge(&self, trouble: &Trouble, leader: usize, began: Moment, injected: Moment, healed: Duration) -> Outcome {
-        let done = self.record.done_since(began);
+    /// The leader and its rows, once all standbys have them too.
+    pub fn rows(&self) -> (usize, Found) {
         let now = self.until("a leader", || self.cluster.leader());
         let found = self.until("the leader's rows", || workload::found(&self.cluster.ways(now).socket));
         // The others have it all as well.
@@ -161,6 +161,12 @@ impl Stage {
                 })
             });
         }
+        (now, found)
+    }
+
+    fn judge(&self, trouble: &Trouble, leader: usize, began: Moment, injected: Moment, healed: Duration) -> Outcome {
+        let done = self.record.done_since(began);
+        let (now, found) = self.rows();
         let all = self.record.accepted_since(began);
         let accepted = self.but_at_thaws(&all);
         Outcome {
