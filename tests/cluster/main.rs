@@ -16,6 +16,7 @@ mod etcd_login;
 mod failsafe;
 mod guard;
 mod harness;
+mod histories;
 mod idle_api;
 mod insight;
 #[path = "../common/kube_api.rs"]

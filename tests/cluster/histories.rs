@@ -1,0 +1,283 @@
+//! Several events in a row: no acknowledged commit is lost, there is one primary, and pg_rewind heals the cluster.
+
+use super::harness::{Cluster, Node, NodeOptions, kill, shell};
+use patroni::types::Lsn;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+const A: usize = 0;
+const B: usize = 1;
+const C: usize = 2;
+
+/// A cluster in which A leads and all members have the table `t`. In a synchronous mode B is the synchronous standby.
+fn start(test: &str, count: usize, dcs: Value) -> Option<Cluster> {
+    let mut cluster = Cluster::new(&format!("histories-{test}"))?;
+    let archive = cluster.dir.join("archive");
+    assert_eq!(shell(&cluster.dir, "mkdir archive").0, 0);
+    for number in 0..count {
+        let mut options = NodeOptions::new(number).with(json!({
+            "bootstrap": {"dcs": dcs},
+            "watchdog": {"driver": "guard"},
+            "postgresql": {"basebackup": [{"checkpoint": "fast"}]},
+        }));
+        if number == C {
+            let command = format!("test ! -f {0}/%f && cp %p {0}/%f", archive.display());
+            let parameters = json!({"archive_mode": "on", "archive_command": command});
+            options = options.with(json!({"postgresql": {"parameters": parameters}}));
+        }
+        cluster.add(options);
+        cluster.wait_streaming(number, 60);
+        if number == B && dcs["synchronous_mode"] == true {
+            wait_synchronous(&cluster, A, B);
+        }
+    }
+    cluster.wait_running();
+    cluster.nodes[A].sql("CREATE TABLE t (who text)").unwrap();
+    insert(&cluster.nodes[A], "first", 1);
+    for node in 0..count {
+        wait_rows(&cluster, node, "first:1");
+    }
+    Some(cluster)
+}
+
+fn synchronous() -> Value {
+    json!({"synchronous_mode": true})
+}
+
+fn key(cluster: &Cluster, name: &str) -> Value {
+    serde_json::from_str(&cluster.key(name).unwrap_or_default()).unwrap_or_default()
+}
+
+fn wait_synchronous(cluster: &Cluster, leader: usize, standby: usize) {
+    cluster.wait("the synchronous standby", 60, || {
+        let sync = key(cluster, "sync");
+        sync["leader"] == cluster.nodes[leader].name && sync["sync_standby"] == cluster.nodes[standby].name
+    });
+}
+
+/// Commits rows. There must be no warning that the standby has not confirmed them.
+fn insert(node: &Node, who: &str, count: u32) {
+    assert_eq!(node.sql(&format!("INSERT INTO t SELECT '{who}' FROM generate_series(1, {count})")), Ok(String::new()));
+}
+
+/// The rows of `t`, as in `a:100 first:1`.
+fn rows(node: &Node) -> String {
+    let sql = "SELECT string_agg(who || ':' || n, ' ' ORDER BY who) FROM (SELECT who, count(*) n FROM t GROUP BY 1) x";
+    node.sql(sql).unwrap_or_else(|error| error)
+}
+
+fn wait_rows(cluster: &Cluster, node: usize, expected: &str) {
+    cluster.wait(&format!("the rows {expected} on member {node}"), 60, || rows(&cluster.nodes[node]) == expected);
+}
+
+/// Waits for a leader other than `old`, which must have exactly these rows.
+fn expect_takeover(cluster: &Cluster, old: usize, expected: &str) -> usize {
+    let new = cluster.wait_other_leader(old, 40);
+    assert_eq!(rows(&cluster.nodes[new]), expected, "on member {new}\n{}", cluster.logs());
+    new
+}
+
+fn signal_server(node: &Node, signal: &str) {
+    let processes = patroni::sys::server_processes(&node.data_dir, "postgres", None);
+    processes.iter().for_each(|process| kill(signal, u32::try_from(process.pid).unwrap()));
+}
+
+/// Kills the server and the agent. The guard is left to release the leader key, which saves waiting for the lease.
+fn lose(cluster: &mut Cluster, node: usize) {
+    let node = &mut cluster.nodes[node];
+    node.agent.signal("STOP");
+    signal_server(node, "STOP");
+    signal_server(node, "KILL");
+    node.kill_agent();
+}
+
+/// Stops the WAL sender that serves a standby of A.
+fn stall_stream(cluster: &Cluster, standby: usize) {
+    let sql = format!("SELECT pid FROM pg_stat_replication WHERE application_name = '{}'", cluster.nodes[standby].name);
+    kill("STOP", cluster.nodes[A].sql(&sql).unwrap().parse().unwrap());
+}
+
+/// Waits until a field of the `status` key has reached the leader's present position.
+fn wait_published(cluster: &Cluster, leader: usize, field: &str) {
+    let position: Lsn = cluster.nodes[leader].sql("SELECT pg_current_wal_flush_lsn()").unwrap().parse().unwrap();
+    cluster.wait(&format!("{field} in the status key"), 30, || {
+        key(cluster, "status").pointer(field).and_then(Value::as_u64) >= Some(position.0)
+    });
+}
+
+/// Checks that a member does not offer rows of `lost` to readers. Returns whether it is offered.
+fn is_offered_without(cluster: &Cluster, node: usize, lost: &str) -> bool {
+    let is_offered = cluster.nodes[node].get("/replica").code == 200;
+    let found = if is_offered { rows(&cluster.nodes[node]) } else { String::new() };
+    assert!(!found.contains(lost), "member {node} is offered to readers with {found}\n{}", cluster.logs());
+    is_offered
+}
+
+/// Waits until pg_rewind has repaired a member.
+fn expect_rewind(cluster: &Cluster, node: usize, lost: &str, expected: &str) {
+    cluster
+        .wait("the repair", 60, || is_offered_without(cluster, node, lost) && rows(&cluster.nodes[node]) == expected);
+    let log = cluster.nodes[node].log();
+    assert!(log.contains("pg_rewind exit code=0") && !log.contains("Removing data directory"), "{}", cluster.logs());
+}
+
+#[test]
+fn a_standby_succeeds_a_leader_that_it_never_followed_and_skips_its_timeline() {
+    let Some(mut cluster) = start("skipped", 3, json!({})) else { return };
+    cluster.nodes[C].agent.signal("STOP");
+    lose(&mut cluster, A);
+    assert_eq!(expect_takeover(&cluster, A, "first:1"), B);
+    insert(&cluster.nodes[B], "lost", 100);
+    cluster.wait("the history", 30, || key(&cluster, "history").is_array());
+    lose(&mut cluster, B);
+    cluster.nodes[C].agent.signal("CONT");
+    assert_eq!(expect_takeover(&cluster, B, "first:1"), C);
+    insert(&cluster.nodes[C], "c", 100);
+    let timeline = cluster.nodes[C].sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)");
+    assert_eq!(timeline.as_deref(), Ok("00000003"), "{}", cluster.logs());
+
+    cluster.nodes[B].start();
+    cluster.nodes[A].start();
+    expect_rewind(&cluster, B, "lost", "c:100 first:1");
+    wait_rows(&cluster, A, "c:100 first:1");
+    let placeholder = cluster.dir.join("archive/00000002.history");
+    cluster.wait("the skipped number in the archive", 30, || placeholder.exists());
+}
+
+#[test]
+fn a_member_of_an_abandoned_timeline_confirms_commits_only_after_its_repair() {
+    let Some(mut cluster) = start("abandoned", 2, synchronous()) else { return };
+    cluster.nodes[A].stop();
+    expect_takeover(&cluster, A, "first:1");
+    insert(&cluster.nodes[B], "lost", 20_000);
+    lose(&mut cluster, B);
+    cluster.nodes[A].start();
+    let request = json!({"candidate": cluster.nodes[A].name});
+    cluster.wait("the manual failover", 40, || {
+        cluster.nodes[A].send("POST", "/failover", &request).code == 200 || cluster.leader() == Some(A)
+    });
+    expect_takeover(&cluster, B, "first:1");
+
+    cluster.nodes[B].start();
+    wait_synchronous(&cluster, A, B);
+    insert(&cluster.nodes[A], "a", 1000);
+    expect_rewind(&cluster, B, "lost", "a:1000 first:1");
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "a:1000 first:1");
+}
+
+#[test]
+fn a_switchover_scheduled_for_tomorrow_does_not_steer_a_failover() {
+    let Some(mut cluster) = start("scheduled", 3, json!({})) else { return };
+    let tomorrow = (jiff::Timestamp::now() + Duration::from_secs(86_400)).strftime("%FT%T+00:00").to_string();
+    let request =
+        json!({"leader": cluster.nodes[A].name, "candidate": cluster.nodes[B].name, "scheduled_at": tomorrow});
+    assert_eq!(cluster.nodes[A].send("POST", "/switchover", &request).code, 202);
+    stall_stream(&cluster, B);
+    insert(&cluster.nodes[A], "a", 50_000);
+    wait_rows(&cluster, C, "a:50000 first:1");
+    wait_published(&cluster, A, "/optime");
+    lose(&mut cluster, A);
+    assert_eq!(expect_takeover(&cluster, A, "a:50000 first:1"), C);
+}
+
+#[test]
+fn the_first_commit_after_a_restart_of_the_primary_is_synchronous() {
+    let Some(mut cluster) = start("restart", 2, synchronous()) else { return };
+    let restart = cluster.nodes[A].send("POST", "/restart", &json!({}));
+    assert_eq!(restart.code, 200, "{restart:?}\n{}", cluster.logs());
+    // The cycle after the restart sees no standby yet.
+    for _ in 0..5 {
+        insert(&cluster.nodes[A], "a", 1);
+        let waits_for = cluster.nodes[A].sql("SHOW synchronous_standby_names").unwrap();
+        assert!(waits_for.contains(&cluster.nodes[B].name), "commits wait for '{waits_for}'\n{}", cluster.logs());
+    }
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "a:5 first:1");
+}
+
+#[test]
+fn a_synchronous_standby_restored_from_a_snapshot_does_not_lead_without_confirmed_commits() {
+    let Some(mut cluster) = start("snapshot", 3, synchronous()) else { return };
+    let data = cluster.nodes[B].data_dir.display().to_string();
+    signal_server(&cluster.nodes[B], "STOP");
+    let copied = shell(&cluster.dir, &format!("cp -a {data} snapshot && rm snapshot/postmaster.pid"));
+    signal_server(&cluster.nodes[B], "CONT");
+    assert_eq!(copied, (0, String::new()));
+    insert(&cluster.nodes[A], "a", 2000);
+    wait_rows(&cluster, C, "a:2000 first:1");
+    wait_synchronous(&cluster, A, B);
+    wait_published(&cluster, A, "/confirmed/lsn");
+    // A must not get the time to choose another synchronous standby.
+    cluster.nodes[A].agent.signal("STOP");
+    lose(&mut cluster, B);
+    lose(&mut cluster, A);
+    assert_eq!(shell(&cluster.dir, &format!("rm -r {data} && mv snapshot {data}")), (0, String::new()));
+    cluster.nodes[B].start();
+    expect_takeover(&cluster, A, "a:2000 first:1");
+}
+
+#[test]
+fn a_synchronous_standby_that_lacks_only_uncommitted_wal_takes_over() {
+    let Some(mut cluster) = start("bulk", 2, synchronous()) else { return };
+    stall_stream(&cluster, B);
+    let load = "BEGIN; INSERT INTO t SELECT 'bulk' FROM generate_series(1, 100000); ROLLBACK; CHECKPOINT";
+    cluster.nodes[A].sql(load).unwrap();
+    wait_published(&cluster, A, "/optime");
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "first:1");
+}
+
+#[test]
+fn a_diverged_former_primary_is_not_offered_before_it_is_rewound() {
+    let Some(mut cluster) = start("diverged", 2, json!({})) else { return };
+    stall_stream(&cluster, B);
+    insert(&cluster.nodes[A], "lost", 1);
+    // pg_rewind has to wait for the first checkpoint of the new primary.
+    let checkpointer = cluster.nodes[B].sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'");
+    let checkpointer = checkpointer.unwrap().parse().unwrap();
+    kill("STOP", checkpointer);
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "first:1");
+    cluster.nodes[A].start();
+    cluster.wait("the agent", 30, || cluster.nodes[A].get("/patroni").code != 0);
+    let end = Instant::now() + Duration::from_secs(10);
+    cluster.wait("some cycles", 30, || {
+        is_offered_without(&cluster, A, "lost");
+        Instant::now() > end
+    });
+    kill("CONT", checkpointer);
+    expect_rewind(&cluster, A, "lost", "first:1");
+}
+
+/// The guards of a member. Their command line has the data directory with "patroni" escaped.
+fn guards(node: &Node) -> Vec<u32> {
+    let (_, suffix) = node.data_dir.to_str().unwrap().rsplit_once("patroni").unwrap();
+    let is_guard = |pid: &i32| {
+        let words = patroni::sys::arguments(*pid);
+        matches!(&words[..], [_, command, data_dir, ..] if command == b"guard" && data_dir.ends_with(suffix.as_bytes()))
+    };
+    let pids = patroni::sys::process_stats().into_iter().map(|process| process.pid);
+    pids.filter(is_guard).map(|pid| u32::try_from(pid).unwrap()).collect()
+}
+
+#[test]
+fn no_standby_is_promoted_while_a_primary_without_agent_and_guard_is_writable() {
+    let timing = json!({"short_leases": true, "ttl": 9, "loop_wait": 1, "retry_timeout": 4});
+    let Some(mut cluster) = start("unguarded", 2, timing) else { return };
+    cluster.wait("the guard", 30, || cluster.nodes[A].get("/patroni").json()["guard"] == "armed");
+    cluster.nodes[A].agent.signal("STOP");
+    let guards = guards(&cluster.nodes[A]);
+    assert!(!guards.is_empty());
+    guards.into_iter().for_each(|pid| kill("KILL", pid));
+    cluster.nodes[A].kill_agent();
+    cluster.wait("the end of the lease", 30, || cluster.leader() != Some(A));
+    let end = Instant::now() + Duration::from_secs(10);
+    cluster.wait("some cycles", 30, || {
+        let are_two = cluster.nodes[B].is_writable() && cluster.nodes[A].is_writable();
+        assert!(!are_two, "two primaries\n{}", cluster.logs());
+        Instant::now() > end
+    });
+    signal_server(&cluster.nodes[A], "KILL");
+    expect_takeover(&cluster, A, "first:1");
+}
