@@ -17,9 +17,9 @@ test: ## Everything that guards a change: formatting, lints, unit tests, simulat
 	@scripts/install-deps
 	@scripts/test
 
-test-full: ## The same, 20,000 simulated hours, all faults, and real clusters on PostgreSQL 13, 17 and 18
+test-full: ## The same, 20,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
 	@scripts/install-deps
-	@PATRONI_SIM_HOURS=$${PATRONI_SIM_HOURS:-20000} PATRONI_TEST_FULL=1 scripts/test
+	@PATRONI_TEST_FULL=1 scripts/test $(PART)
 
 test-image: ## Images, compose demonstrations and the Debian package on a Docker engine, from this working tree
 	@scripts/test-image
