@@ -16,8 +16,8 @@ use std::ops::Range;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The seed of the short run.
-const SEED: u64 = 1;
+/// The seed of the short run. It has several takeovers and stays in synchronous modes.
+const SEED: u64 = 220_556;
 const TICK: Duration = Duration::from_millis(200);
 /// After this time the leader has seen a change of the mode.
 const MODE_DELAY: Duration = Duration::from_secs(3);
