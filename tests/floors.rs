@@ -141,8 +141,8 @@ fn rules_are_pure() {
 }
 
 /// The folders of `src/postgres`. Each may use those before it.
-const POSTGRES: [&str; 8] =
-    ["process", "data_dir", "connection", "configuration", "slots", "monitoring", "mpp", "provision"];
+const POSTGRES: [&str; 9] =
+    ["process", "data_dir", "connection", "configuration", "slots", "mpp", "provision", "timelines", "monitoring"];
 
 /// What the files of the crate import of each other. Tests and programs are left out.
 fn imports() -> imports::Imports {
