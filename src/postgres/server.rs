@@ -17,7 +17,7 @@ use super::process::callbacks::{self, Callbacks};
 use super::process::program::Program;
 use super::process::progress::ProgressBoard;
 use super::process::{launch, postmaster};
-use super::provision::{archive, bootstrap, create_replica, rewind, single_user};
+use super::provision::{archive, bootstrap, create_replica, rewind, rewind_marker, single_user};
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
 use super::slots::{copy, reconcile};
@@ -198,6 +198,7 @@ impl PostgresControl for Server {
             return Ok(running);
         }
         postmaster::ensure_unused(instance).await?;
+        rewind_marker::refuse_start(instance)?;
         self.timeline_files.before_start().await;
         let parameters = config_writer::effective(&self.configuration, start).await?.parameters;
         launch::launch(instance, &postgresql_conf(instance), &parameters::command_line(&parameters)).await
@@ -301,6 +302,7 @@ impl PostgresControl for Server {
         directory::refuse_while_running(&self.instance)?;
         let former = self.timeline_files.before_copy().await?;
         create_replica::create_replica(&self.instance, &self.progress, source, basebackup_only, &cancel).await?;
+        rewind_marker::remove(&self.instance)?;
         self.timeline_files.after_copy(former).await
     }
 
@@ -310,6 +312,7 @@ impl PostgresControl for Server {
     }
 
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
+        rewind_marker::refuse_start(&self.instance)?;
         self.timeline_files.before_start().await;
         single_user::crash_recovery(&self.configuration, &cancel).await
     }

@@ -170,6 +170,7 @@ impl Cluster {
                 "bin_dir": pg_bin(),
                 "pgpass": dir.join("pgpass"),
                 "remove_data_directory_on_diverged_timelines": self.make.copies_diverged,
+                "remove_data_directory_on_rewind_failure": true,
                 "authentication": {
                     "superuser": {"username": "postgres", "password": "super"},
                     "replication": {"username": "replicator", "password": "rep"},

@@ -271,7 +271,10 @@ impl Mix {
         assert!(lost.is_empty(), "{} acknowledged writes are lost: {:?}\n{}", lost.len(), lost[0], self.evidence());
         let accepted = self.stage.record.accepted_since(Moment::ZERO);
         assert_eq!(checker::overlaps(&accepted), [], "two primaries\n{}", self.evidence());
-        let copied = self.stage.cluster.nodes_that_logged("Removing data directory");
+        // Only a new copy repairs a data directory whose source was lost in the middle of pg_rewind.
+        let interrupted = self.stage.cluster.nodes_that_logged("pg_rewind was interrupted");
+        let mut copied = self.stage.cluster.nodes_that_logged("Removing data directory");
+        copied.retain(|node| !interrupted.contains(node));
         assert!(copied.is_empty(), "nodes {copied:?} were copied again\n{}", self.evidence());
         let takeovers = checker::takeovers(&accepted);
         let mut timelines: Vec<u32> = takeovers.iter().map(|(_, by)| by.timeline).collect();

@@ -5,5 +5,6 @@ pub(super) mod backup_targets;
 pub mod bootstrap;
 pub mod create_replica;
 pub mod rewind;
+pub mod rewind_marker;
 pub mod single_user;
 pub mod users;

@@ -1,6 +1,7 @@
 //! pg_rewind: its preconditions, its call, and what its end means (REW-04 to REW-09).
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
+use super::rewind_marker;
 use crate::cluster::{Upstream, Work};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
@@ -191,8 +192,7 @@ async fn pg_rewind(
     }
     let mut fetched: Option<String> = None;
     loop {
-        let finished = program.clone().run(cancel).await?;
-        log(&finished);
+        let finished = run_marked(instance, program.clone(), cancel).await?;
         if finished.success() {
             return Ok(true);
         }
@@ -205,6 +205,30 @@ async fn pg_rewind(
         }
         fetched = Some(segment);
     }
+}
+
+/// One run. The data directory stays marked unless this run has completed its changes, or no run has made any.
+async fn run_marked(instance: &Instance, program: Program, cancel: &Cancel) -> Result<Finished, PgError> {
+    let was_marked = rewind_marker::exists(instance);
+    rewind_marker::create(instance)?;
+    let finished = match program.run(cancel).await {
+        // It could not be executed.
+        Err(error @ PgError::Program(_)) if !was_marked => return rewind_marker::remove(instance).and(Err(error)),
+        result => result?,
+    };
+    log(&finished);
+    // With `--progress` this is printed just before the first change.
+    let has_changed = [&finished.stdout, &finished.stderr].iter().any(|output| output.contains("need to copy"));
+    if if has_changed { finished.success() } else { !was_marked } {
+        rewind_marker::remove(instance)?;
+    } else {
+        // pg_rewind removes the files that the source does not have.
+        rewind_marker::create(instance)?;
+        warn!(
+            "pg_rewind was interrupted: PostgreSQL stays stopped until the data directory is rewound or copied again"
+        );
+    }
+    Ok(finished)
 }
 
 fn log(finished: &Finished) {

@@ -241,3 +241,21 @@ async fn the_single_user_server_has_the_last_options_and_archives_nothing() {
     place.program("postgres", "exit 1");
     assert!(single_user::crash_recovery(&place.configuration, &place.cancel).await.is_err());
 }
+
+#[tokio::test]
+async fn a_data_directory_that_pg_rewind_left_halfway_is_not_started() {
+    let place = place("15", false, |_| {});
+    place.parameters(&[]);
+    let copies = "echo 'pg_rewind: need to copy 9 MB' >&2; rm -f \"$2/patroni.rewinding\"";
+    for (case, script, starts) in [
+        ("a failure before any change", "exit 1".to_owned(), true),
+        ("a failure while it copies", format!("{copies}; exit 1"), false),
+        ("a second failure", "exit 1".to_owned(), false),
+        ("no rewind required", "exit 0".to_owned(), false),
+        ("a complete run", format!("{copies}; exit 0"), true),
+    ] {
+        place.program("pg_rewind", &script);
+        place.rewind().await.unwrap();
+        assert_eq!(rewind_marker::refuse_start(&place.configuration.instance).is_ok(), starts, "{case}");
+    }
+}
