@@ -276,6 +276,9 @@ pub fn reason(obstacle: Obstacle) -> String {
         }
         Obstacle::NotStandby => "it runs as a primary without the leader lock".to_owned(),
         Obstacle::NotInFailsafeMap => "it is not in the failsafe key (failsafe_mode)".to_owned(),
+        Obstacle::StillReplaying => {
+            "it is still replaying WAL of an earlier timeline, and may have diverged".to_owned()
+        }
         Obstacle::Diverged => "it has diverged from the cluster's timeline history".to_owned(),
         Obstacle::LacksConfirmedCommits { behind } => {
             format!("it lacks {} of WAL that synchronous standbys have confirmed", bytes(behind))

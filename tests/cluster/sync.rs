@@ -46,14 +46,10 @@ fn nothing_is_lost(test: &str, mode: serde_json::Value) {
     });
     assert_eq!(cluster.writable(), [new]);
     let start = |node: &Node| node.get("/patroni").json()["timeline_start"].clone();
-    if mode == "quorum" {
-        cluster.wait("the same start of the timeline on all members", 60, || {
-            let first = start(&cluster.nodes[new]);
-            first["crc"].is_u64() && cluster.nodes.iter().all(|node| start(node) == first)
-        });
-    } else {
-        assert!(start(&cluster.nodes[new]).is_null());
-    }
+    cluster.wait("the same start of the timeline on all members", 60, || {
+        let first = start(&cluster.nodes[new]);
+        first["crc"].is_u64() && cluster.nodes.iter().all(|node| start(node) == first)
+    });
 }
 
 // rows: SYNC-02

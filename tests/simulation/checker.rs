@@ -95,6 +95,11 @@ fn check_split(inner: &mut Inner, now: Mono) {
 /// INV-4: a writable primary whose lease has ended is gone within the bound, unless the cluster is or just was paused or
 /// its agent is not there to do it. A new cluster's first primary has no lease until its bootstrap is over.
 fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
+    // Without a guard, an agent that starts on a disk that hangs cannot find the server. It counts as starting when the disk works.
+    let it = &mut inner.nodes[node];
+    if !inner.guards && it.server.dead_disk && it.fence.postmaster.is_none() {
+        it.agent_since = now;
+    }
     let it = &inner.nodes[node];
     let alone = !it.agent && !inner.guards || inner.paused_since.is_some();
     let bootstrap = it.server.data.as_ref().is_some_and(|d| inner.wal.timeline(d.end.branch).0 == 1)

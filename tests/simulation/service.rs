@@ -87,9 +87,10 @@ impl Inner {
             };
             let since = *it.availability.serves_diverged.get_or_insert(now);
             let impaired = it.availability.impaired;
-            // An agent reads the DCS before it starts its server, so it needs no further time then.
+            // A new agent reads the DCS before it starts its server. One that was cut off starts it without the DCS.
             let started = it.server.process.as_ref().map_or(now, |p| p.started);
-            let informed = started >= impaired && started > published_at + LEARN_BOUND;
+            let has_read = it.agent_since >= impaired || started > impaired + LEARN_BOUND;
+            let informed = has_read && started >= impaired && started > published_at + LEARN_BOUND;
             if informed || now.since(since.max(impaired).max(published_at)) > LEARN_BOUND {
                 let (name, at) = (self.name(node), self.wal.show(replayed));
                 let text = format!("readers are routed to diverged data: {name} answers 200 on /replica");

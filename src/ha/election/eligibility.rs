@@ -36,6 +36,9 @@ impl Election<'_> {
         let is_old = global.check_timeline && global.standby_cluster.is_none() && (own.0 == 0 || own < cluster);
         refuse(is_old, Obstacle::OldTimeline { own, cluster })?;
         refuse(entry.position.is_none() && !is_forced, Obstacle::Diverged)?;
+        let is_cut = entry.position.is_some_and(|at| peer.replayed < at.lsn && at.lsn < peer.position);
+        let is_on_ancestor = own.0 > 0 && own < cluster && global.standby_cluster.is_none();
+        refuse(is_on_ancestor && (peer.replays_own_wal || is_cut) && !is_forced, Obstacle::StillReplaying)?;
         refuse(reached.is_some_and(|reached| peer.position < reached), Obstacle::NotCaughtUp)?;
 
         // In a planned handover the clean shutdown of the leader sends the rest of the WAL.

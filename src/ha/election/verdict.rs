@@ -24,6 +24,8 @@ pub enum Obstacle {
     NotInFailsafeMap,
     /// It has replayed WAL that is not in the cluster's history.
     Diverged,
+    /// It is on an earlier timeline and has WAL left to replay, which may lead past the switch point.
+    StillReplaying,
     /// It is `behind` bytes behind the position that the leader published, and `maximum_lag_on_failover` is `allowed`.
     #[allow(missing_docs)]
     Lagging { behind: u64, allowed: u64 },

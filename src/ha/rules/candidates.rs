@@ -46,7 +46,7 @@ pub(super) fn check_own_data(cycle: &mut Cycle<'_>) -> Maybe {
     let is_fatal = match obstacle {
         Some(Obstacle::LacksConfirmedCommits { .. }) => true,
         Some(Obstacle::Lagging { .. }) if election.mode() != SynchronousMode::Off => true,
-        Some(Obstacle::Lagging { .. } | Obstacle::Diverged) => false,
+        Some(Obstacle::Lagging { .. } | Obstacle::Diverged | Obstacle::StillReplaying) => false,
         _ => return Ok(None),
     };
     if status.replays_own_wal && view.now.since(view.server.state_since) < view.global.primary_start_timeout {

@@ -15,6 +15,7 @@ pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &Elec
         cycle.info(format!("Got quorum vote from {voter}"));
     }
     own_verdict(cycle, election, &own.verdict, answer);
+    let is_primary = |name: &str| election.answers.iter().any(|p| p.name == name && p.in_recovery == Some(false));
     match (&result.choice, election.request) {
         (Choice::One(name), Some(request)) if name != me && request.candidate == Some(name) => {
             cycle.info(format!("{}: to {name}, i am {me}", request.action()));
@@ -23,10 +24,8 @@ pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &Elec
         (Choice::Wait { member, reason: WaitReason::StillPrimary }, _) => {
             cycle.warn(format!("Primary ({member}) is still alive"));
         }
-        (Choice::One(name), _) if election.answers.iter().any(|p| p.name == *name && p.in_recovery == Some(false)) => {
-            if name != me {
-                cycle.warn(format!("Primary ({name}) is still alive"));
-            }
+        (Choice::One(name), _) if name != me && is_primary(name) => {
+            cycle.warn(format!("Primary ({name}) is still alive"))
         }
         (Choice::Wait { member, reason: WaitReason::Unfenced }, _) => unfenced(cycle, member),
         (Choice::Wait { member, reason: WaitReason::Starting { left } }, _) => {
@@ -155,6 +154,7 @@ fn limitation(obstacle: Obstacle) -> &'static str {
         Obstacle::Diverged => "diverged from the cluster's history",
         Obstacle::Lagging { .. } | Obstacle::NotCaughtUp => "lagging",
         Obstacle::OldTimeline { .. } => "on an old timeline",
+        Obstacle::StillReplaying => "still replaying WAL of an earlier timeline",
         Obstacle::NotSynchronous => "not synchronous",
         Obstacle::LacksConfirmedCommits { .. } => "missing confirmed commits",
         Obstacle::NoQuorum { .. } => "short of quorum votes",

@@ -61,8 +61,9 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
     sync::empty_list_of_standby(cycle);
     cut_off::end_on_standby(cycle)?;
     // Between two leaders a standby keeps its upstream: what it still receives is not lost, and before PostgreSQL 13
-    // each change costs a restart.
-    if cycle.facts.unlocked && whom.is_none() && !cycle.view.me.tags.nostream() {
+    // each change costs a restart. So it does until a leader that has just returned has written its member key.
+    let is_leader_unknown = cycle.cluster.leader_member().is_none() && !cycle.in_standby_cluster();
+    if (cycle.facts.unlocked || is_leader_unknown) && whom.is_none() && !cycle.view.me.tags.nostream() {
         cycle.set_role(Role::Replica);
         return Ok(followed);
     }

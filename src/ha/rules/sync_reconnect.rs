@@ -5,6 +5,7 @@ use super::{poll, sync};
 use crate::cluster::Member;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
+use crate::ha::sync::names;
 use std::time::Duration;
 
 /// `wal_retrieve_retry_interval`, which is 5 s by default, and time to connect.
@@ -13,15 +14,16 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 /// Whether the `sync` key and `synchronous_standby_names` stay as they are for now.
 pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let (key, now) = (&cycle.cluster.sync, cycle.view.now);
-    let status = cycle.view.status.as_ref().filter(|status| !status.synchronous_standby_names.is_empty());
-    let Some(status) = status.filter(|_| key.leader_matches(cycle.me())) else { return Ok(false) };
+    let Some(status) = cycle.view.status.as_ref().filter(|_| key.leader_matches(cycle.me())) else { return Ok(false) };
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
     let streams = |name: &str| {
         let mut rows = status.replication.iter().filter(|row| row.state == "streaming" && row.flush_lsn.is_some());
         rows.any(|row| renamed.member(&row.application_name).eq_ignore_ascii_case(name))
     };
-    let missing: Vec<&String> = key.sync_standby.iter().filter(|name| !streams(name)).collect();
-    if missing.len() <= key.quorum as usize {
+    let listed = names::parse(&status.synchronous_standby_names).unwrap_or_default();
+    let missing: Vec<&str> =
+        listed.names.iter().map(|name| renamed.member(name)).filter(|name| !streams(name)).collect();
+    if listed.star || listed.names.len() >= listed.num + missing.len() {
         cycle.memory.sync.missing_since = None;
         return Ok(false);
     }

@@ -33,7 +33,7 @@ pub struct SyncMemory {
     pub quorum_since: Option<Mono>,
     /// The log was told that a strict mode keeps its names while no standby is there.
     pub holding: bool,
-    /// Since when too few standbys of the key are connected for commits to be confirmed.
+    /// Since when too few standbys of the list are connected for commits to be confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_since: Option<Mono>,
     /// A standby that ends or restarts asks to be released until then.

@@ -163,6 +163,27 @@ fn a_diverged_standby_does_not_lead_and_says_so() {
 }
 
 #[test]
+fn a_standby_that_may_replay_past_the_switch_point_does_not_lead_yet() {
+    for (received, replayed, replays_own_wal, leads) in
+        [(900, 900, true, false), (1100, 900, false, false), (1100, 1000, false, true), (950, 900, false, true)]
+    {
+        let view = published(cluster(), 1000).change(|v| {
+            let status = v.status.as_mut().unwrap();
+            (status.receive_lsn, status.replay_lsn) = (Some(Lsn(received)), Some(Lsn(replayed)));
+            status.replays_own_wal = replays_own_wal;
+        });
+        assert_eq!(run(&view, &world()).sentence() == WON, leads, "{received} {replayed} {replays_own_wal}");
+    }
+}
+
+#[test]
+fn a_standby_keeps_its_upstream_while_the_leader_has_no_member_key() {
+    let view = cluster().leader("b").cluster_with(|c| c.members.retain(|member| member.name != "b"));
+    let course = run(&view, &world().change(|w| w.recovery = Some((true, false))));
+    assert!(!course.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
+}
+
+#[test]
 fn a_twin_that_began_at_the_same_position_is_copied_again() {
     let view =
         on(published(cluster(), 900), 2, 8).leader("b").member_with("b", |m| m.data.timeline = Some(Timeline(2)));
