@@ -262,7 +262,7 @@ fn readiness_asks_for_a_streaming_standby_that_keeps_up() {
 
 #[test]
 fn a_standby_with_a_replication_fault_gets_no_readers() {
-    use crate::cluster::{History, HistoryLine, ReplicationFault};
+    use crate::cluster::{History, HistoryLine, NodeStatus, ReplicationFault};
     let reported = |fault| Snapshot { replication_fault: Some(fault), ..standby_snapshot() };
     // The cluster left the standby's timeline before the position that it has replayed.
     let mut left = standby_snapshot();
@@ -279,6 +279,8 @@ fn a_standby_with_a_replication_fault_gets_no_readers() {
         assert!(readiness(&Target::new("/readiness", ""), &facts).unwrap_err().starts_with("Replication fault"));
         assert_eq!(crate::api::status::status(&facts)["replication_fault"], name);
     }
+    let detached = NodeStatus { receiver: None, control_timeline: Some(timeline), ..standby_status() };
+    assert_eq!(facts(left.clone(), Some(detached)).replication_fault(), Some(ReplicationFault::Diverged));
     Arc::make_mut(&mut left.settings).global.standby_cluster = Some(StandbyCluster::default());
     assert_eq!(facts(left, Some(standby_status())).replication_fault(), None, "its history is another cluster's");
 }

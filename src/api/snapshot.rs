@@ -1,6 +1,6 @@
 //! The agent's state as the REST server sees it: immutable, replaced whole.
 
-use crate::cluster::{Cluster, NodeStatus, ReplicationFault};
+use crate::cluster::{Cluster, NodeStatus, ReplicationFault, WalEnd};
 use crate::config::Settings;
 use crate::ha::ServerReport;
 use crate::ha::memory::ScheduledRestart;
@@ -52,7 +52,11 @@ impl Snapshot {
     pub fn fault_with(&self, status: Option<&NodeStatus>) -> Option<ReplicationFault> {
         let standby = status.filter(|status| status.in_recovery && self.settings.global.standby_cluster.is_none());
         let known = standby.zip(self.cluster.as_ref());
-        let diverged = known.is_some_and(|(status, (cluster, _))| cluster.lineage().locate(status.wal_end()).is_none());
+        let diverged = known.is_some_and(|(status, (cluster, _))| {
+            let end = status.wal_end();
+            let timeline = end.timeline().or(self.replica_timeline.max(status.control_timeline));
+            cluster.lineage().locate(WalEnd { timeline, ..end }).is_none()
+        });
         diverged.then_some(ReplicationFault::Diverged).or(self.replication_fault)
     }
 }

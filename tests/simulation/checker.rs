@@ -97,7 +97,7 @@ fn check_split(inner: &mut Inner, now: Mono) {
 fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     // Without a guard, an agent that starts on a disk that hangs cannot find the server. It counts as starting when the disk works.
     let it = &mut inner.nodes[node];
-    if !inner.guards && it.server.dead_disk && it.fence.postmaster.is_none() {
+    if !inner.guards && it.server.dead_disk && it.server.writable(now) && it.fence.postmaster.is_none() {
         it.agent_since = now;
     }
     let it = &inner.nodes[node];

@@ -51,6 +51,17 @@ fn a_postmaster_that_ends_before_it_is_ready_is_a_failed_start() {
 }
 
 #[test]
+fn a_primary_is_not_started_after_its_lease_can_have_ended() {
+    paused(async {
+        let stage = Stage::stopped().await;
+        stage.postgres.config_takes.set(29 * SECOND);
+        let (result, _) = stage.run(Job::StartPrimary { timeout: 300 * SECOND }).await;
+        assert!(matches!(result, JobResult::Failed(_)) && !stage.postgres.is_alive(), "{result:?}");
+        assert_eq!(stage.run(follow(None)).await.0, JobResult::Done);
+    });
+}
+
+#[test]
 fn a_cancelled_start_leaves_no_server_behind() {
     paused(async {
         let stage = Stage::stopped().await;

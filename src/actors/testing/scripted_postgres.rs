@@ -33,6 +33,7 @@ pub struct ScriptedPostgres {
     pub fast_stop_takes: Cell<Option<Duration>>,
     pub immediate_works: Cell<bool>,
     pub copy_takes: Cell<Duration>,
+    pub config_takes: Cell<Duration>,
     pub copy_fails: Cell<bool>,
     pub restart_after_bootstrap: Cell<bool>,
     pub promote_takes: Cell<Duration>,
@@ -67,6 +68,7 @@ impl ScriptedPostgres {
             dies_at_start: Cell::new(false),
             fast_stop_takes: Cell::new(Some(Duration::from_millis(500))),
             immediate_works: Cell::new(true),
+            config_takes: Cell::default(),
             copy_takes: Cell::new(Duration::from_secs(60)),
             copy_fails: Cell::new(false),
             restart_after_bootstrap: Cell::new(false),
@@ -193,6 +195,9 @@ impl PostgresControl for ScriptedPostgres {
             StartAs::CustomRecovery { .. } => "write_config recovery",
             StartAs::Primary => "write_config primary",
         });
+        if !self.config_takes.get().is_zero() {
+            sleep(self.config_takes.get()).await;
+        }
         self.standby.set(standby);
         Ok(())
     }

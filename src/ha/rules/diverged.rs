@@ -43,7 +43,7 @@ pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
 fn is_off_lineage(cycle: &Cycle<'_>) -> bool {
     let is_off = |status: &NodeStatus| {
         let end = status.wal_end();
-        let timeline = end.timeline().or(cycle.memory.last_timeline);
+        let timeline = end.timeline().or(cycle.memory.last_timeline.max(super::poll::checkpoint_timeline(cycle)));
         status.in_recovery && cycle.cluster.lineage().locate(WalEnd { timeline, ..end }).is_none()
     };
     !cycle.in_standby_cluster() && !cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(is_off)

@@ -4,6 +4,7 @@ use super::sync;
 use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, Outcome};
+use crate::types::Timeline;
 use indexmap::IndexMap;
 
 /// A slow DCS lets the short leases of running members expire. They are asked until a usual lease would have expired too
@@ -70,6 +71,11 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
     Ok(members.iter().map(|member| answer(member.name.as_str())).collect())
 }
 
+/// The timeline of the standby's last restartpoint. From PostgreSQL 10 on, `timeline_start` reports any later one.
+pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
+    cycle.view.status.as_ref()?.control_timeline.filter(|_| cycle.facts.version_at_least(100_000))
+}
+
 /// What this member's REST API would answer. A standby asks its server for the timeline if it may be on a newer one than it knows.
 pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
     let (view, end) = (cycle.view, status.wal_end());
@@ -81,6 +87,7 @@ pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[Pe
     if status.in_recovery && is_in_doubt && !cycle.in_standby_cluster() {
         match cycle.ask(Command::QueryOwnTimeline)? {
             Outcome::Timeline(told) if told.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(told), Some(told)),
+            _ if timeline.is_none() && checkpoint_timeline(cycle).is_some() => timeline = checkpoint_timeline(cycle),
             _ if timeline.is_none() => cycle.info("Can not figure out my timeline"),
             _ => {}
         }

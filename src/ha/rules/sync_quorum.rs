@@ -180,6 +180,8 @@ pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<Strin
     let state = &cycle.cluster.sync;
     let members = sync::members(state);
     let others = members.without(cycle.me());
+    // A primary that has only been restarted goes on waiting for a standby, also if its key was in the middle of a change.
+    let was_waiting = state.leader_matches(cycle.me()) && !others.is_empty();
     // The members stay, so that the same majorities meet; one from the outside, who was no part of the vote, adds a vote.
     let quorum = state.quorum + u32::from(!members.contains(cycle.me()));
     let mine = SyncState { sync_standby: others.to_vec(), quorum, ..sync::alone(cycle) };
@@ -188,7 +190,7 @@ pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<Strin
     }
     let num = i64::try_from(others.len()).unwrap_or(i64::MAX) - i64::from(quorum);
     let strict = cycle.view.global.synchronous_mode_strict;
-    let least = i64::from(strict && (others.is_empty() || cycle.view.global.strict_placeholder));
+    let least = i64::from(was_waiting || strict && (others.is_empty() || cycle.view.global.strict_placeholder));
     let num = usize::try_from(num.max(least)).unwrap_or(0);
     Ok(Some(names::any_of(num, &others, cycle.facts.version, sync::filler(cycle))))
 }

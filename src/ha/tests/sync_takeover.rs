@@ -20,6 +20,7 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
         ("the primary itself", key(holder(On), "a", 0, &["b"]), &["key a 0 b", "list b"]),
         ("strict", key(holder(On), "b", 0, &["a"]).change(strict), &["key a 0 ", "list *"]),
         ("quorum, a voter", key(holder(Quorum), "b", 1, &["a", "c"]), &["key a 1 b,c", "list ANY 1 (b,c)"]),
+        ("quorum, the primary itself", key(holder(Quorum), "a", 1, &["c"]), &["key a 1 c", "list ANY 1 (c)"]),
         ("quorum 0 of two", key(holder(Quorum), "b", 0, &["a", "c"]), &["key a 0 b,c", "list ANY 2 (b,c)"]),
         ("quorum, from outside", key(holder(Quorum), "b", 1, &["c", "d"]), &["key a 2 b,c,d", "list ANY 1 (b,c,d)"]),
         ("quorum, not active yet", holder(Quorum), &["list "]),
