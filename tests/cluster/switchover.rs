@@ -111,7 +111,7 @@ fn a_scheduled_switchover_happens_at_its_time() {
         let reply = cluster.nodes[old].send("POST", "/switchover", &body);
         assert_eq!(reply.code, 202, "{}", reply.body);
         assert!(cluster.nodes[old].get("/cluster").json()["scheduled_switchover"].is_object());
-        let is_over = || cluster.key("failover").is_some_and(|key| !key.contains("scheduled_at"));
+        let is_over = || cluster.key("failover").is_some_and(|key| !key.contains("leader"));
         cluster.wait("the request to be used up", 40, is_over);
         assert!(jiff::Timestamp::now() >= at, "not before its time");
         cluster.leader() == Some(1 - old)

@@ -175,7 +175,9 @@ fn check(states: [State; 3], election: &Election<'_>) {
 
 #[test]
 fn the_best_fit_member_wins_whenever_there_is_one() {
-    let keys: [(SynchronousMode, Option<(&[&str], u32)>); 5] = [
+    /// The synchronous standbys and the quorum.
+    type SyncKey = (&'static [&'static str], u32);
+    let keys: [(SynchronousMode, Option<SyncKey>); 5] = [
         (SynchronousMode::Off, None),
         (SynchronousMode::On, Some((&["b"], 0))),
         (SynchronousMode::On, Some((&["b", "c"], 0))),

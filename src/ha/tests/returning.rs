@@ -306,7 +306,7 @@ fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_went_on_on_the_tim
     {
         let racer = key(cluster(), writer, 1, &voters).change(|v| v.global.synchronous_mode = Quorum);
         let b = PeerStatus { newest_timeline: Some(Timeline(heard)), ..on(1, peer("b", 5000)) };
-        let world = world().peer(b).peer(on(2, peer("c", 1000))).change(|w| w.own_timeline = Some(2));
+        let world = world().peer(b).change(|w| w.own_timeline = Some(2));
         assert_eq!(run(&racer, &world).sentence(), expected, "key of {writer}, heard of {heard}");
     }
 }

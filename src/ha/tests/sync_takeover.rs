@@ -218,7 +218,7 @@ fn with_a_quorum_nobody_takes_over_by_choice_who_may_lack_commits() {
         assert_eq!(course.sentence() == WON, wins, "{what}: {:#?}", course.finish.log);
     }
     // A named member may be told to take over whatever it lacks, and by priority the key alone decides.
-    assert_eq!(run(&chosen(""), &b_and_c(2000, 2000)).sentence(), WON);
+    assert_eq!(run(&chosen("b").failover(None, Some("a")), &b_and_c(2000, 2000)).sentence(), WON);
     let by_priority = key(chosen("b").change(|v| v.global.synchronous_mode = On), "b", 0, &["a", "c"]);
     assert_eq!(run(&by_priority.cannot_catch_up(), &b_and_c(2000, 2000)).sentence(), WON);
     // A request that cannot be met keeps no other member from leading.

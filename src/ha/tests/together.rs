@@ -194,7 +194,7 @@ impl World3 {
             Command::ReadHistory(timeline) => {
                 let lines = (1..timeline.0).map(|t| HistoryLine {
                     timeline: Timeline(t),
-                    lsn: Lsn(1),
+                    lsn: Lsn(u64::from(t) * 1_000_000),
                     reason: String::new(),
                     timestamp: Some("t".to_owned()),
                     new_leader: Some(me.to_owned()),
@@ -211,7 +211,11 @@ impl World3 {
         let node = self.nodes.get(name).filter(|n| n.alive && n.running());
         node.map_or_else(
             || PeerStatus::unreachable(name),
-            |n| PeerStatus { in_recovery: Some(!n.writable()), ..peer(name, if n.writable() { 0 } else { n.lsn }) },
+            |n| PeerStatus {
+                in_recovery: Some(!n.writable()),
+                timeline: Some(Timeline(n.timeline)),
+                ..peer(name, if n.writable() { 0 } else { n.lsn })
+            },
         )
     }
 
