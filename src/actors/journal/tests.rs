@@ -116,6 +116,14 @@ fn a_recorded_cycle_is_decided_in_the_same_way_again() {
     assert_eq!(one.cycles, 1);
 }
 
+/// A demotion, a promotion and a standby's check of its timeline, as commit 1f35100 recorded them.
+#[test]
+fn a_journal_of_format_1_is_read() {
+    let mut out = Vec::new();
+    let sum = replay(include_str!("format-1.jsonl").as_bytes(), None, crate::ha::decide, &mut out).unwrap();
+    assert_eq!((sum.cycles, sum.unreadable), (3, 0), "{}", String::from_utf8_lossy(&out));
+}
+
 #[test]
 fn other_rules_are_noticed_in_rounds_and_at_the_end() {
     fn other_command(view: &View) -> Round {
