@@ -247,7 +247,9 @@ fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, acti
             Obstacle::NotReachable | Obstacle::NoServer | Obstacle::NoFailover | Obstacle::NoWatchdog => return None,
             Obstacle::Lagging { .. } => " Wait until it has caught up, or raise that setting.".to_owned(),
             Obstacle::Diverged | Obstacle::NotSynchronous | Obstacle::NoQuorum { .. } => {
-                format!(" `patronictl failover --candidate {name}` overrides this.")
+                format!(
+                    " `patronictl failover --candidate {name}` overrides this and accepts the loss of what it lacks."
+                )
             }
             _ => String::new(),
         };
