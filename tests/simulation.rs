@@ -241,11 +241,14 @@ fn a_seed_tells_the_same_story_twice() {
     assert_eq!(life(failsafe(7, hour)), life(failsafe(7, hour)));
 }
 
+fn in_story(story: Story, seed: u64) -> Options {
+    Options { story: Some(story), synchronous: true, wipes: false, ..options(seed, Duration::ZERO) }
+}
+
 /// Plays a story with a few seeds, or with `PATRONI_SIM_SEED`.
 fn play(story: Story) {
     for seed in number("PATRONI_SIM_SEED").map_or(0..3, |seed| seed..seed + 1) {
-        let story = Some(story);
-        let outcome = life(Options { story, synchronous: true, wipes: false, ..options(seed, Duration::ZERO) });
+        let outcome = life(in_story(story, seed));
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
     }
 }
@@ -258,6 +261,11 @@ fn story_an_unpublished_promotion_leaves_no_twin_that_confirms_commits() {
 #[test]
 fn story_a_switchover_that_is_not_due_does_not_choose_the_leader() {
     play(Story::ScheduledSwitchover);
+}
+
+#[test]
+fn story_an_isolated_new_primary_acknowledges_nothing_that_is_lost() {
+    play(Story::IsolatedSuccessor);
 }
 
 #[test]
@@ -377,7 +385,7 @@ fn the_checker_sees_a_standby_in_the_key_that_is_not_waited_for() {
 
 #[test]
 fn the_checker_sees_a_new_primary_that_does_not_wait() {
-    caught(LOST, synchronous(unprepared));
+    caught(LOST, |seed| Options { decide: unprepared, ..in_story(Story::IsolatedSuccessor, seed) });
 }
 
 // rows: RACE-03

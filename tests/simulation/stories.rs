@@ -23,6 +23,8 @@ pub enum Story {
     PrimaryRestart,
     /// The primary is lost, and its sync standby is restored from a snapshot.
     RestoredStandby,
+    /// In quorum mode the new primary is isolated during its promotion and then lost. The former primary returns.
+    IsolatedSuccessor,
 }
 
 impl Cluster {
@@ -34,6 +36,7 @@ impl Cluster {
             Story::ScheduledSwitchover => self.scheduled_switchover().await,
             Story::PrimaryRestart => self.primary_restart().await,
             Story::RestoredStandby => self.restored_standby().await,
+            Story::IsolatedSuccessor => self.isolated_successor().await,
         };
         if played.is_none() {
             self.violate(format!("{story:?} did not reach its end"));
@@ -59,14 +62,35 @@ impl Cluster {
         Some((self.primary()?, standby))
     }
 
+    /// Isolates the next member that is promoted, and stops it after `isolation`.
+    async fn lose_promoted_member(&self, isolation: Duration) -> Option<usize> {
+        let promotes = |node: &usize| self.world.lock().process(*node).is_some_and(|p| p.promote_at.is_some());
+        let member = self.wait_for(FAILOVER, || (0..self.nodes()).find(promotes)).await?;
+        Fault::Isolated(member).begin(self);
+        sleep(isolation).await;
+        Fault::NodeLost(member).begin(self);
+        Fault::Isolated(member).end(self);
+        Some(member)
+    }
+
+    async fn isolated_successor(&self) -> Option<()> {
+        self.set_sync(SyncWish { mode: SynchronousMode::Quorum, ..SYNC }).await;
+        self.heal("quorum mode", HEAL_BOUND).await;
+        self.wait(20_000, 30_000).await;
+        let primary = self.primary()?;
+        Fault::NodeLost(primary).begin(self);
+        self.lose_promoted_member(Duration::from_secs(8)).await?;
+        Fault::NodeLost(primary).end(self);
+        // A new primary whose list is not in force yet names no standby in the `sync` key, and has no successor.
+        if self.world.lock().published.sync_standbys.is_empty() {
+            return Some(());
+        }
+        self.expect_primary("two of the three members are available").await.map(drop)
+    }
+
     async fn unpublished_promotion(&self) -> Option<()> {
         Fault::NodeLost(self.primary()?).begin(self);
-        let promotes = |node: &usize| self.world.lock().process(*node).is_some_and(|p| p.promote_at.is_some());
-        let first = self.wait_for(FAILOVER, || (0..self.nodes()).find(promotes)).await?;
-        Fault::Isolated(first).begin(self);
-        sleep(Duration::from_secs(4)).await;
-        Fault::NodeLost(first).begin(self);
-        Fault::Isolated(first).end(self);
+        let first = self.lose_promoted_member(Duration::from_secs(4)).await?;
         sleep(Duration::from_secs(30)).await;
         let second = self.expect_primary("the third member is current").await?;
         sleep(Duration::from_secs(20)).await;
