@@ -36,9 +36,8 @@ impl Election<'_> {
         let is_old = global.check_timeline && global.standby_cluster.is_none() && (own.0 == 0 || own < cluster);
         refuse(is_old, Obstacle::OldTimeline { own, cluster })?;
         refuse(entry.position.is_none() && !is_forced, Obstacle::Diverged)?;
-        let is_cut = entry.position.is_some_and(|at| peer.replayed < at.lsn && at.lsn < peer.position);
-        let is_on_ancestor = own.0 > 0 && own < cluster && global.standby_cluster.is_none();
-        refuse(is_on_ancestor && (peer.replays_own_wal || is_cut) && !is_forced, Obstacle::StillReplaying)?;
+        let is_replaying = peer.replays_own_wal || entry.position.is_some_and(|at| peer.replayed < at.lsn);
+        refuse(self.may_exceed_switch_point(entry) && is_replaying && !is_forced, Obstacle::StillReplaying)?;
         refuse(reached.is_some_and(|reached| peer.position < reached), Obstacle::NotCaughtUp)?;
 
         // In a planned handover the clean shutdown of the leader sends the rest of the WAL.
@@ -57,6 +56,14 @@ impl Election<'_> {
             self.has_quorum(entry, all)?;
         }
         refuse(peer.disk_full, Obstacle::DiskFull)
+    }
+
+    /// Whether this member is on an earlier timeline and can have WAL that is not in the cluster's history.
+    pub(super) fn may_exceed_switch_point(&self, entry: &Entry<'_>) -> bool {
+        let peer = entry.peer;
+        let is_on_ancestor = peer.wal_end().timeline().is_some_and(|own| own < self.cluster.timeline());
+        let has_more = peer.replays_own_wal || entry.position.is_some_and(|at| at.lsn < peer.position);
+        is_on_ancestor && has_more && self.global.standby_cluster.is_none()
     }
 
     /// A primary that runs without the lock takes it back, unless another member may have been promoted since.

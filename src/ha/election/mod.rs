@@ -99,7 +99,8 @@ pub fn elect(election: &Election<'_>) -> ElectionResult {
         // An eligible member stays on its history: on another one it would discard WAL that it has not replayed yet.
         let may_follow = |other: &Entry<'_>| verdict != Verdict::Eligible || other.shares_history(entry);
         let is_ahead = |other: &&Entry<'_>| other.compare(entry) == Some(Ordering::Greater);
-        let sources = entries.iter().filter(is_ahead).filter(|other| !other.is_primary() && may_follow(other));
+        let is_usable = |other: &&Entry<'_>| !other.is_primary() && !election.may_exceed_switch_point(other);
+        let sources = entries.iter().filter(is_ahead).filter(is_usable).filter(|other| may_follow(other));
         let source = sources.max_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
         Candidate {
             name: entry.peer.name.clone(),

@@ -162,14 +162,16 @@ fn catch_up_source(
 fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Result<bool, Stop> {
     let is_silent = |former: &&Member| answers.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
     let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_silent);
+    let was_paused = former.is_some_and(|former| former.data.pause == Some(true));
     let Some(server) = former.and_then(|former| upstream::to_member(former, cycle.view)) else { return Ok(false) };
     let name = server.name.clone();
     if cycle.ask(Command::ProbeServer(Box::new(server)))? != Outcome::Writable(true) {
         return Ok(false);
     }
     election_log::unfenced(cycle, &name);
-    cycle.memory.unfenced_primary = Some(name);
-    Ok(true)
+    // In maintenance mode no guard is armed and the operator is responsible for the server, as in Patroni.
+    cycle.memory.unfenced_primary = Some(name).filter(|_| !was_paused);
+    Ok(!was_paused)
 }
 
 /// How long a standby leaves the lost key alone still: its primary may only have an agent that hangs. It does so as long as

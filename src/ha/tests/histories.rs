@@ -307,6 +307,17 @@ fn a_healthy_synchronous_standby_gets_time_to_reconnect() {
 }
 
 #[test]
+fn no_standby_catches_up_from_a_member_that_may_have_wal_beyond_the_switch_point() {
+    for (position, replays_own_wal, is_source) in [(2000, false, true), (2100, false, false), (1800, true, false)] {
+        let (position, timeline) = (Lsn(position), Some(Timeline(1)));
+        let c = PeerStatus { position, timeline, replays_own_wal, ..peer("c", 1800) };
+        let world = world().peer(c).change(|w| w.own_timeline = Some(1));
+        let course = run(&published(synchronous(On, 1500, 1500), 2000), &world);
+        assert_eq!(course.logged("Streaming from c"), is_source, "{position} {replays_own_wal}");
+    }
+}
+
+#[test]
 fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
     let after = |guard| {
         let led = cluster().leader("b").member_with("b", |m| m.data.guard = guard).cluster.ok();
@@ -320,6 +331,10 @@ fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
     }
     // Without a guard nothing ever stops it.
     does(after(None), writable(), WON, Some(JobKind::Promote));
+    let paused = |m: &mut Member| (m.data.guard, m.data.pause) = (Some(GuardState::Idle), Some(true));
+    let led = cluster().leader("b").member_with("b", paused).cluster.ok();
+    let course = does(after(None).change(|v| v.memory.last_led = led), writable(), WON, Some(JobKind::Promote));
+    assert!(course.finish.log.iter().any(|line| line.text.contains("accepts writes without its agent")));
     let reported = PeerStatus { unfenced_primary: Some("b".to_owned()), ..peer("c", 900) };
     says(cluster(), world().peer(reported), NOT_FIRST);
 }
