@@ -10,7 +10,7 @@ use std::time::Duration;
 pub enum Job {
     /// Start as primary with the present files (after a crash), waiting up to `timeout` for readiness.
     StartPrimary {
-        /// Patience.
+        /// The timeout.
         timeout: Duration,
     },
     /// Write recovery settings and start (or, when running, restart) as a standby.
@@ -19,7 +19,7 @@ pub enum Job {
         upstream: Option<Box<Upstream>>,
         /// Role afterwards.
         role: Role,
-        /// Patience; `None`: `pg_ctl_timeout`.
+        /// The timeout; `None`: `pg_ctl_timeout`.
         timeout: Option<Duration>,
     },
     /// Stop.
@@ -35,7 +35,7 @@ pub enum Job {
     },
     /// Stop and start in the same role.
     Restart {
-        /// Patience for the start; `None`: `pg_ctl_timeout`.
+        /// The timeout of the start; `None`: `pg_ctl_timeout`.
         timeout: Option<Duration>,
     },
     /// `pre_promote`, then promote and wait for production.
@@ -142,7 +142,7 @@ impl JobKind {
 }
 
 impl Job {
-    /// Whether it stops a server in good order, so that there is time to tell others before. Without a CHECKPOINT and with a new
+    /// Whether the job shuts the server down cleanly, which leaves time to notify others. Without a CHECKPOINT and with a new
     /// role the lock may be lost already.
     #[must_use]
     pub fn is_stop_in_order(&self) -> bool {
@@ -244,7 +244,7 @@ pub enum JobResult {
         /// What to publish on release.
         release: Lsn,
     },
-    /// Start or restart: the server lives and is not ready within the patience.
+    /// Start or restart: the server runs but is not ready within the timeout.
     StillStarting,
     /// It was cancelled.
     Cancelled,

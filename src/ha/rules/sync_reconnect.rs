@@ -11,7 +11,7 @@ use std::time::Duration;
 /// `wal_retrieve_retry_interval`, which is 5 s by default, and time to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Whether the `sync` key and `synchronous_standby_names` stay as they are for now.
+/// Whether the `sync` key and `synchronous_standby_names` stay unchanged in this cycle.
 pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let (key, now) = (&cycle.cluster.sync, cycle.view.now);
     let Some(status) = cycle.view.status.as_ref().filter(|_| key.leader_matches(cycle.me())) else { return Ok(false) };
