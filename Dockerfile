@@ -1,8 +1,8 @@
-# Patroni beside PostgreSQL in one image; docs/manual/images.md says how it is run. Build arguments name the bases, so that any
-# mirror or home-made image will do.
+# Patroni and PostgreSQL in one image; see docs/manual/images.md. The base images are build arguments, so any
+# mirror or custom image can be used.
 #   docker build -t patroni .
 #   docker build -t patroni --build-arg PG_MAJOR=17 --build-arg DEBIAN=debian:trixie-slim .
-# The agent's programs alone, for `COPY --from=patroni-agent` in other images:
+# Only the agent's binaries, for `COPY --from=patroni-agent` in other images:
 #   docker build -t patroni-agent --target agent .
 ARG DEBIAN=debian:bookworm-slim
 ARG RUST=rust:1-slim-bookworm
@@ -12,11 +12,9 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends gcc libc6-dev libssl-dev pkg-config protobuf-compiler libprotobuf-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
-# The dependencies have a layer of their own: they are not built again when only the sources have changed.
+# The dependencies have their own layer, so they are not rebuilt when only the sources change.
 COPY Cargo.toml Cargo.lock ./
 RUN mkdir src && touch src/lib.rs && cargo build --release --lib
-COPY build.rs ./
-COPY link link
 COPY src src
 RUN touch src/lib.rs && cargo build --release --bins && mkdir -p /programs/usr/local/bin \
     && cd target/release && strip patroni patronictl patroni-guard patroni_raft_controller \
@@ -24,10 +22,11 @@ RUN touch src/lib.rs && cargo build --release --bins && mkdir -p /programs/usr/l
     && cd /programs/usr/local/bin && for name in aws barman wale_restore; do ln -s patroni "patroni_$name"; done
 
 FROM scratch AS agent
-LABEL org.opencontainers.image.title="Patroni's programs" \
+LABEL org.opencontainers.image.title="Patroni binaries" \
     org.opencontainers.image.description="High-availability agent for PostgreSQL, to be copied into other images" \
     org.opencontainers.image.licenses="MIT"
 COPY --from=build /programs /
+COPY LICENSE NOTICE /usr/local/share/doc/patroni/
 
 FROM ${DEBIAN}
 ARG PG_MAJOR=15
@@ -38,7 +37,7 @@ ENV LANG=C.UTF-8 \
 EXPOSE 5432 8008
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["patroni", "health", "/run/patroni/configuration"]
 ENTRYPOINT ["patroni-entrypoint"]
-# Where PostgreSQL comes from, if not from Debian itself: a line for apt's sources. That of the PostgreSQL project, for 13 to 18:
+# An optional apt source for PostgreSQL. The PostgreSQL project's repository has versions 13 to 18:
 #   deb [signed-by=/usr/share/postgresql-common/pgdg/apt.postgresql.org.asc] https://apt.postgresql.org/pub/repos/apt bookworm-pgdg main
 ARG APT_SOURCE=
 RUN apt-get update \
@@ -47,9 +46,9 @@ RUN apt-get update \
     && sed -i 's/#create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf \
     && apt-get install -y --no-install-recommends postgresql-${PG_MAJOR} \
     && apt-get clean && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/apt /var/log/dpkg.log
-# Any user id may run it, as long as it is in group 0: what the postgres user may write, the group may, too. A temporary file system
-# over /run takes the permissions that /run has. Such an id has no name, and initdb wants one: the entry point writes it where the
-# root file system is read-only, too.
+# Any user ID in group 0 can run the image, because the group has the same write access as the user postgres. A tmpfs
+# over /run inherits the permissions of /run. initdb requires a user name, so the entry point adds one through
+# extrausers, which also works on a read-only root file system.
 RUN chmod 1777 /run \
     && rm -rf /run/postgresql /var/lib/extrausers \
     && install -d -o postgres -g 0 -m 2775 /run/postgresql /run/patroni /etc/patroni \

@@ -1,4 +1,4 @@
-# The two commands a newcomer needs are `make demo` and `make test`.
+# Start with `make demo` and `make test`.
 
 CARGO ?= cargo
 
@@ -9,40 +9,40 @@ help: ## Show this list
 
 demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync" passes options
 	@scripts/install-deps build postgres
-	@echo "Building (the first time takes some minutes)"
+	@echo "Building (the first time takes a few minutes)"
 	@$(CARGO) build --bins
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/patroni" demo $(DEMO)
 
-test: ## Everything that guards a change: formatting, lints, unit tests, simulation, real clusters
+test: ## Run formatting checks, lints, unit tests, the simulation and cluster tests
 	@scripts/install-deps
 	@scripts/test
 
-test-full: ## The same, 20,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
+test-full: ## Also run 20,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
 	@scripts/install-deps
 	@PATRONI_TEST_FULL=1 scripts/test $(PART)
 
-test-image: ## Images, compose demonstrations and the Debian package on a Docker engine, from this working tree
+test-image: ## Test the images, the compose demos and the Debian package on a Docker engine
 	@scripts/test-image
 
-lint: ## Formatting, clippy and documentation, warnings as errors
+lint: ## Check formatting, clippy and documentation, with warnings as errors
 	@scripts/install-deps build
 	@scripts/lint
 
-fuzz: ## Fuzz every reader of outside input for FUZZ_SECONDS (60) each
+fuzz: ## Fuzz every parser of external input for FUZZ_SECONDS (60) each
 	@scripts/install-deps build
 	@scripts/fuzz $${FUZZ_SECONDS:-60}
 
-build: ## Debug binaries in target/debug
+build: ## Build debug binaries in target/debug
 	@scripts/install-deps build
 	$(CARGO) build --bins
 
-release: ## Optimised binaries in target/release
+release: ## Build optimised binaries in target/release
 	@scripts/install-deps build
 	$(CARGO) build --release --bins
 
-package: ## A Debian package in target/debian
+package: ## Build a Debian package in target/debian
 	@scripts/install-deps build
 	@scripts/package
 
-clean: ## Remove what was built
+clean: ## Remove build output
 	$(CARGO) clean

@@ -1,5 +1,5 @@
-# A member of the demonstration cluster "batman": see "The classic path" in README.md.
-# Two more members are in postgres0.yml and postgres1.yml.
+# One member of a three-member demo cluster on a single host. It needs etcd on 127.0.0.1:2379.
+# The other members are in postgres0.yml and postgres1.yml.
 
 scope: batman
 name: postgresql2
@@ -11,8 +11,8 @@ restapi:
 etcd3:
   host: 127.0.0.1:2379
 
-# Read only while the cluster does not exist yet. `dcs` becomes the dynamic configuration:
-# change it afterwards with `patronictl edit-config`.
+# Read once, by the member that creates the cluster. `dcs` becomes the dynamic configuration;
+# change it later with `patronictl edit-config`.
 bootstrap:
   dcs:
     ttl: 30

@@ -1,7 +1,6 @@
-# What stands around the members of the demonstrations: etcd, HAProxy, and the keeper, which talks to Docker by curl.
+# etcd and HAProxy for the demos.
 ARG DEBIAN=debian:bookworm-slim
 FROM ${DEBIAN}
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends curl etcd-client etcd-server haproxy jq \
+    && apt-get install -y --no-install-recommends etcd-client etcd-server haproxy \
     && apt-get clean && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
-COPY keeper /usr/local/bin/

@@ -1,7 +1,7 @@
-# The Citus extension on top of the image `patroni` (../Dockerfile), which has to be there.
+# Adds the Citus extension to the image `patroni` (../Dockerfile), which must be built first.
 #   docker build -t patroni .
 #   docker build -t patroni-citus -f compose/citus.Dockerfile compose
-# PG_MAJOR has to be that of the image `patroni`. Which versions of PostgreSQL a version of Citus takes: its configure says so.
+# PG_MAJOR must match the image `patroni`. The configure script of Citus rejects unsupported PostgreSQL versions.
 ARG PATRONI=patroni
 
 FROM ${PATRONI} AS build
@@ -15,10 +15,10 @@ ARG CITUS_GIT=https://github.com/citusdata/citus.git
 ARG CITUS_TAG=v13.2.2
 RUN git clone --quiet --depth 1 --branch ${CITUS_TAG} ${CITUS_GIT} /src
 WORKDIR /src
-# PostgreSQL 15.20 exports a function of this name, which Citus 13.2.2 defines for all of PostgreSQL 15. Its own gets another name.
+# PostgreSQL 15.20 exports a function that Citus 13.2.2 also defines for PostgreSQL 15. Rename the one in Citus.
 RUN sed -i 's/have_createdb_privilege/citus_&/' \
         src/include/pg_version_compat.h src/backend/distributed/commands/serialize_distributed_ddls.c
-# Without libcurl no statistics are sent to the makers of Citus. Bitcode for the JIT compiler takes long to build.
+# Without libcurl, Citus sends no usage statistics. The JIT bitcode is skipped because it takes long to build.
 RUN ./configure --quiet --without-libcurl PG_CONFIG=/usr/lib/postgresql/${PG_MAJOR}/bin/pg_config \
     && make -s -j "$(nproc)" with_llvm=no \
     && make -s install with_llvm=no DESTDIR=/installed

@@ -1,23 +1,23 @@
-# A Citus cluster of three groups with two members each: a coordinator (group 0) and two workers (1 and 2). One etcd, and HAProxy
-# in front of the coordinator (5000: its leader, 5001: its replica, 7000: their state).
+# A Citus cluster of three groups with two members each: a coordinator (group 0) and two workers (1 and 2). It has
+# one etcd, and HAProxy in front of the coordinator (5000: leader, 5001: replica, 7000: status page).
 #   docker build -t patroni .
 #   docker compose -f compose/citus.yml up --build -d
-# The members of all groups:
+# List the members of all groups:
 #   docker exec citus-coord1 patronictl list
-# A table with shards on both workers, and rows:
+# Create and fill a table with shards on both workers:
 #   export PGURL=postgresql://postgres:demo@127.0.0.1:5000/citus
 #   psql $PGURL -c "CREATE TABLE events (id bigserial, at timestamptz DEFAULT now())"
 #   psql $PGURL -c "SELECT create_distributed_table('events', 'id')"
 #   psql $PGURL -c "INSERT INTO events SELECT FROM generate_series(1, 1000)"
-# Another leader for worker 1 while rows come in: they wait for it, and none fails.
+# Switch over worker 1 while rows are inserted. The inserts wait, and none fails.
 #   echo 'INSERT INTO events DEFAULT VALUES \watch 0.1' | psql $PGURL
 #   docker exec citus-coord1 patronictl switchover --group 1 --force
-# What is killed comes back, as in compose.yml. Data is kept in volumes until `docker compose -f compose/citus.yml down -v`.
+# `docker start` brings a killed container back. Data is kept in volumes until `docker compose -f compose/citus.yml down -v`.
 # docker-compose 1.29 takes the same commands.
 
 x-member: &member
   image: ${IMAGE:-patroni}-citus
-  pull_policy: never # coord1 builds it for all
+  pull_policy: never # coord1 builds the image
   depends_on: [citus-etcd]
   restart: unless-stopped
   stop_grace_period: 1m
@@ -99,15 +99,6 @@ services:
       - "127.0.0.1:${REPLICA_PORT:-5001}:5001"
       - "127.0.0.1:${STATS_PORT:-7000}:7000"
     restart: unless-stopped
-
-  # As in compose.yml: it may do all that Docker can.
-  keeper:
-    image: ${IMAGE:-patroni}-demo-around
-    pull_policy: never
-    depends_on: [haproxy]
-    command: keeper
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock"]
-    restart: on-failure
 
 volumes:
   citus-etcd:

@@ -1,9 +1,13 @@
-# Three members, three etcd, HAProxy in front (5000: leader, 5001: replicas, 7000: their state).
+# Three members, three etcd servers, and HAProxy (5000: leader, 5001: replicas, 7000: status page).
 #   docker compose -f compose/compose.yml up --build -d
 #   docker exec demo-patroni1 patronictl list
 #   psql postgresql://postgres:demo@127.0.0.1:5000/postgres
-# Kill what you like: `docker kill demo-patroni1` (or `docker rm -f`), and see it come back by itself.
-# More members, which get their share of port 5001 and may lead:
+# Kill the leader, watch another member take over within seconds, and bring the container back as a standby:
+#   docker kill demo-patroni1
+#   docker exec demo-patroni2 patronictl list
+#   docker start demo-patroni1
+# After `docker rm -f`, `docker compose -f compose/compose.yml up -d` creates it again on its volume.
+# Add members, which serve reads on port 5001 and can become the leader:
 #   docker compose -f compose/compose.yml up -d --scale more=2
 #   docker run -d --network compose_default --network-alias more -e PATRONI_ETCD3_HOSTS=etcd1:2379,etcd2:2379,etcd3:2379 \
 #       -v "$PWD/compose/patroni.yml:/etc/patroni/patroni.yml:ro" patroni
@@ -11,7 +15,7 @@
 
 x-member: &member
   image: ${IMAGE:-patroni}
-  pull_policy: never # patroni1 builds it for all
+  pull_policy: never # patroni1 builds the image
   depends_on: [etcd1, etcd2, etcd3]
   restart: unless-stopped
   stop_grace_period: 1m
@@ -20,7 +24,7 @@ x-member: &member
 
 x-etcd: &etcd
   image: ${IMAGE:-patroni}-demo-around
-  pull_policy: never # etcd1 builds it for all
+  pull_policy: never # etcd1 builds the image
   restart: unless-stopped
   environment:
     ETCD_DATA_DIR: /var/lib/etcd
@@ -48,7 +52,7 @@ services:
     command: etcd --name etcd3 --initial-advertise-peer-urls http://etcd3:2380 --advertise-client-urls http://etcd3:2379
     volumes: ["etcd3:/var/lib/etcd"]
 
-  # A container's name of its own, so nobody scales it by mistake: two members cannot share a volume.
+  # A fixed container name prevents scaling, because two members cannot share a volume.
   patroni1:
     <<: *member
     build:
@@ -88,16 +92,6 @@ services:
       - "127.0.0.1:${REPLICA_PORT:-5001}:5001"
       - "127.0.0.1:${STATS_PORT:-7000}:7000"
     restart: unless-stopped
-
-  # Starts again what was killed. It may do all that Docker can, as everybody may who reaches this socket: leave it out where
-  # others share the machine. A killed leader is replaced after 20 s then, and comes back by `docker compose up -d`.
-  keeper:
-    image: ${IMAGE:-patroni}-demo-around
-    pull_policy: never
-    depends_on: [haproxy]
-    command: keeper
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock"]
-    restart: on-failure
 
 volumes:
   etcd1:

@@ -1,12 +1,15 @@
-# What all members of the demonstrations share. The rest comes from the environment (compose.yml) and from the image, which has a
-# name, addresses and places.
+# The settings that all demo members share. The rest comes from the environment (compose.yml) and from the image,
+# which sets the name, addresses and paths.
 scope: demo
 bootstrap:
   dcs:
-    # Quick ones: who is lost without a word is replaced after `ttl`, and 20 s is the least without `short_leases`.
-    ttl: 20
-    loop_wait: 2
-    retry_timeout: 3
+    # A lost leader is replaced after `ttl`, which cannot be below 20 s without `short_leases`.
+    short_leases: true
+    ttl: 6
+    loop_wait: 1
+    retry_timeout: 2
+    # A failover loses no acknowledged commit.
+    synchronous_mode: quorum
     postgresql:
       use_pg_rewind: true
   initdb:

@@ -1,13 +1,13 @@
-# Two database servers and nothing else but a third voter, which keeps a copy of the store and needs next to nothing.
+# Two database servers on the embedded store, plus a small third voter without PostgreSQL.
 #   docker compose -f compose/raft.yml up --build -d
-# Any one of the three may be gone. Write to the leader:
+# The cluster survives the loss of any one container; `docker start` brings it back. Connect to the leader:
 #   docker exec raft-patroni1 patronictl list
 #   psql 'postgresql://postgres:demo@127.0.0.1:5001,127.0.0.1:5002/postgres?target_session_attrs=read-write'
 # Data is kept in volumes until `docker compose -f compose/raft.yml down -v`. docker-compose 1.29 takes the same commands.
 
 x-node: &node
   image: ${IMAGE:-patroni}
-  pull_policy: never # raft1 builds it for all
+  pull_policy: never # raft1 builds the image
   restart: unless-stopped
   stop_grace_period: 1m
 

@@ -3,8 +3,8 @@ info:
   title: Patroni REST API
   version: 4.1.5
   description: |
-    What one agent answers. Methods other than GET, HEAD and OPTIONS ask for the password, the client certificate and
-    the address that `restapi` demands. HTTP/1.1 connections are kept open; `Connection: close` and HTTP/1.0 end them.
+    The API of one agent. Methods other than GET, HEAD and OPTIONS require the password, client certificate and client
+    address configured in `restapi`. HTTP/1.1 connections stay open; `Connection: close` and HTTP/1.0 close them.
   license:
     name: MIT
     url: https://opensource.org/license/mit
@@ -13,14 +13,14 @@ servers:
 tags:
   - name: health
     description: |
-      State of the member as a status code: 200 when it is what the path asks for, else 503. GET shows the status
-      besides; HEAD and OPTIONS have no body. Paths are matched by what they contain.
+      Health checks: 200 if the member passes the check of the path, else 503. GET also returns the member's status;
+      HEAD and OPTIONS return no body. Paths are matched by substring.
   - name: status
-    description: What the agent and the store know.
+    description: Read-only views of the agent and the DCS.
   - name: operations
-    description: Changes.
+    description: Requests that change the member or the cluster.
   - name: ui
-    description: The page and its data, unless `restapi.ui` is off. The form of the data may change with the page.
+    description: The web page and its data, unless `restapi.ui` is off. The data format may change between releases.
 paths:
   /:
     &leader_check
@@ -32,10 +32,10 @@ paths:
         '503': {$ref: '#/components/responses/DoesNotFit'}
     head: &health_bare
       tags: [health]
-      summary: The same without a body
+      summary: The same check without a body
       responses:
-        '200': {description: 'It is'}
-        '503': {description: 'It is not'}
+        '200': {description: 'The check passes'}
+        '503': {description: 'The check fails'}
     options: *health_bare
   /primary: *leader_check
   /master: *leader_check
@@ -70,7 +70,7 @@ paths:
   /read-only:
     get:
       tags: [health]
-      summary: Is this member the primary, the standby leader or a replica as /replica has it?
+      summary: Is this member the primary, the standby leader or a replica that passes /replica?
       parameters: *replica_parameters
       responses: *health_responses
     head: *health_bare
@@ -88,7 +88,7 @@ paths:
   /quorum:
     get:
       tags: [health]
-      summary: Is this member a standby of the quorum (synchronous_mode quorum)?
+      summary: Is this member a quorum standby (synchronous_mode quorum)?
       parameters: *replica_parameters
       responses: *health_responses
     head: *health_bare
@@ -116,7 +116,7 @@ paths:
   /read-only-quorum:
     get:
       tags: [health]
-      summary: Is this member the leader or a standby of the quorum?
+      summary: Is this member the leader or a quorum standby?
       parameters: *replica_parameters
       responses: *health_responses
     head: *health_bare
@@ -124,7 +124,7 @@ paths:
   /health:
     get:
       tags: [health]
-      summary: Does PostgreSQL run?
+      summary: Is PostgreSQL running?
       parameters:
         - {$ref: '#/components/parameters/Tags'}
       responses: *health_responses
@@ -133,23 +133,23 @@ paths:
   /liveness:
     get:
       tags: [health]
-      summary: Does the HA loop go round? Late by `ttl` (twice that on a standby) it does not; always 200 in pause
+      summary: Is the HA loop running?
       responses:
-        '200': {description: 'It does'}
-        '503': {description: 'It does not'}
+        '200': {description: 'The HA loop is on time, or the cluster is in maintenance mode'}
+        '503': {description: 'The HA loop is late by `ttl` (twice that on a standby)'}
   /readiness:
     get:
       tags: [health]
-      summary: Is this member the leader, or a replica that streams and keeps up?
+      summary: Is this member the leader, or a streaming replica within the lag limit?
       parameters:
         - {$ref: '#/components/parameters/Lag'}
         - name: mode
           in: query
-          description: Which position counts, the replayed or the received one
+          description: Whether lag is measured at the replayed (`apply`) or the received (`write`) position
           schema: {type: string, enum: [apply, write], default: apply}
       responses:
-        '200': {description: 'It is'}
-        '503': {description: 'It is not'}
+        '200': {description: 'The check passes'}
+        '503': {description: 'The check fails'}
   /patroni:
     get:
       tags: [status]
@@ -159,7 +159,7 @@ paths:
   /cluster:
     get:
       tags: [status]
-      summary: All members, from a fresh read of the store
+      summary: All members, from a fresh read of the DCS
       responses:
         '200':
           description: The cluster
@@ -170,10 +170,10 @@ paths:
   /history:
     get:
       tags: [status]
-      summary: Timelines that were left, each with position, reason, time and new leader
+      summary: Past timelines, each with its end position, reason, time and new leader
       responses:
         '200':
-          description: The lines of the history
+          description: One entry per timeline
           content:
             application/json:
               schema: {type: array, items: {type: array, items: {}}}
@@ -181,14 +181,14 @@ paths:
   /config:
     get:
       tags: [status]
-      summary: The dynamic configuration, keys in their order
+      summary: The dynamic configuration, with its key order preserved
       responses:
         '200': {$ref: '#/components/responses/Config'}
-        '502': {description: 'There is none in the store'}
+        '502': {description: 'The DCS holds no dynamic configuration'}
         '503': {$ref: '#/components/responses/NoStore'}
     patch:
       tags: [operations]
-      summary: Changes keys of the dynamic configuration; null removes one
+      summary: Changes keys of the dynamic configuration; null removes a key
       requestBody: {$ref: '#/components/requestBodies/Config'}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -198,8 +198,8 @@ paths:
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {$ref: '#/components/responses/Config'}
-        '409': {description: 'Somebody else has changed it meanwhile'}
-        '503': {description: 'There is none in the store; or the store does not answer'}
+        '409': {description: 'The write failed, usually because of a concurrent change'}
+        '503': {description: 'The DCS holds no dynamic configuration or is unreachable'}
     put:
       tags: [operations]
       summary: Replaces the dynamic configuration
@@ -212,7 +212,7 @@ paths:
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {$ref: '#/components/responses/Config'}
-        '502': {description: 'It could not be written'}
+        '502': {description: 'The write to the DCS failed'}
         '503': {$ref: '#/components/responses/NoStore'}
   /metrics:
     get:
@@ -238,12 +238,12 @@ paths:
                   cycle: {type: integer, description: Number of the last cycle of this agent process}
                   at: {type: string, format: date-time}
                   rule: {type: string, description: The rule that ended the cycle}
-                  since: {type: string, format: date-time, description: Since when cycles have ended with it}
-                  since_is_known: {type: boolean, description: What was before is remembered}
-                  sentence: {type: string, description: The line in the log}
+                  since: {type: string, format: date-time, description: Since when this rule has ended every cycle}
+                  since_is_known: {type: boolean, description: False if the rule may have applied even earlier}
+                  sentence: {type: string, description: The summary line in the log}
                   doing: {type: string}
                   why: {type: string}
-                  facts: {type: object, additionalProperties: true, description: What the decision rested on}
+                  facts: {type: object, additionalProperties: true, description: The inputs of the decision}
                   lines: {type: array, items: {type: string}}
                   before:
                     type: array
@@ -253,11 +253,11 @@ paths:
                         at: {type: string, format: date-time}
                         rule: {type: string}
                         sentence: {type: string}
-        '503': {description: 'No cycle has been decided yet, or the HA loop does not answer'}
+        '503': {description: 'No cycle has been decided yet, or the HA loop does not respond'}
   /doctor:
     get:
       tags: [status]
-      summary: What only this agent can see of its machine and its server (`patronictl doctor`); comes within 8 s
+      summary: Local checks of this member's machine and server (`patronictl doctor`); responds within 8 s
       responses:
         '200':
           description: Name, scope, and the findings
@@ -270,11 +270,11 @@ paths:
                   name: {type: string}
                   scope: {type: string}
                   time: {type: string, format: date-time, description: The agent's clock}
-                  store_seconds: {type: [number, 'null'], description: How long a read of the store took; null if it failed}
-                  store_slowest_seconds: {type: [number, 'null'], description: The slowest request to the store in the last one to two hours}
+                  store_seconds: {type: number, nullable: true, description: Duration of a DCS read in seconds; null if it failed}
+                  store_slowest_seconds: {type: number, nullable: true, description: Duration in seconds of the slowest DCS request in the last one to two hours}
                   watchdog_required: {type: boolean}
                   watchdog_failed: {type: boolean}
-                  watchdog_unstoppable: {type: boolean, description: 'Nothing can disarm the device (nowayout)'}
+                  watchdog_unstoppable: {type: boolean, description: 'The device cannot be disarmed (nowayout)'}
                   disks:
                     type: array
                     items:
@@ -283,7 +283,7 @@ paths:
                         holds: {type: string}
                         path: {type: string}
                         total: {type: integer, description: Bytes}
-                        free: {type: integer, description: Bytes left for the server's user}
+                        free: {type: integer, description: Bytes available to the server's user}
                   certificates:
                     type: array
                     items:
@@ -291,8 +291,8 @@ paths:
                       properties:
                         setting: {type: string}
                         path: {type: string}
-                        expires: {type: [string, 'null'], format: date-time}
-                        error: {type: [string, 'null']}
+                        expires: {type: string, nullable: true, format: date-time}
+                        error: {type: string, nullable: true}
                   slots:
                     type: array
                     items:
@@ -301,28 +301,28 @@ paths:
                         name: {type: string}
                         kind: {type: string, enum: [physical, logical]}
                         active: {type: boolean}
-                        held: {type: [integer, 'null'], description: Bytes of WAL that it holds}
-                        wal_status: {type: [string, 'null']}
+                        held: {type: integer, nullable: true, description: Bytes of WAL that the slot retains}
+                        wal_status: {type: string, nullable: true}
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
-                  wal_bytes: {type: [integer, 'null']}
-                  max_wal_size: {type: [integer, 'null'], description: Bytes}
-                  archiver_fails_at: {type: [string, 'null'], description: The segment}
+                  wal_bytes: {type: integer, nullable: true}
+                  max_wal_size: {type: integer, nullable: true, description: Bytes}
+                  archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}
                   settings: {type: object, additionalProperties: {type: string}}
-                  missing: {type: array, items: {type: string}, description: 'What could not be looked at, and why'}
+                  missing: {type: array, items: {type: string}, description: 'The checks that could not run, and why'}
   /failsafe:
     get:
       tags: [status]
-      summary: The members that a primary without a store has to ask
+      summary: The members that a primary without DCS access must call
       responses:
         '200':
-          description: API addresses by name
+          description: API URLs by member name
           content:
             application/json:
               schema: {type: object, additionalProperties: {type: string}}
-        '502': {description: 'There is no such map'}
+        '502': {description: 'The DCS holds no `failsafe` key'}
     post:
       tags: [operations]
-      summary: A primary without a store asks to be left in the lead
+      summary: Failsafe call, by which a primary without DCS access asks to remain the leader
       requestBody:
         required: true
         content:
@@ -335,7 +335,7 @@ paths:
                 conn_url: {type: string}
                 api_url: {type: string}
                 slots: {type: object, additionalProperties: {type: integer}}
-                ttl: {type: integer, description: 'For how many seconds the agreement is asked; without it for the `ttl` of this member'}
+                ttl: {type: integer, description: 'Seconds for which the acceptance is binding; at least the `ttl` of this member'}
             example: {name: postgresql0, conn_url: 'postgres://127.0.0.1:5432/postgres', api_url: 'http://127.0.0.1:8008/patroni'}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -344,13 +344,13 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: '`Accepted`; the header `lsn` has the position that this member has'}
-        '500': {description: 'It is not left in the lead; the body has the reason'}
-        '502': {description: 'Fail-safe mode is off'}
+        '200': {description: '`Accepted`; the `lsn` header holds the WAL position of this member'}
+        '500': {description: 'The call is rejected; the body gives the reason'}
+        '502': {description: 'Failsafe mode is off'}
   /restart:
     post:
       tags: [operations]
-      summary: Restarts PostgreSQL now or later, if it is what the filters ask for
+      summary: Restarts PostgreSQL now or at a scheduled time, if it matches the filters
       requestBody:
         required: false
         content:
@@ -359,11 +359,11 @@ paths:
               type: object
               additionalProperties: false
               properties:
-                schedule: {type: string, format: date-time, description: 'With a time zone'}
+                schedule: {type: string, format: date-time, description: 'Must include a time zone'}
                 role: {type: string, enum: [primary, standby_leader, replica]}
-                postgres_version: {type: string, description: 'Only when the server is older'}
-                timeout: {description: 'Seconds or a size with a unit', type: string}
-                restart_pending: {description: 'Only when a restart is pending, whatever the value'}
+                postgres_version: {type: string, description: 'Restart only if the server version is older than this'}
+                timeout: {description: 'Seconds, or a duration with a unit', type: string}
+                restart_pending: {description: 'Restart only if a restart is pending; the value is ignored'}
             example: {role: primary}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -371,25 +371,25 @@ paths:
         '403': {$ref: '#/components/responses/NotAllowed'}
         '408': {$ref: '#/components/responses/SlowBody'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: 'Done'}
-        '202': {description: 'Noted for later'}
-        '409': {description: 'Another one is noted already'}
-        '422': {description: 'The time cannot be read or is over'}
-        '500': {description: 'Nothing is noted in pause'}
-        '503': {description: 'It failed, a filter does not fit, or something else is under way'}
+        '200': {description: 'The server was restarted'}
+        '202': {description: 'Scheduled'}
+        '409': {description: 'Another restart is already scheduled'}
+        '422': {description: 'The time is invalid or in the past'}
+        '500': {description: 'A restart cannot be scheduled in maintenance mode'}
+        '503': {description: 'The restart failed, a filter does not match, or another operation is in progress'}
     delete:
       tags: [operations]
-      summary: Forgets the restart that was noted
+      summary: Cancels the scheduled restart
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
-        '200': {description: 'Forgotten'}
-        '404': {description: 'None was noted'}
-        '503': {description: 'The agent did not answer in time'}
+        '200': {description: 'Cancelled'}
+        '404': {description: 'Nothing is scheduled'}
+        '503': {description: 'The agent did not respond in time'}
   /switchover:
     post:
       tags: [operations]
-      summary: The leader hands over, now or later
+      summary: Performs a switchover now or at a scheduled time
       requestBody:
         required: true
         content:
@@ -400,7 +400,7 @@ paths:
               properties:
                 leader: {type: string}
                 candidate: {type: string}
-                scheduled_at: {type: string, format: date-time, description: 'With a time zone'}
+                scheduled_at: {type: string, format: date-time, description: 'Must include a time zone'}
             example: {leader: postgresql0, candidate: postgresql1}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -409,25 +409,25 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: 'Somebody else leads'}
-        '202': {description: 'Noted for later'}
-        '412': {description: 'It is not possible; the body has the reason'}
-        '422': {description: 'The time cannot be read or is over'}
-        '503': {description: 'It failed, nobody knows yet, or the store does not answer'}
+        '200': {description: 'The leader has changed'}
+        '202': {description: 'Scheduled'}
+        '412': {description: 'A precondition is not met; the body gives the reason'}
+        '422': {description: 'The time is invalid or in the past'}
+        '503': {description: 'The operation failed, its result is not known yet, or the DCS is unreachable'}
     delete:
       tags: [operations]
-      summary: Forgets the switchover that was noted
+      summary: Cancels the scheduled switchover
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
-        '200': {description: 'Forgotten'}
-        '404': {description: 'None was noted'}
-        '409': {description: 'It was changed meanwhile'}
+        '200': {description: 'Cancelled'}
+        '404': {description: 'Nothing is scheduled'}
+        '409': {description: 'The write failed, usually because of a concurrent change'}
         '503': {$ref: '#/components/responses/NoStore'}
   /failover:
     post:
       tags: [operations]
-      summary: A candidate takes over, with or without a leader
+      summary: Fails over to a candidate, whether or not there is a leader
       requestBody:
         required: true
         content:
@@ -437,7 +437,7 @@ paths:
               required: [candidate]
               properties:
                 candidate: {type: string}
-                leader: {type: string, description: 'Makes it a switchover'}
+                leader: {type: string, description: 'Turns the request into a switchover'}
             example: {candidate: postgresql1}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -446,13 +446,13 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: 'Somebody else leads'}
-        '412': {description: 'It is not possible; the body has the reason'}
-        '503': {description: 'It failed, nobody knows yet, or the store does not answer'}
+        '200': {description: 'The leader has changed'}
+        '412': {description: 'A precondition is not met; the body gives the reason'}
+        '503': {description: 'The operation failed, its result is not known yet, or the DCS is unreachable'}
   /reinitialize:
     post:
       tags: [operations]
-      summary: Removes the data directory of this replica and copies it anew
+      summary: Replaces the data directory of this replica with a new copy
       requestBody:
         required: false
         content:
@@ -460,8 +460,8 @@ paths:
             schema:
               type: object
               properties:
-                force: {type: boolean, description: 'Also while something else is under way'}
-                from_leader: {type: boolean, description: 'Copy from the leader and nobody else'}
+                force: {type: boolean, description: 'Cancel an operation that is in progress'}
+                from_leader: {type: boolean, description: 'Copy only from the leader'}
             example: {force: true}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -469,28 +469,28 @@ paths:
         '403': {$ref: '#/components/responses/NotAllowed'}
         '408': {$ref: '#/components/responses/SlowBody'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: 'Begun'}
-        '503': {description: 'Not begun; the body has the reason'}
+        '200': {description: 'Started'}
+        '503': {description: 'Not started; the body gives the reason'}
   /reload:
     post:
       tags: [operations]
-      summary: Reads the local configuration again
+      summary: Reloads the local configuration
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
-        '202': {description: 'It will be read'}
+        '202': {description: 'The reload is scheduled'}
   /sigterm:
     post:
       tags: [operations]
-      summary: Answers only; processes are stopped by signals
+      summary: Has no effect; use a signal to stop the agent
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
-        '202': {description: 'Heard'}
+        '202': {description: 'Received'}
   /pgbouncer:
     post:
       tags: [operations]
-      summary: The leader is about to stop; pause the pools until a primary runs
+      summary: Pauses the PgBouncer pools until a primary is running; sent by a leader that is about to stop
       requestBody:
         required: true
         content:
@@ -505,11 +505,100 @@ paths:
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {description: 'The pools are idle, or there are none'}
-        '503': {description: 'Why the pools are not idle'}
+        '503': {description: 'The pools are not idle; the body gives the reason'}
+  /operation:
+    get:
+      tags: [operations]
+      summary: The current or the last rolling restart or upgrade
+      responses:
+        '200': {$ref: '#/components/responses/Operation'}
+        '503': {description: The DCS is unreachable}
+    post:
+      tags: [operations]
+      summary: Begins a rolling restart or a major upgrade
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [kind]
+              properties:
+                kind: {type: string, enum: [restart, upgrade]}
+                requested_by: {type: string}
+                pending: {type: boolean, description: 'restart: only members with a pending restart'}
+                timeout: {description: 'restart: how long a member may take to stream again, such as 60 or 2min'}
+                to: {type: integer, description: 'upgrade: the new major version'}
+                check: {type: boolean, description: 'upgrade: only look for obstacles'}
+                keep: {type: string, description: 'upgrade: the standby that stays on the old version'}
+            example: {kind: restart, pending: true}
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '400': {$ref: '#/components/responses/BadBody'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '202': {$ref: '#/components/responses/Operation'}
+        '409': {description: The record was changed concurrently}
+        '412': {description: 'Refused; the body gives the reason'}
+        '503': {description: The DCS is unreachable}
+    patch:
+      tags: [operations]
+      summary: Finishes an upgrade, or rolls it back
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: object, required: [action], properties: {action: {type: string, enum: [finish, rollback]}}}
+            example: {action: finish}
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '400': {$ref: '#/components/responses/BadBody'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '202': {$ref: '#/components/responses/Operation'}
+        '409': {description: The record was changed concurrently}
+        '412': {description: 'Refused; the body gives the reason'}
+        '503': {description: The DCS is unreachable}
+    delete:
+      tags: [operations]
+      summary: Aborts the operation
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '202': {$ref: '#/components/responses/Operation'}
+        '409': {description: The record was changed concurrently}
+        '412': {description: 'Refused; the body gives the reason'}
+        '503': {description: The DCS is unreachable}
+  /parcel:
+    post:
+      tags: [operations]
+      summary: A piece of the upgraded catalog; requested from the leader by a standby in an upgrade
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [member, token, offset]
+              properties: {member: {type: string}, token: {type: string}, offset: {type: integer}}
+            example: {member: postgresql1, token: secret, offset: 0}
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '400': {$ref: '#/components/responses/BadBody'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '200': {description: Up to 4 MiB of the parcel}
+        '503': {description: 'The DCS is unreachable, or this member has no parcel'}
   /citus: &worker_event
     post:
       tags: [operations]
-      summary: Event of a Citus worker
+      summary: Notifies the coordinator of a primary change in a Citus worker group
       requestBody:
         required: true
         content:
@@ -523,12 +612,12 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: 'Heard'}
+        '200': {description: 'Received'}
   /mpp: *worker_event
   /ui:
     get:
       tags: [ui]
-      summary: The page
+      summary: The web page
       responses:
         '200':
           description: One HTML document
@@ -553,13 +642,13 @@ paths:
                   time: {type: integer, description: Milliseconds since the epoch}
                   login: {type: boolean, description: A login is configured}
                   store_failed: {type: boolean}
-                  store_seen: {description: When the store was last read or null}
+                  store_seen: {description: Time of the last DCS read or null}
                   groups: {type: array, items: {type: object}, description: One entry without Citus}
         default: {description: '429: too many requests are open'}
   /ui/member:
     get:
       tags: [ui]
-      summary: What another member reads for its /ui/state
+      summary: This member's data for the /ui/state of other members
       responses:
         '200': {description: 'The status of /patroni; under `ui` the lease, the last decision and the synchronous settings'}
   /ui/history:
@@ -567,7 +656,7 @@ paths:
       tags: [ui]
       summary: One member's events, lag and lease of the last day
       parameters:
-        - &ui_member {name: member, in: query, schema: {type: string}, description: Without it this member}
+        - &ui_member {name: member, in: query, schema: {type: string}, description: Defaults to this member}
         - &ui_group {name: group, in: query, schema: {type: integer}, description: Its Citus group}
       responses:
         '200':
@@ -585,17 +674,17 @@ paths:
   /ui/login:
     post:
       tags: [ui]
-      summary: Checks whether this client may act; starts no session
+      summary: Checks whether this client may perform actions; starts no session
       parameters:
         - &ui_header {name: X-Patroni-UI, in: header, required: true, schema: {type: string}}
       responses:
-        '200': {description: It may}
-        '403': &ui_refused {description: 'No login is configured, or origin, address or certificate are refused'}
+        '200': {description: The client is authorized}
+        '403': &ui_refused {description: 'No login is configured, or the origin, address or certificate is rejected'}
         default: {description: '401, without a challenge: wrong password'}
   /ui/action:
     post:
       tags: [ui]
-      summary: Passes the body to an endpoint of a member, after the checks of /ui/login
+      summary: Forwards the body to an endpoint of a member, after the checks of /ui/login
       parameters:
         - {name: endpoint, in: query, required: true, schema: {enum: [switchover, restart, reinitialize, config]}}
         - *ui_member
@@ -604,24 +693,24 @@ paths:
       responses:
         '200': {description: Done}
         '403': *ui_refused
-        default: {description: 'What the endpoint answers; or 400: no such endpoint, 404: no such member, 502: no answer'}
+        default: {description: 'The response of the endpoint; or 400: no such endpoint, 404: no such member, 502: no response'}
 components:
   parameters:
     Lag:
       name: lag
       in: query
-      description: How far behind the leader at most, in bytes or with a unit (kB, MB, GB, TB)
+      description: Maximum lag behind the leader, in bytes or with a unit (kB, MB, GB, TB)
       schema: {type: string}
       example: 16MB
     ReplicationState:
       name: replication_state
       in: query
-      description: Only a replica in this state
+      description: The required replication state
       schema: {type: string, enum: [streaming, in archive recovery]}
     Tags:
       name: tags
       in: query
-      description: '`tag_NAME=VALUE`: only a member with this tag; all that are given count'
+      description: '`tag_NAME=VALUE`: the member must have all the given tags'
       schema: {type: object, additionalProperties: {type: string}}
       style: form
       explode: true
@@ -633,26 +722,37 @@ components:
           schema: {type: object, minProperties: 1}
           example: {ttl: 40}
   responses:
+    Operation:
+      description: The record of the operation
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [kinds, summary, operation]
+            properties:
+              kinds: {type: array, items: {type: string}, description: The kinds that this agent can take part in}
+              summary: {description: 'One line for people, or null'}
+              operation: {description: 'The record as docs/operations.md describes it, or null'}
     Fits:
-      description: It is what the path asks for
+      description: The check passes; the body is the member's status
       content: &status_content
         application/json:
           schema: {$ref: '#/components/schemas/Status'}
     DoesNotFit:
-      description: It is not
+      description: The check fails; the body is the member's status
       content: *status_content
     Config:
       description: The dynamic configuration
       content:
         application/json:
           schema: {type: object}
-    NoStore: {description: 'The store does not answer'}
-    BadBody: {description: 'The body is no JSON object, and the answer says where it is broken; or a value in it makes no sense'}
+    NoStore: {description: 'The DCS is unreachable'}
+    BadBody: {description: 'The body is not a JSON object or contains an invalid value; the response gives the details'}
     NoPassword:
       description: The password is missing or wrong
       headers:
         WWW-Authenticate: {schema: {type: string}}
-    NotAllowed: {description: 'Not from this address, or not without a client certificate'}
+    NotAllowed: {description: 'The client address or the origin is not allowed, or a client certificate is required'}
     SlowBody: {description: 'The body did not arrive in time'}
     NoLength: {description: 'Content-Length is missing'}
     LargeBody: {description: 'The body is larger than 4 MiB'}
@@ -661,7 +761,7 @@ components:
       type: object
       required: [state, role, dcs_last_seen, patroni]
       properties:
-        state: {type: string, description: '`unknown` while PostgreSQL runs and does not answer'}
+        state: {type: string, description: '`unknown` while PostgreSQL is running but does not respond'}
         postmaster_start_time: {type: string, nullable: true}
         role: {type: string}
         server_version: {type: integer, nullable: true}
@@ -705,25 +805,25 @@ components:
             name: {type: string}
         scheduled_restart: {type: object}
         watchdog_failed: {type: boolean}
-        guard: {type: string, enum: [idle, armed, broken], description: 'The process that keeps the deadline of the lease'}
+        guard: {type: string, enum: [idle, armed, broken], description: 'State of the process that enforces the lease deadline'}
         progress:
           type: object
-          description: How far a copy, a rewind or a recovery is
+          description: Progress of a copy, a rewind or a recovery
           required: [work, bytes]
           properties:
             work: {type: string, enum: [base backup, rewind, recovery]}
             bytes: {type: integer}
             total_bytes: {type: integer, nullable: true}
             percent: {type: integer, nullable: true}
-        disk_full: {type: boolean, description: The disk of the data directory or of its WAL takes no more}
+        disk_full: {type: boolean, description: The disk of the data directory or of its WAL is full}
         replays_own_wal:
           type: boolean
-          description: A standby that was started and has not replayed all that lies on its disk, so that it has more than `xlog` says
+          description: The standby has not yet replayed all the WAL on its disk since it started, so it has more than `xlog` shows
         logger_queue_size: {type: integer}
         logger_records_lost: {type: integer}
         newest_timeline:
           type: integer
-          description: 'The newest timeline that the data directory knows of, by control data and history files; 0: it is empty'
+          description: 'The newest timeline in the control data and history files; 0 for an empty data directory'
         timeline_start:
           type: object
           description: The WAL record with which a promotion began the server's timeline, as long as it is in `pg_wal`
@@ -734,10 +834,10 @@ components:
         replication_fault:
           type: string
           enum: [diverged, missing_wal]
-          description: Why the standby cannot follow the leader; the health checks for replicas answer 503 meanwhile
+          description: Why the standby cannot follow the leader; replica health checks return 503 while this is set
         unfenced_primary:
           type: string
-          description: The name of a former leader whose agent is gone and whose PostgreSQL this member found writable
+          description: The name of a former leader whose agent is down and whose PostgreSQL this member found writable
         foreign_standby_names:
           type: array
           items: {type: string}
@@ -772,6 +872,7 @@ components:
               lsn: {type: string}
         scope: {type: string}
         pause: {type: boolean}
+        operation: {type: string, description: The operation that is under way}
         scheduled_switchover:
           type: object
           properties:

@@ -1,16 +1,15 @@
-//! The only reader of time. Everything above asks a [`Clock`], so that simulation can turn it.
+//! The only source of time. All other code uses a [`Clock`], so that simulations can control time.
 
 use crate::types::{Mono, Wall};
 use std::time::Duration;
 
-/// Where time comes from.
 #[derive(Clone, Debug)]
 pub struct Clock(Source);
 
 #[derive(Clone, Debug)]
 enum Source {
     System,
-    /// tokio's (possibly paused) clock, with the wall clock that stood at its start.
+    /// tokio's clock, which may be paused, and the wall-clock time at its start.
     Tokio {
         start: tokio::time::Instant,
         epoch: Wall,
@@ -24,15 +23,14 @@ impl Clock {
         Self(Source::System)
     }
 
-    /// tokio's clock, for simulation on a paused runtime; `epoch` is the wall time at this moment.
-    /// Must be called within a runtime.
+    /// tokio's clock, for simulation on a paused runtime. `epoch` is the current wall-clock time. Must be called within
+    /// a runtime.
     #[must_use]
     #[allow(clippy::disallowed_methods)]
     pub fn tokio(epoch: Wall) -> Self {
         Self(Source::Tokio { start: tokio::time::Instant::now(), epoch })
     }
 
-    /// The present moment on the monotonic clock.
     #[must_use]
     #[allow(clippy::disallowed_methods)]
     pub fn mono(&self) -> Mono {
@@ -43,18 +41,17 @@ impl Clock {
                 let nanos = u32::try_from(now.tv_nsec).unwrap_or(0);
                 Mono(Duration::new(seconds, nanos))
             }
-            // A day is added so that "long ago" can be written as a subtraction.
+            // Add a day, so that times in the past can be computed by subtraction.
             Source::Tokio { start, .. } => Mono(start.elapsed() + Duration::from_secs(86_400)),
         }
     }
 
-    /// Whether this is tokio's clock.
     #[must_use]
     pub fn is_tokio(&self) -> bool {
         matches!(self.0, Source::Tokio { .. })
     }
 
-    /// Microseconds on CLOCK_MONOTONIC, which stands still while the machine sleeps: the service manager's clock.
+    /// Microseconds on CLOCK_MONOTONIC, which the service manager uses. It stops while the machine is suspended.
     #[must_use]
     pub fn monotonic_micros() -> u64 {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
@@ -62,7 +59,6 @@ impl Clock {
         seconds.saturating_mul(1_000_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0) / 1000)
     }
 
-    /// The present wall-clock time.
     #[must_use]
     #[allow(clippy::disallowed_methods)]
     pub fn wall(&self) -> Wall {

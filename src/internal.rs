@@ -1,7 +1,8 @@
-//! Modes of the program that only the program itself asks for: the guard, the one step that a guard has done for an agent
-//! that is gone, and the keeper of a demonstration.
+//! Internal modes that only the program itself starts: the guard, the release of a dead agent's leader lock, the
+//! PgBouncer resumer, and the demo's cleaner.
 
 use anyhow::Context;
+use patroni::clients;
 use patroni::clock::Clock;
 use patroni::cluster::Revision;
 use patroni::config::Config;
@@ -15,14 +16,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What the store gets for one try, how many there are, and the time between two.
+/// The timeout per attempt, the number of attempts and the delay between them.
 const RELEASE_BUDGET: Duration = Duration::from_secs(5);
 const RELEASE_TRIES: usize = 3;
 const BETWEEN_TRIES: Duration = Duration::from_millis(500);
-/// The guard's program, beside the agent's.
+/// The guard binary, in the same directory as the agent's.
 const GUARD_PROGRAM: &str = "patroni-guard";
 
-/// Runs such a mode, where the first argument is its name.
+/// Runs the internal mode that the first argument names, if any.
 pub fn run() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     let first = words.next()?;
@@ -30,7 +31,9 @@ pub fn run() -> Option<ExitCode> {
         guard::run(words).map_err(Into::into)
     } else if first == RELEASE_COMMAND {
         release_leader(words.next(), words.next())
-    } else if first == demo::KEEPER_COMMAND {
+    } else if first == clients::RESUMER_COMMAND {
+        clients::run_resumer().map_err(Into::into)
+    } else if first == demo::CLEANER_COMMAND {
         demo::keep(words).map_err(Into::into)
     } else {
         return None;
@@ -41,8 +44,8 @@ pub fn run() -> Option<ExitCode> {
     })
 }
 
-/// Gives this version of the leader key up. The agent that held it is gone, and so is its PostgreSQL; one that has come back
-/// meanwhile has made a version of its own.
+/// Releases this version of the leader key, after its agent and PostgreSQL have exited. An agent that has restarted in
+/// the meantime has written a newer version.
 fn release_leader(version: Option<OsString>, config: Option<OsString>) -> anyhow::Result<()> {
     let version = version.and_then(|text| text.to_str()?.parse().ok()).context("the version of the key is missing")?;
     let config = config.map(PathBuf::from);
@@ -60,20 +63,20 @@ fn release_leader(version: Option<OsString>, config: Option<OsString>) -> anyhow
             result = store.release_leader_at(Revision(version), RELEASE_BUDGET).await;
         }
         match result {
-            // Another member leads already, or this one again.
+            // The key has changed: another member is the leader, or this one is again.
             Err(DcsError::Conflict(_)) => Ok(()),
             other => other.context("the leader key could not be given up"),
         }
     });
-    // A name look-up that hangs is not waited for.
+    // Do not wait for a hanging name lookup.
     runtime.shutdown_background();
     result
 }
 
-/// The agent's line to its guard.
+/// The agent's connection to its guard.
 ///
 /// # Errors
-/// The system does not tell where this program is.
+/// The path of this executable cannot be determined.
 pub fn guard_line(
     settings: &Settings,
     configfile: Option<&Path>,

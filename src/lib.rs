@@ -1,9 +1,8 @@
 //! Patroni in Rust: a high-availability agent for PostgreSQL.
 //!
-//! The crate is built in floors; a module uses what stands below it and never what stands above it
-//! (`tests/floors.rs` reads the `use` lines and fails otherwise). From the ground up:
-//! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`],
-//! [`postgres`], [`fencing`]; [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
+//! The crate is layered: a module may use only the layers below it, which `tests/floors.rs` checks. From the bottom up:
+//! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`], [`postgres`],
+//! [`fencing`]; [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used))]
 
@@ -36,8 +35,8 @@ mod markdown;
 #[path = "../tests/common/settings.rs"]
 mod test_settings;
 
-/// The version of Patroni whose behaviour this program has: what members, tools and monitoring branch on.
+/// The Patroni version that this program is compatible with. Other members, tools and monitoring branch on it.
 pub const PATRONI_VERSION: &str = "4.1.5";
 
-/// The version of this implementation, shown beside [`PATRONI_VERSION`].
+/// The version of this implementation, shown next to [`PATRONI_VERSION`].
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,12 +1,12 @@
-//! The agent's program: arguments, and the wiring of the parts. It decides nothing.
+//! The agent binary: parses arguments and wires the components together. It contains no HA logic.
 
 mod internal;
 
 use anyhow::Context;
 use clap::{ArgAction, Parser};
-use patroni::actors::guardian::{Blueprint, run};
 use patroni::actors::journal::replay;
 use patroni::actors::journal::{DIRECTORY_VARIABLE, Journal};
+use patroni::actors::lifecycle::{Blueprint, run};
 use patroni::actors::peers::http;
 use patroni::actors::rest::server;
 use patroni::clock::Clock;
@@ -24,16 +24,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Configuration, name, system identifier, start (PROC-04).
+/// The exit code for startup errors: configuration, member name, system identifier and so on.
 const FAILED: u8 = 1;
-/// What the log gets to write its last lines.
+/// The time allowed for flushing the log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the embedded store's node gets to close its files.
+/// The time allowed for the embedded store's node to close its files.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Recorded cycles came out differently.
+/// The exit code of `replay` if a decision differs from the recorded one.
 const DIFFERENT: u8 = 3;
-/// When the start is over, as a rule.
-const SETTLED_AFTER: Duration = Duration::from_secs(30);
 /// Threads for files and name lookups, which may block.
 const BLOCKING_THREADS: usize = 4;
 
@@ -41,50 +39,50 @@ const BLOCKING_THREADS: usize = 4;
 #[command(name = "patroni", about = "High-availability agent for PostgreSQL", disable_version_flag = true)]
 #[command(infer_long_args = true)]
 #[command(after_help = "`patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
-    `patroni replay FILE` decides recorded cycles again; see `patroni replay --help`.\n\
-    `patroni health [CONFIGFILE]` tells whether the agent lives, for health checks of containers.\n\
+    `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
+    `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
     `patroni aws`, `patroni barman` and `patroni wale_restore` are programs for callbacks and replica creation; each has a --help.")]
 struct Arguments {
-    /// Patroni may also read the configuration from the PATRONI_CONFIGURATION environment variable
+    /// YAML file or directory of YAML files. Default: the YAML in PATRONI_CONFIGURATION, then the PATRONI_* variables
     configfile: Option<PathBuf>,
-    /// Show the version of Patroni that this program behaves as, and exit
+    /// Print the Patroni version that this program is compatible with, and exit
     #[arg(long)]
     version: bool,
-    /// Show the version of this program itself, and exit
+    /// Print the version of this implementation, and exit
     #[arg(long)]
     build_version: bool,
-    /// Run config validator and exit
+    /// Check the configuration and report its problems, without starting the agent
     #[arg(long, group = "mode")]
     validate_config: bool,
-    /// Generate a sample Patroni yaml configuration file
+    /// Write a starter configuration for a new cluster to CONFIGFILE or standard output
     #[arg(long, group = "mode")]
     generate_sample_config: bool,
-    /// Generate a Patroni yaml configuration file for a running instance
+    /// Write a configuration that matches a running PostgreSQL server to CONFIGFILE or standard output
     #[arg(long, group = "mode")]
     generate_config: bool,
-    /// Optional DSN string of the instance to be used as a source for config generation. Superuser connection is required
+    /// With --generate-config: how to connect to the server as a superuser. Default: the PG* variables
     #[arg(long)]
     dsn: Option<String>,
-    /// Ignore `listen` ports already in use. Can only be used with --validate-config
+    /// With --validate-config: do not report listen ports that another process has open
     #[arg(short, long, action = ArgAction::SetTrue)]
     ignore_listen_port: bool,
-    /// Print out local configuration (incl. environment configuration overrides). Can only be used with --validate-config
+    /// With --validate-config: print the merged result of the files and the environment
     #[arg(short, long, action = ArgAction::SetTrue)]
     print: bool,
 }
 
-/// Decide the cycles of a journal again, and tell whether the same comes out.
+/// Run the cycles in a journal through the HA rules again and compare the decisions.
 #[derive(Parser)]
 #[command(name = "patroni replay", bin_name = "patroni replay")]
 struct ReplayArguments {
-    /// A journal: JSON lines, as PATRONI_JOURNAL_DIR collects them
+    /// Journal file (JSON lines) from PATRONI_JOURNAL_DIR
     file: PathBuf,
-    /// Only this cycle, with all that was done in it
+    /// Show only this cycle, with all its actions
     #[arg(long)]
     cycle: Option<u64>,
 }
 
-/// Tell by the exit code whether the agent on this machine lives: 0 if its REST API says so.
+/// Check that the local agent is alive. Exits with 0 if its /liveness endpoint returns 200.
 #[derive(Parser)]
 #[command(name = "patroni health", bin_name = "patroni health")]
 struct HealthArguments {
@@ -93,7 +91,7 @@ struct HealthArguments {
 }
 
 fn main() -> ExitCode {
-    // Before anything is allocated that a guard does not need.
+    // First, so that a guard allocates nothing that it does not need.
     if let Some(code) = internal::run() {
         return code;
     }
@@ -111,7 +109,7 @@ fn main() -> ExitCode {
         let arguments = HealthArguments::parse_from(std::env::args_os().skip(1));
         return ExitCode::from(setup::health(arguments.configfile.as_deref(), text_variables()));
     }
-    // Before any thread is started, and before a reload may be asked for.
+    // Before any thread is started, and before a SIGHUP can arrive.
     if let Err(error) = sys::hangup::hold() {
         return fail(&format!("signals cannot be handled: {error}"));
     }
@@ -131,12 +129,12 @@ fn main() -> ExitCode {
     match sys::init::run_as_pid_1() {
         Ok(Some(code)) => return ExitCode::from(code),
         Ok(None) => {}
-        Err(error) => return fail(&format!("the agent cannot be started beside init: {error}")),
+        Err(error) => return fail(&format!("the agent cannot be started as PID 1: {error}")),
     }
     run_agent(arguments.configfile.as_deref())
 }
 
-/// Validates or generates a configuration, when that is what was asked for; the exit code.
+/// Validates or generates a configuration, if requested, and returns the exit code.
 fn beside_the_agent(arguments: &Arguments) -> Option<u8> {
     let file = arguments.configfile.as_deref();
     for (given, name, owner) in [
@@ -175,7 +173,7 @@ fn run_replay(arguments: &ReplayArguments) -> ExitCode {
             println!("{} cycles, {} different, {} unreadable lines", sum.cycles, sum.different, sum.unreadable);
             ExitCode::from(if sum.different > 0 || sum.unreadable > 0 { DIFFERENT } else { 0 })
         }
-        // A pipe that was closed is no news.
+        // A closed pipe is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => fail(&format!("{}: {error}", arguments.file.display())),
     }
@@ -198,7 +196,7 @@ fn run_agent(configfile: Option<&Path>) -> ExitCode {
         tracing::warn!("{warning}");
     }
     if let Err(error) = sys::notify::connect() {
-        tracing::warn!("the service manager cannot be told anything: {error}");
+        tracing::warn!("the service manager cannot be notified: {error}");
     }
     let code = match run_system(config, configfile, &log) {
         Ok(code) => u8::try_from(code).unwrap_or(FAILED),
@@ -217,39 +215,34 @@ fn run_agent(configfile: Option<&Path>) -> ExitCode {
     }
 }
 
-/// Standard error may be what the log is stuck on.
+/// Prints with a timeout, because the log may be stuck on standard error.
 fn say_without_waiting(text: String) {
     let (done, said) = std::sync::mpsc::channel();
     let speaker = std::thread::Builder::new().spawn(move || {
         eprintln!("{text}");
-        // Nobody may wait any more.
+        // The caller may have timed out.
         let _ = done.send(());
     });
     if speaker.is_ok() {
-        // Whether it was said or not: the process ends.
+        // The process exits whether or not the message was written.
         let _ = said.recv_timeout(Duration::from_secs(1));
     }
 }
 
-/// Runs the agent on this thread until it ends; its exit code.
+/// Runs the agent on this thread and returns its exit code.
 fn run_system(config: Config, configfile: Option<&Path>, log: &Logging) -> anyhow::Result<i32> {
-    let pages = sys::ProgramPages::find();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().max_blocking_threads(BLOCKING_THREADS).thread_keep_alive(sys::BLOCKING_KEPT);
-    // Never dropped: that would wait for threads that a name service or a dead disk may hold for ever.
+    // Never dropped: dropping would wait for threads that a name lookup or a dead disk may block forever.
     let runtime: &'static tokio::runtime::Runtime = Box::leak(Box::new(builder.build()?));
-    // One that is there from the start: see `BLOCKING_KEPT`.
+    // Start one blocking thread now: see `BLOCKING_KEPT`.
     runtime.spawn_blocking(|| {});
-    runtime.spawn(async {
-        tokio::time::sleep(SETTLED_AFTER).await;
-        pages.release();
-    });
     let system = actix::System::with_tokio_rt(|| runtime);
     let blueprint = blueprint(config, configfile, log)?;
     Ok(system.block_on(run(blueprint))?)
 }
 
-/// The real parts.
+/// The production implementations of the agent's components.
 fn blueprint(mut config: Config, configfile: Option<&Path>, log: &Logging) -> anyhow::Result<Blueprint> {
     let clock = Clock::system();
     if let Err(error) = config.load_cache() {
@@ -283,7 +276,7 @@ fn blueprint(mut config: Config, configfile: Option<&Path>, log: &Logging) -> an
         log_queue: Arc::new(move || (queue.queue_size(), queue.records_lost())),
         local_change: Box::new(move |settings| {
             if let Err(error) = follower.configure(&settings.log) {
-                tracing::error!("The log is as before: {error}");
+                tracing::error!("The log settings were not changed: {error}");
             }
         }),
     })

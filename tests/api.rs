@@ -1,4 +1,4 @@
-//! The REST API over real sockets, with a gateway that answers from memory.
+//! The REST API over real sockets, with an in-memory gateway.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
 
 #[path = "api/access.rs"]
@@ -12,6 +12,8 @@ mod fixture;
 mod gateway;
 #[path = "api/openapi.rs"]
 mod openapi;
+#[path = "api/operation.rs"]
+mod operation;
 #[path = "api/requests.rs"]
 mod requests;
 #[path = "api/strangers.rs"]
@@ -45,7 +47,6 @@ fn ask(server: &ServerHandle, method: &str, path: &str, body: Option<Value>) -> 
     send(server.addresses()[0], method, path, body.map(|b| b.to_string()).as_deref(), &[])
 }
 
-// rows: QUIRK-10, QUIRK-11, API-37, API-39, API-40
 #[test]
 fn health_checks_answer_get_head_and_options() {
     for (snapshot, good, bad) in [
@@ -79,7 +80,6 @@ fn health_checks_answer_get_head_and_options() {
     }
 }
 
-// rows: API-01
 #[test]
 fn old_protocol_and_kept_connections_work() {
     let server = start(&Fake::new(snapshot()));
@@ -103,7 +103,6 @@ fn a_silent_server_does_not_hold_answers_back() {
     assert_eq!(ask(&server, "GET", "/health", None).code, 503);
 }
 
-// rows: API-16, API-17, API-19, API-20
 #[test]
 fn views_of_the_cluster() {
     let fake = Fake::new(snapshot());
@@ -132,7 +131,7 @@ fn a_member_explains_and_examines_itself() {
     let reply = ask(&server, "GET", "/explain", None);
     assert_eq!((reply.code, reply.body.starts_with("no cycle has been decided yet")), (503, true), "{}", reply.body);
     let explanation = json!({"cycle": 7, "at": "2026-05-01T12:00:00Z", "rule": "Leader", "since": "2026-05-01T11:00:00Z",
-        "since_is_known": true, "sentence": "no action", "doing": "leads the cluster", "why": "it holds the leader key",
+        "since_is_known": true, "sentence": "no action", "doing": "is the leader", "why": "it holds the leader lock",
         "facts": {"leader": "a"}, "lines": [], "before": []});
     fake.with(|state| state.explanation = serde_json::from_value(explanation.clone()).ok());
     let told = ask(&server, "GET", "/explain", None).json();
@@ -145,15 +144,14 @@ fn a_member_explains_and_examines_itself() {
     let found = ask(&server, "GET", "/doctor", None).json();
     assert_eq!((&found["name"], &found["store_seconds"], &found["slots"]), (&json!("a"), &json!(0.01), &json!([])));
     assert!(found["time"].is_string(), "{found}");
-    // Probes by other methods stay what they are.
+    // Other methods on these paths are still health checks.
     for path in ["/explain", "/doctor"] {
         assert_eq!(ask(&server, "HEAD", path, None).code, ask(&server, "HEAD", "/nosuch", None).code, "{path}");
     }
 }
 
-// rows: FSM-05, FSM-06, API-33, API-34
 #[test]
-fn a_primary_without_a_store_is_heard() {
+fn a_failsafe_call_is_delivered() {
     let fake = Fake::new(standby_snapshot());
     let server = start(&fake);
     let body = json!({"name": "a", "conn_url": "postgres://a/x", "api_url": "http://a/patroni", "slots": {"b": 7}});
@@ -170,10 +168,10 @@ fn a_primary_without_a_store_is_heard() {
     assert_eq!(fake.with(|s| s.calls.len()), 3);
     assert_eq!(fake.with(|s| s.calls[0].to_json()), body);
     let reply = post(&json!({"name": "a", "conn_url": "postgres://a/x"}));
-    assert_eq!((reply.code, reply.body.as_str()), (400, "failsafe: 'api_url' must be a text that is not empty"));
+    assert_eq!((reply.code, reply.body.as_str()), (400, "failsafe: 'api_url' must be a non-empty string"));
     assert_eq!(post(&json!({})).code, 400);
     assert_eq!(fake.with(|s| s.calls.len()), 3);
-    // who has to be asked
+    // Requests that depend on another component.
     assert_eq!(ask(&server, "GET", "/failsafe", None).code, 502);
     let map = [("a", "http://a/patroni"), ("b", "http://b/patroni")].map(|(n, u)| (n.to_owned(), u.to_owned()));
     fake.with(|s| {
@@ -185,9 +183,8 @@ fn a_primary_without_a_store_is_heard() {
     assert_eq!((reply.code, reply.body.as_str()), (200, text));
 }
 
-// rows: FSM-10, MET-18, NEXT-07
 #[test]
-fn failsafe_mode_is_shown_until_it_ends() {
+fn failsafe_mode_is_shown_until_it_expires() {
     let fake = Fake::new(standby_snapshot());
     let server = start(&fake);
     let shown = |path: &str| ask(&server, "GET", path, None).body;
@@ -222,7 +219,6 @@ fn failsafe_mode_is_shown_until_it_ends() {
     assert_eq!(metric("patroni_failover_priority"), "5");
 }
 
-// rows: DCS-31, API-20, API-21, API-22
 #[test]
 fn the_configuration_is_patched_and_replaced() {
     let fake = Fake::new(snapshot());
@@ -241,7 +237,6 @@ fn the_configuration_is_patched_and_replaced() {
     assert_eq!(ask(&server, "PATCH", "/config", Some(json!({"ttl": 40}))).code, 503);
 }
 
-// rows: API-35, API-36, API-38, API-41
 #[test]
 fn bad_requests_are_refused() {
     let server = start(&Fake::new(snapshot()));
@@ -274,7 +269,6 @@ fn bad_requests_are_refused() {
     assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");
 }
 
-// rows: QUIRK-04, API-23, API-24, API-25, API-31
 #[test]
 fn restarts_are_handed_to_the_coordinator() {
     let fake = Fake::new(snapshot());
@@ -316,7 +310,6 @@ fn restarts_are_handed_to_the_coordinator() {
     }
 }
 
-// rows: API-26, API-27, API-28
 #[test]
 fn a_switchover_is_written_and_followed() {
     let fake = Fake::new(snapshot());
@@ -338,7 +331,6 @@ fn a_switchover_is_written_and_followed() {
     assert_eq!((reply.code, reply.body.as_str()), (503, "failed to write failover key into DCS"));
 }
 
-// rows: API-26, API-30
 #[test]
 fn a_scheduled_switchover_is_noted_and_forgotten() {
     let fake = Fake::new(snapshot());
@@ -359,15 +351,14 @@ async fn a_server_stops_and_frees_its_port() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
     assert!(server.is_running());
-    // A connection that is kept does not hold the server.
+    // An idle keep-alive connection does not delay the shutdown.
     let _idle = std::net::TcpStream::connect(address).unwrap();
     tokio::time::timeout(std::time::Duration::from_secs(4), server.stop()).await.unwrap();
     assert!(std::net::TcpListener::bind(address).is_ok());
 }
 
-// rows: API-49
 #[test]
-fn another_address_asks_for_another_server() {
+fn another_address_needs_a_new_server() {
     let fake = Fake::new(snapshot());
     let mut server = start(&fake);
     let mut settings = fake.with(|s| (*s.snapshot.settings).clone());
@@ -378,7 +369,6 @@ fn another_address_asks_for_another_server() {
     assert_eq!(ask(&server, "GET", "/patroni", None).code, 200, "this one serves until it is stopped");
 }
 
-// rows: API-46, API-47
 #[test]
 fn headers_are_added_and_the_server_names_itself() {
     let mut snapshot = snapshot();

@@ -1,7 +1,8 @@
-//! One contract for all stores: the same cases run on the store in memory, on the embedded one and on a real etcd, and what
-//! only a server can do (die, hang, ask for a login, speak TLS) is tested on etcd alone.
+//! One contract for every DCS. The same cases run on all implementations. Server faults, authentication and TLS have
+//! additional tests.
 //!
-//! etcd and Consul are taken from PATH, ZooKeeper from its Debian package; without them their tests are skipped with a message.
+//! etcd and Consul are taken from PATH, and ZooKeeper from its Debian package. The tests of a missing server are
+//! skipped with a message.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -19,6 +20,8 @@ mod etcd2;
 mod etcd_cache;
 #[path = "dcs_conformance/etcd_faults.rs"]
 mod etcd_faults;
+#[path = "dcs_conformance/etcd_health.rs"]
+mod etcd_health;
 #[path = "dcs_conformance/etcd_renewal.rs"]
 mod etcd_renewal;
 #[path = "dcs_conformance/group_cases.rs"]
@@ -92,40 +95,34 @@ fn the_store_in_memory_serves_threads_with_runtimes_of_their_own() {
     });
 }
 
-// rows: DCS-06, DCS-07, DCS-10, DCS-17, DCS-18, DCS-19, DCS-31, DCS-32, DCS-33, DCS-34, DCS-35, DCS-37
 #[tokio::test]
 async fn etcd_keeps_the_contract() {
     let Some(server) = etcd::Server::start(&[]).await else { return };
     bench::run_all(&EtcdBench::new(server)).await;
 }
 
-// rows: DCS-20
 #[tokio::test]
 async fn etcd_by_its_version_2_keeps_the_contract() {
     let Some(bench) = etcd2::Etcd2Bench::start().await else { return };
     bench::run_all(&bench).await;
 }
 
-// rows: DCS-29
 #[tokio::test]
 async fn a_node_alone_keeps_the_contract() {
     bench::run_all(&raft::RaftBench::new(1).await).await;
 }
 
-// rows: DCS-29
 #[tokio::test]
 async fn three_nodes_keep_the_contract() {
     bench::run_all(&raft::RaftBench::new(3).await).await;
 }
 
-// rows: DCS-26, DCS-27
 #[tokio::test]
 async fn zookeeper_keeps_the_contract() {
     let Some(server) = zookeeper::Server::start() else { return };
     bench::run_all(&zookeeper::ZooKeeperBench(server)).await;
 }
 
-// rows: DCS-22
 #[tokio::test]
 async fn consul_keeps_the_contract() {
     let Some(server) = consul::Server::start(serde_json::json!({})).await else { return };

@@ -1,4 +1,4 @@
-//! `patroni demo`: whole clusters through `--json`, and that nothing is left of them whatever is done to them.
+//! `patroni demo`: starts clusters with `--json`, and checks that the demo always cleans up.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
 
@@ -14,14 +14,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// A demonstration under test, in a temporary folder of its own.
+/// A demo in its own temporary directory.
 struct Demo {
     child: Child,
     tmp: PathBuf,
     lines: mpsc::Receiver<String>,
 }
 
-/// What `--json` says of a member.
+/// A member in the output of `--json`.
 struct Member {
     conn_url: String,
     agent: u32,
@@ -30,7 +30,7 @@ struct Member {
 
 fn command(tmp: &Path, options: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_patroni"));
-    // It takes the next ones too, and some of them late.
+    // The demo also uses the following ports, some of them only later.
     let port = loop {
         let ports = free_ports(12);
         if ports[11] == ports[0] + 11 {
@@ -58,7 +58,7 @@ impl Demo {
         Self { child, tmp, lines }
     }
 
-    /// The one line, when all members are there.
+    /// Reads the line that is printed when all members are up.
     fn members(&mut self) -> Vec<Member> {
         let line = self.lines.recv_timeout(Duration::from_secs(270)).unwrap_or_else(|_| panic!("{}", self.errors()));
         let json: Value = serde_json::from_str(&line).unwrap();
@@ -75,7 +75,7 @@ impl Demo {
         std::fs::read_to_string(self.tmp.join("errors")).unwrap()
     }
 
-    /// Waits for its end: the exit code (-1: a signal).
+    /// Waits for the demo to exit. Returns the exit code, or -1 for a signal.
     fn end(&mut self, seconds: u64) -> i32 {
         let end = deadline(seconds);
         loop {
@@ -87,14 +87,14 @@ impl Demo {
         }
     }
 
-    /// SIGTERM, and what must be true afterwards.
+    /// Sends SIGTERM and checks the cleanup.
     fn stop(&mut self) {
         kill("TERM", self.child.id());
         assert_eq!(self.end(60), 0, "{}", self.errors());
         self.nothing_is_left();
     }
 
-    /// No process, and no file but the one of the test.
+    /// No process is left, and no file except the test's own.
     fn nothing_is_left(&self) {
         assert_eq!(processes(&self.tmp), Vec::<String>::new(), "{}", self.errors());
         let files: Vec<_> = std::fs::read_dir(&self.tmp).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -111,7 +111,7 @@ impl Drop for Demo {
     }
 }
 
-/// Living processes that work below a folder or name a file in it.
+/// Live processes whose working directory or command line refers to `dir`.
 fn processes(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -133,7 +133,7 @@ fn sql(member: &Member, sql: &str) -> String {
     output.trim().to_owned()
 }
 
-/// Skips, with a message, where a program is missing.
+/// Prints a message and returns `false` if a program is missing.
 fn can_run(programs: &[&str]) -> bool {
     let missing = missing(programs);
     if let Some(program) = missing {
@@ -143,7 +143,7 @@ fn can_run(programs: &[&str]) -> bool {
 }
 
 #[test]
-fn a_whole_cluster_comes_and_goes() {
+fn a_cluster_starts_and_is_cleaned_up() {
     if !can_run(&["psql"]) {
         return;
     }
@@ -174,7 +174,7 @@ fn an_etcd_of_its_own_and_what_people_do_to_a_cluster() {
 }
 
 #[test]
-fn nothing_outlives_a_killed_demonstration() {
+fn nothing_outlives_a_killed_demo() {
     if !can_run(&["psql"]) {
         return;
     }
@@ -200,13 +200,13 @@ fn an_agent_that_breaks_down_ends_it_with_its_log() {
     kill("ABRT", members[0].agent);
     assert_eq!(demo.end(60), 1);
     let errors = demo.errors();
-    assert!(errors.contains("postgresql0 has ended by itself (signal 6); the end of its log:\n"), "{errors}");
+    assert!(errors.contains("postgresql0 exited unexpectedly (signal 6); the end of its log:\n"), "{errors}");
     assert!(errors.lines().any(|line| line.starts_with("20") && line.contains(" INFO: ")), "{errors}");
     demo.nothing_is_left();
 }
 
 #[test]
-fn what_cannot_be_started_is_said_at_once() {
+fn startup_errors_are_reported_at_once() {
     let tmp = folder("wrong");
     let run = |options: &[&str], path: Option<&str>| {
         let mut command = command(&tmp, options);
@@ -222,7 +222,7 @@ fn what_cannot_be_started_is_said_at_once() {
         (&["--nodes", "1", "--mode", "sync"], None, 2, "need a standby: --nodes 2 or more"),
         (&["--dcs", "etcd3"], Some("/nowhere"), 1, "etcd is not in PATH: install it"),
         (&["--dir", "/proc/x"], None, 1, "--dir /proc/x: "),
-        (&["--dir", "/usr"], None, 1, "--dir /usr: it is not empty: name another one"),
+        (&["--dir", "/usr"], None, 1, "--dir /usr: the directory is not empty; choose another one"),
     ] {
         let (exit, errors) = run(options, path);
         assert!(exit == code && errors.contains(part), "{options:?}: {exit} {errors}");

@@ -1,4 +1,4 @@
-//! The fence against a real server: when a lease is not renewed, no process of the server is left when it ends.
+//! The fence against a real server: if a lease is not renewed, no server process is left when it expires.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
 
@@ -20,7 +20,7 @@ fn bin() -> Option<PathBuf> {
     entries.map(|e| e.path().join("bin")).filter(|b| b.join("postgres").exists()).max()
 }
 
-/// A program as a user that PostgreSQL accepts.
+/// A command that runs as an unprivileged user, as PostgreSQL requires.
 fn as_postgres(program: &Path) -> Command {
     let mut command = if rustix::process::geteuid().is_root() {
         let mut command = Command::new("runuser");
@@ -33,7 +33,7 @@ fn as_postgres(program: &Path) -> Command {
     command
 }
 
-/// A primary, reached by its socket alone.
+/// A primary that listens only on a Unix socket.
 struct Server {
     dir: tempfile::TempDir,
     bin: PathBuf,
@@ -78,7 +78,7 @@ impl Server {
         Postmaster { pid, start_ticks: sys::stat(pid).unwrap().start_ticks }
     }
 
-    /// A client that writes and commits without end; returns its backend.
+    /// Starts a client that commits in an endless loop. Returns its backend.
     fn busy(&mut self) -> i32 {
         let before = self.backends();
         let sql = "DO $$ BEGIN LOOP INSERT INTO t VALUES (1); COMMIT; END LOOP; END $$";
@@ -131,7 +131,7 @@ fn signal(pid: i32, which: rustix::process::Signal) {
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), which).unwrap();
 }
 
-/// Arms a fence whose deadline is two seconds ahead (the lease ends after four), and waits until all is gone.
+/// Arms a fence with a deadline in two seconds and a lease of four, and waits until the server has exited.
 fn fence_in_time(server: &Server) {
     let fence = Fence::start().unwrap();
     let clock = Clock::system();
@@ -139,13 +139,13 @@ fn fence_in_time(server: &Server) {
     fence.lease(end, TTL);
     fence.server(true, Some(server.postmaster()));
     std::thread::sleep(Duration::from_millis(1000));
-    // This test may get its turn late: then the fence was right to fire.
+    // If this thread is scheduled late, the fence was right to fire.
     let runs = !server.processes().is_empty();
     assert!(runs || clock.mono() + Duration::from_secs(2) >= end, "it fired too early");
     let (mut last, mut stood_still) = (clock.mono(), false);
     while (clock.mono() < end || stood_still) && !server.processes().is_empty() {
         std::thread::sleep(Duration::from_millis(5));
-        // A machine that stands still for a while has no deadlines.
+        // Deadlines cannot be met if the whole machine stalls.
         stood_still |= clock.mono().since(last) > Duration::from_millis(500);
         last = clock.mono();
     }
@@ -156,7 +156,6 @@ fn fence_in_time(server: &Server) {
     }
 }
 
-// rows: QUIRK-18
 #[test]
 fn a_busy_primary_is_gone_before_its_lease_ends() {
     let Some(mut server) = Server::start() else { return };

@@ -1,4 +1,4 @@
-//! The house has floors: a module uses what stands below it, never what stands above it or beside it in another pillar.
+//! The layering of the crate: a module may use only the lower layers that are listed for it.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail")]
 
@@ -10,7 +10,7 @@ mod sizes;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Each module with those it may use besides itself. The order is the house, from the ground up.
+/// Each module and the modules that it may use, from the lowest layer up.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("clock", &["types"]),
@@ -25,7 +25,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("fencing", &["types", "clock", "sys", "config", "cluster"]),
     ("diagnosis", &["types", "net", "config", "cluster", "ha", "dcs"]),
     ("api", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "diagnosis"]),
-    ("clients", &["types", "clock", "net", "config", "cluster", "postgres", "api"]),
+    ("clients", &["types", "clock", "sys", "net", "config", "cluster", "postgres", "api"]),
     (
         "actors",
         &[
@@ -49,14 +49,14 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Tests may stand on any floor, and read what they like.
+/// Tests are exempt from the layering.
 #[allow(clippy::ptr_arg, reason = "for Vec::retain")]
 fn is_no_test(file: &PathBuf) -> bool {
     let text = file.to_string_lossy();
     !text.ends_with("_tests.rs") && !["/tests/", "/tests.rs", "/testing/"].iter().any(|place| text.contains(place))
 }
 
-/// The modules of this crate that a text names with `crate::x` (also in braces: `crate::{a, b::c}`).
+/// The modules of this crate that the source refers to as `crate::x` or `crate::{a, b::c}`.
 fn named(text: &str) -> BTreeSet<String> {
     let mut modules = BTreeSet::new();
     let code: String = text.lines().filter(|l| !l.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
@@ -140,11 +140,21 @@ fn rules_are_pure() {
     }
 }
 
-/// The folders of `src/postgres`. Each may use those before it.
-const POSTGRES: [&str; 9] =
-    ["process", "data_dir", "connection", "configuration", "slots", "mpp", "provision", "timelines", "monitoring"];
+/// The directories of `src/postgres`. Each may use those before it.
+const POSTGRES: [&str; 10] = [
+    "process",
+    "data_dir",
+    "connection",
+    "configuration",
+    "slots",
+    "mpp",
+    "provision",
+    "timelines",
+    "monitoring",
+    "upgrade",
+];
 
-/// What the files of the crate import of each other. Tests and programs are left out.
+/// The imports between the files of the crate, excluding tests and binaries.
 fn imports() -> imports::Imports {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();

@@ -1,4 +1,4 @@
-//! Images and compose demonstrations, built from the working tree on a Docker engine: `make test-image`.
+//! Images and compose demos, built from the working tree on a Docker engine: `make test-image`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
 

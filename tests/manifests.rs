@@ -1,4 +1,4 @@
-//! The manifests for Kubernetes beside the API's own types, and beside what the program reads.
+//! Checks the Kubernetes manifests against the API types and against the agent's configuration parser.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -26,13 +26,13 @@ fn manifests() -> Vec<(String, Value)> {
     found
 }
 
-/// What the type does not know is lost on the way.
+/// Unknown fields would be lost in the round trip.
 fn fits<T: DeserializeOwned + Serialize>(name: &str, manifest: &Value) {
     let typed: T = serde_json::from_value(manifest.clone()).unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(lost("", manifest, &serde_json::to_value(typed).unwrap()), Vec::<String>::new(), "{name}");
 }
 
-/// Paths of what stands in `given` and not in `typed`.
+/// The paths that are in `given` but not in `typed`.
 fn lost(path: &str, given: &Value, typed: &Value) -> Vec<String> {
     let below = |key: &str, given: &Value, typed: Option<&Value>| {
         lost(&format!("{path}/{key}"), given, typed.unwrap_or(&Value::Null))
@@ -47,7 +47,6 @@ fn lost(path: &str, given: &Value, typed: &Value) -> Vec<String> {
     }
 }
 
-// rows: K8S-16
 #[test]
 fn manifests_fit_the_types_of_the_api() {
     let all = manifests();
@@ -73,7 +72,6 @@ fn manifests_fit_the_types_of_the_api() {
 }
 
 /// At each start the controller manager deletes Endpoints without a service. It overwrites those whose service has a selector.
-// rows: K8S-10
 #[test]
 fn all_endpoints_of_the_cluster_have_a_service() {
     let all = manifests();
@@ -93,7 +91,7 @@ fn the_agent_takes_the_configuration_of_the_manifests() {
     let path = folder.path().join("patroni.yml");
     std::fs::write(&path, file).unwrap();
     let pod = &of_kind("StatefulSet")["spec"]["template"]["spec"];
-    // What Kubernetes and the image put in.
+    // The variables that Kubernetes and the image provide.
     let from_field = |entry: &Value| match entry["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
         Some("metadata.name") => "demo-0",
         Some("metadata.namespace") => "default",
@@ -118,7 +116,6 @@ fn the_agent_takes_the_configuration_of_the_manifests() {
     assert_eq!(settings.restapi.api_url(), "http://10.0.0.1:8008/patroni");
 }
 
-// rows: K8S-16, CIT-02
 #[test]
 fn each_group_of_the_citus_variant_has_one_number() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/kubernetes-citus");

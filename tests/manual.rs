@@ -1,6 +1,5 @@
-//! The user's manual beside the program: configuration keys, routes, options of the agent, sentences of the log, links.
-//! (That the keys are obeyed as described is tested in `src/config/manual_tests.rs`, commands in `src/ctl/manual_tests.rs`,
-//! metrics in `src/api/`.)
+//! Checks the manual against the code: configuration keys, routes, options, log messages and links. Further checks are
+//! in `src/config/manual_tests.rs` (key behaviour), `src/ctl/manual_tests.rs` (commands) and `src/api/` (metrics).
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -27,20 +26,20 @@ fn read(path: impl AsRef<Path>) -> String {
 const KEYS_PAGE: &str = "docs/manual/configuration.md";
 const KEYS_HEADER: &str = "| key | default | values | change | variable | meaning |";
 
-/// The values of a key in words.
+/// Describes the valid values of a key.
 fn values(path: &str, row: &Key) -> String {
     let by_rule = match row.rule {
-        Rule::Is(Kind::Text) => "a text".to_owned(),
+        Rule::Is(Kind::Text) => "a string".to_owned(),
         Rule::Is(Kind::Integer) => "a number".to_owned(),
         Rule::Is(Kind::Boolean) => "a boolean".to_owned(),
         Rule::Is(Kind::Dictionary) | Rule::Section(_) | Rule::Open(_) => "a mapping".to_owned(),
         Rule::Is(Kind::List) | Rule::Each(_) | Rule::Check(Check::StoreList) => "a list".to_owned(),
         Rule::Time => "seconds".to_owned(),
-        // Only the agent's bounds count here, not how Patroni wants them written.
+        // Show the agent's bounds, not the format that Patroni's validator requires.
         rule => rule.wanted().unwrap_or_default().trim_end_matches(" s").to_owned(),
     };
     let values = if row.values.is_empty() { by_rule } else { row.values.to_owned() };
-    assert!(!values.is_empty(), "{path} needs words for its values");
+    assert!(!values.is_empty(), "{path} needs a description of its values");
     match row.layer {
         Layer::Both => values,
         Layer::Local => format!("{values}; *local*"),
@@ -67,7 +66,7 @@ fn key_lines(section: &str, rows: &[Key], lines: &mut Vec<String>) {
         };
         if !row.about.is_empty() {
             let default = row.default.map_or_else(|| row.default_is.to_owned(), |default| format!("`{default}`"));
-            // The users of PostgreSQL have the same keys, and stand in one row.
+            // The PostgreSQL users have the same keys and share one row.
             let one_user = path.replace("<user>", "superuser");
             let variable = environment::variable(&one_user.split('.').collect::<Vec<_>>());
             let variable = if path == one_user { variable } else { variable.replace("SUPERUSER", "<USER>") };
@@ -77,7 +76,7 @@ fn key_lines(section: &str, rows: &[Key], lines: &mut Vec<String>) {
         }
         for name in row.other_names {
             let other = path.strip_suffix(row.name).unwrap().to_owned() + name;
-            line(&other, "", &format!("as `{}`", row.name), "", "other name");
+            line(&other, "", &format!("as `{}`", row.name), "", "alias");
         }
         match row.rule {
             Rule::Section(_) if section.is_empty() && path != "standby_cluster" || path == "bootstrap.dcs" => {}
@@ -91,7 +90,7 @@ fn key_lines(section: &str, rows: &[Key], lines: &mut Vec<String>) {
     }
 }
 
-/// The page with its tables of keys made anew.
+/// The page with its key tables regenerated.
 fn with_keys(page: &str) -> String {
     let (mut lines, mut heading, mut inside) = (Vec::new(), "", false);
     for line in page.lines() {
@@ -141,8 +140,8 @@ fn rest_endpoints() {
             assert!(listed.insert((row[0].clone(), path.clone())), "{} {path} twice", row[0]);
         }
     }
-    // Those that have a handler of their own, and all that is described: the health checks, too. (HEAD and OPTIONS go with
-    // each of them.)
+    // The routes with a handler, plus all paths in the OpenAPI file, which include the health checks. HEAD and OPTIONS
+    // are implied.
     let described = yaml::load(&read("docs/openapi.yaml"), "openapi").unwrap();
     let mut wanted: BTreeSet<(String, String)> = described["paths"]
         .as_object()
@@ -167,23 +166,23 @@ fn rest_parameters() {
         .values()
         .map(|parameter| parameter["name"].as_str().unwrap().to_owned())
         .collect();
-    // The description has no name for tags, and one of its parameters belongs to one path.
+    // The OpenAPI file has no fixed name for tags, and defines `mode` on a single path.
     wanted.retain(|name| !name.starts_with("tag"));
     wanted.extend(["tag_NAME".to_owned(), "mode".to_owned()]);
     assert_eq!(listed, wanted);
 }
 
-/// Options in a text, however they stand.
+/// The options mentioned in a string.
 fn options(text: &str) -> BTreeSet<String> {
     let parts = text.split([' ', ',', '`']).filter(|word| word.starts_with('-') && word.len() > 1);
     parts.map(str::to_owned).collect()
 }
 
-/// What the program says of itself, and the options that it lists there, but for `--help`.
+/// The help output and the options that it lists, except `--help`.
 fn help(arguments: &[&str]) -> (String, BTreeSet<String>) {
     let help = Command::new(env!("CARGO_BIN_EXE_patroni")).args(arguments).output().unwrap();
     let help = String::from_utf8(help.stdout).unwrap();
-    // The names stand before the first gap of two blanks.
+    // The names end at the first double space.
     let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
     let mut known: BTreeSet<String> = lines.flat_map(|line| options(line.split("  ").next().unwrap())).collect();
     assert!(known.remove("--help") && known.remove("-h"));
@@ -204,7 +203,7 @@ fn options_of_the_agent() {
 }
 
 #[test]
-fn options_of_the_demonstration() {
+fn options_of_the_demo() {
     let (_, known) = help(&["demo", "--help"]);
     let page = read("docs/manual/patronictl.md");
     let rows = table(&page, "| option of `demo` | meaning |");
@@ -222,7 +221,7 @@ fn options_of_the_programs_that_agents_call() {
     ] {
         assert_eq!(listed(head).iter().flat_map(|row| options(row)).collect::<BTreeSet<String>>(), help(arguments).1);
     }
-    // Keys of a section, which agents make options of.
+    // The page lists section keys, which the agent passes as options.
     let (_, mut known) = help(&["wale_restore", "--help"]);
     let given = ["--scope", "--role", "--datadir", "--connstring"];
     assert!(given.iter().all(|option| known.remove(*option)));
@@ -242,12 +241,12 @@ fn sources(folder: &Path, out: &mut String) {
     }
 }
 
-/// What the log and `patronictl` say; `...` in the page stands for what differs from time to time.
+/// The messages quoted in the page exist in the source. `...` stands for a variable part.
 #[test]
 fn sentences_of_the_log() {
     let mut text = String::new();
     sources(&root().join("src"), &mut text);
-    // Long texts are broken in the sources.
+    // Join string literals that continue on the next line.
     let mut whole = String::new();
     for (at, part) in text.split("\\\n").enumerate() {
         whole.push_str(if at == 0 { part } else { part.trim_start() });
@@ -275,14 +274,14 @@ fn pages(folder: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// As it is done for headings on GitHub.
+/// GitHub's anchor for a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_resolve() {
     let mut all = vec![root().join("README.md")];
     for folder in ["docs", "deploy"] {
         pages(&root().join(folder), &mut all);

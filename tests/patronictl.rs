@@ -1,6 +1,7 @@
-//! `patronictl` as a process on a real etcd, beside the original: what that does is kept in `tests/ctl/plays.json`. Where
-//! `PYTHON_PATRONICTL` names the original, it is asked for every eighth play whether this is still true (it takes a second
-//! for each), and with `UPDATE_GOLDEN=1` for all of them, which writes the file anew.
+//! `patronictl` as a process on a real etcd, compared with Python's results in `tests/ctl/plays.json`.
+//!
+//! If `PYTHON_PATRONICTL` is set, every eighth scenario is also run with Python's patronictl, which takes a second
+//! each. `UPDATE_GOLDEN=1` runs all of them and rewrites the file.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -29,7 +30,7 @@ use terminal::Session;
 
 const OURS: &str = env!("CARGO_BIN_EXE_patronictl");
 
-/// What the original does, by the area.
+/// Python's results, by area.
 fn golden() -> Map<String, Value> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ctl/plays.json");
     let text = std::fs::read_to_string(path).unwrap_or_else(|_| "{}".to_owned());
@@ -38,7 +39,7 @@ fn golden() -> Map<String, Value> {
 
 static GOLDEN: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
-/// Plays everything with our program, and with the original where there is one.
+/// Runs the scenarios with our patronictl, and with Python's if it is available.
 fn compare(stage: &Stage, area: &str, plays: &[Play]) {
     let original = std::env::var("PYTHON_PATRONICTL").ok();
     let files = || {
@@ -83,12 +84,12 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
         if std::env::var_os("UPDATE_GOLDEN").is_none()
             && let Some(wanted) = wanted.as_ref().filter(|wanted| **wanted != kept)
         {
-            wrong.push(format!("plays.json is not what the original does:\n{wanted:#}\n{kept:#}"));
+            wrong.push(format!("plays.json differs from Python Patroni:\n{wanted:#}\n{kept:#}"));
         }
         let wanted = wanted.unwrap_or(kept);
         let mut ours = stage.perform(OURS, play);
         if ["list", "topology"].iter().any(|command| play.arguments.starts_with(command)) {
-            // Ours asks members at work how far they are.
+            // Ours also queries busy members for their progress.
             ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": GET /patroni "));
         }
         if let Some(difference) = difference(&wanted, &ours) {
@@ -113,7 +114,7 @@ fn difference(wanted: &Value, ours: &Value) -> Option<String> {
             return Some(format!("{part}\n--- original\n{}\n--- ours\n{}", shown(&wanted[part]), shown(&ours[part])));
         }
     }
-    // Where the original shows a traceback ours complains in a line.
+    // Where Python prints a traceback, ours prints a one-line error.
     let complains = ours["errors"].as_array().is_some_and(|lines| lines.iter().any(|l| l != "")) || ours["code"] == 0;
     let same = if wanted["errors"] == true { complains } else { wanted["errors"] == ours["errors"] };
     (!same).then(|| format!("errors\n--- original\n{:#}\n--- ours\n{:#}", wanted["errors"], ours["errors"]))
@@ -123,49 +124,42 @@ fn shown(value: &Value) -> String {
     value.as_str().map_or_else(|| format!("{value:#}"), str::to_owned)
 }
 
-// rows: CTL-02, CTL-03, CTL-04, CTL-05, CTL-06, CTL-18, CTL-19, CTL-20, CTL-22
 #[test]
 fn what_is_read_is_shown_as_the_original_does() {
     let Some(stage) = Stage::set() else { return };
     compare(&stage, "reading", &plays::reading());
 }
 
-// rows: CTL-01, CTL-02, CTL-23
 #[test]
 fn arguments_are_taken_as_the_original_does() {
     let Some(stage) = Stage::set() else { return };
     compare(&stage, "arguments", &plays::arguments());
 }
 
-// rows: CTL-09, CTL-10, CTL-11, CTL-15, CTL-22, CTL-23, CTL-24, CTL-26
 #[test]
 fn members_are_treated_as_the_original_does() {
     let Some(stage) = Stage::set() else { return };
     compare(&stage, "members", &plays::members());
 }
 
-// rows: CTL-08, CTL-12, CTL-13, CTL-14, CTL-16, CTL-21, CTL-23, CTL-24, CTL-26
 #[test]
 fn clusters_are_treated_as_the_original_does() {
     let Some(stage) = Stage::set() else { return };
     compare(&stage, "cluster", &plays::cluster());
 }
 
-// rows: CIT-11
 #[test]
 fn groups_of_citus_are_treated_as_the_original_does() {
     let Some(stage) = Stage::set() else { return };
     compare(&stage, "groups", &groups::plays());
 }
 
-// rows: CTL-17, CTL-23
 #[test]
 fn the_configuration_is_edited_as_the_original_does() {
     let Some(stage) = Stage::set() else { return };
     compare(&stage, "editing", &plays::editing());
 }
 
-// rows: CTL-07, CTL-22, CTL-23
 #[test]
 fn queries_give_the_rows_that_the_original_gives() {
     let Some(mut stage) = Stage::set() else { return };
@@ -176,7 +170,6 @@ fn queries_give_the_rows_that_the_original_gives() {
     query::watching(&stage, OURS);
 }
 
-// rows: CTL-03
 #[test]
 fn a_list_is_repeated_until_ctrl_c() {
     let Some(stage) = Stage::set() else { return };
@@ -196,7 +189,6 @@ fn a_list_is_repeated_until_ctrl_c() {
     assert_eq!(wrong["code"], 2, "{wrong}");
 }
 
-// rows: ENV-04, CTL-01
 #[test]
 fn members_are_called_with_certificates_and_password() {
     let Some(stage) = Stage::set() else { return };
@@ -231,7 +223,7 @@ fn members_are_called_with_certificates_and_password() {
     assert_eq!(ask(port, "127.0.0.1", "pause batman", &[&[ca, certificate, key], &user[..]].concat()), paused);
     assert!(requests.recv().unwrap().contains("authorization: basic dtpw"), "the header, in lower case");
 
-    // The names: with a client certificate --insecure leaves only them out, without one it leaves out all.
+    // With a client certificate, --insecure skips only the host name check. Without one, it skips all checks.
     assert_eq!(ask(port, "127.0.0.2", "pause batman", &[ca, certificate, key]), refused, "another name");
     assert_eq!(ask(port, "127.0.0.2", "-k pause batman", &[ca, certificate, key]), paused);
     let distrust = ("PATRONI_CTL_CACERT", "DIR/foreign.crt");
@@ -243,7 +235,6 @@ fn members_are_called_with_certificates_and_password() {
     assert_eq!(ask(port, "127.0.0.2", "pause batman", &[("PATRONI_CTL_INSECURE", "on")]), paused);
 }
 
-// rows: CTL-25
 #[test]
 fn an_etcd_without_its_quorum_is_not_believed() {
     let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
@@ -264,7 +255,7 @@ fn an_etcd_without_its_quorum_is_not_believed() {
         command.env("PATRONI_ETCD3_HOST", format!("127.0.0.1:{}", ports[0])).env("PATRONI_RETRY_TIMEOUT", "3");
         command.env("HOME", dir.path()).args(["list", "batman"]).output().unwrap()
     };
-    // They may elect a leader meanwhile.
+    // The servers may be electing a leader.
     let before = (0..20).map(|_| list()).find(|output| output.status.success()).unwrap();
     two.kill().unwrap();
     two.wait().unwrap();
@@ -279,7 +270,7 @@ fn an_etcd_without_its_quorum_is_not_believed() {
 }
 
 #[test]
-fn a_doctor_that_cannot_begin_says_unknown_where_monitoring_reads() {
+fn a_doctor_that_cannot_start_reports_unknown() {
     let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
     let file = dir.path().join("patroni.yml");
     std::fs::write(&file, "etcd3: [nonsense\n").unwrap();
@@ -297,9 +288,8 @@ fn a_doctor_that_cannot_begin_says_unknown_where_monitoring_reads() {
     assert!(report["checks"][0]["text"].as_str().is_some_and(|reason| text.contains(reason)), "{text}");
 }
 
-// rows: CTL-01, CTL-23
 #[test]
-fn help_is_whole_and_shells_complete() {
+fn help_and_shell_completion_are_complete() {
     let run = |arguments: &[&str]| {
         let output = Command::new(OURS).args(arguments).output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), output.stderr)
@@ -311,7 +301,7 @@ fn help_is_whole_and_shells_complete() {
         .skip_while(|l| *l != "Commands:")
         .skip(1)
         .take_while(|l| l.starts_with("  "))
-        // The rest of a long line stands further to the right.
+        // Continuation lines are indented further.
         .filter(|l| !l.starts_with("   "))
         .filter_map(|l| l.split_whitespace().next())
         .collect();
@@ -328,7 +318,7 @@ fn help_is_whole_and_shells_complete() {
         let (code, text, _) = run(&[command, "--help"]);
         assert_eq!(code, Some(0), "{command}");
         assert!(scripts.iter().all(|s| s.contains(command)), "{command}");
-        // Every argument and option says what it is, in its line or in the next.
+        // Every argument and option has a description, on the same line or the next.
         let lines: Vec<&str> = text.lines().collect();
         for (index, line) in lines.iter().enumerate().filter(|(_, l)| l.starts_with("  ")) {
             let names = line.trim_start().starts_with(['-', '<', '[']) && !line.contains("Possible");
@@ -344,7 +334,6 @@ fn help_is_whole_and_shells_complete() {
     assert!(bash.is_ok_and(|s| s.success()), "the script is one of bash");
 }
 
-// rows: CTL-03, CTL-17
 #[test]
 fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
     let Some(stage) = Stage::set() else { return };
@@ -355,12 +344,12 @@ fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
     assert_eq!(code, Some(0), "{shown}");
     assert!(shown.contains("\x1b[31m-ttl: 30\x1b[0m") && shown.contains("\x1b[32m+ttl: 20\x1b[0m"), "{shown}");
     assert!(shown.contains("Configuration changed"), "{shown}");
-    // less leaves at once, as everything fits the screen, and lets the colours through.
+    // less exits immediately because the output fits the screen, and it passes the colours through.
     let mut session = Session::start(&stage, OURS, &change);
     session.until("Apply these changes? [y/N]: ", 1).types("n\r");
     let (code, shown) = session.end();
     assert!(code == Some(0) && shown.contains("\x1b[32m+ttl: 20"), "{shown}");
-    // One that does not know these options shows nothing.
+    // A pager that rejects these options shows nothing.
     let strict = stage.dir.path().join("less");
     std::fs::write(&strict, "#!/bin/sh\n[ -z \"$1\" ] || { echo \"invalid option -- 'X'\"; exit 1; }\ncat\n").unwrap();
     std::fs::set_permissions(&strict, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -371,7 +360,7 @@ fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
     let (code, shown) = Session::start(&stage, OURS, &change.env("PATH", "/nonexistent")).end();
     assert!(code == Some(1) && shown.contains("Error: No pager could be found."), "{shown}");
 
-    // A question ends with Ctrl-C, and so does watching, which clears the screen before each table.
+    // Ctrl-C ends a prompt. It also ends watch mode, which clears the screen before each table.
     let mut session = Session::start(&stage, OURS, &play("remove batman"));
     session.until("to remove: ", 1).types("\x03");
     let (code, shown) = session.end();
@@ -387,7 +376,6 @@ fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
     assert!(shown.starts_with("+ Cluster: batman"), "{shown:?}");
 }
 
-// rows: CTL-07
 #[test]
 fn a_password_is_not_shown() {
     let Some(stage) = Stage::set() else { return };

@@ -5,6 +5,10 @@
 #[path = "postgres_sql/node.rs"]
 #[allow(dead_code)]
 mod node;
+#[path = "postgres_edge/standbys.rs"]
+mod standbys;
+#[path = "postgres_edge/starts.rs"]
+mod starts;
 #[path = "common/settings.rs"]
 mod test_settings;
 #[path = "postgres_edge/timelines.rs"]
@@ -30,7 +34,7 @@ use tokio::sync::watch;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A member with its own directory; whatever runs there ends with it.
+/// A member with its own directory. Dropping it kills all processes in that directory.
 struct Member {
     dir: tempfile::TempDir,
     settings: Settings,
@@ -91,7 +95,7 @@ impl Member {
         tokio::time::timeout(TIMEOUT, self.server.exited(postmaster)).await.unwrap();
     }
 
-    /// Runs a statement on a session of its own.
+    /// Runs a statement in a separate session.
     async fn sql(&self, text: &str) -> String {
         let session = self.session().await;
         let rows = session.query_within(text, TIMEOUT).await.unwrap();
@@ -152,13 +156,12 @@ fn server_processes(data: &Path) -> Vec<i32> {
     sys::server_processes(data, "postgres", None).iter().map(|p| p.pid).collect()
 }
 
-/// A parameter as the running server has it.
+/// The value of a parameter on the running server.
 async fn show(server: &Server, name: &str) -> Result<String, SqlError> {
     let rows = server.connection.query(&format!("SELECT pg_catalog.current_setting('{name}')")).await?;
     Ok(rows.first().and_then(|row| row.text(0)).unwrap_or_default().to_owned())
 }
 
-// rows: PG-02, PG-03
 #[test]
 fn a_server_lives_and_is_adopted() {
     as_postgres("a_server_lives_and_is_adopted", async {
@@ -200,7 +203,6 @@ fn a_server_lives_and_is_adopted() {
     });
 }
 
-// rows: HA-30
 #[test]
 fn with_archiving_wal_ends_before_the_switch_to_the_shutdown_checkpoint() {
     as_postgres("with_archiving_wal_ends_before_the_switch_to_the_shutdown_checkpoint", async {
@@ -220,11 +222,13 @@ fn with_archiving_wal_ends_before_the_switch_to_the_shutdown_checkpoint() {
     });
 }
 
-// rows: PG-20, PG-22, PG-25
 #[test]
 fn changed_settings_reach_the_server() {
     as_postgres("changed_settings_reach_the_server", async {
-        let (mut member, postmaster) = primary(|_| {}).await;
+        // The server chooses these sizes, if its version has the parameters.
+        let automatic = [("wal_buffers", "-1"), ("transaction_buffers", "0"), ("io_max_concurrency", "-1")];
+        let automatic = automatic.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let (mut member, postmaster) = primary(|s| s.postgresql.parameters.extend(automatic)).await;
         assert_eq!(member.server.rewrite_config().await, Ok(false));
         assert!(member.server.pending_restart().await.unwrap().is_empty());
         member.reconfigure(|s| {
@@ -251,7 +255,7 @@ fn changed_settings_reach_the_server() {
         assert_eq!(value("max_connections"), Some(("100", "120")));
         assert_eq!(member.server.rewrite_config().await, Ok(false));
 
-        // Somebody else's change is seen too.
+        // A change made outside the agent is detected too.
         member.sql("ALTER SYSTEM SET max_files_per_process = 900").await;
         member.server.reload().await.unwrap();
         let pending = async || member.server.pending_restart().await.unwrap_or_default();
@@ -263,7 +267,6 @@ fn changed_settings_reach_the_server() {
     });
 }
 
-// rows: PG-20, PG-26
 #[test]
 fn impossible_settings_do_not_keep_a_server_from_starting() {
     as_postgres("impossible_settings_do_not_keep_a_server_from_starting", async {
@@ -277,6 +280,9 @@ fn impossible_settings_do_not_keep_a_server_from_starting() {
                 ("wal_buffers", "-1"),
                 ("no_such_parameter", "1"),
                 ("log_min_messages", "Debug"),
+                // Valid, although neither `--describe-config` nor pg_settings has it.
+                ("default_with_oids", "off"),
+                ("block_size", "8192"),
             ] {
                 s.postgresql.parameters.insert(name.to_owned(), value.to_owned());
             }
@@ -292,7 +298,10 @@ fn impossible_settings_do_not_keep_a_server_from_starting() {
             assert_eq!(show(&member.server, name).await.unwrap(), value, "{name}");
         }
         assert!(member.server.pending_restart().await.unwrap().is_empty());
-        // A value of the command line that is brought within bounds is no other value than that which runs.
+        assert_eq!(member.server.rewrite_config().await, Ok(false));
+        let written = std::fs::read_to_string(member.data().join("postgresql.conf")).unwrap();
+        assert!(written.contains("default_with_oids") && !written.contains("block_size"), "{written}");
+        // A command-line value that is clamped to the running value is not a change.
         member.reconfigure(|s| {
             s.postgresql.parameters.insert("max_worker_processes".to_owned(), "99999999".to_owned());
         });
@@ -302,7 +311,6 @@ fn impossible_settings_do_not_keep_a_server_from_starting() {
     });
 }
 
-// rows: PG-08, PG-23, PG-24
 #[test]
 fn a_standby_follows_and_is_promoted() {
     as_postgres("a_standby_follows_and_is_promoted", async {
@@ -319,12 +327,12 @@ fn a_standby_follows_and_is_promoted() {
         eventually("streaming", streaming, |s| *s).await;
         assert!(second.server.look().await.recovery_files);
 
-        // Limits of the primary hold, and say that a restart is wanted.
+        // The primary's limits stay in effect and are reported as a pending restart.
         assert_eq!(show(&second.server, "max_connections").await.unwrap(), "150");
         let pending = second.server.pending_restart().await.unwrap();
         assert_eq!(pending.get("max_connections").map(|v| v.new_value.as_str()), Some("100"));
 
-        // Nothing to do; then another slot, which a reload brings.
+        // First nothing changes; then a new slot name needs a reload.
         assert_eq!(second.server.check_recovery(Some(&upstream)).await, Ok((false, false)));
         first.sql("SELECT pg_catalog.pg_create_physical_replication_slot('node2')").await;
         let slotted = Upstream { slot: Some("node2".to_owned()), ..upstream.clone() };
@@ -349,7 +357,7 @@ fn a_standby_follows_and_is_promoted() {
         again.status().await.unwrap();
         assert_eq!(again.check_recovery(Some(&slotted)).await, Ok((false, false)), "by the server's own word");
 
-        // As pgBackRest leaves it. PostgreSQL does not go by it beside the other one, and does not remove it.
+        // pgBackRest leaves this file. With `standby.signal` present, PostgreSQL ignores it and does not remove it.
         let left = second.data().join("recovery.signal");
         std::fs::write(&left, "").unwrap();
         second.server.promote(None).await.unwrap();
@@ -363,7 +371,7 @@ fn a_standby_follows_and_is_promoted() {
         let history = second.server.history(Timeline(2)).await.unwrap();
         assert_eq!(history.lines.len(), 1);
         assert_eq!(history.lines[0].new_leader.as_deref(), Some("node2"));
-        // A restart "as it was" leaves it a primary now.
+        // A restart in the previous role now keeps it a primary.
         second.stop(postmaster, StopMode::Fast).await;
         second.start(&StartAs::Primary).await;
         assert!(!second.server.status().await.unwrap().in_recovery);
@@ -378,16 +386,16 @@ fn backends_of_a_killed_postmaster_are_killed_too() {
         let session = member.session().await;
         let backend: i32 = session.query("SELECT pg_catalog.pg_backend_pid()").await.unwrap()[0].parse(0).unwrap();
         assert!(!member.server.no_clients(postmaster).await);
-        // A backend that is stopped does not notice that its postmaster is gone.
+        // A frozen backend does not notice that its postmaster has died.
         kill_process(Pid::from_raw(backend).unwrap(), Signal::STOP).unwrap();
         kill_process(Pid::from_raw(postmaster.pid).unwrap(), Signal::KILL).unwrap();
         tokio::time::timeout(TIMEOUT, member.server.exited(postmaster)).await.unwrap();
-        // It could go on to commit: the server has not ended before.
+        // It could still commit, so the server counts as stopped only after the backend has exited.
         assert!(server_processes(&member.data()).is_empty());
         assert_eq!(member.server.look().await.postmaster, None);
         drop(session);
 
-        // It starts again over the pid file that was left, and kill_all takes a living one as well.
+        // The server starts despite the stale PID file, and `kill_all` also kills a live postmaster.
         let postmaster = member.start(&StartAs::Primary).await;
         member.server.kill_all(postmaster, TIMEOUT).await.unwrap();
         assert!(server_processes(&member.data()).is_empty());

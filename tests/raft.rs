@@ -1,7 +1,7 @@
-//! The embedded store: its file on disks that fail, and whole stores on a virtual clock with a network that fails.
+//! The embedded store: its file on faulty disks, and complete stores on a virtual clock with a faulty network.
 //!
-//! `PATRONI_RAFT_SEED=n` runs one seed of the simulations, `PATRONI_RAFT_LIVES=n` sets how many lives are simulated;
-//! `PATRONI_RAFT_LOG=1` prints what the nodes log, `PATRONI_RAFT_LOG=openraft` what openraft does.
+//! `PATRONI_RAFT_SEED=n` runs one seed, and `PATRONI_RAFT_LIVES=n` sets the number of simulated runs.
+//! `PATRONI_RAFT_LOG=1` prints the nodes' log, and `PATRONI_RAFT_LOG=openraft` prints openraft's.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
-//! Whole clusters of real agents on a virtual clock: see `simulation/life.rs`.
+//! Clusters of real agents on a virtual clock: see `simulation/life.rs`.
 //!
-//! `PATRONI_SIM_SEED=n` replays one seed (with `PATRONI_SIM_LOG=1` the whole event log is printed), `PATRONI_SIM_HOURS=n`
-//! sets how many cluster-hours are simulated in all, `PATRONI_SIM_FROM=n` the seed to begin with.
+//! `PATRONI_SIM_SEED=n` replays one seed, and `PATRONI_SIM_LOG=1` prints its event log. `PATRONI_SIM_HOURS=n` sets the
+//! total number of cluster-hours, and `PATRONI_SIM_FROM=n` the first seed.
 
 #![allow(clippy::unwrap_used)]
 
@@ -58,11 +58,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Length of one cluster's life.
+/// The duration of one run.
 const LIFE: Duration = Duration::from_secs(2 * 3600);
-const DEFAULT_HOURS: u64 = 210;
+const DEFAULT_HOURS: u64 = 240;
 
-/// A store for one cluster.
+/// A DCS for one cluster.
 fn memory_store(clock: &Clock) -> StoreClients {
     let store = MemoryStore::new(clock.clone());
     let keys = Keys::new("service", "sim");
@@ -93,7 +93,7 @@ fn options(seed: u64, length: Duration) -> Options {
     }
 }
 
-/// Sums over all lives.
+/// Sums over all runs.
 #[derive(Debug, Default)]
 struct Totals {
     commits: u64,
@@ -119,7 +119,7 @@ impl Totals {
     }
 }
 
-/// Runs a cluster in a thread of its own: a runtime and an actix system belong to one.
+/// Runs a cluster on its own thread, because a runtime and an actix system are bound to one.
 fn life(options: Options) -> Outcome {
     std::thread::spawn(move || run(options, memory_store)).join().unwrap()
 }
@@ -135,26 +135,24 @@ fn report(seed: u64, outcome: &Outcome) -> String {
     )
 }
 
-// rows: SYNC-03, SYNC-09, SYNC-14, SYNC-21
 #[test]
-fn clusters_survive_what_befalls_them() {
+fn clusters_survive_random_faults() {
     survive(2, options);
 }
 
-/// Guards outlive their agents; every fourth cluster is in fail-safe mode, the others are synchronous at times or never.
+/// Guards outlive their agents. Every fourth cluster uses failsafe mode, and some of the others use synchronous modes.
 fn guarded(seed: u64, length: Duration) -> Options {
     let options = if seed.is_multiple_of(4) { failsafe(seed, length) } else { options(seed, length) };
     Options { guard: GuardLife::There, ..options }
 }
 
-// rows: QUIRK-18
 #[test]
 fn clusters_with_guards_never_have_two_servers_that_accept_writes() {
     let totals = survive(6, guarded);
     assert!(totals.guarded > 0, "no guard had anything to do");
 }
 
-/// An hour of these has ten times the cycles of the others.
+/// These clusters run ten times as many cycles per hour as the others.
 #[test]
 fn clusters_with_short_leases_keep_the_same_promises() {
     let totals = survive(30, |seed, length| Options { short_leases: true, ..guarded(seed, length) });
@@ -171,13 +169,11 @@ fn failsafe(seed: u64, length: Duration) -> Options {
     Options { failsafe: true, synchronous: false, ..options(seed, length) }
 }
 
-// rows: FSM-03, FSM-07, FSM-08, FSM-12
 #[test]
 fn clusters_in_failsafe_mode_survive_outages_of_the_store() {
     survive(6, failsafe);
 }
 
-// rows: STBY-01, STBY-04, STBY-07, STBY-08, STBY-11, HA-24, BOOT-19
 #[test]
 fn standby_clusters_have_no_primary_and_turn_into_primary_clusters_and_back() {
     let totals = survive(6, turning);
@@ -190,7 +186,7 @@ fn turning(seed: u64, length: Duration) -> Options {
     Options { standby, ..options(seed, length) }
 }
 
-/// Lives through all hours divided by `divisor`.
+/// Simulates the configured hours divided by `divisor`.
 fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     if let Some(seed) = number("PATRONI_SIM_SEED") {
         let (mut totals, outcome) = (Totals::default(), life(options(seed, LIFE)));
@@ -232,7 +228,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
 }
 
 #[test]
-fn a_seed_tells_the_same_story_twice() {
+fn a_seed_is_reproducible() {
     let hour = Duration::from_secs(3600);
     let (first, again, other) = (life(options(7, hour)), life(options(7, hour)), life(options(8, hour)));
     assert!(first.fingerprint.1 > 100, "hardly anything happened: {}", first.last_lines);
@@ -278,7 +274,7 @@ fn story_a_restored_sync_standby_does_not_lead_without_commits_that_another_memb
     play(Story::RestoredStandby);
 }
 
-/// Runs lives that are broken on purpose until the checker has said what it should.
+/// Runs deliberately broken clusters until the checker reports `text`.
 fn caught(text: &str, broken: impl Fn(u64) -> Options) {
     let mut seen = Vec::new();
     for seed in 0..100 {
@@ -319,9 +315,8 @@ fn the_checker_sees_a_round_that_breaks_an_invariant() {
     caught("INV-2", |seed| Options { decide: |view| check(hasty, view), ..options(seed, Duration::from_secs(1800)) });
 }
 
-// rows: FSM-03
 #[test]
-fn the_checker_sees_a_primary_that_goes_on_without_the_word_of_all() {
+fn the_checker_sees_a_primary_that_continues_without_the_consent_of_all() {
     caught("without a lease for too long", |seed| Options {
         decide: obstinate,
         fence: false,
@@ -329,19 +324,16 @@ fn the_checker_sees_a_primary_that_goes_on_without_the_word_of_all() {
     });
 }
 
-// rows: FSM-07, FSM-08
 #[test]
 fn the_checker_sees_a_standby_that_breaks_its_promise() {
     caught("was left in the lead", |seed| Options { forgets: true, ..failsafe(seed, Duration::from_secs(3600)) });
 }
 
-// rows: FSM-08
 #[test]
 fn the_checker_sees_a_new_process_that_breaks_the_promise_of_an_earlier_one() {
     caught("was left in the lead", |seed| Options { decide: newborn, ..failsafe(seed, Duration::from_secs(7200)) });
 }
 
-// rows: HA-13, FSM-03
 #[test]
 fn the_checker_sees_a_primary_that_steps_down_without_need() {
     let text = "stepped down although all members were reached";
@@ -388,7 +380,6 @@ fn the_checker_sees_a_new_primary_that_does_not_wait() {
     caught(LOST, |seed| Options { decide: unprepared, ..in_story(Story::IsolatedSuccessor, seed) });
 }
 
-// rows: RACE-03
 #[test]
 fn the_checker_sees_a_primary_that_takes_the_key_back_from_a_newer_timeline() {
     let returns =

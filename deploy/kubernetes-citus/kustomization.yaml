@@ -3,9 +3,9 @@
 #   kubectl exec demo-0-0 -- patronictl list
 # The manifests are those of ../kubernetes, once for each group.
 #
-# Another name of the cluster: replace "demo" here, in all folders below, and in ../kubernetes.
-# One more worker: copy worker-2 and change the number of its group in it; name the folder here, and add the patches for its services.
-# Another database: PATRONI_CITUS_DATABASE in the folders of all groups, before the cluster is made.
+# To rename the cluster, replace "demo" here, in all subdirectories, and in ../kubernetes.
+# To add a worker, copy worker-2, change its group number, list the directory here, and add the patches for its services.
+# To use another database, set PATRONI_CITUS_DATABASE for all groups before the cluster is created.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: default
@@ -15,7 +15,7 @@ resources:
 - worker-2
 - services.yaml
 images:
-# The image of compose/citus.Dockerfile, where your cluster can pull it.
+# The image of compose/citus.Dockerfile, in a registry that your cluster can pull from.
 - name: patroni
   newName: patroni-citus
   newTag: latest

@@ -1,5 +1,5 @@
-# Clients use demo-0, the primary of the coordinator. demo-workers leads to the primary of any worker, which takes queries on
-# distributed tables as well.
+# Clients use demo-0, the coordinator's primary. demo-workers routes to the primary of any worker, which also accepts
+# queries on distributed tables.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,5 +1,5 @@
 # kubectl apply -k deploy/kubernetes
-# Another name of the cluster: replace "demo" in all files. Another namespace: set it here.
+# To rename the cluster, replace "demo" in all files. Set the namespace here.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: default
@@ -9,7 +9,7 @@ resources:
 - statefulset.yaml
 - secret.yaml
 images:
-# The image of this repository's Dockerfile, where your cluster can pull it.
+# The image of this repository's Dockerfile, in a registry that your cluster can pull from.
 - name: patroni
   newName: patroni
   newTag: latest

@@ -1,4 +1,4 @@
-# What a member does with the API, and no more. `patronictl remove` needs "deletecollection" on endpoints besides.
+# The minimum permissions of a member. `patronictl remove` also needs "deletecollection" on endpoints.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -15,7 +15,7 @@ rules:
 - apiGroups: [""]
   resources: [endpoints]
   verbs: [get, list, watch, create, patch]
-# On OpenShift, which guards the addresses in Endpoints. Elsewhere it does nothing.
+# Needed on OpenShift, which restricts the addresses in Endpoints. It has no effect elsewhere.
 - apiGroups: [""]
   resources: [endpoints/restricted]
   verbs: [create]

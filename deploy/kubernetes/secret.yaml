@@ -1,4 +1,4 @@
-# Put your own passwords here, or better: leave this file out of kustomization.yaml and make the secret otherwise.
+# Replace these passwords, or preferably remove this file from kustomization.yaml and create the secret separately.
 apiVersion: v1
 kind: Secret
 metadata:

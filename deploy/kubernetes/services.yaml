@@ -11,7 +11,7 @@ spec:
     port: 5432
     targetPort: 5432
 ---
-# demo-replicas: reads that may be a moment behind. A replica that is not ready gets no connections.
+# demo-replicas: for reads that may lag slightly. A replica that is not ready gets no connections.
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,7 +24,7 @@ spec:
     port: 5432
     targetPort: 5432
 ---
-# demo-members: names of the pods (demo-0.demo-members), also of those that are not ready.
+# demo-members: DNS names of the pods (demo-0.demo-members), including those that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,7 +67,7 @@ metadata:
 spec:
   clusterIP: None
 ---
-# A drain of nodes takes one member at a time.
+# Draining nodes evicts one member at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -4,10 +4,10 @@ metadata:
   name: demo
   labels: {application: patroni, cluster-name: demo}
 spec:
-  # Two are enough for a failover, three for one while another is away.
+  # Two members allow a failover. Three allow one while another member is down.
   replicas: 3
   serviceName: demo-members
-  # Members come up side by side; they agree on a leader themselves.
+  # Members start in parallel and elect a leader.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {application: patroni, cluster-name: demo}
@@ -16,18 +16,18 @@ spec:
       labels: {application: patroni, cluster-name: demo}
     spec:
       serviceAccountName: demo
-      # Enough for a fast shutdown with its checkpoint, and for the next member to take over. The agent does both when the pod is
-      # told to end. What is left after this time is killed.
+      # Enough for a fast shutdown with its checkpoint and for another member to take over. The agent does both when
+      # the pod is terminated. Processes that remain after this time are killed.
       terminationGracePeriodSeconds: 120
       securityContext:
-        # A new volume belongs to this group; the user is "postgres", by the image. Only the first mount may change permissions:
-        # PostgreSQL does not start when others may read its data.
+        # A new volume belongs to this group; the image sets the user "postgres". Only the first mount may change
+        # permissions, because PostgreSQL does not start if other users can read its data.
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
-          # One member a node. Where there are fewer nodes than members: preferredDuringSchedulingIgnoredDuringExecution.
+          # One member per node. With fewer nodes than members, use preferredDuringSchedulingIgnoredDuringExecution.
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
@@ -62,14 +62,14 @@ spec:
         - {name: PATRONI_REWIND_USERNAME, value: rewinder}
         - name: PATRONI_REWIND_PASSWORD
           valueFrom: {secretKeyRef: {name: demo, key: rewind-password}}
-        # The agent is alive as long as its cycles run. Long work (a base backup) does not stop them.
+        # The agent is live as long as its HA cycles run. Long operations such as a base backup do not block them.
         livenessProbe:
           httpGet: {path: /liveness, port: patroni}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6
-        # A rolling update goes on when a member leads or streams.
+        # A rolling update continues when the member is the leader or is streaming.
         readinessProbe:
           httpGet: {path: /readiness, port: patroni}
           periodSeconds: 5
@@ -94,8 +94,8 @@ spec:
       # storageClassName: fast
       resources: {requests: {storage: 10Gi}}
 ---
-# What is no password and no address. `bootstrap` counts for a new cluster only; later: patronictl edit-config.
-# The label cluster-name is missing on purpose: this is none of the objects that hold the cluster.
+# All settings except passwords and addresses. `bootstrap` applies only to a new cluster; use patronictl edit-config later.
+# The label cluster-name is omitted on purpose, because this object does not hold cluster state.
 apiVersion: v1
 kind: ConfigMap
 metadata:

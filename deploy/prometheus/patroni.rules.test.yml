@@ -18,7 +18,7 @@ tests:
           - exp_labels: {severity: critical, scope: a}
             exp_annotations:
               summary: "Cluster a has no leader"
-              description: No member accepts writes. `patronictl list` and the members' logs say who could take over and why nobody does.
+              description: No member accepts writes. `patronictl list` and the members' logs show which members could take over and why none has.
   - interval: 30s
     input_series:
       - {series: 'patroni_primary{scope="a",name="one"}', values: '1x10'}
@@ -47,7 +47,7 @@ tests:
           - exp_labels: {severity: warning, scope: a, name: two}
             exp_annotations:
               summary: "two (a) is 476.8MiB behind"
-              description: Beyond `maximum_lag_on_failover` it does not take over.
+              description: A replica that lags more than `maximum_lag_on_failover` cannot take over.
   - interval: 30s
     input_series:
       - {series: 'patroni_leader_lease_seconds{scope="a",name="one"}', values: '20 12 8 4 1 0'}
@@ -67,8 +67,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, scope: a, name: one}
             exp_annotations:
-              summary: "The leader lock of one (a) ends in 1 s"
-              description: It is not renewed in time; PostgreSQL is stopped before it ends.
+              summary: "The leader lock of one (a) expires in 1 s"
+              description: The lock is not being renewed in time. PostgreSQL will be stopped before it expires.
       - eval_time: 12m
         alertname: PatroniDcsErrors
         exp_alerts:
@@ -90,11 +90,34 @@ tests:
           - exp_labels: {severity: info, scope: b}
             exp_annotations:
               summary: "Cluster b has a new timeline"
-              description: A member was promoted in the last 15 minutes. `patronictl history` shows when and whom.
+              description: A member was promoted in the last 15 minutes. `patronictl history` shows which one and when.
       - eval_time: 7m
         alertname: PatroniAgentDown
         exp_alerts:
           - exp_labels: {severity: warning, job: patroni, instance: one}
             exp_annotations:
-              summary: "The agent at one does not answer"
-              description: It has no part in the cluster while it is down, and none of the other alerts knows of its PostgreSQL.
+              summary: "The agent at one does not respond"
+              description: The member does not take part in the cluster, and no other alert covers its PostgreSQL.
+  - interval: 1m
+    input_series:
+      - {series: 'patroni_raft_voters_down{scope="three",name="one"}', values: '1x20'}
+      - {series: 'patroni_raft_failure_tolerance{scope="three",name="one"}', values: '0x20'}
+      - {series: 'patroni_raft_voters_down{scope="five",name="one"}', values: '1x10 0x10'}
+      - {series: 'patroni_raft_failure_tolerance{scope="five",name="one"}', values: '1x10 2x10'}
+      - {series: 'patroni_raft_voters_down{scope="etcd",name="one"}', values: '0x20'}
+      - {series: 'patroni_raft_failure_tolerance{scope="etcd",name="one"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: PatroniRaftVoterDown
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: three}
+            exp_annotations:
+              summary: "Voters of the embedded store of three are down: 1"
+              description: Find them with `patronictl raft`. Start them, or remove those that are permanently lost.
+      - eval_time: 16m
+        alertname: PatroniRaftNoFailureTolerance
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: three}
+            exp_annotations:
+              summary: "The embedded store of three cannot lose another voter"
+              description: If one more fails, no failover is possible. `patronictl raft` shows which voters are down.

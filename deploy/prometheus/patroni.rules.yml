@@ -1,5 +1,5 @@
-# Alerts for clusters of Patroni, by the metrics of GET /metrics of all members. The comparisons are made within a `scope`:
-# give clusters of the same name different scopes, or different Prometheus servers.
+# Alerts for Patroni clusters, based on GET /metrics of all members. Members are compared within a `scope`, so
+# separate clusters need different scopes or different Prometheus servers.
 groups:
   - name: patroni-cluster
     rules:
@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Cluster {{ $labels.scope }} has no leader"
-          description: No member accepts writes. `patronictl list` and the members' logs say who could take over and why nobody does.
+          description: No member accepts writes. `patronictl list` and the members' logs show which members could take over and why none has.
       - alert: PatroniTwoPrimaries
         expr: sum by (scope) (patroni_primary) > 1
         for: 30s
@@ -22,7 +22,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Nobody holds the leader lock of {{ $labels.scope }}"
+          summary: "No member holds the leader lock of {{ $labels.scope }}"
           description: Members see no leader in the DCS, or have not read it for longer than `ttl`.
       - alert: PatroniFailover
         # It is 0 while PostgreSQL is down, or has no data yet.
@@ -30,21 +30,21 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "Cluster {{ $labels.scope }} has a new timeline"
-          description: A member was promoted in the last 15 minutes. `patronictl history` shows when and whom.
+          description: A member was promoted in the last 15 minutes. `patronictl history` shows which one and when.
       - alert: PatroniPaused
         expr: max by (scope) (patroni_is_paused) == 1
         for: 6h
         labels: {severity: info}
         annotations:
           summary: "Cluster {{ $labels.scope }} is in maintenance mode"
-          description: Nobody takes over while it is. End it with `patronictl resume`.
+          description: Automatic failover is disabled. Enable it again with `patronictl resume`.
       - alert: PatroniFailsafe
         expr: max by (scope) (patroni_failsafe_mode_is_active) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.scope }} runs without its DCS"
-          description: The primary stays in the lead because all members agree. It steps down when one of them is lost as well.
+          description: Failsafe mode keeps the primary running. It steps down if any member becomes unreachable.
   - name: patroni-member
     rules:
       - alert: PatroniAgentDown
@@ -52,14 +52,14 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The agent at {{ $labels.instance }} does not answer"
-          description: It has no part in the cluster while it is down, and none of the other alerts knows of its PostgreSQL.
+          summary: "The agent at {{ $labels.instance }} does not respond"
+          description: The member does not take part in the cluster, and no other alert covers its PostgreSQL.
       - alert: PatroniPostgresDown
         expr: patroni_postgres_running == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) does not run"
+          summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) is not running"
           description: See `patroni_postgres_state` and the member's log.
       - alert: PatroniDcsSilent
         expr: time() - patroni_dcs_last_seen > 60
@@ -77,14 +77,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanize1024 }}B behind"
-          description: Beyond `maximum_lag_on_failover` it does not take over.
+          description: A replica that lags more than `maximum_lag_on_failover` cannot take over.
       - alert: PatroniReplicaNotStreaming
         expr: patroni_postgres_streaming == 0 and on (scope, name) patroni_replica == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) does not stream from another server"
-          description: Its PostgreSQL's log says why the WAL receiver does not connect.
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) is not streaming"
+          description: The PostgreSQL log shows why the WAL receiver does not connect.
       - alert: PatroniReplicaDiverged
         expr: patroni_replication_diverged == 1
         for: 5m
@@ -114,15 +114,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replay of {{ $labels.name }} ({{ $labels.scope }}) is paused"
-          description: It cannot take over. Go on with `SELECT pg_wal_replay_resume()`.
+          description: It cannot take over. Resume replay with `SELECT pg_wal_replay_resume()`.
       - alert: PatroniPendingRestart
         expr: patroni_pending_restart == 1
         for: 24h
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) waits for a restart"
-          description: Settings are not in force yet. `patronictl restart --pending` applies them.
-  # Members that run the agent in Python have no such metrics, and raise none of these.
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) has a pending restart"
+          description: Changed settings are not in effect yet. `patronictl restart --pending` applies them.
+  # Python Patroni members lack these metrics and raise none of these alerts.
   - name: patroni-agent
     rules:
       - alert: PatroniLeaseRunsOut
@@ -130,35 +130,35 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "The leader lock of {{ $labels.name }} ({{ $labels.scope }}) ends in {{ $value }} s"
-          description: It is not renewed in time; PostgreSQL is stopped before it ends.
+          summary: "The leader lock of {{ $labels.name }} ({{ $labels.scope }}) expires in {{ $value }} s"
+          description: The lock is not being renewed in time. PostgreSQL will be stopped before it expires.
       - alert: PatroniLoopStuck
         expr: patroni_ha_cycle_age_seconds > 60
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The HA loop of {{ $labels.name }} ({{ $labels.scope }}) has begun no cycle for {{ $value }} s"
-          description: The process ends itself after some minutes; its log says what it waits for.
+          summary: "The HA loop of {{ $labels.name }} ({{ $labels.scope }}) has not started a cycle for {{ $value }} s"
+          description: The agent exits after a few minutes. Its log shows what it is waiting for.
       - alert: PatroniCyclesGivenUp
         expr: increase(patroni_cycles_given_up_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) gave up HA cycles"
-          description: Its PostgreSQL gave no news, or there is a bug. The log says which.
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) abandoned HA cycles"
+          description: PostgreSQL did not report its status in time, or there is a bug. The log shows which.
       - alert: PatroniSlowCycles
         expr: histogram_quantile(0.9, sum by (scope, name, le) (rate(patroni_cycle_duration_seconds_bucket[10m]))) > 5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "HA cycles of {{ $labels.name }} ({{ $labels.scope }}) take long"
-          description: A tenth takes more than 5 s. See the durations of DCS requests, and the load of the machine.
+          summary: "HA cycles of {{ $labels.name }} ({{ $labels.scope }}) are slow"
+          description: More than 10% of the cycles take over 5 s. Check the DCS request durations and the machine's load.
       - alert: PatroniSlowDcs
         expr: histogram_quantile(0.9, sum by (scope, name, le) (rate(patroni_dcs_request_duration_seconds_bucket[10m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The DCS answers {{ $labels.name }} ({{ $labels.scope }}) slowly"
-          description: A tenth of the requests takes more than 1 s; above `retry_timeout` the leader steps down.
+          summary: "DCS requests of {{ $labels.name }} ({{ $labels.scope }}) are slow"
+          description: More than 10% of the requests take over 1 s. The leader steps down if they exceed `retry_timeout`.
       - alert: PatroniDcsErrors
         expr: >-
           sum by (scope, name) (rate(patroni_dcs_requests_total{result=~"unreachable|unknown|refused|abandoned"}[5m]))
@@ -168,6 +168,20 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the DCS requests of {{ $labels.name }} ({{ $labels.scope }}) fail"
           description: See the log for their errors.
+      - alert: PatroniRaftVoterDown
+        expr: max by (scope) (patroni_raft_voters_down) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Voters of the embedded store of {{ $labels.scope }} are down: {{ $value }}"
+          description: Find them with `patronictl raft`. Start them, or remove those that are permanently lost.
+      - alert: PatroniRaftNoFailureTolerance
+        expr: min by (scope) (patroni_raft_failure_tolerance and on (scope, name) patroni_raft_voters_down > 0) == 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The embedded store of {{ $labels.scope }} cannot lose another voter"
+          description: If one more fails, no failover is possible. `patronictl raft` shows which voters are down.
       - alert: PatroniLogLinesLost
         expr: increase(patroni_log_records_lost_total[15m]) > 0
         labels: {severity: info}

@@ -1,4 +1,4 @@
-//! postgresql.conf and its relatives.
+//! `postgresql.conf` and files with the same syntax.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

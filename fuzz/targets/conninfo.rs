@@ -1,4 +1,4 @@
-//! Connection strings, as libpq knows them and as members publish them.
+//! Connection strings in libpq's formats and in the format that members publish.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Keys of a cluster as a store holds them: a line break ends a value, the first byte of each says whose it is.
+//! The DCS keys of a cluster. Each input line is one value, and its first byte selects the key.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -38,7 +38,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// What is written of a value that was read is read the same again.
+/// A parsed value survives a round trip.
 fn read_alone(name: &str, value: &[u8]) {
     match name {
         "status" | "optime/leader" => {

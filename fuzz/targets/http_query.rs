@@ -1,4 +1,4 @@
-//! Paths and queries of health checks, on a member that leads and on one that follows.
+//! Paths and query strings of health checks, on a leader and on a standby.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

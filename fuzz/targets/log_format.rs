@@ -1,4 +1,4 @@
-//! `log.format` and `log.dateformat` (first line: the date's), plain and as JSON: an event is a line whatever they are.
+//! `log.dateformat` (the first input line) and `log.format`, plain and JSON. An event must always be one line.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -6,7 +6,7 @@ use patroni::postgres::process::postmaster::PidFile;
 
 fuzz_target!(|text: &str| {
     if let Some(file) = PidFile::parse(text) {
-        // It will be looked up and may be signalled: 0 and negative numbers mean groups of processes.
+        // The PID may be signalled, and zero or a negative number would address a process group.
         assert!(file.pid > 0);
         assert!(file.start != Some(0));
     }

@@ -1,9 +1,8 @@
-//! Bodies of the REST API through their pure readers: everything that happens before anybody else is asked. Also the
-//! answers of other members, which are bodies too.
+//! The parsers of REST request bodies and of responses from other members.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use patroni::api::bodies::{Action, Wish, reinitialization, restart};
+use patroni::api::bodies::{Action, Wish, operation, reinitialization, restart};
 use patroni::api::call::{Body, parse_object};
 use patroni::cluster::{FailsafeCall, PeerStatus, compact_json, json_text};
 use patroni::config::{self, Global};
@@ -22,6 +21,7 @@ fuzz_target!(|data: &[u8]| {
     }
     let _ = restart(body.clone(), now);
     let _ = reinitialization(&body);
+    let _ = operation(&body);
     if let Ok(call) = FailsafeCall::parse(&body) {
         let _ = call.to_json();
     }
@@ -33,7 +33,7 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// PATCH /config over itself and over nothing.
+/// Applies `PATCH /config` to the body itself and to an empty configuration.
 fn configure(body: &Map<String, Value>) {
     let mut data = body.clone();
     config::patch(&mut data, body);

@@ -1,4 +1,4 @@
-//! YAML as the agent's configuration: reading, places, writing, and settings made of whatever was read.
+//! The YAML configuration: parsing, source locations, serialization and conversion to settings.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Runs callbacks for the cycle. The edge keeps the rule "one at a time" (CB-03).
+//! Runs the callbacks that a cycle requests. [`PostgresControl`] ensures that only one runs at a time.
 
 use super::messages::{Execute, Executed};
 use crate::cluster::Role;
@@ -7,13 +7,11 @@ use crate::postgres::PostgresControl;
 use actix::{Actor, Context, Handler};
 use std::rc::Rc;
 
-/// The actor.
 pub struct CallbackRunner {
     control: Rc<dyn PostgresControl>,
 }
 
 impl CallbackRunner {
-    /// A runner of the callbacks that are configured behind `control`.
     #[must_use]
     pub fn new(control: Rc<dyn PostgresControl>) -> Self {
         Self { control }
@@ -30,7 +28,7 @@ impl Handler<Execute> for CallbackRunner {
     fn handle(&mut self, message: Execute, _: &mut Self::Context) {
         let outcome = match message.command {
             Command::Callback { event, role } => {
-                // Scripts do not know the word for the moment between (CB-02).
+                // Callback scripts do not know the transitional role `promoted`.
                 let role = if role == Role::Promoted { Role::Primary } else { role };
                 self.control.callback(event, role);
                 Outcome::Ok

@@ -1,5 +1,5 @@
-//! The client manager: starts the thread of `proxy` and `pgbouncer`, and has the pools of all members paused before a planned
-//! stop of the primary.
+//! The client manager: starts the thread for `proxy` and `pgbouncer`, and pauses the pools of all members before a
+//! planned stop of the primary.
 
 use super::messages::SettingsChanged;
 use super::peers::{PeerTransport, UseTransport, endpoint, http};
@@ -18,27 +18,26 @@ use tokio::time::timeout;
 /// The supervisor's new state reaches the snapshot within one message.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This member's server is about to stop (from a job of the supervisor). Answered within `pgbouncer.pause_timeout`.
+/// Sent by a supervisor job before this member's server stops. Completes within `pgbouncer.pause_timeout`.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PauseAllPools;
 
-/// Whom a supervisor sends [`PauseAllPools`] (to the supervisor).
+/// Sets the recipient of the supervisor's [`PauseAllPools`] messages.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PausePoolsBy(pub Recipient<PauseAllPools>);
 
-/// The leader of this name is about to stop (from the REST API). Answered within `pgbouncer.pause_timeout`.
+/// Sent by the REST API when the named leader is about to stop. Completes within `pgbouncer.pause_timeout`.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<(), String>")]
 pub struct PausePools(pub String);
 
-/// The agent ends. Answered when the pools are resumed, or after some seconds.
+/// The agent is exiting. Completes when the pools are resumed, or after a few seconds.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReleasePools;
 
-/// The actor.
 pub struct ClientManager {
     clock: Clock,
     snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -47,7 +46,7 @@ pub struct ClientManager {
 }
 
 impl ClientManager {
-    /// A manager. The thread is started if the settings ask for it.
+    /// Starts the thread if the settings require it.
     #[must_use]
     pub fn new(clock: Clock, snapshots: watch::Receiver<Arc<Snapshot>>, transport: Arc<dyn PeerTransport>) -> Self {
         let settings = Arc::clone(&snapshots.borrow().settings);
@@ -59,7 +58,7 @@ impl ClientManager {
     fn start_thread(&mut self, settings: &Settings) {
         if self.clients.is_none() && clients::is_wanted(settings) {
             let started = Clients::start(self.clock.clone(), self.snapshots.clone(), http::options);
-            self.clients = started.inspect_err(|e| tracing::error!("proxy and pgbouncer cannot be served: {e}")).ok();
+            self.clients = started.inspect_err(|e| tracing::error!("could not run proxy and pgbouncer: {e}")).ok();
         }
     }
 }
@@ -89,7 +88,7 @@ async fn pause_all(
     if cluster.leader_name().is_some_and(|leader| leader.as_str() != me) {
         return;
     }
-    // Members resume as soon as a leader says that it runs, so this one must have stopped saying so.
+    // Members resume as soon as a leader reports `running`, so wait until this one no longer does.
     drop(timeout(SNAPSHOT_TIMEOUT, snapshots.wait_for(|now| now.server.state != PgState::Running)).await);
     let warn = |name: &str, result: Result<(), String>| {
         if let Err(error) = result {
@@ -113,7 +112,7 @@ async fn pause_member(
     let body = serde_json::json!({"leader": leader});
     let answer = transport.post(&url, &body, limit).await.map_err(|error| format!("POST {url}: {error}"))?;
     match answer.status {
-        // 501: a member in Python, which manages no pools.
+        // 501: Python Patroni, which manages no pools.
         200 | 501 => Ok(()),
         status => Err(format!("POST {url}: {status} {}", answer.body)),
     }

@@ -1,91 +1,97 @@
-//! The DCS session: owns the store client, runs its verbs within their budgets, and passes its changes on as wake-ups.
-//! It renews nothing on its own: a coordinator that hangs must lose the lock.
+//! The DCS session: owns the DCS client, runs its operations within their budgets, and turns DCS changes into wake-ups.
+//! It never renews the lease on its own, because a hung coordinator must lose the lock.
 
 use super::messages::{ClusterLoaded, Execute, Executed, LoadCluster, LocalReread, SettingsChanged, Wake};
-use crate::cluster::{Cluster, Revision, Status};
+use crate::clock::Clock;
+use crate::cluster::{Cluster, Operation, Revision, Status};
 use crate::config::Settings;
 use crate::dcs::{Dcs, DcsError, FailoverRequest};
 use crate::ha::{Command, Outcome};
-use crate::types::Lsn;
+use crate::types::{Lsn, Mono};
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient};
 use futures_util::FutureExt;
 use serde_json::{Map, Value};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Pause between two tries to reach the store at start (DCS-08).
+/// Pause between attempts to reach the DCS at startup.
 const START_PAUSE: Duration = Duration::from_secs(5);
-/// Pause after a change, in which further ones coalesce.
+/// Pause after a change, during which further changes coalesce.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
-/// The client has to see its own time-out: only then does it turn to another server.
+/// Lets the client's own timeout fire first, because only that makes it switch to another server.
 const OWN_TIMEOUT_FIRST: Duration = Duration::from_millis(20);
 
-/// Read the store now, on behalf of the REST API.
+/// Reads the DCS immediately, for the REST API.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReadStore {
-    /// The answer must come within this.
     pub budget: Duration,
-    /// Where the answer goes.
     pub answer: oneshot::Sender<Result<Arc<Cluster>, DcsError>>,
 }
 
-/// A write that the REST API may do by itself.
+/// A write that the REST API may perform without the rules.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StoreWrite {
-    /// `failover`; with a revision, only over that version.
+    /// The `failover` key; compare-and-swap if a revision is given.
     Failover(FailoverRequest, Option<Revision>),
-    /// `config`; with a revision, only over that version.
+    /// The `config` key; compare-and-swap if a revision is given.
     Config(Map<String, Value>, Option<Revision>),
+    /// The `operation` key, by compare-and-swap.
+    Operation(Box<Operation>),
 }
 
-/// Write to the store, on behalf of the REST API.
+/// Writes to the DCS for the REST API.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct WriteStore {
-    /// What.
     pub write: StoreWrite,
-    /// The answer must come within this.
     pub budget: Duration,
-    /// Where the answer goes.
     pub answer: oneshot::Sender<Result<(), DcsError>>,
 }
 
-/// Wait until the store can be read (DCS-08); told once, however long it takes.
+/// Waits without a time limit until the DCS can be read.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AwaitStore {
-    /// Patience of one try.
+    /// Timeout of each attempt.
     pub budget: Duration,
-    /// Where the first cluster goes.
     pub answer: oneshot::Sender<Arc<Cluster>>,
 }
 
-/// Pass changes of the store on to this actor from now on.
+/// Starts forwarding DCS changes to this recipient.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct WatchStore(pub Recipient<Wake>);
 
-/// The actor.
 pub struct DcsSession {
     dcs: Arc<dyn Dcs>,
     settings: Option<Arc<Settings>>,
     watch: Option<actix::SpawnHandle>,
-    /// Who is to hear of changes.
     listener: Option<Recipient<Wake>>,
-    /// What a cycle was told last.
+    /// The cluster last returned to a cycle.
     told: Rc<RefCell<Option<Arc<Cluster>>>>,
+    clock: Clock,
+    /// Expiry of the last lease that the DCS has granted.
+    lease_until: Rc<Cell<Option<Mono>>>,
 }
 
 impl DcsSession {
-    /// A session over a store client. It watches only after [`WatchStore`].
+    /// The session watches the DCS only after [`WatchStore`].
     #[must_use]
-    pub fn new(dcs: Arc<dyn Dcs>) -> Self {
-        Self { dcs, settings: None, watch: None, listener: None, told: Rc::default() }
+    pub fn new(dcs: Arc<dyn Dcs>, clock: Clock) -> Self {
+        Self {
+            dcs,
+            settings: None,
+            watch: None,
+            listener: None,
+            told: Rc::default(),
+            clock,
+            lease_until: Rc::default(),
+        }
     }
 }
 
@@ -110,9 +116,17 @@ impl Handler<Execute> for DcsSession {
     type Result = ();
 
     fn handle(&mut self, msg: Execute, _ctx: &mut Self::Context) {
-        let dcs = self.dcs.clone();
+        let (dcs, clock, lease_until) = (self.dcs.clone(), self.clock.clone(), Rc::clone(&self.lease_until));
         actix::spawn(async move {
-            let outcome = execute(dcs.as_ref(), msg.command, msg.budget).await;
+            let outcome = match msg.command {
+                Command::RenewLeader if lease_until.get().is_none_or(|until| until <= clock.mono()) => {
+                    renew_if_present(dcs.as_ref(), &clock, msg.budget).await
+                }
+                command => execute(dcs.as_ref(), command, msg.budget).await,
+            };
+            if let Outcome::Leased { until, .. } = outcome {
+                lease_until.set(Some(until));
+            }
             msg.reply.do_send(Executed { ticket: msg.ticket, outcome });
         });
     }
@@ -125,7 +139,7 @@ impl Handler<ReadStore> for DcsSession {
         let (dcs, told, listener) = (self.dcs.clone(), Rc::clone(&self.told), self.listener.clone());
         actix::spawn(async move {
             let result = load_now(dcs.as_ref(), msg.budget).await;
-            // The watch does not report what was read before, though no cycle has seen it.
+            // The watch does not report a change that has already been read, even if no cycle has seen it.
             if let (Ok(read), Some(told), Some(listener)) = (&result, &*told.borrow(), listener)
                 && crate::dcs::is_news(told, read)
             {
@@ -147,6 +161,9 @@ impl Handler<WriteStore> for DcsSession {
                     within(budget, dcs.write_failover(request, *expect, budget)).await
                 }
                 StoreWrite::Config(data, expect) => within(budget, dcs.write_config(data, *expect, budget)).await,
+                StoreWrite::Operation(operation) => {
+                    within(budget, dcs.write_operation(operation, budget)).await.map(drop)
+                }
             };
             answer(msg.answer, result);
         });
@@ -237,17 +254,17 @@ async fn load_now(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsEr
     within(budget, dcs.load_now(budget)).await
 }
 
-/// The store keeps to its budget and does not panic, by contract; this is for the case that it does not keep to it.
+/// By contract the DCS client meets its budget and does not panic. This guards against a client that breaks the
+/// contract.
 async fn within<T>(budget: Duration, verb: impl Future<Output = Result<T, DcsError>>) -> Result<T, DcsError> {
-    let late = || DcsError::Unknown(format!("no answer from the store within {} s", budget.as_secs_f32()));
+    let late = || DcsError::Unknown(format!("no response from the DCS within {} s", budget.as_secs_f32()));
     match tokio::time::timeout(budget + OWN_TIMEOUT_FIRST, AssertUnwindSafe(verb).catch_unwind()).await {
         Ok(Ok(result)) => result,
-        Ok(Err(_)) => Err(DcsError::Unknown("the client of the store has broken down".to_owned())),
+        Ok(Err(_)) => Err(DcsError::Unknown("the DCS client has panicked".to_owned())),
         Err(_) => Err(late()),
     }
 }
 
-/// Carries out a command of a cycle.
 async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
     match command {
         Command::ReloadCluster => load_now(dcs, budget).await.map_or_else(failure, Outcome::Cluster),
@@ -271,23 +288,40 @@ async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
         Command::WriteTimeline(state) => {
             within(budget, dcs.write_timeline(&state, budget)).await.map_or_else(failure, Outcome::Written)
         }
+        Command::WriteOperation(operation) => {
+            within(budget, dcs.write_operation(&operation, budget)).await.map_or_else(failure, Outcome::Written)
+        }
         Command::WriteFailsafe(members) => {
             let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
             plain(within(budget, dcs.write_failsafe(&map, budget)).await)
         }
         Command::DeleteSync(expect) => plain(within(budget, dcs.delete_sync(expect, budget)).await),
         Command::WriteHistory(history) => plain(within(budget, dcs.write_history(&history, budget)).await),
-        other => Outcome::Failed(format!("not a command for the store: {other:?}")),
+        other => Outcome::Failed(format!("not a command for the DCS session: {other:?}")),
     }
 }
 
-/// The position first, so that whoever takes the lock knows it; without it the lock is released all the same.
+/// A renewal creates a missing leader key. Without a valid lease that would bypass the election: the agent may have
+/// been suspended since its cycle read the key, and another member may have been the leader meanwhile.
+async fn renew_if_present(dcs: &dyn Dcs, clock: &Clock, budget: Duration) -> Outcome {
+    let deadline = clock.mono() + budget;
+    let read = load_now(dcs, budget).await;
+    let left = deadline.since(clock.mono());
+    match read {
+        Err(error) => failure(error),
+        Ok(cluster) if cluster.leader.is_none() => Outcome::Conflict,
+        Ok(_) if left.is_zero() => Outcome::Unreachable("the DCS request timed out".to_owned()),
+        Ok(_) => execute(dcs, Command::RenewLeader, left).await,
+    }
+}
+
+/// Writes the WAL position first, so that the next leader knows it. The lock is released even if that write fails.
 async fn release(dcs: &dyn Dcs, optime: Option<Lsn>, budget: Duration) -> Outcome {
     let half = budget / 2;
     if optime.is_some() {
         let status = Status { optime, ..Status::default() };
         if let Err(error) = within(half, dcs.write_status(&status, half)).await {
-            tracing::warn!("the last position of the leader could not be written: {error}");
+            tracing::warn!("could not write the leader's last WAL position: {error}");
         }
     }
     plain(within(half, dcs.release_leader(half)).await)
@@ -297,14 +331,14 @@ fn plain(result: Result<(), DcsError>) -> Outcome {
     result.map_or_else(failure, |()| Outcome::Ok)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a length on the runtime's clock, which simulation turns as well")]
+#[expect(clippy::disallowed_methods, reason = "a duration on the runtime's clock, which the simulation also controls")]
 async fn lease(verb: impl Future<Output = Result<crate::dcs::Lease, DcsError>>) -> Outcome {
     let asked = tokio::time::Instant::now();
     let result = verb.await;
     result.map_or_else(failure, |lease| Outcome::Leased { until: lease.until, took: asked.elapsed() })
 }
 
-/// A store that refuses us has surely not done it: for the rules it is out of reach.
+/// A refused request has certainly not been applied, so the rules treat it like an unreachable DCS.
 fn failure(error: DcsError) -> Outcome {
     match error {
         DcsError::Unreachable(reason) | DcsError::Refused(reason) => Outcome::Unreachable(reason),
@@ -315,7 +349,7 @@ fn failure(error: DcsError) -> Outcome {
 
 fn answer<T>(channel: oneshot::Sender<T>, value: T) {
     if channel.send(value).is_err() {
-        tracing::debug!("nobody waits for this answer of the store any more");
+        tracing::debug!("the DCS request was abandoned before its response");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The session over the store in memory.
+//! The DCS session with an in-memory DCS.
 
 use super::*;
 use crate::actors::messages::Ticket;
@@ -49,7 +49,7 @@ fn rig() -> Rig {
     let clock = Clock::tokio(Wall::UNIX_EPOCH);
     let store = MemoryStore::new(clock.clone());
     let keys = Keys::new("service", "demo");
-    let session = DcsSession::new(Arc::new(store.session(&keys, "a", Duration::from_secs(30)))).start();
+    let session = DcsSession::new(Arc::new(store.session(&keys, "a", Duration::from_secs(30))), clock.clone()).start();
     let ((send, outcomes), (wake, wakes)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     Rig { store, keys, clock, session, probe: Probe(send, wake).start(), outcomes, wakes }
 }
@@ -84,7 +84,21 @@ fn a_lease_counts_from_before_the_request_and_is_released_with_its_position() {
 }
 
 #[test]
-fn a_store_out_of_reach_is_silence_and_never_a_refusal() {
+fn a_renewal_creates_the_leader_key_only_while_the_lease_runs() {
+    on_paused_clock(async {
+        let mut rig = rig();
+        assert_eq!(rig.execute(Command::RenewLeader).await, Outcome::Conflict, "there was no lease");
+        rig.execute(Command::AcquireLeader).await;
+        rig.execute(Command::ReleaseLeader { optime: None }).await;
+        assert!(matches!(rig.execute(Command::RenewLeader).await, Outcome::Leased { .. }), "the key was deleted");
+        tokio::time::sleep(Duration::from_secs(31)).await;
+        assert_eq!(rig.execute(Command::RenewLeader).await, Outcome::Conflict);
+        assert!(!rig.store.entries().contains_key(&rig.keys.key("leader")));
+    });
+}
+
+#[test]
+fn an_unreachable_dcs_is_never_reported_as_a_conflict() {
     on_paused_clock(async {
         let mut rig = rig();
         rig.execute(Command::AcquireLeader).await;
@@ -94,11 +108,10 @@ fn a_store_out_of_reach_is_silence_and_never_a_refusal() {
             assert!(outcome.is_silence(), "{command:?}: {outcome:?}");
         }
         let other = rig.execute(Command::CancelJob).await;
-        assert!(matches!(other, Outcome::Failed(_)), "a command for somebody else: {other:?}");
+        assert!(matches!(other, Outcome::Failed(_)), "a command for another actor: {other:?}");
     });
 }
 
-// rows: DCS-08, DCS-10
 #[test]
 fn changes_by_others_wake_and_the_start_waits_for_the_store() {
     on_paused_clock(async {
@@ -118,8 +131,7 @@ fn changes_by_others_wake_and_the_start_waits_for_the_store() {
     });
 }
 
-/// `GET /cluster` of the candidate right when the old leader lets go.
-// rows: DCS-10
+/// The candidate serves `GET /cluster` just as the old leader releases the lock.
 #[test]
 fn what_the_api_reads_first_wakes_all_the_same() {
     on_paused_clock(async {
@@ -129,7 +141,7 @@ fn what_the_api_reads_first_wakes_all_the_same() {
         rig.session.do_send(LoadCluster { ticket: Ticket { cycle: 1, index: 0 }, budget: BUDGET, reply });
         tokio::time::sleep(Duration::from_secs(1)).await;
         while rig.wakes.try_recv().is_ok() {}
-        // The watch rests for a moment after a change.
+        // The watch pauses briefly after a change.
         rig.store.put(&rig.keys.key("status"), "{}");
         assert_eq!(rig.wakes.recv().await, Some(Wake::Store));
         rig.store.put(&rig.keys.key("leader"), "b");

@@ -1,5 +1,5 @@
-//! Actors: each owns one thing of the outside world or one piece of state, and talks by typed messages.
-//! They hold handles and timers, never rules.
+//! The actors. Each owns one external resource or one piece of state and communicates through typed messages. Actors
+//! hold handles and timers, never rules.
 
 pub mod callback_runner;
 pub mod citus;
@@ -7,8 +7,8 @@ pub mod client_manager;
 pub mod config_store;
 pub mod coordinator;
 pub mod dcs_session;
-pub mod guardian;
 pub mod journal;
+pub mod lifecycle;
 pub mod messages;
 pub mod monitor;
 pub mod peers;

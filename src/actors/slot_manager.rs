@@ -1,4 +1,4 @@
-//! The slot manager: brings slots to the plan of a cycle, one pass at a time; what may take long goes on beside the passes.
+//! The slot manager: applies the slot plan of a cycle, one pass at a time. Slow operations run in the background.
 
 use super::messages::{Execute, Executed};
 use crate::cluster::{SlotPlan, SlotReport};
@@ -13,10 +13,9 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-/// A pass that has not ended after this is given up: its connection may be dead.
+/// A pass is abandoned after this time, because its connection may be dead.
 const PASS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The actor.
 pub struct SlotManager {
     pass: Rc<Pass>,
 }
@@ -25,7 +24,7 @@ struct Pass {
     control: Rc<dyn PostgresControl>,
     /// Held while a pass runs.
     turn: Mutex<()>,
-    /// Names that the server had after the last pass.
+    /// The slot names on the server after the last pass.
     confirmed: RefCell<BTreeSet<String>>,
     /// The newest plan whose logical slots are to be advanced.
     pending: RefCell<Option<SlotPlan>>,
@@ -34,7 +33,6 @@ struct Pass {
 }
 
 impl SlotManager {
-    /// A manager of the slots of the server behind `control`.
     #[must_use]
     pub fn new(control: Rc<dyn PostgresControl>) -> Self {
         Self {
@@ -56,7 +54,7 @@ impl Actor for SlotManager {
 impl Handler<Execute> for SlotManager {
     type Result = ();
 
-    /// A pass that outlives its budget goes on, and the next waits for its turn.
+    /// A pass that exceeds its budget continues, and the next one waits for it.
     fn handle(&mut self, message: Execute, _: &mut Self::Context) {
         let Execute { ticket, command, budget, reply } = message;
         let Command::SyncSlots(plan) = command else {
@@ -67,7 +65,7 @@ impl Handler<Execute> for SlotManager {
         let pass = Rc::clone(&self.pass);
         actix::spawn(async move {
             let _turn = pass.turn.lock().await;
-            // Nobody waits any more: a newer plan is under way.
+            // The request has timed out, and a newer plan will follow.
             if answer.is_closed() {
                 return;
             }
@@ -81,7 +79,7 @@ impl Handler<Execute> for SlotManager {
             }
         });
         actix::spawn(async move {
-            let silence = || Outcome::Unknown(format!("slots: no answer within {} s", budget.as_secs_f32()));
+            let silence = || Outcome::Unknown(format!("slots: no response within {} s", budget.as_secs_f32()));
             let outcome = timeout(budget, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
             reply.do_send(Executed { ticket, outcome });
         });
@@ -97,12 +95,11 @@ impl Pass {
             }
             Ok(Err(PgError::NoConnection(reason))) => Outcome::Unreachable(reason),
             Ok(Err(error)) => Outcome::Failed(error.to_string()),
-            Err(_) => Outcome::Unknown(format!("slots: no answer within {} s", PASS_TIMEOUT.as_secs())),
+            Err(_) => Outcome::Unknown(format!("slots: no response within {} s", PASS_TIMEOUT.as_secs())),
         }
     }
 
-    /// Advances the logical slots of a standby beside the passes, one work at a time: while it goes on, only the newest
-    /// plan is kept for afterwards.
+    /// Advances the logical slots of a standby in one background task. While it runs, only the newest plan is queued.
     fn advance(pass: &Rc<Self>, plan: SlotPlan) {
         let due = !plan.primary && plan.logical().next().is_some();
         pass.pending.replace(due.then_some(plan));
@@ -119,15 +116,15 @@ impl Pass {
         });
     }
 
-    /// Says which slots came and went since the last pass.
+    /// Logs the slots that have appeared or disappeared since the last pass.
     fn confirm(&self, report: &SlotReport) {
         let names: BTreeSet<String> = report.slots.iter().map(|(name, ..)| name.clone()).collect();
         let before = self.confirmed.replace(names.clone());
         for name in names.difference(&before) {
-            info!("replication slot {name} is there");
+            info!("replication slot {name} is present");
         }
         for name in before.difference(&names) {
-            info!("replication slot {name} is gone");
+            info!("replication slot {name} no longer exists");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The sync-standby manager: owns `synchronous_standby_names` on the server. It writes the list that the rules made, has
-//! the server take it in, and says what the server shows then. It decides nothing.
+//! The sync-standby manager: owns `synchronous_standby_names`. It writes the list that the rules have chosen, reloads
+//! the server, and reports the resulting status. It makes no decisions.
 
 use super::messages::{Execute, Executed};
 use crate::cluster::{NodeStatus, SyncNames};
@@ -12,25 +12,23 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-/// A change that has not ended after this is given up: the disk or the connection may be dead.
+/// A change is abandoned after this time, because the disk or the connection may have failed.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the server is asked whether it has taken the list in, and how many times.
+/// Interval and maximum number of the polls for whether the server has applied the list.
 const LOOK: Duration = Duration::from_millis(100);
 const LOOKS: usize = 20;
 
-/// The actor.
 pub struct SyncManager {
     change: Rc<Change>,
 }
 
 struct Change {
     control: Rc<dyn PostgresControl>,
-    /// Held while the list is changed: what a later command asks for is never undone by an earlier one.
+    /// Serializes changes, so that an earlier command never undoes a later one.
     turn: Mutex<()>,
 }
 
 impl SyncManager {
-    /// A manager of the list of the server behind `control`.
     #[must_use]
     pub fn new(control: Rc<dyn PostgresControl>) -> Self {
         Self { change: Rc::new(Change { control, turn: Mutex::new(()) }) }
@@ -44,25 +42,25 @@ impl Actor for SyncManager {
 impl Handler<Execute> for SyncManager {
     type Result = ();
 
-    /// A change that outlives its budget goes on: its outcome is unknown, and the next command waits for its turn.
+    /// A change that exceeds its budget continues with an unknown outcome, and the next command waits for it.
     fn handle(&mut self, message: Execute, _: &mut Self::Context) {
         let Execute { ticket, command, budget, reply } = message;
         let (answer, outcome) = oneshot::channel();
         let change = Rc::clone(&self.change);
         actix::spawn(async move {
             let _turn = change.turn.lock().await;
-            // Nobody waits any more: it was never begun, and another decision has been made since.
+            // The request timed out before it began, and a newer decision has superseded it.
             if answer.is_closed() {
                 return;
             }
             let carried_out = timeout(CHANGE_TIMEOUT, change.carry_out(command)).await;
-            let late = |_| Outcome::Unknown(format!("no answer from PostgreSQL within {} s", CHANGE_TIMEOUT.as_secs()));
+            let late = |_| Outcome::Unknown(format!("PostgreSQL timed out after {} s", CHANGE_TIMEOUT.as_secs()));
             if answer.send(carried_out.unwrap_or_else(late)).is_err() {
                 debug!("a change of synchronous_standby_names took longer than its cycle");
             }
         });
         actix::spawn(async move {
-            let silence = || Outcome::Unknown(format!("no answer from PostgreSQL within {} s", budget.as_secs_f32()));
+            let silence = || Outcome::Unknown(format!("PostgreSQL timed out after {} s", budget.as_secs_f32()));
             let outcome = timeout(budget, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
             reply.do_send(Executed { ticket, outcome });
         });
@@ -77,7 +75,7 @@ impl Change {
             other => return Outcome::Failed(format!("not a command for the sync-standby manager: {other:?}")),
         };
         result.unwrap_or_else(|error| match error {
-            // Perhaps the server reads the file later, when somebody else has it reload.
+            // The server may still read the file at a later reload.
             PgError::NoConnection(reason) | PgError::TimedOut(reason) => Outcome::Unknown(reason),
             other => Outcome::Failed(other.to_string()),
         })
@@ -95,19 +93,19 @@ impl Change {
         if !changed && before.synchronous_standby_names == *text {
             return Ok(Outcome::Status(Box::new(before)));
         }
-        // Perhaps an earlier change was written and never read.
+        // An earlier change may have been written but never loaded.
         self.control.reload().await?;
         let status = self.taken_in(text).await?;
         Ok(Outcome::Status(Box::new(status)))
     }
 
-    /// Waits until the server shows the text and goes by it, and says what it shows at last.
+    /// Waits until the server shows and enforces this list, and returns the final status.
     async fn taken_in(&self, text: &str) -> Result<NodeStatus, PgError> {
         let mut shown = false;
         for _ in 0..LOOKS {
             sleep(LOOK).await;
             let status = self.control.status().await?;
-            // After one process of the server has taken the list in, the others get as long as a look.
+            // After one server process has applied the list, the others get one more polling interval.
             let before = std::mem::replace(&mut shown, status.synchronous_standby_names == text);
             if before && shown && !status.waits_for_nobody_yet {
                 if !status.in_recovery

@@ -1,4 +1,4 @@
-//! The list on the server: written, read by it, confirmed.
+//! Writing, reloading and confirming `synchronous_standby_names`.
 
 use super::*;
 use crate::actors::messages::Ticket;
@@ -89,7 +89,7 @@ fn a_server_that_has_another_list_is_reported_as_it_is() {
 }
 
 #[test]
-fn a_server_that_does_not_answer_leaves_it_open() {
+fn an_unresponsive_server_gives_an_unknown_outcome() {
     run(async |mut rig| {
         *rig.postgres.status.borrow_mut() = Err(PgError::NoConnection("gone".to_owned()));
         assert_eq!(rig.ask("b").await, Outcome::Unknown("gone".to_owned()));
@@ -102,7 +102,7 @@ fn what_outlives_its_budget_is_unknown_and_ends_before_the_next_begins() {
         rig.postgres.slots_take.set(Duration::from_secs(20));
         rig.send(Command::SetSyncNames(SyncNames::Own("b".to_owned())), Duration::from_secs(6));
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // Given up before it began: never carried out.
+        // A command that times out before it begins is never executed.
         rig.send(Command::SetSyncNames(SyncNames::Own("never".to_owned())), Duration::from_secs(2));
         for _ in 0..2 {
             assert!(matches!(rig.got.recv().await.unwrap().outcome, Outcome::Unknown(_)));

@@ -1,4 +1,4 @@
-//! Who may send unsafe requests: allow-list, client certificate, password, in this order (API-42 to API-44).
+//! Authorization of unsafe requests: allowlist, client certificate and password, in this order.
 
 use super::allowlist::{Allowlist, MembersCount};
 use super::{Reply, Snapshot};
@@ -7,21 +7,19 @@ use base64::Engine as _;
 use std::net::IpAddr;
 use subtle::ConstantTimeEq as _;
 
-/// What is known of a client.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
-    /// Its address.
     pub address: Option<IpAddr>,
-    /// It showed a certificate that was verified.
+    /// The client presented a verified certificate.
     pub certificate: bool,
     /// The `Authorization` header.
     pub authorization: Option<String>,
 }
 
-/// Checks an unsafe request.
+/// Authorizes an unsafe request.
 ///
 /// # Errors
-/// The refusal to send.
+/// The rejection to send.
 pub async fn check(
     client: &Client,
     allowlist: &Allowlist,
@@ -61,7 +59,6 @@ mod tests {
     use super::*;
     use crate::config::settings::Secret;
 
-    // rows: API-42
     #[test]
     fn passwords_are_checked() {
         let auth = BasicAuth { username: "u".into(), password: Secret::new("p:ü") };

@@ -1,4 +1,4 @@
-//! `restapi.allowlist` and `allowlist_include_members`: addresses that may send unsafe requests (API-43).
+//! `restapi.allowlist` and `allowlist_include_members`: the addresses that may send unsafe requests.
 
 use super::Snapshot;
 use crate::cluster::host_and_port;
@@ -11,33 +11,33 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Host names are resolved again after this.
+/// How long a resolved host name is cached.
 const REMEMBER: Duration = Duration::from_secs(60);
-/// No lookup is waited for longer; what it says later counts for requests that follow. Calls in fail-safe mode have 2 s.
+/// Maximum wait for a lookup, because failsafe calls time out after 2 s. A later result is used for later requests.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// A lookup that takes longer is given up.
+/// A lookup is abandoned after this time.
 const LOOKUP_ENDS: Duration = Duration::from_secs(60);
 
-/// Whether the addresses of members belong to the allow-list of an endpoint.
+/// Whether the members' addresses are part of an endpoint's allowlist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembersCount {
-    /// As `allowlist_include_members` says.
+    /// According to `allowlist_include_members`.
     AsConfigured,
     /// Never (POST /failsafe).
     Never,
 }
 
-/// What is known of a name.
+/// The cache entry of a host name.
 #[derive(Default)]
 struct Known {
     addresses: Arc<[IpAddr]>,
-    /// `None`: it was never resolved.
+    /// Time of the last lookup; `None` before the first.
     since: Option<Mono>,
-    /// It is being resolved since then, until this is closed.
+    /// The start of the running lookup, and a channel that closes when it ends.
     asking: Option<(Mono, watch::Receiver<()>)>,
 }
 
-/// Addresses of host names, remembered for a while; clones share them.
+/// A cache of resolved host names. Clones share it.
 #[derive(Clone)]
 pub struct Allowlist {
     clock: crate::clock::Clock,
@@ -46,14 +46,13 @@ pub struct Allowlist {
 }
 
 impl Allowlist {
-    /// An empty memory.
     #[must_use]
     pub fn new(clock: crate::clock::Clock) -> Self {
         Self { clock, lookup: system_lookup(), names: Arc::default() }
     }
 
-    /// Whether this address may send unsafe requests, within a second. Everybody may when no list is configured; an
-    /// entry that cannot be read or was never resolved admits nobody.
+    /// Whether this address may send unsafe requests. Returns within a second. Without a list every address may; an
+    /// invalid or unresolved entry matches no address.
     pub async fn admits(&self, address: Option<IpAddr>, snapshot: &Snapshot, members: MembersCount) -> bool {
         let restapi = &snapshot.settings.restapi;
         let entries = restapi.allowlist.as_deref().unwrap_or_default();
@@ -77,24 +76,24 @@ impl Allowlist {
         found.iter().any(|addresses| addresses.contains(&address))
     }
 
-    /// The addresses of a name. Those that it had count as long as it cannot be resolved again.
+    /// The addresses of a name. If a lookup fails, the previous addresses remain valid.
     async fn resolve(&self, host: &str) -> Arc<[IpAddr]> {
         let mut asking = match self.known_or_asked(host) {
             Ok(addresses) => return addresses,
             Err(asking) => asking,
         };
-        // Closed is what it will be: nothing is ever sent.
+        // Nothing is ever sent; this waits for the channel to close.
         drop(tokio::time::timeout(TIMEOUT, asking.changed()).await);
         self.names().get(host).map_or_else(|| Arc::from([]), |known| Arc::clone(&known.addresses))
     }
 
-    /// What is known and not old, or the end of the one lookup that is under way.
+    /// The cached addresses if they are fresh, or else a channel that closes when the single running lookup ends.
     fn known_or_asked(&self, host: &str) -> Result<Arc<[IpAddr]>, watch::Receiver<()>> {
         let now = self.clock.mono();
         let mut names = self.names();
         let known = names.entry(host.to_owned()).or_default();
         if let Some((since, asking)) = &known.asking {
-            // One that takes long holds up nobody else.
+            // A slow lookup does not delay further requests.
             let is_late = now.since(*since) >= TIMEOUT;
             return if is_late { Ok(Arc::clone(&known.addresses)) } else { Err(asking.clone()) };
         }
@@ -104,7 +103,7 @@ impl Allowlist {
         let (done, asking) = watch::channel(());
         known.asking = Some((now, asking.clone()));
         drop(names);
-        // A task of its own, so that a late answer is not lost.
+        // A separate task, so that a late result is not lost.
         tokio::spawn(self.clone().ask(host.to_owned(), done));
         Err(asking)
     }
@@ -115,7 +114,7 @@ impl Allowlist {
         let found = match in_time {
             Ok(found) => found,
             Err(_) => {
-                tracing::error!("Failed to resolve {host}: no answer within {} s yet", TIMEOUT.as_secs());
+                tracing::error!("Failed to resolve {host}: still no response after {} s", TIMEOUT.as_secs());
                 let late = tokio::time::timeout(LOOKUP_ENDS, lookup).await;
                 late.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
             }
@@ -130,7 +129,7 @@ impl Allowlist {
         drop(done);
     }
 
-    /// Not at every request.
+    /// Logs an invalid entry at most once per [`REMEMBER`].
     fn complain(&self, entry: &str) {
         let now = self.clock.mono();
         let mut names = self.names();
@@ -146,13 +145,13 @@ impl Allowlist {
     }
 }
 
-/// What an entry says of an address.
+/// The result of matching an address against an entry.
 #[derive(Debug, PartialEq, Eq)]
 enum Entry {
     Fits,
     Differs,
     Unreadable,
-    /// It has to be resolved.
+    /// A host name, which must be resolved.
     Name,
 }
 
@@ -173,7 +172,7 @@ impl Entry {
     }
 }
 
-/// Whether the address lies in `address/length` or `address/mask`; `None`: that is no network.
+/// Whether the address is in `address/length` or `address/mask`. `None` if the network is invalid.
 fn in_network(network: &str, address: IpAddr) -> Option<bool> {
     let (base, length) = network.split_once('/')?;
     let base: IpAddr = base.trim().parse().ok()?;
@@ -190,7 +189,7 @@ fn in_network(network: &str, address: IpAddr) -> Option<bool> {
     if length > width {
         return None;
     }
-    // IPv4 in the clothes of IPv6, as a socket for both shows it.
+    // An IPv4-mapped IPv6 network, the form that a dual-stack socket reports.
     let (base, width, length) = match base.to_canonical() {
         IpAddr::V4(inner) if base.is_ipv6() && length >= 96 => (IpAddr::V4(inner), 32, length - 96),
         _ => (base, width, length),
@@ -217,7 +216,6 @@ mod tests {
         snapshot
     }
 
-    // rows: API-43
     #[tokio::test(start_paused = true)]
     async fn a_name_is_resolved_again_and_keeps_its_addresses_while_it_cannot_be() {
         let clock = crate::clock::Clock::tokio(crate::types::Wall::UNIX_EPOCH);
@@ -231,19 +229,18 @@ mod tests {
             let addresses = Arc::from([address.parse::<IpAddr>().unwrap()]);
             list.names().insert(name.to_owned(), Known { addresses, since: Some(clock.mono()), ..Known::default() });
         };
-        // It moved here: noticed when its address was forgotten, not before.
+        // A changed address is noticed only when the cache entry expires.
         remembered("localhost", "192.0.2.1");
         assert!(!admits(admitting(&["localhost"])).await);
         tokio::time::advance(REMEMBER).await;
         assert!(admits(admitting(&["localhost"])).await);
-        // The name server has lost it.
+        // The name no longer resolves.
         remembered("gone.invalid", "127.0.0.1");
         tokio::time::advance(REMEMBER).await;
         assert!(admits(admitting(&["gone.invalid"])).await);
         assert!(!admits(admitting(&["never.invalid", "10.0.0.0/33", "x/y"])).await);
     }
 
-    // rows: API-43
     #[tokio::test(start_paused = true)]
     async fn a_late_answer_of_the_name_service_counts_for_the_next_request() {
         let clock = crate::clock::Clock::tokio(crate::types::Wall::UNIX_EPOCH);
@@ -261,10 +258,10 @@ mod tests {
         let snapshot = admitting(&["slow.example"]);
         let admits = || list.admits(here, &snapshot, MembersCount::Never);
         let before = clock.mono();
-        // Two at once share a lookup.
+        // Concurrent requests share a lookup.
         assert_eq!(tokio::join!(admits(), admits()), (false, false));
         assert_eq!(clock.mono().since(before), TIMEOUT);
-        // While it takes so long nobody else is held up by it.
+        // The slow lookup does not delay further requests.
         assert!(!admits().await);
         assert_eq!(clock.mono().since(before), TIMEOUT);
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -273,7 +270,6 @@ mod tests {
         assert_eq!(asked.load(Ordering::SeqCst), 1);
     }
 
-    // rows: API-43
     #[test]
     fn networks_hold_their_addresses() {
         for (network, address, inside) in [

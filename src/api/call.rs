@@ -1,4 +1,4 @@
-//! A request, taken apart: path, endpoint, query, JSON body.
+//! Parses a request: path, endpoint, query and JSON body.
 
 use super::Reply;
 use actix_web::http::header::CONTENT_LENGTH;
@@ -6,22 +6,21 @@ use actix_web::{HttpRequest, web};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// The largest body that is read; the configuration of a cluster is far smaller.
+/// Maximum body size. A cluster's configuration is far smaller.
 const BODY_LIMIT: usize = 4 << 20;
-/// A body that is longer under way is given up.
+/// Timeout for receiving a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a request goes.
+/// The path and query of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
-    /// Path without query.
     pub path: String,
-    /// Parameters in order, decoded; those without a value are left out.
+    /// Decoded parameters in order. Those without a value are omitted.
     pub query: Vec<(String, String)>,
 }
 
 impl Target {
-    /// Takes the path and query of a request apart. Nothing is refused.
+    /// Accepts any input.
     #[must_use]
     pub fn new(path: &str, query: &str) -> Self {
         let pairs = web::Query::<Vec<(String, String)>>::from_query(query).map(web::Query::into_inner);
@@ -33,7 +32,7 @@ impl Target {
         Self { path, query }
     }
 
-    /// The first part of the path: it selects the handler.
+    /// The first path segment, which selects the handler.
     #[must_use]
     pub fn endpoint(&self) -> &str {
         self.path.trim_start_matches('/').split('/').next().unwrap_or_default()
@@ -49,16 +48,16 @@ impl Target {
 /// Whether a request may come without a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A JSON object that is not empty.
+    /// A non-empty JSON object.
     Required,
-    /// No or an empty body counts as an empty object.
+    /// A missing or empty body counts as an empty object.
     Optional,
 }
 
-/// Reads the body as a JSON object (API-41): 411 without a length, 400 for anything else than an object.
+/// Reads the body as a JSON object.
 ///
 /// # Errors
-/// The reply to send instead.
+/// The error reply: 411 without a length, 400 for anything but an object, 408 on timeout, 413 if it is too large.
 pub async fn read_json(
     request: &HttpRequest,
     payload: web::Payload,
@@ -85,19 +84,19 @@ pub async fn read_json(
     parse_object(&bytes, body).map_err(|reason| Box::new(Reply::bad_body(&reason)))
 }
 
-/// Reads a body as a JSON object.
+/// Parses a body as a JSON object.
 ///
 /// # Errors
-/// Where it is broken, or what it is instead; an empty object is one where that will not do.
+/// The body is invalid JSON, is not an object, or is an empty object although [`Body::Required`].
 pub fn parse_object(bytes: &[u8], body: Body) -> Result<Map<String, Value>, String> {
     const MARK: &[u8] = "\u{feff}".as_bytes();
     match serde_json::from_slice(bytes.strip_prefix(MARK).unwrap_or(bytes)) {
         Ok(Value::Object(map)) if body == Body::Optional || !map.is_empty() => Ok(map),
         Ok(Value::Object(_)) => Err("The JSON object in the body is empty".to_owned()),
-        Ok(_) => Err("The body is JSON, but no object".to_owned()),
+        Ok(_) => Err("The body is not a JSON object".to_owned()),
         Err(error) => {
             tracing::warn!("Bad request: {error}");
-            Err(format!("The body is no JSON: {error}"))
+            Err(format!("The body is not valid JSON: {error}"))
         }
     }
 }
@@ -106,7 +105,6 @@ pub fn parse_object(bytes: &[u8], body: Body) -> Result<Map<String, Value>, Stri
 mod tests {
     use super::*;
 
-    // rows: API-40
     #[test]
     fn targets_are_taken_apart() {
         let target = Target::new("//replica/x", "lag=10MB&lag=1&tag_a=b%20c+d&empty=&bare");
@@ -117,7 +115,6 @@ mod tests {
         assert_eq!((Target::new("", "").path.as_str(), Target::new("/", "").endpoint()), ("/", ""));
     }
 
-    // rows: API-41
     #[test]
     fn only_objects_are_bodies() {
         assert!(parse_object(b"{\"a\":1}", Body::Required).is_ok());
@@ -128,7 +125,7 @@ mod tests {
         let deep = "[".repeat(100_000);
         assert!(parse_object(deep.as_bytes(), Body::Required).is_err());
         let broken = parse_object(b"{\"ttl\": 20,\n \"a\" 1}", Body::Required).unwrap_err();
-        assert_eq!(broken, "The body is no JSON: expected `:` at line 2 column 6");
+        assert_eq!(broken, "The body is not valid JSON: expected `:` at line 2 column 6");
     }
 
     proptest::proptest! {

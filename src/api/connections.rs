@@ -1,8 +1,10 @@
-//! The connections of the REST server: accepted, secured, and served by one HTTP service that lives as long as any of them.
+//! Accepts the REST server's connections, performs the TLS handshake, and serves them with one HTTP service that exists
+//! while any connection is open.
 
 use super::routes::{self, App};
 use super::stream::{Socket, Stream};
 use super::tls::{Secured, Tls};
+use crate::net::Silent;
 use actix_http::{ConnectionType, HttpService};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, map_config};
 use actix_web::dev::{AppConfig, Extensions};
@@ -17,22 +19,22 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-/// Header and TLS handshake of a request must be there within this.
+/// Timeout for the TLS handshake and for the request header.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// An idle connection is kept for the next request for this long.
+/// How long an idle connection is kept open.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// A client that does not close its side gets this.
+/// Maximum wait for a client to close its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// More connections at once wait in the backlog.
+/// Further connections evict those that have sent nothing, or wait in the backlog.
 const MAX_CONNECTIONS: usize = 512;
-/// With fewer places left no connection is kept after its answer: clients that hold theirs lock nobody out.
+/// With fewer free slots, keep-alive is disabled, so that idle clients cannot lock others out.
 const SPARE_CONNECTIONS: usize = 128;
-/// Pause when there are no file descriptors for another connection.
+/// Pause after running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type Serve = dyn Fn(Stream, SocketAddr) -> LocalBoxFuture<'static, ()>;
 
-/// Requests that are being answered.
+/// Counts the requests in progress.
 #[derive(Default)]
 struct Busy {
     count: Cell<usize>,
@@ -57,13 +59,14 @@ impl Drop for Request {
     }
 }
 
-/// What serves connections. It must be used within a `LocalSet`.
+/// Serves connections. Must be used within a `LocalSet`.
 pub(super) struct Connections {
     app: web::Data<App>,
     tls: watch::Receiver<Tls>,
     busy: Rc<Busy>,
     room: Arc<Semaphore>,
-    /// An HTTP service keeps a clock that ticks twice a second: without connections there is none.
+    silent: Silent,
+    /// An HTTP service runs a timer twice a second, so it is dropped when no connection is open.
     service: RefCell<Weak<Serve>>,
 }
 
@@ -74,23 +77,24 @@ impl Connections {
             tls,
             busy: Rc::default(),
             room: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            silent: Silent::default(),
             service: RefCell::new(Weak::<fn(Stream, SocketAddr) -> LocalBoxFuture<'static, ()>>::new()),
         })
     }
 
-    /// Takes connections in, for ever.
+    /// Accepts connections forever.
     pub(super) async fn accept(self: Rc<Self>, listener: TcpListener) {
         let mut failing = false;
         loop {
-            let Ok(room) = Arc::clone(&self.room).acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((tcp, address)) => {
                     failing = false;
+                    let Ok(room) = self.silent.make_room(Arc::clone(&self.room).acquire_owned()).await else { return };
                     tokio::task::spawn_local(Rc::clone(&self).converse(tcp, address, room));
                 }
                 Err(error) => {
                     if !failing {
-                        tracing::error!("REST API cannot take a connection: {error}");
+                        tracing::error!("REST API cannot accept a connection: {error}");
                     }
                     failing = true;
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -99,7 +103,7 @@ impl Connections {
         }
     }
 
-    /// Done when no request is being answered any more.
+    /// Completes when no request is in progress.
     pub(super) async fn idle(&self) {
         let idle = self.busy.idle.notified();
         if self.busy.count.get() > 0 {
@@ -108,6 +112,10 @@ impl Connections {
     }
 
     async fn converse(self: Rc<Self>, tcp: TcpStream, address: SocketAddr, _room: OwnedSemaphorePermit) {
+        // `readable` would not work: tokio assumes that a new connection is readable.
+        let mut byte = [0];
+        let first_bytes = tokio::time::timeout(CLIENT_TIMEOUT, tcp.peek(&mut byte));
+        let Some(Ok(Ok(1..))) = self.silent.unless_evicted(first_bytes).await else { return };
         let Tls { acceptor, generation } = self.tls.borrow().clone();
         let socket = match acceptor {
             None => Socket::Plain(tcp),
@@ -142,7 +150,7 @@ async fn secure(tls: &SslAcceptor, tcp: TcpStream) -> Result<Socket, Box<dyn std
     Ok(Socket::Tls(Box::new(stream)))
 }
 
-/// What decides whether a connection is kept for the next request.
+/// The inputs of the keep-alive decision.
 #[derive(Clone)]
 struct Keeping {
     busy: Rc<Busy>,
@@ -151,7 +159,7 @@ struct Keeping {
 }
 
 impl Keeping {
-    /// Not when others wait for a place, nor when it was secured in a way that does not count any more.
+    /// A connection is closed if slots are scarce or its TLS settings have been replaced.
     fn may_stay(&self, request: &HttpRequest) -> bool {
         let secured = request.conn_data::<Secured>();
         let current = secured.is_none_or(|s| s.generation == self.tls.borrow().generation);
@@ -181,7 +189,7 @@ async fn service(app: web::Data<App>, keeping: Keeping) -> Option<Rc<Serve>> {
             extensions.insert(stream.secured());
         })
         .h1(map_config(app, |()| AppConfig::default()));
-    // Errors were logged by the factory.
+    // The factory has logged any error.
     let http = Rc::new(http.new_service(()).await.ok()?);
     Some(Rc::new(move |stream, address| {
         let http = Rc::clone(&http);

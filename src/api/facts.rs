@@ -1,4 +1,4 @@
-//! What one request sees of the agent: a snapshot and the server's last answer, read once for codes and bodies.
+//! The agent's state for one request: a snapshot and the server's last status, read once for both status code and body.
 
 use super::Snapshot;
 use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role, TimelineStart};
@@ -14,28 +14,25 @@ const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The agent's state at one moment.
 #[derive(Clone, Debug)]
 pub struct Facts {
-    /// The snapshot.
     pub snapshot: Arc<Snapshot>,
-    /// The server's answer; `None` when it does not answer or is in no state to.
+    /// `None` if the server does not respond or is not in a state to.
     pub status: Option<Arc<NodeStatus>>,
-    /// The moment.
     pub now: Mono,
-    /// The leader lock is ours at this moment.
+    /// This member holds the leader lock.
     pub leader: bool,
-    /// How far long work is, where that was asked for.
+    /// Progress of a long operation. Set only by handlers that show it.
     pub progress: Option<Progress>,
-    /// The state of the guard process, where that was asked for.
+    /// The state of the guard process. Set only by handlers that show it.
     pub guard: Option<&'static str>,
-    /// The newest timeline that the data directory knows of, where members ask for it.
+    /// The newest timeline known to the data directory. Set only for GET /patroni.
     pub newest_timeline: Option<Timeline>,
-    /// How the server's timeline began, where members ask for it.
+    /// The start of the server's timeline. Set only for GET /patroni.
     pub timeline_start: Option<TimelineStart>,
-    /// The cluster, if the last view of it is still valid (DCS-05).
+    /// The cluster, if the last view of it is still valid.
     pub cluster: Option<Arc<Cluster>>,
 }
 
 impl Facts {
-    /// Reads snapshot and answer at this moment.
     #[must_use]
     pub fn new(snapshot: Arc<Snapshot>, status: Option<Arc<NodeStatus>>, now: Mono) -> Self {
         let leader = snapshot.lease_until.is_some_and(|until| until > now);
@@ -55,7 +52,7 @@ impl Facts {
         }
     }
 
-    /// `role` of the status: by the server's own word where there is one.
+    /// `role` in the status. The server's own report takes precedence.
     #[must_use]
     pub fn role(&self) -> Role {
         match &self.status {
@@ -65,7 +62,7 @@ impl Facts {
         }
     }
 
-    /// `state` of the status; `None` ("unknown"): it should answer and does not.
+    /// `state` in the status. `None` ("unknown") if the server should respond but does not.
     #[must_use]
     pub fn state(&self) -> Option<PgState> {
         let state = self.snapshot.server.state;
@@ -78,19 +75,17 @@ impl Facts {
         self.snapshot.settings.global.pause
     }
 
-    /// Fail-safe mode is active (FSM-10).
     #[must_use]
     pub fn failsafe_active(&self) -> bool {
         self.snapshot.failsafe_until.is_some_and(|until| until > self.now)
     }
 
-    /// This is a standby cluster.
     #[must_use]
     pub fn standby_cluster(&self) -> bool {
         self.snapshot.settings.global.standby_cluster.is_some()
     }
 
-    /// The mode in which this server is a synchronous standby; `Off`: it is none.
+    /// The mode in which this server is a synchronous standby; `Off` if it is not one.
     #[must_use]
     pub fn synchronous_standby(&self) -> SynchronousMode {
         let settings = &self.snapshot.settings;
@@ -102,7 +97,7 @@ impl Facts {
         }
     }
 
-    /// The end of the receiver's upstream, as it last told.
+    /// The end of WAL on the upstream server, as last reported to the WAL receiver.
     #[must_use]
     pub fn upstream_end(&self) -> Lsn {
         self.standby().and_then(|s| s.receiver.as_ref()?.latest_end_lsn).unwrap_or_default()
@@ -120,20 +115,20 @@ impl Facts {
         self.standby().and_then(|s| s.replay_lsn).unwrap_or_default()
     }
 
-    /// Received position of a standby, else 0: what it replayed where nothing was received.
+    /// Received position of a standby, else 0. Falls back to the replayed position if nothing was received.
     #[must_use]
     pub fn received(&self) -> Lsn {
         let received = self.standby().and_then(|s| s.receive_lsn).filter(|l| l.0 != 0);
         received.unwrap_or_else(|| self.replayed())
     }
 
-    /// The server's answer if it is a standby's.
+    /// The server's status if it is a standby.
     #[must_use]
     pub fn standby(&self) -> Option<&NodeStatus> {
         self.status.as_deref().filter(|s| s.in_recovery)
     }
 
-    /// `streaming` or `in archive recovery`, of a standby from 9.6 on.
+    /// `streaming` or `in archive recovery`, for a standby of version 9.6 or later.
     #[must_use]
     pub fn replication_state(&self) -> Option<&'static str> {
         let standby = self.standby()?;
@@ -158,7 +153,6 @@ impl Facts {
         self.snapshot.fault_with(self.status.as_deref())
     }
 
-    /// The server's timeline.
     #[must_use]
     pub fn timeline(&self) -> Option<Timeline> {
         let status = self.status.as_deref()?;
@@ -166,31 +160,30 @@ impl Facts {
             return Some(status.timeline);
         }
         let received = status.receiver.as_ref().map(|r| r.timeline).filter(|t| t.0 != 0);
-        // Control data lag behind by a restartpoint: a member that has lost its sender must not seem to be behind.
+        // The control data lags by a restartpoint. A member that has lost its sender must not appear to be behind.
         let known = || self.snapshot.replica_timeline.max(status.control_timeline).filter(|t| t.0 != 0);
         received.or_else(known)
     }
 
-    /// The newest timeline that the data directory knows of. The look at it may be older than what the server says.
+    /// The newest timeline known to the data directory. The last inspection may be older than the server's status.
     #[must_use]
     pub fn newest_on_disk(&self) -> Option<Timeline> {
         let newest = self.snapshot.server.facts.newest_timeline?;
         Some(newest.max(self.timeline().unwrap_or_default()))
     }
 
-    /// Configured tags as they are shown: switches that are off are left out.
+    /// The configured tags as published: boolean tags that are false are omitted.
     #[must_use]
     pub fn tags(&self) -> Map<String, Value> {
         self.configured_tags().published().0
     }
 
-    /// `noloadbalance`.
     #[must_use]
     pub fn noloadbalance(&self) -> bool {
         self.configured_tags().noloadbalance()
     }
 
-    /// `failover_priority`, 0 for who must not lead.
+    /// `failover_priority`; 0 for a member that must not become the leader.
     #[must_use]
     pub fn failover_priority(&self) -> i64 {
         self.configured_tags().failover_priority()
@@ -201,15 +194,15 @@ impl Facts {
     }
 }
 
-/// Whether a server in this state is worth asking.
+/// Whether a server in this state may respond to a query.
 #[must_use]
 pub fn may_answer(state: PgState) -> bool {
     matches!(state, PgState::Running | PgState::Restarting | PgState::Starting)
 }
 
-/// How long to wait for a server that has been in this state for `age`. One that has just come up has no earlier answer that could
-/// stand in, so it would be shown without timeline and position although clients reach it.
-pub(super) fn status_patience(usual: Duration, state: PgState, age: Duration) -> Duration {
+/// The status timeout for a server that has been in this state for `age`. A server that has just started has no cached
+/// status, so it would be shown without timeline and position although clients can reach it.
+pub(super) fn status_timeout(usual: Duration, state: PgState, age: Duration) -> Duration {
     if state == PgState::Running && age >= FIRST_ANSWER_TIMEOUT { usual } else { usual.max(FIRST_ANSWER_TIMEOUT) }
 }
 
@@ -220,10 +213,10 @@ mod tests {
     #[test]
     fn only_a_server_that_comes_up_is_waited_for() {
         let ms = Duration::from_millis;
-        for (state, age, patience) in
+        for (state, age, time_limit) in
             [(PgState::Starting, 5000, 1000), (PgState::Running, 200, 1000), (PgState::Running, 1000, 30)]
         {
-            assert_eq!(status_patience(ms(30), state, ms(age)), ms(patience), "{state} for {age} ms");
+            assert_eq!(status_timeout(ms(30), state, ms(age)), ms(time_limit), "{state} for {age} ms");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Health checks: the state of the agent as status codes (API-02 to API-15). Pure.
+//! Health checks: the agent's state as HTTP status codes. Pure.
 
 use super::call::Target;
 use super::{Facts, Snapshot};
@@ -9,7 +9,7 @@ use crate::types::{Lsn, Mono};
 use serde_json::Value;
 use std::time::Duration;
 
-/// The codes of the three kinds of leader and of a replica.
+/// The results of the three leader checks and the replica check.
 struct Codes {
     leader: bool,
     primary: bool,
@@ -17,8 +17,7 @@ struct Codes {
     replica: bool,
 }
 
-/// 200 when this member is what `target` asks for, else 503. Paths are matched by what they contain, in the
-/// order of the original (API-40).
+/// 200 if this member matches `target`, else 503. Paths are matched by substring, in Patroni's order.
 #[must_use]
 pub fn code(target: &Target, facts: &Facts) -> u16 {
     let path = if target.path == "/" { "/primary" } else { target.path.as_str() };
@@ -60,7 +59,8 @@ impl Codes {
             let standby_leader = matches!(role, Role::Replica | Role::StandbyLeader);
             Self { leader: true, primary: false, standby_leader, replica: false }
         } else {
-            Self { leader: true, primary: true, standby_leader: false, replica }
+            // The lock holder accepts no writes until its promotion has completed.
+            Self { leader: true, primary: facts.standby().is_none(), standby_leader: false, replica }
         }
     }
 
@@ -82,12 +82,12 @@ fn fits_sync(path: &str, codes: &Codes, facts: &Facts) -> bool {
     }
 }
 
-/// `lag` in bytes; `None` when it is missing or cannot be read.
+/// `lag` in bytes; `None` if it is missing or invalid.
 fn lag_limit(target: &Target) -> Option<i64> {
     loose::parse_int(&Value::from(target.parameter("lag")?), Some("B"))
 }
 
-/// Behind the leader by more than `lag`; a limit that cannot be read is none.
+/// Whether the member is more than `lag` behind the leader. An invalid limit is ignored.
 fn is_lagging(target: &Target, facts: &Facts) -> bool {
     let Some(limit) = lag_limit(target) else { return false };
     let leader = facts.leader_position();
@@ -99,7 +99,7 @@ fn tags_match(target: &Target, facts: &Facts) -> bool {
     let mut wanted = target.query.iter().filter_map(|(k, v)| Some((k.strip_prefix("tag_")?, v)));
     let tags = facts.tags();
     wanted.all(|(name, _)| {
-        // Of a parameter that is given twice the first counts.
+        // If a parameter is repeated, the first value counts.
         let value = target.parameter(&format!("tag_{name}"));
         match tags.get(name) {
             None | Some(Value::Null) => false,
@@ -109,8 +109,8 @@ fn tags_match(target: &Target, facts: &Facts) -> bool {
     })
 }
 
-/// `/liveness`: 503 when the present cycle began, or the next one should have begun, longer ago than `ttl` (twice that on a
-/// standby); never in pause.
+/// `/liveness`: 503 if the current cycle began, or the next one was due, more than `ttl` ago (twice that on a standby).
+/// Always 200 in maintenance mode.
 #[must_use]
 pub fn liveness(snapshot: &Snapshot, now: Mono) -> u16 {
     let global = &snapshot.settings.global;
@@ -120,10 +120,10 @@ pub fn liveness(snapshot: &Snapshot, now: Mono) -> u16 {
     if global.pause || now.since(due) < limit { 200 } else { 503 }
 }
 
-/// `/readiness`: `Err` with the reason when this member should get no traffic yet.
+/// `/readiness`.
 ///
 /// # Errors
-/// The reason, for the log.
+/// Why this member should not receive traffic yet, for the log.
 pub fn readiness(target: &Target, facts: &Facts) -> Result<(), String> {
     if facts.leader {
         return Ok(());

@@ -31,7 +31,7 @@ const PATHS: [&str; 22] = [
     "/sync/",
 ];
 
-/// The paths that give 200.
+/// The paths that return 200.
 fn fits(facts: &Facts) -> Vec<&'static str> {
     PATHS.into_iter().filter(|path| code(&Target::new(path, ""), facts) == 200).collect()
 }
@@ -54,7 +54,6 @@ const LEADER: [&str; 11] = [
     "/patroni-health",
 ];
 
-// rows: API-02, API-03, API-08, API-12, API-13, API-39, API-40
 #[test]
 fn a_leader_is_primary_as_long_as_its_lease_holds() {
     let mut wanted = LEADER.to_vec();
@@ -63,12 +62,13 @@ fn a_leader_is_primary_as_long_as_its_lease_holds() {
     let mut expired = leader();
     expired = Facts::new(expired.snapshot, expired.status, NOW + Duration::from_secs(20));
     assert_eq!(fits(&expired), ["/health", "/patroni-health"]);
+    let promoting = facts(snapshot(), Some(NodeStatus { in_recovery: true, ..NodeStatus::default() }));
+    assert_eq!(["/leader", "/primary"].map(|path| code(&Target::new(path, ""), &promoting)), [200, 503]);
     let frozen = facts(snapshot(), None);
     assert_eq!(code(&Target::new("/primary", ""), &frozen), 200, "a frozen server does not take the lock away");
     assert_eq!(code(&Target::new("/health", ""), &frozen), 503);
 }
 
-// rows: TAG-03, API-05, API-08, API-11
 #[test]
 fn a_standby_is_a_replica() {
     let replica = ["/replica", "/read-only", "/async", "/asynchronous", "/health", "/patroni-health"];
@@ -89,7 +89,6 @@ fn a_standby_is_a_replica() {
     );
 }
 
-// rows: SYNC-20, API-09, API-10, API-11, API-12
 #[test]
 fn synchronous_standbys_are_told_apart() {
     for (mode, sync, wanted) in [
@@ -110,7 +109,6 @@ fn synchronous_standbys_are_told_apart() {
     }
 }
 
-// rows: STBY-03, API-04
 #[test]
 fn a_standby_cluster_has_a_standby_leader() {
     let mut snapshot = snapshot();
@@ -134,7 +132,6 @@ fn a_standby_cluster_has_a_standby_leader() {
     );
 }
 
-// rows: API-50
 #[test]
 fn without_a_view_in_pause_the_role_decides() {
     let mut snapshot = snapshot();
@@ -156,10 +153,9 @@ fn without_a_view_in_pause_the_role_decides() {
     }
 }
 
-// rows: TAG-08, QUIRK-13, API-06, API-07
 #[test]
 fn lag_and_tags_are_conditions() {
-    // The leader is at 5100 (the receiver's word), replayed is 4000.
+    // The WAL receiver reports the leader at 5100, and 4000 is replayed.
     for (query, wanted) in [
         ("lag=1100", 200),
         ("lag=1099", 503),
@@ -186,7 +182,6 @@ fn lag_and_tags_are_conditions() {
     assert_eq!(code(&Target::new("/primary", "tag_zone=us"), &leader()), 200, "leaders are not asked for tags");
 }
 
-// rows: NEXT-08
 #[test]
 fn a_replica_may_be_asked_for_its_replication_state() {
     let streaming = standby_status();
@@ -200,7 +195,7 @@ fn a_replica_may_be_asked_for_its_replication_state() {
             let code = |path: &str| code(&Target::new(path, &query), &facts);
             let expected = if wanted.replace("%20", " ") == name { 200 } else { 503 };
             assert_eq!(code("/replica"), expected, "{name}: {wanted}");
-            // Whatever asks for a replica asks for this one.
+            // Every check that includes replicas is affected.
             assert_eq!((code("/read-only"), code("/async")), (expected, expected), "{name}: {wanted}");
             assert_eq!(code("/health"), 200);
         }
@@ -214,7 +209,6 @@ fn a_replica_may_be_asked_for_its_replication_state() {
     assert_eq!(primary, 200, "a leader is not asked");
 }
 
-// rows: API-14
 #[test]
 fn liveness_fails_when_the_cycle_hangs() {
     for (seconds, primary, standby) in [(0, 200, 200), (29, 200, 200), (30, 503, 200), (59, 503, 200), (60, 503, 503)] {
@@ -234,7 +228,6 @@ fn liveness_fails_when_the_cycle_hangs() {
     assert_eq!(liveness(&paused, NOW + Duration::from_secs(9999)), 200);
 }
 
-// rows: API-15
 #[test]
 fn readiness_asks_for_a_streaming_standby_that_keeps_up() {
     let ready = |query: &str, facts: &Facts| readiness(&Target::new("/readiness", query), facts);

@@ -1,18 +1,18 @@
-//! `restapi.listen` as sockets.
+//! Opens the sockets for `restapi.listen`.
 
 use super::ApiError;
 use crate::types::address::{bare, split_port};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
-/// No listener has less room than this for connections that were not taken in yet: who finds none waits a second and
-/// more until the kernel tries again. The kernel itself sets the upper bound (`net.core.somaxconn`).
+/// Minimum listen backlog. When the backlog is full, a client waits a second or more for the kernel's retry. The kernel
+/// caps the value at `net.core.somaxconn`.
 const MIN_BACKLOG: u32 = 1024;
 
 /// Host (without brackets) and port of `host:port`, `*:port`, `:port`, `[::1]:port` or `::1:port`.
 ///
 /// # Errors
-/// [`ApiError::Listen`] when there is no port.
+/// [`ApiError::Listen`] if the port is missing or invalid.
 pub fn split(listen: &str) -> Result<(String, u16), ApiError> {
     let wrong = || {
         ApiError::Listen(format!(
@@ -24,7 +24,7 @@ pub fn split(listen: &str) -> Result<(String, u16), ApiError> {
     Ok((bare(host).to_owned(), port))
 }
 
-/// Whether a listener on the one address may be in the way of a listener on the other.
+/// Whether listeners on the two addresses may conflict.
 #[must_use]
 pub fn same_port(one: &str, other: &str) -> bool {
     match (split(one), split(other)) {
@@ -33,11 +33,11 @@ pub fn same_port(one: &str, other: &str) -> bool {
     }
 }
 
-/// Opens a listening socket for each address of `listen`: both families where it names no host. `queue_size` is
-/// `restapi.request_queue_size`: it can make the queue longer.
+/// Opens a listening socket for each address of `listen`, for both IPv4 and IPv6 if it names no host. `queue_size` is
+/// `restapi.request_queue_size`, which can only increase the backlog.
 ///
 /// # Errors
-/// [`ApiError::Listen`] when it cannot be read or resolved, or an address cannot be bound.
+/// [`ApiError::Listen`] if `listen` cannot be parsed or resolved, or an address cannot be bound.
 pub fn open(listen: &str, queue_size: u32) -> Result<Vec<TcpListener>, ApiError> {
     let backlog = queue_size.max(MIN_BACKLOG);
     let (host, port) = split(listen)?;
@@ -57,7 +57,7 @@ pub fn open(listen: &str, queue_size: u32) -> Result<Vec<TcpListener>, ApiError>
 pub fn bind_all(host: &str, port: u16, backlog: u32) -> std::io::Result<Vec<TcpListener>> {
     if host.is_empty() || host == "*" {
         let both = bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port), backlog);
-        // A machine without IPv6.
+        // Fallback for a machine without IPv6.
         let listener = both.or_else(|_| bind(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port), backlog))?;
         return Ok(vec![listener]);
     }
@@ -72,7 +72,7 @@ pub fn bind_all(host: &str, port: u16, backlog: u32) -> std::io::Result<Vec<TcpL
     for address in addresses {
         match bind(address, backlog) {
             Ok(listener) => listeners.push(listener),
-            // A name may have an address of a family that this machine does not have.
+            // A name may resolve to an address family that this machine lacks.
             Err(e)
                 if e.kind() == std::io::ErrorKind::AddrNotAvailable || e.raw_os_error() == Some(libc::EAFNOSUPPORT) =>
             {
@@ -93,10 +93,10 @@ fn bind(address: SocketAddr, backlog: u32) -> std::io::Result<TcpListener> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    // Connections have it from their listener.
+    // Connections inherit the option from the listener.
     sockopt::set_tcp_nodelay(&socket, true)?;
     if let SocketAddr::V6(v6) = address {
-        // Everybody means IPv4 too.
+        // The wildcard address also accepts IPv4.
         sockopt::set_ipv6_v6only(&socket, !v6.ip().is_unspecified())?;
     }
     rustix::net::bind(&socket, &address)?;
@@ -108,7 +108,6 @@ fn bind(address: SocketAddr, backlog: u32) -> std::io::Result<TcpListener> {
 mod tests {
     use super::*;
 
-    // rows: API-01
     #[test]
     fn listen_texts_are_split() {
         for (text, host, port) in [
@@ -128,34 +127,32 @@ mod tests {
     }
 
     #[test]
-    fn addresses_with_one_port_may_be_in_each_others_way() {
+    fn addresses_with_the_same_port_may_conflict() {
         assert!(same_port("127.0.0.1:8008", "*:8008") && same_port("[::1]:1", ":1"));
         assert!(!same_port("127.0.0.1:8008", "127.0.0.1:8009") && !same_port("127.0.0.1:8008", "nonsense"));
     }
 
-    // rows: API-01
     #[test]
-    fn everybody_means_both_families() {
+    fn the_wildcard_listens_on_both_families() {
         let listeners = open("*:0", 5).unwrap();
         let port = listeners.first().unwrap().local_addr().unwrap().port();
         assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
         let (taken, _) = loop {
-            // The listener does not block.
+            // The listener is non-blocking.
             if let Ok(taken) = listeners.first().unwrap().accept() {
                 break taken;
             }
         };
-        assert!(taken.nodelay().unwrap(), "answers leave at once");
+        assert!(taken.nodelay().unwrap(), "responses are sent immediately");
     }
 
-    // rows: API-01
     #[test]
     fn many_connections_may_wait_whatever_is_configured() {
         let listeners = open("127.0.0.1:0", 5).unwrap();
         let address = listeners.first().unwrap().local_addr().unwrap();
-        // Nobody takes them in. Without room the kernel lets a client wait for a second at least.
-        let patience = std::time::Duration::from_millis(900);
-        let waiting: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect_timeout(&address, patience)).collect();
+        // Nothing accepts the connections. With a full backlog, a client would wait at least a second.
+        let time_limit = std::time::Duration::from_millis(900);
+        let waiting: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect_timeout(&address, time_limit)).collect();
         assert!(waiting.iter().all(Result::is_ok));
     }
 

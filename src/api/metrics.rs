@@ -1,4 +1,4 @@
-//! `/metrics`: the original's series, byte for byte, and our own after them (MET-01 to MET-23).
+//! `/metrics`: Patroni's series with the same names, types, labels and order, followed by our own.
 
 use super::Facts;
 use super::status::dcs_last_seen;
@@ -6,13 +6,12 @@ use crate::cluster::{PgState, ReplicationFault, Role, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use std::fmt::Write as _;
 
-/// Text of the page, which is made line by line.
 struct Page {
     text: String,
     labels: String,
 }
 
-/// The page.
+/// Renders the series in the Prometheus text format.
 #[must_use]
 pub fn render(facts: &Facts) -> String {
     let settings = &facts.snapshot.settings;
@@ -43,104 +42,104 @@ impl Page {
 
 fn server(page: &mut Page, facts: &Facts) {
     let version: String = crate::PATRONI_VERSION.split('.').map(|part| format!("{part:0>2}")).collect();
-    page.gauge("patroni_version", "Patroni semver without periods.", version);
+    let help = "Patroni version that the agent implements, two digits per part (040105 is 4.1.5).";
+    page.gauge("patroni_version", help, version);
     page.gauge(
         "patroni_postgres_running",
-        "Value is 1 if Postgres is running, 0 otherwise.",
+        "1 if PostgreSQL is running and responds to the status query, else 0.",
         u8::from(facts.state() == Some(PgState::Running)),
     );
     let started = facts.status.as_ref().and_then(|s| s.postmaster_start_time.as_deref());
-    page.gauge("patroni_postmaster_start_time", "Epoch seconds since Postgres started.", epoch(started));
+    let help = "Start time of the postmaster as Unix time in seconds; 0 if PostgreSQL does not respond.";
+    page.gauge("patroni_postmaster_start_time", help, epoch(started));
 }
 
 fn positions(page: &mut Page, facts: &Facts) {
     let role = |wanted: Role| u8::from(facts.role() == wanted);
     let sync = |wanted: SynchronousMode| u8::from(facts.synchronous_standby() == wanted);
-    page.gauge("patroni_primary", "Value is 1 if this node is the leader, 0 otherwise.", role(Role::Primary));
+    page.gauge("patroni_primary", "1 if PostgreSQL has the primary role, else 0.", role(Role::Primary));
     let location = facts.status.as_ref().filter(|s| !s.in_recovery).map_or(0, |s| s.write_lsn.0);
-    let help = "Current location of the Postgres transaction log, 0 if this node is not the leader.";
+    let help = "WAL write position (LSN) of a primary, in bytes; 0 on a standby.";
     page.counter("patroni_xlog_location", help, location);
-    let help = "Value is 1 if this node is the standby_leader, 0 otherwise.";
+    let help = "1 if this member leads a standby cluster, else 0.";
     page.gauge("patroni_standby_leader", help, role(Role::StandbyLeader));
-    page.gauge("patroni_replica", "Value is 1 if this node is a replica, 0 otherwise.", role(Role::Replica));
-    let help = "Value is 1 if this node is a sync standby, 0 otherwise.";
+    page.gauge("patroni_replica", "1 if PostgreSQL has the replica role, else 0.", role(Role::Replica));
+    let help = "1 if synchronous_mode is on and the DCS lists this replica as synchronous, else 0.";
     page.gauge("patroni_sync_standby", help, sync(SynchronousMode::On));
-    let help = "Value is 1 if this node is a quorum standby, 0 otherwise.";
+    let help = "1 if synchronous_mode is quorum and the DCS lists this replica in the quorum, else 0.";
     page.gauge("patroni_quorum_standby", help, sync(SynchronousMode::Quorum));
-    let help = "Current location of the received Postgres transaction log, 0 if this node is not a replica.";
+    let help = "WAL position (LSN) that a standby has received, in bytes; 0 on a primary.";
     page.counter("patroni_xlog_received_location", help, facts.received().0);
-    let help = "Current location of the replayed Postgres transaction log, 0 if this node is not a replica.";
+    let help = "WAL position (LSN) that a standby has replayed, in bytes; 0 on a primary.";
     page.counter("patroni_xlog_replayed_location", help, facts.replayed().0);
-    let help = "Current timestamp of the replayed Postgres transaction log, 0 if null.";
+    let help = "Commit time of the last transaction that a standby has replayed, as Unix time in seconds; else 0.";
     let replayed = facts.standby().and_then(|s| s.replayed_timestamp.as_deref());
     page.gauge("patroni_xlog_replayed_timestamp", help, epoch(replayed));
     let paused = facts.standby().is_some_and(|s| s.replay_paused);
-    page.gauge("patroni_xlog_paused", "Value is 1 if the Postgres xlog is paused, 0 otherwise.", u8::from(paused));
+    page.gauge("patroni_xlog_paused", "1 if WAL replay is paused on this standby, else 0.", u8::from(paused));
     let version = facts.snapshot.server.version.filter(|_| facts.status.is_some());
     if version.is_some_and(|v| v.at_least(90_600)) {
         let state = |wanted: &str| u8::from(facts.replication_state() == Some(wanted));
-        let help = "Value is 1 if Postgres is streaming, 0 otherwise.";
+        let help = "1 if the WAL receiver of this standby is streaming, else 0.";
         page.gauge("patroni_postgres_streaming", help, state("streaming"));
-        let help = "Value is 1 if Postgres is replicating from archive, 0 otherwise.";
+        let help = "1 if this standby is not streaming and has a restore_command, else 0.";
         page.gauge("patroni_postgres_in_archive_recovery", help, state("in archive recovery"));
     }
-    let help = "Version of Postgres (if running), 0 otherwise.";
+    let help = "PostgreSQL version as in server_version_num (170004 is 17.4); 0 if the server does not respond.";
     page.gauge("patroni_postgres_server_version", help, version.map_or(0, |v| v.0));
 }
 
 fn cluster(page: &mut Page, facts: &Facts) {
     let unlocked = facts.cluster.as_ref().is_none_or(|c| c.is_unlocked());
-    let help = "Value is 1 if the cluster is unlocked, 0 if locked.";
+    let help = "1 if no member holds the leader lock or the DCS has not been read for ttl seconds, else 0.";
     page.gauge("patroni_cluster_unlocked", help, u8::from(unlocked));
-    let help = "Value is 1 if failsafe mode is active, 0 if inactive.";
+    let help = "1 while failsafe mode keeps the primary running without the DCS, else 0.";
     page.gauge("patroni_failsafe_mode_is_active", help, u8::from(facts.failsafe_active()));
-    let help = "Postgres timeline of this node (if running), 0 otherwise.";
+    let help = "Timeline ID of PostgreSQL; 0 if it is unknown.";
     page.gauge("patroni_postgres_timeline", help, facts.timeline().unwrap_or_default());
-    let help = "Epoch timestamp when DCS was last contacted successfully by Patroni.";
+    let help = "Time of the last successful DCS read as Unix time in seconds; 0 before the first.";
     page.gauge("patroni_dcs_last_seen", help, dcs_last_seen(facts));
     let pending = !facts.snapshot.server.pending_restart.is_empty();
-    let help = "Value is 1 if the node needs a restart, 0 otherwise.";
+    let help = "1 if a changed PostgreSQL parameter takes effect only after a restart, else 0.";
     page.gauge("patroni_pending_restart", help, u8::from(pending));
-    let help = "Value is 1 if auto failover is disabled, 0 otherwise.";
+    let help = "1 if the cluster is in maintenance mode, which suspends automatic failover, else 0.";
     page.gauge("patroni_is_paused", help, u8::from(facts.paused()));
     let names: Vec<String> =
         PgState::ALL.iter().map(|state| format!("{}={}", *state as u8, state_name(*state))).collect();
     let comment = format!("# Values: {}\n", names.join(", "));
     let value = facts.state().map_or(-1, |state| i16::from(state as u8));
-    page.series("patroni_postgres_state", "Numeric representation of Postgres state.", "gauge", &comment, value);
+    let help = "State of PostgreSQL as a code: 5 is running, -1 is running but not responding.";
+    page.series("patroni_postgres_state", help, "gauge", &comment, value);
 }
 
-/// Series that the original does not have.
+/// Series that Patroni 4.1 does not have.
 fn own(page: &mut Page, facts: &Facts) {
     let lease = facts.snapshot.lease_until.map_or(0.0, |until| until.since(facts.now).as_secs_f64());
-    let help = "Seconds until the leader lock of this node expires, 0 without it.";
+    let help = "Seconds until this member's leader lease expires; 0 if it is not the leader.";
     page.gauge("patroni_leader_lease_seconds", help, lease);
     let age = facts.now.since(facts.snapshot.cycle_started).as_secs_f64();
     page.gauge("patroni_ha_cycle_age_seconds", "Seconds since the start of the last HA cycle.", age);
-    page.gauge("patroni_log_queue_size", "Log records that wait to be written.", facts.snapshot.log_queue.0);
-    // Of the original's next version; behind all others, so that its present page stays as it is.
+    page.gauge("patroni_log_queue_size", "Number of log records queued for writing.", facts.snapshot.log_queue.0);
+    // From Patroni's next version. They follow the 4.1 series, whose order stays unchanged.
     let mode = facts.snapshot.settings.global.failsafe_mode;
-    page.gauge("patroni_failsafe_mode_enabled", "Value is 1 if failsafe_mode is enabled, 0 otherwise.", u8::from(mode));
+    page.gauge("patroni_failsafe_mode_enabled", "1 if the setting failsafe_mode is on, else 0.", u8::from(mode));
     let map = facts.snapshot.cluster.as_ref().and_then(|(c, _)| c.failsafe.as_ref());
     let member = map.is_some_and(|map| map.contains_key(&facts.snapshot.settings.name));
-    let help = "Value is 1 if this node is a member of failsafe, 0 otherwise.";
+    let help = "1 if the failsafe key in the DCS lists this member, else 0.";
     page.gauge("patroni_failsafe_member", help, u8::from(member));
-    page.gauge("patroni_failover_priority", "Failover priority of this node.", facts.failover_priority());
+    let help = "Effective failover_priority tag; a member with 0 or less is never promoted automatically.";
+    page.gauge("patroni_failover_priority", help, facts.failover_priority());
     let fault = |wanted| u8::from(facts.replication_fault() == Some(wanted));
-    let help = "Value is 1 if this standby has diverged from the history of the cluster, 0 otherwise.";
+    let help = "1 if this standby has diverged from the cluster's timeline history, else 0.";
     page.gauge("patroni_replication_diverged", help, fault(ReplicationFault::Diverged));
-    let help = "Value is 1 if the WAL that this standby needs has been removed, 0 otherwise.";
+    let help = "1 if WAL that this standby needs has been removed, else 0.";
     page.gauge("patroni_replication_missing_wal", help, fault(ReplicationFault::MissingWal));
     if let Some(citus) = &facts.snapshot.settings.citus {
-        page.gauge(
-            "patroni_citus_group",
-            "Group of this node in its Citus cluster, 0 for the coordinator.",
-            citus.group,
-        );
+        page.gauge("patroni_citus_group", "Citus group of this member; 0 is the coordinator.", citus.group);
     }
 }
 
-/// Seconds since the epoch with their fraction, as the original prints them: `0` when there is no moment.
+/// Fractional seconds since the epoch in Patroni's format; `0` without a timestamp.
 fn epoch(postgres: Option<&str>) -> String {
     let moment = postgres.and_then(ScheduleTime::parse).and_then(|t| t.moment());
     #[allow(clippy::cast_precision_loss)]

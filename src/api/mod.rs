@@ -1,5 +1,5 @@
-//! The REST API: routes by group, JSON views, authentication, TLS, metrics. Reads snapshots, asks a [`Gateway`];
-//! touches neither PostgreSQL nor the store.
+//! The REST API: routes, JSON views, authentication, TLS and metrics. It reads snapshots and calls a [`Gateway`], and
+//! never accesses PostgreSQL or the DCS directly.
 
 mod access;
 mod allowlist;
@@ -26,7 +26,9 @@ pub use routes::{ROUTES, bodies};
 pub use server::ServerHandle;
 pub use snapshot::Snapshot;
 
-use crate::cluster::{Checkup, Cluster, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, WorkerEvent};
+use crate::cluster::{
+    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, WorkerEvent,
+};
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, Request};
@@ -38,64 +40,72 @@ use std::sync::Arc;
 use std::time::Duration;
 use ui::history::{Event, History, Latest};
 
-/// What handlers may ask of the agent. Implemented over actors' addresses; a fake in tests.
+/// The handlers' interface to the agent. Implemented with actor addresses, and by a fake in tests.
 #[async_trait]
 pub trait Gateway: Send + Sync {
-    /// The newest snapshot; never waits.
+    /// The newest snapshot. Never blocks.
     fn snapshot(&self) -> Arc<Snapshot>;
 
-    /// The present moment.
     fn clock(&self) -> &crate::clock::Clock;
 
-    /// The server's status, newer than `max_age` if it answers within `patience`; else the last known.
-    /// Concurrent questions share one query. `None`: the server does not answer.
-    async fn live_status(&self, max_age: Duration, patience: Duration) -> Option<Arc<NodeStatus>>;
+    /// The server's status, no older than `max_age` if it responds within `time_limit`, else the last known one.
+    /// Concurrent requests share one query. `None` if the server does not respond.
+    async fn live_status(&self, max_age: Duration, time_limit: Duration) -> Option<Arc<NodeStatus>>;
 
-    /// Reads the store now.
+    /// Reads the DCS, bypassing any cache.
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError>;
 
-    /// Hands a request to the coordinator and waits for its answer.
+    /// Sends a request to the coordinator and waits for the response.
     async fn request(&self, request: Request) -> Answer;
 
-    /// Asks members for their status (2 s for all).
+    /// Polls members for their status, within 2 s in total.
     async fn poll_peers(&self, members: Vec<(String, String)>) -> Vec<PeerStatus>;
 
-    /// What the last cycle decided and why. `None`: no cycle is over yet, or the coordinator does not answer in time.
+    /// What the last cycle decided and why. `None` if no cycle has completed or the coordinator times out.
     async fn explain(&self) -> Option<Explanation>;
 
-    /// A look at machine, server and store (`patronictl doctor`); comes within 8 s.
+    /// Checks the machine, the server and the DCS (`patronictl doctor`). Returns within 8 s.
     async fn checkup(&self) -> Checkup;
 
-    /// How far a copy, a rewind or the recovery of a server that starts is, while there is one; never waits.
+    /// Progress of a running copy, rewind or startup recovery. Never blocks.
     fn progress(&self) -> Option<Progress>;
 
-    /// A primary without a store asks to be left in the lead.
+    /// Handles the failsafe call of a primary without DCS access.
     async fn hear_primary(&self, call: FailsafeCall) -> Verdict;
 
-    /// The leader of a group of Citus workers tells that its primary changes. Returns when clients of the coordinator are held up,
-    /// where that is what it waits for.
+    /// Handles a primary change announced by the leader of a Citus worker group. Before a demotion, returns only when
+    /// the coordinator's clients are blocked.
     async fn hear_worker(&self, _event: WorkerEvent) {}
 
-    /// The leader of this name is about to stop. Returns when this member's pools are paused and idle, or why they are not.
+    /// The named leader is about to stop. Returns when this member's pools are paused and idle, or the reason why they
+    /// are not.
     async fn pause_pools(&self, _leader: String) -> Result<(), String> {
         Ok(())
     }
 
-    /// Writes `failover`.
+    /// Writes the `failover` key.
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError>;
 
-    /// Writes `config`.
+    /// Writes the `config` key.
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError>;
 
-    /// Reload of the local configuration (POST /reload, SIGHUP): returns at once.
+    /// Writes the `operation` key by compare-and-swap.
+    async fn write_operation(&self, operation: Operation) -> Result<(), DcsError>;
+
+    /// The piece of an upgrade's parcel that starts at `offset`.
+    async fn read_parcel(&self, _offset: u64) -> Result<Vec<u8>, String> {
+        Err("this member has no parcel".to_owned())
+    }
+
+    /// Schedules a reload of the local configuration (POST /reload, SIGHUP).
     fn reload(&self);
 
-    /// This member's events and samples of the last day; never waits.
+    /// This member's events and samples of the last day. Never blocks.
     fn history(&self) -> History {
         History::default()
     }
 
-    /// What the last cycle found; never waits.
+    /// The findings of the last cycle. Never blocks.
     fn latest(&self) -> Latest {
         Latest::default()
     }
@@ -103,7 +113,7 @@ pub trait Gateway: Send + Sync {
     /// Adds an event to the history.
     fn record(&self, _event: Event) {}
 
-    /// Reads all groups of a Citus cluster. `None`: there are none, or the store does not answer.
+    /// Reads all groups of a Citus cluster. `None` without Citus or if the DCS does not respond.
     async fn load_groups(&self) -> Option<Groups> {
         None
     }
@@ -117,31 +127,28 @@ pub trait Gateway: Send + Sync {
 /// A request to another member's REST API.
 #[derive(Clone, Default)]
 pub struct MemberRequest {
-    /// The HTTP method.
     pub method: &'static str,
-    /// The whole address.
     pub url: String,
-    /// Further headers.
+    /// Additional headers.
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
     pub body: String,
-    /// For the whole exchange.
+    /// Timeout of the whole exchange.
     pub timeout: Duration,
 }
 
-/// What a member says to a primary without a store.
+/// A member's response to a failsafe call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is left in the lead; with the position that this member has received or replayed.
+    /// The caller may remain the leader. Holds the WAL position that this member has received or replayed.
     Accepted(Option<Lsn>),
-    /// It must not go on, and why.
+    /// The caller must demote itself, for this reason.
     Refused(String),
 }
 
 /// Why the server cannot be started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
-    /// `restapi.listen` cannot be read, resolved or bound.
+    /// `restapi.listen` cannot be parsed, resolved or bound.
     #[error("{0}")]
     Listen(String),
     /// Certificate, key, CA or ciphers cannot be used.

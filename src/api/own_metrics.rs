@@ -1,64 +1,79 @@
-//! Metrics of our own beside Patroni's: counted anywhere in the agent through the `metrics` crate, shown by /metrics.
+//! Metrics that Patroni does not have. The agent records them through the `metrics` crate, and /metrics shows them.
 
 use crate::dcs::measured;
+use crate::dcs::raft::quorum;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// HA cycles that came to their end.
+/// Completed HA cycles.
 pub const CYCLES: &str = "patroni_cycles_total";
-/// HA cycles that were given up.
+/// Aborted HA cycles.
 pub const CYCLES_GIVEN_UP: &str = "patroni_cycles_given_up_total";
-/// Promises of the rules that a cycle has broken ([`crate::ha::invariant`]).
+/// Violations of the rules' invariants ([`crate::ha::invariant`]).
 pub const VIOLATIONS: &str = "patroni_invariant_violations_total";
-/// Answers that came too late for their cycle.
+/// Replies that arrived after their deadline.
 pub const LATE_ANSWERS: &str = "patroni_late_answers_total";
-/// Cycles that are missing in the journal's file.
+/// Cycles that are missing from the journal file.
 pub const JOURNAL_LINES_LOST: &str = "patroni_journal_lines_lost_total";
-/// Seconds of an HA cycle from its start to its last command.
+/// Duration of an HA cycle in seconds, from its start to its last command.
 pub const CYCLE_DURATION: &str = "patroni_cycle_duration_seconds";
 /// Cycles by the `rule` that ended them (the names of [`crate::ha::Rule`]).
 pub const DECISIONS: &str = "patroni_decisions_total";
-/// Answered REST requests by `method`, `endpoint` and `code`.
+/// Completed REST requests by `method`, `endpoint` and `code`.
 pub const REST_REQUESTS: &str = "patroni_rest_requests_total";
-/// Seconds that a REST request took, by `endpoint`.
+/// Duration of a REST request in seconds, by `endpoint`.
 pub const REST_DURATION: &str = "patroni_rest_request_duration_seconds";
-/// Whether the guard process keeps the lease's deadline.
+/// Whether the guard process is enforcing the lease deadline.
 pub const GUARD_ARMED: &str = "patroni_guard_armed";
 
-/// Values that go up and down, with their meaning.
-const GAUGES: [(&str, &str); 1] = [(GUARD_ARMED, "1 if the guard process keeps the deadline of the lease, else 0.")];
+/// Names and help texts of the gauges.
+const GAUGES: [(&str, &str); 3] = [
+    (GUARD_ARMED, "1 if the guard process is enforcing the lease deadline, else 0."),
+    (quorum::VOTERS_DOWN, "Voters of the embedded store that are down; 0 if this agent runs no Raft node."),
+    (quorum::FAILURE_TOLERANCE, "Further voters the embedded store can lose; 0 if this agent runs no Raft node."),
+];
 
-/// Counters without labels, which are there from the start, with their meaning.
+/// Counters without labels, which are exported from the start.
 const COUNTERS: [(&str, &str); 6] = [
-    (CYCLES, "HA cycles that came to their end."),
-    (CYCLES_GIVEN_UP, "HA cycles that were given up: a bug, or no news of the server."),
-    (VIOLATIONS, "Promises of the HA rules that a cycle has broken: a bug."),
-    (LATE_ANSWERS, "Answers that came after their cycle had stopped waiting for them."),
-    (JOURNAL_LINES_LOST, "Cycles that could not be written to the journal's file."),
+    (CYCLES, "Completed HA cycles."),
+    (CYCLES_GIVEN_UP, "HA cycles aborted because of a bug or because inspecting the server timed out."),
+    (VIOLATIONS, "Violations of the HA rules' invariants. Any increase indicates a bug."),
+    (LATE_ANSWERS, "Internal replies that arrived after their deadline in an HA cycle."),
+    (JOURNAL_LINES_LOST, "HA cycles missing from the journal file because its queue was full."),
     (crate::logging::RECORDS_LOST, "Log records lost because the queue was full."),
 ];
 
 const LABELLED: [(&str, &str); 3] = [
     (DECISIONS, "HA cycles by the rule that ended them."),
     (measured::REQUESTS, "Requests to the DCS by operation and result."),
-    (REST_REQUESTS, "Answered REST requests by method, endpoint and code."),
+    (REST_REQUESTS, "Completed REST requests by method, endpoint and status code."),
 ];
 
-/// Name, meaning, and the upper bounds of the buckets in seconds.
+/// Name, help text, and the upper bounds of the buckets in seconds.
 const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
-    (CYCLE_DURATION, "Duration of HA cycles.", &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0]),
+    (
+        CYCLE_DURATION,
+        "Duration of HA cycles in seconds.",
+        &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0],
+    ),
     (
         measured::DURATION,
-        "Duration of requests to the DCS by operation.",
+        "Duration of DCS requests in seconds, by operation.",
         &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 2.5, 5.0, 10.0],
     ),
-    (REST_DURATION, "Duration of REST requests by endpoint.", &[0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0]),
+    (
+        REST_DURATION,
+        "Duration of REST requests in seconds, by endpoint.",
+        &[0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0],
+    ),
 ];
 
-/// First parts of paths that are a label's value of their own; anything else is `other`, so that no client can make
-/// series without end.
-const ENDPOINTS: [&str; 39] = [
+/// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
+/// unbounded number of series.
+const ENDPOINTS: [&str; 41] = [
+    "operation",
+    "parcel",
     "patroni",
     "metrics",
     "primary",
@@ -102,17 +117,18 @@ const ENDPOINTS: [&str; 39] = [
 
 const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];
 
-/// So many requests and cycles may pass before their durations are put into the buckets; until then each takes a few bytes.
+/// Number of requests and cycles after which their durations are moved into the buckets. Until then each takes a few
+/// bytes.
 const TIDY_EVERY: u32 = 512;
 
-/// The recorder is the process's, as the `metrics` crate has it.
+/// The `metrics` crate has one recorder per process.
 static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 static RECORDED: AtomicU32 = AtomicU32::new(0);
 
-/// Counts from now on; every series carries the cluster's and the member's name. A second call changes nothing.
+/// Installs the recorder. Every series is labelled with the cluster and member names. A second call has no effect.
 ///
 /// # Errors
-/// Another recorder is there already.
+/// Another recorder is already installed.
 pub fn install(scope: &str, name: &str) -> Result<(), BuildError> {
     if RECORDER.get().is_some() {
         return Ok(());
@@ -140,7 +156,7 @@ pub fn install(scope: &str, name: &str) -> Result<(), BuildError> {
     Ok(())
 }
 
-/// Counts a REST request that was answered after so many seconds.
+/// Records a completed REST request.
 pub(super) fn request(method: &str, endpoint: &str, code: u16, seconds: f64) {
     let known = |values: &'static [&'static str], value: &str| values.iter().find(|v| **v == value).copied();
     let method = known(&METHODS, method).unwrap_or("other");
@@ -151,7 +167,7 @@ pub(super) fn request(method: &str, endpoint: &str, code: u16, seconds: f64) {
     tidy();
 }
 
-/// Counts a cycle that was ended by this rule after so many seconds.
+/// Records a completed cycle and the rule that ended it.
 pub fn cycle(rule: &str, seconds: f64) {
     metrics::counter!(CYCLES).increment(1);
     metrics::counter!(DECISIONS, "rule" => rule.to_owned()).increment(1);
@@ -159,7 +175,7 @@ pub fn cycle(rule: &str, seconds: f64) {
     tidy();
 }
 
-/// Name and type of what is counted here, for the test of the manual.
+/// Names and types of these metrics, for the test of the manual.
 #[cfg(test)]
 pub(super) fn families() -> impl Iterator<Item = (&'static str, &'static str)> {
     let counters = COUNTERS.iter().chain(&LABELLED).map(|(name, _)| (*name, "counter"));
@@ -167,7 +183,7 @@ pub(super) fn families() -> impl Iterator<Item = (&'static str, &'static str)> {
     counters.chain(gauges).chain(HISTOGRAMS.iter().map(|(name, ..)| (*name, "histogram")))
 }
 
-/// Puts the durations into their buckets now and then, so that nothing piles up when nobody reads /metrics.
+/// Periodically moves durations into their buckets, so that they do not accumulate when /metrics is never read.
 fn tidy() {
     if RECORDED.fetch_add(1, Ordering::Relaxed) % TIDY_EVERY == TIDY_EVERY - 1
         && let Some(recorder) = RECORDER.get()
@@ -176,7 +192,7 @@ fn tidy() {
     }
 }
 
-/// The series in Prometheus' text form; empty when nothing counts.
+/// The series in the Prometheus text format; empty if no recorder is installed.
 #[must_use]
 pub fn render() -> String {
     RECORDER.get().map_or_else(String::new, |recorder| {

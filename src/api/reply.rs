@@ -1,4 +1,4 @@
-//! What goes back to a client, and the pages that explain an error.
+//! HTTP responses and error pages.
 
 use crate::cluster::json_text;
 use actix_web::HttpResponse;
@@ -6,63 +6,62 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use serde::Serialize;
 
-/// An answer, before headers of the configuration are added.
+/// A response, before the configured headers are added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// Status code.
     pub code: u16,
-    /// `Content-Type`; `None`: no body either.
+    /// `None` also omits the body.
     pub content_type: Option<&'static str>,
-    /// Further headers.
+    /// Additional headers.
     pub headers: Vec<(&'static str, String)>,
-    /// Body.
     pub body: String,
+    /// Replaces `body`.
+    pub binary: Option<Vec<u8>>,
 }
 
 impl Reply {
-    /// A sentence for people and scripts.
+    /// A plain message. Its content type is `text/html`, as in Patroni.
     #[must_use]
     pub fn text(code: u16, body: impl Into<String>) -> Self {
-        Self { code, content_type: Some("text/html"), headers: Vec::new(), body: body.into() }
+        Self { code, content_type: Some("text/html"), headers: Vec::new(), body: body.into(), binary: None }
     }
 
-    /// JSON.
     #[must_use]
     pub fn json<T: Serialize + ?Sized>(code: u16, value: &T) -> Self {
         Self { content_type: Some("application/json"), ..Self::text(code, json_text(value)) }
     }
 
-    /// Nothing but the code: health checks of load balancers and probes.
+    /// Only the status code, for load balancers and probes.
     #[must_use]
     pub fn bare(code: u16) -> Self {
         Self { content_type: None, ..Self::text(code, "") }
     }
 
-    /// A page that explains the code, as HTTP libraries send it.
+    /// The error page for this code, in the format of Python's HTTP server.
     #[must_use]
     pub fn error(code: u16) -> Self {
         let (message, explanation) = explain(code);
         Self::error_page(code, message, explanation)
     }
 
-    /// 400 for a body that cannot be read, with the reason.
+    /// 400 for an invalid body, with the reason.
     #[must_use]
     pub fn bad_body(reason: &str) -> Self {
         let reason = reason.replace('&', "&amp;").replace('<', "&lt;");
         Self::error_page(400, explain(400).0, &reason)
     }
 
-    /// 501 for a method that is not known at this path.
+    /// 501 for a method that this path does not support.
     #[must_use]
     pub fn unsupported(method: &str) -> Self {
         let shown: String = method.chars().filter(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')).collect();
         Self::error_page(501, &format!("Unsupported method ('{shown}')"), explain(501).1)
     }
 
-    /// The store does not answer a request that needs it.
+    /// 503 for a request that needs an unreachable DCS.
     #[must_use]
     pub fn store_failed(error: &crate::dcs::DcsError) -> Self {
-        tracing::warn!("the store could not be read for a REST request: {error}");
+        tracing::warn!("could not read the DCS for a REST request: {error}");
         Self::text(503, format!("DCS is not accessible: {error}"))
     }
 
@@ -76,7 +75,7 @@ impl Reply {
         Self { content_type: Some("text/html;charset=utf-8"), ..Self::text(code, body) }
     }
 
-    /// As actix sends it, with the configured headers.
+    /// Converts to an actix response and adds the configured headers.
     #[must_use]
     pub fn into_response(self, extra: &[(String, String)], server: Option<&str>) -> HttpResponse {
         let mut builder =
@@ -97,7 +96,7 @@ impl Reply {
                 _ => tracing::debug!("header {name:?} of restapi's extra headers is not valid in HTTP"),
             }
         }
-        builder.body(self.body)
+        builder.body(self.binary.unwrap_or_else(|| self.body.into_bytes()))
     }
 }
 

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Open requests get this long when the server stops.
+/// Grace period for open requests when the server stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The last answers get this long to leave.
+/// Time for the last responses to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ enum Stop {
     AtOnce,
 }
 
-/// A running server. It stops when this is dropped, without waiting for open requests.
+/// A running server. Dropping the handle stops it without waiting for open requests.
 pub struct ServerHandle {
     stop: watch::Sender<Stop>,
     ended: watch::Receiver<()>,
@@ -38,14 +38,14 @@ pub struct ServerHandle {
     thread: std::thread::JoinHandle<()>,
 }
 
-/// Opens the sockets of `restapi.listen` and serves them on a thread of its own: the answers go on when the
-/// agent's main thread hangs. Returns when the sockets listen.
+/// Opens the sockets of `restapi.listen` and serves them on a separate thread, so that the API still responds when the
+/// agent's main thread hangs. Returns when the sockets are listening.
 ///
-/// Passwords, allow-list and headers are read from the newest snapshot at each request; listening address and TLS
-/// stay until [`ServerHandle::adopt`] is called.
+/// Passwords, the allowlist and headers are read from the newest snapshot for each request. The listen address and TLS
+/// settings change only through [`ServerHandle::adopt`].
 ///
 /// # Errors
-/// The setting that cannot be used.
+/// A setting is unusable.
 pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHandle, ApiError> {
     let restapi = settings.restapi.clone();
     check_tokens(&restapi);
@@ -68,9 +68,9 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
             let connections = Connections::new(app, tls_in_force);
             let served = tokio::task::LocalSet::new().block_on(&runtime, serve(listeners, connections, stopping));
             if let Err(error) = served {
-                tracing::error!("REST API ended: {error}");
+                tracing::error!("REST API stopped: {error}");
             }
-            // A name lookup that hangs must not hold up the end.
+            // A hung name lookup must not delay the shutdown.
             runtime.shutdown_background();
             drop(end);
         })
@@ -82,11 +82,11 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
 fn check_tokens(restapi: &RestApi) {
     let tokens = &restapi.server_tokens;
     if !["original", "productonly", "minimal"].contains(&tokens.to_ascii_lowercase().as_str()) {
-        tracing::warn!("restapi.server_tokens '{tokens}' is none of original, productonly, minimal: taken as original");
+        tracing::warn!("restapi.server_tokens '{tokens}' is not original, productonly or minimal: using original");
     }
 }
 
-/// Serves until it shall stop; connections end with the `LocalSet` around this.
+/// Serves until it is told to stop. The connections end with the enclosing `LocalSet`.
 async fn serve(
     listeners: Vec<TcpListener>,
     connections: Rc<Connections>,
@@ -97,11 +97,11 @@ async fn serve(
         let listener = tokio::net::TcpListener::from_std(listener)?;
         accepting.push(tokio::task::spawn_local(Rc::clone(&connections).accept(listener)));
     }
-    // The sender's end is an order to stop as well.
+    // A dropped sender also means stop.
     let how = stopping.wait_for(|stop| *stop != Stop::No).await.map_or(Stop::AtOnce, |stop| *stop);
     for task in accepting {
         task.abort();
-        // Closes the socket before anything else is waited for.
+        // Closes the socket before any other wait.
         let _ = task.await;
     }
     if how == Stop::AfterRequests && tokio::time::timeout(STOP_TIMEOUT, connections.idle()).await.is_ok() {
@@ -111,18 +111,17 @@ async fn serve(
 }
 
 impl ServerHandle {
-    /// The addresses it listens on (with the real port where 0 was asked for).
+    /// The listen addresses, with the actual port if 0 was configured.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Serves with these settings from now on (API-48, API-49). Other TLS settings, and other content of the files that
-    /// they name, count for new connections; open ones are closed after their next answer. `false`: `restapi.listen` is
-    /// another, which takes another server.
+    /// Applies these settings. Changed TLS settings or files apply to new connections, and open connections are closed
+    /// after their next response. Returns `false` if `restapi.listen` has changed, which requires a new server.
     ///
     /// # Errors
-    /// The TLS setting that cannot be used; the former ones stay in force.
+    /// A TLS setting is unusable. The previous settings remain in effect.
     pub fn adopt(&mut self, settings: &Settings) -> Result<bool, ApiError> {
         let (old, new) = (&self.restapi, &settings.restapi);
         if old.listen != new.listen {
@@ -139,7 +138,7 @@ impl ServerHandle {
             let acceptor = tls::acceptor(new)?;
             self.tls.send_modify(|tls| *tls = Tls { acceptor, generation: tls.generation + 1 });
             self.fingerprint = fingerprint;
-            tracing::info!("REST API has other certificates or TLS settings");
+            tracing::info!("REST API has loaded new certificates or TLS settings");
         }
         if old.server_tokens != new.server_tokens {
             check_tokens(new);
@@ -148,29 +147,28 @@ impl ServerHandle {
         Ok(true)
     }
 
-    /// Done when the server has ended, whatever the reason.
+    /// Completes when the server has stopped, for any reason.
     pub fn ended(&self) -> impl Future<Output = ()> + use<> {
         Self::end(self.ended.clone())
     }
 
     async fn end(mut ended: watch::Receiver<()>) {
-        // Nothing is ever sent: the other end is dropped.
+        // Nothing is ever sent; this waits until the sender is dropped.
         while ended.changed().await.is_ok() {}
     }
 
-    /// Whether its threads still serve.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.thread.is_finished()
     }
 
-    /// Closes the sockets, gives open requests two seconds, and returns when the server is gone (at the latest a
-    /// second after that).
+    /// Closes the sockets, gives open requests two seconds, and returns when the server has stopped, at most one second
+    /// later.
     pub async fn stop(self) {
-        let patience = STOP_TIMEOUT + Duration::from_secs(1);
+        let time_limit = STOP_TIMEOUT + Duration::from_secs(1);
         self.stop.send_replace(Stop::AfterRequests);
-        if tokio::time::timeout(patience, Self::end(self.ended.clone())).await.is_err() {
-            tracing::warn!("REST API did not stop within {} s", patience.as_secs());
+        if tokio::time::timeout(time_limit, Self::end(self.ended.clone())).await.is_err() {
+            tracing::warn!("REST API did not stop within {} s", time_limit.as_secs());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The agent's state as the REST server sees it: immutable, replaced whole.
+//! The agent's state as the REST server sees it. A snapshot is immutable and replaced as a whole.
 
 use crate::cluster::{Cluster, NodeStatus, ReplicationFault, WalEnd};
 use crate::config::Settings;
@@ -7,47 +7,46 @@ use crate::ha::memory::ScheduledRestart;
 use crate::types::{Mono, Timeline, Wall};
 use std::sync::Arc;
 
-/// One state of the agent.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// Settings in force.
+    /// The effective settings.
     pub settings: Arc<Settings>,
-    /// The cluster as last read, and when. Valid for `ttl` after that (DCS-05).
+    /// The cluster as last read, and the time of the read. It is valid for `ttl`.
     pub cluster: Option<(Arc<Cluster>, Mono)>,
-    /// Wall-clock moment of the last successful read of the store.
+    /// Wall-clock time of the last successful DCS read.
     pub dcs_last_seen: Option<Wall>,
-    /// The leader key is ours until then: `/primary` turns 503 at that moment even if nothing else moves.
+    /// Expiry of the leader lease. `/primary` returns 503 from then on, even if no new snapshot is published.
     pub lease_until: Option<Mono>,
-    /// The server as its supervisor reports it.
+    /// The supervisor's last report.
     pub server: ServerReport,
-    /// The last answer of the server, and when.
+    /// The last status of the server, and its time.
     pub status: Option<(Arc<NodeStatus>, Mono)>,
-    /// The standby's timeline as it was last known, from its WAL receiver or a replication connection (HA-44).
+    /// The standby's last known timeline, from its WAL receiver or a replication connection.
     pub replica_timeline: Option<Timeline>,
     /// Why the standby cannot follow the leader, as of the last cycle.
     pub replication_fault: Option<ReplicationFault>,
-    /// The former leader whose agent is gone and whose server this member found writable in the last race.
+    /// A former leader whose agent is down and whose server this member found writable in the last leader race.
     pub unfenced_primary: Option<String>,
     /// Members whose names a foreign replication connection to this primary uses.
     pub foreign_standby_names: Vec<String>,
-    /// A restart for later.
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// Start of the present or last cycle (for /liveness).
+    /// Start of the current or last cycle, for /liveness.
     pub cycle_started: Mono,
-    /// That cycle has not ended yet.
+    /// That cycle is still running.
     pub cycle_open: bool,
     /// The watchdog is required and not usable.
     pub watchdog_failed: bool,
-    /// The state of the guard process, where one is to be used.
+    /// The state of the guard process, if one is used.
     pub guard: Option<&'static str>,
-    /// Fail-safe mode holds the primary up until then: this one, or one that has called.
+    /// Until when failsafe mode keeps a primary running: this member, or one that has called it.
     pub failsafe_until: Option<Mono>,
-    /// Log lines that wait to be written, and lines lost.
+    /// The numbers of queued and of lost log lines.
     pub log_queue: (usize, u64),
 }
 
 impl Snapshot {
-    /// The replication fault, given the server's latest answer. Divergence shows here before the next cycle finds it.
+    /// The replication fault, given the server's latest status. Divergence is detected here before the next cycle finds
+    /// it.
     #[must_use]
     pub fn fault_with(&self, status: Option<&NodeStatus>) -> Option<ReplicationFault> {
         let standby = status.filter(|status| status.in_recovery && self.settings.global.standby_cluster.is_none());

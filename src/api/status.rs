@@ -1,15 +1,14 @@
-//! The status JSON: what `/patroni` and the health checks show, and what members read of each other in the
-//! leader race (API-45; field order and forms are part of the contract).
+//! The status JSON that `/patroni` and the health checks return, and that members read in the leader race. Field order
+//! and formats must match Patroni's.
 
 use super::Facts;
 use crate::cluster::{Progress, ReplicationConnection, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use serde_json::{Map, Value, json};
 
-/// Log lines that may wait to be written before `logger_queue_size` is shown: a quiet cycle writes this many.
+/// `logger_queue_size` is shown only above this number of queued log lines, which a quiet cycle writes.
 const NORMAL_LOG_QUEUE: usize = 2;
 
-/// The status.
 #[must_use]
 pub fn status(facts: &Facts) -> Map<String, Value> {
     let mut out = Map::new();
@@ -84,13 +83,13 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
     out
 }
 
-/// Seconds since the epoch at the last successful read of the store; 0: never.
+/// Unix time of the last successful DCS read; 0 if there was none.
 #[must_use]
 pub fn dcs_last_seen(facts: &Facts) -> i64 {
     facts.snapshot.dcs_last_seen.map_or(0, jiff::Timestamp::as_second)
 }
 
-/// A moment in PostgreSQL's text as clients of the original know it (`2026-05-29 04:32:31.120000+00:00`).
+/// Converts a PostgreSQL timestamp to Patroni's format (`2026-05-29 04:32:31.120000+00:00`).
 #[must_use]
 pub fn moment_text(postgres: &str) -> String {
     ScheduleTime::parse(postgres).map_or_else(|| postgres.to_owned(), |t| t.to_string())

@@ -5,7 +5,6 @@ use crate::ha::memory::ScheduledRestart;
 use crate::types::Timeline;
 use std::sync::Arc;
 
-// rows: API-45
 #[test]
 fn progress_is_shown_only_while_there_is_some() {
     assert!(!status(&standby()).contains_key("progress"));
@@ -66,7 +65,6 @@ fn a_leader_shows_all_its_fields_in_order() {
     );
 }
 
-// rows: HA-44
 #[test]
 fn a_standby_that_has_lost_its_sender_keeps_its_timeline() {
     let shown = |received: Option<u32>, known: Option<u32>, control: u32| {
@@ -87,7 +85,6 @@ fn a_standby_that_has_lost_its_sender_keeps_its_timeline() {
     assert_eq!(shown(None, None, 2), Some(Timeline(2)));
 }
 
-// rows: API-45, API-52
 #[test]
 fn a_standby_shows_its_positions() {
     assert_eq!(
@@ -103,7 +100,6 @@ fn a_standby_shows_its_positions() {
     );
 }
 
-// rows: QUIRK-18, API-45, API-51
 #[test]
 fn a_server_that_does_not_answer_is_unknown() {
     let silent = Facts::new(Arc::new(standby_snapshot()), None, NOW);
@@ -119,7 +115,7 @@ fn a_server_that_does_not_answer_is_unknown() {
     let mut stopped = standby_snapshot();
     (stopped.server.state, stopped.server.role) = (PgState::Stopped, Role::Demoted);
     stopped.cluster = None;
-    // An answer that came before the server was stopped does not count.
+    // A status from before the server was stopped is ignored.
     let json = status(&Facts::new(Arc::new(stopped), leader().status, NOW));
     assert_eq!(
         json_text(&json),
@@ -143,11 +139,10 @@ fn the_newest_timeline_of_the_data_directory_is_shown_whether_or_not_the_server_
     };
     assert_eq!((shown(None, true), shown(None, false)), (None, None), "not known yet");
     assert_eq!((shown(Some(0), false), shown(Some(3), false)), (Some(json!(0)), Some(json!(3))));
-    // The look may be older than what the server (on timeline 2) says.
+    // The inspection may be older than the server's status (timeline 2).
     assert_eq!((shown(Some(1), true), shown(Some(3), true)), (Some(json!(2)), Some(json!(3))));
 }
 
-// rows: SYNC-20
 #[test]
 fn a_synchronous_standby_says_so() {
     for (mode, listed, shown) in [
@@ -168,7 +163,6 @@ fn a_synchronous_standby_says_so() {
     }
 }
 
-// rows: DCS-05, DCS-35
 #[test]
 fn a_view_of_the_cluster_counts_for_ttl() {
     let at = |seconds: u64| {

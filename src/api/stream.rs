@@ -7,17 +7,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
-/// The connection.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) socket: Socket,
-    /// [`super::tls::Tls::generation`] when it was made.
+    /// [`super::tls::Tls::generation`] when the connection was accepted.
     pub(super) generation: u64,
-    /// Nothing was read of it yet.
+    /// Nothing has been read yet.
     pub(super) fresh: bool,
 }
 
-/// Its bytes.
 #[derive(Debug)]
 pub(super) enum Socket {
     Plain(TcpStream),
@@ -25,14 +23,14 @@ pub(super) enum Socket {
 }
 
 impl Stream {
-    /// What handlers may know of it.
+    /// The TLS details for handlers.
     pub(super) fn secured(&self) -> Secured {
         Secured { certificate: self.socket.is_verified(), generation: self.generation }
     }
 }
 
 impl Socket {
-    /// Whether the client showed a certificate that leads to `restapi.cafile`.
+    /// Whether the client presented a certificate that chains to `restapi.cafile`.
     fn is_verified(&self) -> bool {
         match self {
             Self::Plain(_) => false,
@@ -44,8 +42,8 @@ impl Socket {
     }
 }
 
-/// Makes a request of HTTP/1.1 that names no host one of HTTP/1.0, which need not: checks of load balancers are written
-/// by hand, and often have none. Only a head that has come as a whole is judged.
+/// Rewrites an HTTP/1.1 request without a `Host` header to HTTP/1.0, which needs none. Handwritten load balancer checks
+/// often omit it. This applies only if the complete header has arrived.
 fn forgive_missing_host(read: &mut [u8]) {
     const VERSION: &[u8] = b" HTTP/1.1";
     let Some(end) = read.windows(4).position(|bytes| bytes == b"\r\n\r\n") else { return };
@@ -61,9 +59,9 @@ fn forgive_missing_host(read: &mut [u8]) {
     }
 }
 
-/// Makes a POST without a body's length, as old clients send it by HTTP/1.0, one of HTTP/1.1: the library refuses it
-/// otherwise, while the handlers know whether they need a body. Whatever comes behind the head might be a body, and then
-/// it stays refused. `before`: what was there before the head.
+/// Rewrites an HTTP/1.0 POST without a content length, as old clients send it, to HTTP/1.1. The library would reject
+/// it, but the handlers know whether they need a body. If data follows the header, it might be a body, and the request
+/// is still rejected. `before` is the offset of the header in `buf`.
 fn forgive_missing_length(buf: &mut ReadBuf<'_>, before: usize) {
     let read = buf.filled().get(before..).unwrap_or_default();
     let Some(end) = read.windows(4).position(|bytes| bytes == b"\r\n\r\n").filter(|end| end + 4 == read.len()) else {

@@ -7,28 +7,28 @@ use openssl::ssl::{SslAcceptor, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
 use std::path::Path;
 
-/// How new connections are secured. Replaced while the server runs.
+/// The TLS configuration for new connections. It can be replaced while the server runs.
 #[derive(Clone)]
 pub struct Tls {
-    /// What to show and to demand; `None`: no TLS.
+    /// `None` without TLS.
     pub acceptor: Option<SslAcceptor>,
-    /// Counts the replacements.
+    /// Incremented at each replacement.
     pub generation: u64,
 }
 
-/// What is known of a connection when it stands.
+/// The TLS details of an established connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Secured {
-    /// The client showed a certificate that was verified.
+    /// The client presented a verified certificate.
     pub certificate: bool,
-    /// [`Tls::generation`] when the connection was made.
+    /// [`Tls::generation`] when the connection was accepted.
     pub generation: u64,
 }
 
-/// What the server shows and demands; `None` when there is no `certfile`.
+/// Builds the TLS acceptor; `None` without a `certfile`.
 ///
 /// # Errors
-/// [`ApiError::Tls`] naming the setting that is wrong.
+/// [`ApiError::Tls`], which names the invalid setting.
 pub fn acceptor(restapi: &RestApi) -> Result<Option<SslAcceptor>, ApiError> {
     let Some(certfile) = &restapi.certfile else { return Ok(None) };
     let keyfile = restapi.keyfile.as_ref().unwrap_or(certfile);
@@ -45,7 +45,7 @@ pub fn acceptor(restapi: &RestApi) -> Result<Option<SslAcceptor>, ApiError> {
         let text = std::fs::read(cafile).map_err(|e| wrong_file("cafile", cafile, e))?;
         let authorities = X509::stack_from_pem(&text).map_err(|e| wrong_file("cafile", cafile, e))?;
         if authorities.is_empty() {
-            return Err(wrong_file("cafile", cafile, "it holds no certificate"));
+            return Err(wrong_file("cafile", cafile, "the file contains no certificate"));
         }
         for authority in authorities {
             builder.add_client_ca(&authority).map_err(|e| wrong_file("cafile", cafile, e))?;
@@ -60,19 +60,19 @@ pub fn acceptor(restapi: &RestApi) -> Result<Option<SslAcceptor>, ApiError> {
         VerifyClient::Optional => SslVerifyMode::PEER,
         VerifyClient::Required => SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT,
     });
-    // Sessions of verified clients can only be resumed under a name.
+    // OpenSSL resumes the session of a verified client only if a session ID context is set.
     builder.set_session_id_context(b"patroni").map_err(plain)?;
     Ok(Some(builder.build()))
 }
 
 fn private_key(restapi: &RestApi, keyfile: &Path) -> Result<PKey<Private>, ApiError> {
     let text = std::fs::read(keyfile).map_err(|e| wrong_file("keyfile", keyfile, e))?;
-    // With an empty password an encrypted key is an error; without one OpenSSL would ask at the terminal.
+    // With an empty password an encrypted key is an error. Without one, OpenSSL would prompt on the terminal.
     let password = restapi.keyfile_password.as_ref().map_or("", |p| p.reveal());
     PKey::private_key_from_pem_passphrase(&text, password.as_bytes()).map_err(|e| wrong_file("keyfile", keyfile, e))
 }
 
-/// A fingerprint of the files behind the settings: it changes when a certificate was renewed (API-48).
+/// A fingerprint of the TLS files, which changes when a certificate is renewed.
 #[must_use]
 pub fn fingerprint(restapi: &RestApi) -> Option<[u8; 32]> {
     restapi.certfile.as_ref()?;

@@ -1,4 +1,4 @@
-//! The guard's program: nothing but the guard, so that all of it can be locked in memory.
+//! The guard binary. It contains only the guard, so that all of it can be locked in memory.
 
 use patroni::fencing::guard::{self, GUARD_COMMAND};
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ fn main() -> ExitCode {
     let done = if words.next().is_some_and(|word| word == GUARD_COMMAND) {
         guard::run(words)
     } else {
-        Err(std::io::Error::other("this program is started by patroni itself, for a primary that it guards"))
+        Err(std::io::Error::other("this program is started by patroni to guard a primary; do not run it directly"))
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

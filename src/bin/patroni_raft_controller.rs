@@ -1,5 +1,5 @@
-//! `patroni_raft_controller`: a voter of the embedded store without PostgreSQL, so that two members can do with two
-//! servers.
+//! `patroni_raft_controller`: a voter of the embedded store without PostgreSQL, so that a cluster needs only two
+//! database servers.
 
 use anyhow::Context as _;
 use clap::Parser;
@@ -16,16 +16,17 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the node gets to close its files.
+/// The time allowed for the node to close its files.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Parser)]
 #[command(name = "patroni_raft_controller", about = "A voter of Patroni's embedded store, without PostgreSQL")]
 #[command(disable_version_flag = true, infer_long_args = true)]
 struct Arguments {
-    /// Patroni may also read the configuration from the PATRONI_CONFIGURATION environment variable
+    /// YAML file or directory with a raft section. Default: the YAML in PATRONI_CONFIGURATION, then the PATRONI_*
+    /// variables
     configfile: Option<PathBuf>,
-    /// Show the version of Patroni that this program behaves as, and exit
+    /// Print the Patroni version that this program is compatible with, and exit
     #[arg(long)]
     version: bool,
 }
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
     match sys::init::run_as_pid_1() {
         Ok(Some(code)) => return ExitCode::from(code),
         Ok(None) => {}
-        Err(error) => return fail(&format!("the controller cannot be started beside init: {error}")),
+        Err(error) => return fail(&format!("the controller cannot be started as PID 1: {error}")),
     }
     let log = match logging::init(Clock::system()) {
         Ok(log) => log,
@@ -80,7 +81,7 @@ fn fail(reason: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Keeps the node until a signal ends it.
+/// Runs the node until SIGTERM or SIGINT.
 fn run(config: &ControllerConfig, path: Option<&Path>, log: &Logging) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut terminate, mut interrupt, mut hangup) = {
@@ -89,7 +90,7 @@ fn run(config: &ControllerConfig, path: Option<&Path>, log: &Logging) -> anyhow:
     };
     sys::hangup::release()?;
     if let Err(error) = notify::connect() {
-        tracing::warn!("the service manager cannot be told anything: {error}");
+        tracing::warn!("the service manager cannot be notified: {error}");
     }
     let settings = RaftSettings::of(&config.store);
     let address = settings.self_addr.as_deref().context("raft.self_addr is missing")?;
@@ -109,7 +110,7 @@ fn run(config: &ControllerConfig, path: Option<&Path>, log: &Logging) -> anyhow:
     Ok(())
 }
 
-/// Levels of the log and certificates; all else counts at the next start.
+/// Reloads the log settings and certificates. Other changes need a restart.
 fn reload(path: Option<&Path>, log: &Logging, host: &Host) {
     let done =
         ControllerConfig::load(path, text_variables(), &raft::KIND).map_err(anyhow::Error::from).and_then(|config| {
@@ -117,7 +118,7 @@ fn reload(path: Option<&Path>, log: &Logging, host: &Host) {
             Ok(host.security().adopt(&RaftSettings::of(&config.store))?)
         });
     match done {
-        Ok(()) => tracing::info!("The configuration was read again"),
-        Err(error) => tracing::error!("The configuration is as before: {error}"),
+        Ok(()) => tracing::info!("The configuration was reloaded"),
+        Err(error) => tracing::error!("The configuration was not reloaded: {error}"),
     }
 }

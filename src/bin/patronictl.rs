@@ -1,4 +1,4 @@
-//! `patronictl`: the operator's tool.
+//! `patronictl`: the administration tool.
 
 fn main() -> std::process::ExitCode {
     patroni::ctl::main().into()

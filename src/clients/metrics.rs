@@ -13,18 +13,18 @@ pub const IN_SYNC: &str = "patroni_pgbouncer_in_sync";
 pub const PAUSES: &str = "patroni_pgbouncer_pauses_total";
 
 const GAUGES: [(&str, &str); 7] = [
-    (LISTENING, "1 if the port is open at its configured address, else 0."),
-    (LIMIT, "The limit of client connections in force."),
-    (CONNECTIONS, "Connections to servers by port and member."),
-    (WAITING, "Clients that wait for a server."),
-    (SERVERS, "Servers that qualify for new connections."),
+    (LISTENING, "1 if the proxy port is listening on its configured address, else 0."),
+    (LIMIT, "Effective limit on the proxy's client connections."),
+    (CONNECTIONS, "Open connections from the proxy to servers, by port and member."),
+    (WAITING, "Clients that are waiting for a server, by port."),
+    (SERVERS, "Servers that qualify for new connections, by port."),
     (PAUSED, "1 while the agent holds the pools paused, else 0."),
     (IN_SYNC, "1 if the last update of PgBouncer succeeded, else 0."),
 ];
 
 const COUNTERS: [(&str, &str); 4] = [
-    (ENDED, "Ended client connections by port and result."),
-    (CONNECT_FAILURES, "Failed attempts to connect to a server."),
+    (ENDED, "Closed client connections, by port and result."),
+    (CONNECT_FAILURES, "Failed attempts to connect to a server, by member."),
     (BYTES, "Bytes relayed by port and direction."),
     (PAUSES, "Pauses of the pools by result."),
 ];

@@ -1,6 +1,6 @@
-//! How clients reach the cluster: the agent's own endpoint (`proxy`) and the PgBouncer beside it (`pgbouncer`).
+//! How clients reach the cluster: the agent's own endpoint (`proxy`) and the local PgBouncer (`pgbouncer`).
 //!
-//! Both follow the same routes, which are derived from the agent's snapshots. All of it runs on a thread of its own, so no
+//! Both follow the same routes, which are derived from the agent's snapshots. They run on a separate thread, so no
 //! client can delay a cycle. The thread exists only once one of the two is configured.
 
 mod metrics;
@@ -9,6 +9,8 @@ mod proxy;
 mod report;
 mod router;
 mod routes;
+
+pub use pgbouncer::{RESUMER_COMMAND, run_resumer};
 
 use crate::api::Snapshot;
 use crate::clock::Clock;
@@ -22,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// An agent that ends during a hand-over waits this long for the next primary, and again for the pools to be resumed.
+/// An agent that exits during a handover waits this long for the next primary, and again for the pools to be resumed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between a panic on the thread and its next start.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
@@ -45,10 +47,10 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Starts the thread. `http` says how other members are called.
+    /// Starts the thread. `http` provides the options for requests to other members.
     ///
     /// # Errors
-    /// The system has no thread left.
+    /// The thread cannot be created.
     pub fn start(
         clock: Clock,
         snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -61,7 +63,7 @@ impl Clients {
             loop {
                 // The panic hook logs a panic.
                 if let Ok(Err(error)) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| own.run(http))) {
-                    tracing::error!("proxy and pgbouncer cannot be served: {error}");
+                    tracing::error!("could not run proxy and pgbouncer: {error}");
                 }
                 std::thread::sleep(RESTART_PAUSE);
             }
@@ -79,7 +81,7 @@ impl Clients {
         let router =
             Router::new(self.clock.clone(), self.snapshots.clone(), self.handover.subscribe(), publisher, http);
         let local = tokio::task::LocalSet::new();
-        // Tasks of their own, so that the traffic of clients does not poll them.
+        // Separate tasks, so that client traffic does not poll them.
         let tasks = [
             local.spawn_local(router.run(Arc::clone(&recheck))),
             local.spawn_local(proxy::serve(self.clock.clone(), routes.clone(), recheck)),
@@ -105,7 +107,7 @@ impl Clients {
         answer.map_or_else(|| Err(pgbouncer::PAUSE_TIMED_OUT.to_owned()), |(_, result)| result)
     }
 
-    /// The agent ends. Paused pools get a moment to follow the next primary, and are resumed in any case.
+    /// Called when the agent exits. Paused pools get a moment to follow the next primary, and are resumed in any case.
     pub async fn finish(&self) {
         let mut pools = self.pools.subscribe();
         drop(timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await);

@@ -1,4 +1,4 @@
-//! What a member says of itself at first hand. Its key in the store can be a cycle older.
+//! A member's own report of its state. Its key in the DCS can be one cycle older.
 
 use crate::api::Snapshot;
 use crate::cluster::{MemberData, MemberTags, PgState};
@@ -6,12 +6,11 @@ use crate::types::{Lsn, Mono};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// A member's own word.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// When it was asked.
+    /// When the request was sent.
     pub at: Mono,
-    /// It has the right to lead, and no demotion has begun.
+    /// It holds the leader lease, and no demotion has begun.
     pub leads: bool,
     /// Role, state, tags and position.
     pub data: MemberData,
@@ -20,7 +19,9 @@ pub struct Report {
 impl Report {
     /// The report of this member.
     pub fn own(snapshot: &Snapshot, now: Mono) -> Self {
-        let status = snapshot.status.as_ref().map(|(status, _)| status);
+        // Each cycle renews the status, unless the agent hangs, for example on the disk of the data directory.
+        let max_age = snapshot.settings.global.loop_wait + snapshot.settings.global.retry_timeout;
+        let status = snapshot.status.as_ref().filter(|(_, at)| now.since(*at) < max_age).map(|(status, _)| status);
         let data = MemberData {
             role: Some(snapshot.server.role),
             state: Some(snapshot.server.state),
@@ -33,7 +34,7 @@ impl Report {
         Self { at: now, leads: snapshot.lease_until.is_some_and(|until| until > now), data }
     }
 
-    /// Reads an answer to GET /leader. `None`: it is not from this member, whose address may have passed to another one.
+    /// Parses a response to GET /leader. `None` if it is from another member, which may have taken over the address.
     pub fn parse(code: u16, body: &Value, scope: &str, name: &str, at: Mono) -> Option<Self> {
         if body.pointer("/patroni/scope")? != scope || body.pointer("/patroni/name")? != name {
             return None;
@@ -42,7 +43,7 @@ impl Report {
         let state = body.get("state")?;
         let data = MemberData {
             role: Deserialize::deserialize(body.get("role")?).ok(),
-            // A running server that is slow to answer its agent is "unknown" here and "running" in the member key.
+            // A running server that responds slowly to its agent is "unknown" here and "running" in the member key.
             state: if state == "unknown" { Some(PgState::Running) } else { PgState::deserialize(state).ok() },
             tags: MemberTags(body.get("tags").and_then(Value::as_object).cloned().unwrap_or_default()),
             xlog_location: position("/xlog/location"),

@@ -1,7 +1,7 @@
 //! Keeps the routes current.
 //!
-//! While the store names a running primary, snapshots are enough and nobody is asked. Otherwise members are polled with
-//! GET /leader: a changed member key wakes no cycle, the store may be silent, and members in Python announce nothing.
+//! While the DCS names a running primary, snapshots are enough. Otherwise members are polled with GET /leader, because
+//! a changed member key wakes no cycle, the DCS may be unreachable, and Python Patroni announces nothing.
 
 use super::report::Report;
 use super::routes::{Handover, Knowledge, Routes};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// The shortest pause between two questions to a leader that is being promoted, and to any other member.
+/// The minimum polling intervals for a leader that is being promoted, and for any other member.
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
 const MEMBER_PAUSE: Duration = Duration::from_millis(200);
 /// Pauses grow to this while nothing changes.
@@ -30,17 +30,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Router {
     clock: Clock,
     snapshots: watch::Receiver<Arc<Snapshot>>,
-    /// The last hand-over that was announced, and the last that was taken in.
+    /// The last handover announced, and the last one processed.
     announced: watch::Receiver<Option<Handover>>,
     taken: Option<Handover>,
     routes: watch::Sender<Routes>,
     knowledge: Knowledge,
     http_options: fn(&Settings) -> HttpOptions,
-    /// Built for the first question after a reload.
+    /// Built for the first request after a reload.
     http: Option<Rc<HttpClient>>,
     /// When the routes last changed.
     changed_at: Mono,
-    /// When a client last found no server. Everybody is asked once after that.
+    /// When a client last found no server. Every member is polled once after that.
     recheck_at: Option<Mono>,
     asked_at: HashMap<String, Mono>,
     awaited: HashSet<String>,
@@ -74,7 +74,7 @@ impl Router {
         }
     }
 
-    /// Runs for ever. `recheck` is notified when a client finds no server.
+    /// Runs forever. `recheck` is notified when a client finds no server.
     pub async fn run(mut self, recheck: Arc<Notify>) {
         loop {
             let routes = self.update();
@@ -97,7 +97,7 @@ impl Router {
 
     /// Derives the routes, and publishes them if they have changed.
     fn update(&mut self) -> Routes {
-        // In this order: the snapshot must not be older than the hand-over.
+        // The order matters: the snapshot must not be older than the handover.
         let announced = self.announced.borrow_and_update().clone();
         let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
         if announced != self.taken {
@@ -115,13 +115,13 @@ impl Router {
             match routes.primary() {
                 primary if primary == before.primary() => {}
                 Some(primary) => tracing::info!("Clients are routed to {}", primary.name),
-                None => tracing::info!("No primary takes new clients"),
+                None => tracing::info!("No primary accepts new clients"),
             }
         }
         routes
     }
 
-    /// Sends the questions that are due, and returns when the next one is.
+    /// Sends the polls that are due, and returns the time of the next one.
     fn ask_who_is_due(&mut self, routes: &Routes) -> Option<Mono> {
         let now = self.knowledge.now;
         let settled = routes.ready && self.knowledge.store_agrees();

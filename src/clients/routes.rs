@@ -1,4 +1,4 @@
-//! Where clients belong. Pure: from the store's view and the members' reports to servers.
+//! Derives the servers for clients from the DCS view and the members' reports. Pure.
 
 use super::report::Report;
 use crate::api::Snapshot;
@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A reading of the store can be this much older than its arrival, so a report of that age still outranks it.
+/// A DCS read can be this much older than its arrival, so a report of that age still takes precedence.
 const READ_DELAY: Duration = Duration::from_secs(1);
-/// The store counts as silent when a reading is overdue by this.
+/// The DCS counts as unreachable when a read is overdue by this much.
 const OVERDUE: Duration = Duration::from_secs(2);
 
 /// A member as a destination.
@@ -29,7 +29,7 @@ impl Server {
     fn of(member: &Member) -> Self {
         let address = |url: &Option<String>| {
             let (host, port) = host_and_port(url.as_deref()?);
-            // The host comes from the store and goes into PgBouncer's configuration.
+            // The host comes from the DCS and goes into PgBouncer's configuration.
             host.filter(|host| host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))).zip(port)
         };
         let name = member.name.as_str().to_owned();
@@ -40,14 +40,14 @@ impl Server {
 /// A planned stop of the primary, for which pools are paused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handover {
-    /// Who stops.
+    /// The member that stops.
     pub leader: String,
     pub since: Mono,
-    /// It is given up then.
+    /// The handover is abandoned at this time.
     pub until: Mono,
 }
 
-/// Where clients belong.
+/// The servers that clients are routed to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Routes {
     pub settings: Arc<Settings>,
@@ -58,14 +58,24 @@ pub struct Routes {
     pub ready: bool,
     /// Replicas that qualify for new connections.
     pub replicas: Vec<Server>,
-    /// The hand-over that is under way.
+    /// The handover in progress.
     pub handover: Option<Handover>,
+    /// An operation has stopped the primary, and clients wait for the next one beyond their usual timeouts.
+    pub is_held: bool,
 }
 
 impl Routes {
     /// Before anything is known.
     pub fn empty(settings: Arc<Settings>) -> Self {
-        Self { settings, members: Vec::new(), leader: None, ready: false, replicas: Vec::new(), handover: None }
+        Self {
+            settings,
+            members: Vec::new(),
+            leader: None,
+            ready: false,
+            replicas: Vec::new(),
+            handover: None,
+            is_held: false,
+        }
     }
 
     /// The leader, if it takes new connections.
@@ -93,7 +103,7 @@ impl Knowledge {
         Self { snapshot, now, members: Vec::new(), reports: BTreeMap::new(), handover: None, last_leader: None }
     }
 
-    /// Takes a snapshot in and derives the routes.
+    /// Processes a snapshot and derives the routes.
     pub fn advance(&mut self, snapshot: Arc<Snapshot>, now: Mono) -> Routes {
         (self.snapshot, self.now) = (snapshot, now);
         let settings = Arc::clone(&self.snapshot.settings);
@@ -108,6 +118,13 @@ impl Knowledge {
         let goes_on =
             |handover: &&Handover| now < handover.until && !primary.is_some_and(|p| self.completes(p, handover));
         self.handover = self.handover.as_ref().filter(goes_on).cloned();
+        let is_held = primary.is_none() && self.operation_holds_clients();
+        if let Some(config) = settings.pgbouncer.as_ref().filter(|_| is_held && self.handover.is_none()) {
+            // Each renewal postpones the resumer, so the pools do not stay paused if this agent is killed.
+            let (leader, until) =
+                (self.last_leader.clone().unwrap_or_default(), now + config.pause_timeout + config.resume_timeout);
+            self.handover = Some(Handover { leader, since: now, until });
+        }
         let published = self.snapshot.cluster.as_ref().map(|(cluster, _)| cluster.last_lsn());
         let position = leader.and_then(|leader| self.data(leader).xlog_location).max(published).unwrap_or_default();
         // A server that is being bootstrapped may look like a replica, and its pg_hba.conf trusts its own machine.
@@ -120,19 +137,26 @@ impl Knowledge {
             ready: primary.is_some() && self.handover.is_none(),
             replicas: others.filter(|m| qualifies(self.data(m), position, &settings.proxy)).map(Server::of).collect(),
             handover: self.handover.clone(),
+            is_held,
             settings,
         }
     }
 
-    /// Whether the store confirms the leader. Otherwise the members have to be asked.
+    /// Whether the DCS confirms the leader. Otherwise the members must be polled.
     pub fn store_agrees(&self) -> bool {
         self.now < self.silent_from() && self.lock_holder() == self.last_leader.as_deref()
     }
 
-    /// When the store counts as silent, unless it is read before. That leaves time to ask before the reading expires.
+    /// When the DCS counts as unreachable, unless it is read before. This leaves time to poll before the view expires.
     pub fn silent_from(&self) -> Mono {
         let global = &self.snapshot.settings.global;
         self.read_at() + global.loop_wait + OVERDUE.min(global.ttl.saturating_sub(global.loop_wait) / 2)
+    }
+
+    fn operation_holds_clients(&self) -> bool {
+        let recent =
+            self.snapshot.cluster.as_ref().filter(|(_, at)| self.now.since(*at) < self.snapshot.settings.global.ttl);
+        recent.is_some_and(|(cluster, _)| cluster.operation.as_ref().is_some_and(|operation| operation.holds_clients()))
     }
 
     fn read_at(&self) -> Mono {
@@ -145,7 +169,7 @@ impl Knowledge {
         (self.now.since(*at) < self.snapshot.settings.global.ttl).then_some(name)
     }
 
-    /// In pause and in active fail-safe mode, servers keep their roles when their keys expire.
+    /// In maintenance mode and in active failsafe mode, servers keep their roles when their keys expire.
     fn outlives_keys(&self) -> bool {
         self.snapshot.settings.global.pause || self.snapshot.failsafe_until.is_some_and(|until| until > self.now)
     }
@@ -187,7 +211,7 @@ impl Knowledge {
         may_lead && self.has_leading_role(data) && data.state == Some(PgState::Running)
     }
 
-    /// Whether this primary is news since the hand-over began. The key of the member that stops may still say "running".
+    /// Whether this primary was reported after the handover began. The stopping member's key may still show `running`.
     fn completes(&self, primary: &Member, handover: &Handover) -> bool {
         match self.reports.get(primary.name.as_str()) {
             Some(report) => report.at >= handover.since,
@@ -196,10 +220,11 @@ impl Knowledge {
     }
 }
 
-/// Whether a member gets new connections of the replica port. One without a position does not answer its own agent.
+/// Whether a member gets new connections on the replica port. Without a position, its server does not respond to its
+/// agent.
 fn qualifies(data: &MemberData, leader: Lsn, proxy: &Proxy) -> bool {
     let Some(replayed) = data.replay_lsn.or(data.xlog_location) else { return false };
-    // Members do not publish their switches that are off.
+    // Members do not publish boolean tags that are false.
     let has_tag = |(name, wanted): (&String, &serde_json::Value)| {
         data.tags.0.get(name).map_or(*wanted == false, |tag| python::text(tag) == python::text(wanted))
     };

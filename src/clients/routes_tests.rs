@@ -23,7 +23,7 @@ impl Case {
         case
     }
 
-    /// The store is read now.
+    /// Simulates a DCS read.
     fn read(&mut self) -> &mut Cluster {
         let (cluster, at) = self.snapshot.cluster.as_mut().unwrap();
         *at = self.now;
@@ -179,4 +179,14 @@ fn a_replica_with_a_replication_fault_is_avoided() {
         "replication_fault": "diverged", "patroni": {"scope": "s", "name": "c"}});
     case.knowledge.reports.insert("c".into(), Report::parse(503, &body, "s", "c", NOW).unwrap());
     assert_eq!(names(&mut case), "", "by its answer");
+}
+
+#[test]
+fn a_member_whose_agent_hangs_gets_no_readers_from_its_own_proxy() {
+    let mut case = Case::new();
+    let status = crate::cluster::NodeStatus { in_recovery: true, replay_lsn: Some(Lsn(4000)), ..Default::default() };
+    case.snapshot.status = Some((Arc::new(status), NOW));
+    let gets_readers = |case: &mut Case| case.routes().replicas.iter().any(|server| server.name == "b");
+    assert!(gets_readers(case.after(19)));
+    assert!(!gets_readers(case.after(1)));
 }

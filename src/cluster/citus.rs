@@ -1,13 +1,13 @@
-//! What the members of a Citus cluster tell each other, and the rows of its table of nodes (`pg_dist_node`).
+//! Events exchanged between the members of a Citus cluster, and the rows of `pg_dist_node`.
 
 use super::json;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// No event holds clients up for longer than this, whatever it says.
+/// Upper limit on how long an event may block clients.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// Where a change of the primary of a worker group stands.
+/// The stage of a primary change in a worker group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkerChange {
     /// The primary will be shut down.
@@ -21,7 +21,7 @@ pub enum WorkerChange {
 impl WorkerChange {
     const ALL: [Self; 3] = [Self::BeforeDemote, Self::BeforePromote, Self::AfterPromote];
 
-    /// As the event has it.
+    /// The `type` field of the event.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -32,26 +32,24 @@ impl WorkerChange {
     }
 }
 
-/// What the leader of a worker group tells the leader of the coordinator (POST /citus).
+/// Sent by the leader of a worker group to the leader of the coordinator (`POST /citus`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerEvent {
-    /// What happens.
     pub change: WorkerChange,
-    /// The group.
     pub group: u32,
-    /// Who tells it.
+    /// The sender.
     pub leader: String,
-    /// How long clients may be held up for it.
+    /// How long clients may be blocked.
     pub timeout: Duration,
-    /// After this, statements that stand in the way are cancelled.
+    /// After this time, statements that block the change are cancelled.
     pub cooldown: Duration,
 }
 
 impl WorkerEvent {
-    /// Reads the body of a call. `Err`: the field that is missing or cannot be used.
+    /// Parses the request body.
     ///
     /// # Errors
-    /// With the name of the field.
+    /// The name of the field that is missing or invalid.
     pub fn parse(body: &Map<String, Value>) -> Result<Self, &'static str> {
         let seconds = |key: &'static str| {
             let number = body.get(key).and_then(Value::as_f64).filter(|n| n.is_finite() && *n >= 0.0);
@@ -67,7 +65,6 @@ impl WorkerEvent {
         })
     }
 
-    /// The body of the call.
     #[must_use]
     pub fn to_json(&self) -> Value {
         json!({
@@ -80,17 +77,14 @@ impl WorkerEvent {
     }
 }
 
-/// Where a node is reached.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeAddress {
-    /// Host.
     pub host: String,
-    /// Port.
     pub port: u16,
 }
 
 impl NodeAddress {
-    /// An address at which there is nobody: in the row of a primary it holds up clients, for their statements wait until the
+    /// An unreachable address. Writing it to a primary's row blocks clients: their statements wait until the
     /// transaction that wrote it ends.
     #[must_use]
     pub fn suspended(&self) -> Self {
@@ -109,18 +103,17 @@ pub struct NodeRow {
     pub address: NodeAddress,
     /// `noderole` is "primary".
     pub is_primary: bool,
-    /// The node has the others' rows as they are. As long as one has not, none can be added or removed.
+    /// The node's metadata is in sync. Nodes cannot be added or removed while any node is out of sync.
     pub is_synced: bool,
 }
 
 /// A change of `pg_dist_node`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeStep {
-    /// Gives the row of this id another address. In the row of a primary it waits for statements that use the node.
+    /// Changes the address of the row with this id. For a primary, it waits for statements that use the node.
     Update(i32, NodeAddress),
     /// Adds a node to a group.
     Add(u32, NodeAddress, bool),
-    /// Removes the node.
     Remove(NodeAddress),
 }
 
@@ -132,7 +125,6 @@ mod tests {
         WorkerEvent::parse(body.as_object().unwrap())
     }
 
-    // rows: CIT-07
     #[test]
     fn events_are_read_and_written_as_patroni_does() {
         let body = json!({"type": "before_demote", "group": 1, "leader": "b", "timeout": 30, "cooldown": 10});

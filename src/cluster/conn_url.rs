@@ -3,9 +3,9 @@
 use crate::types::conn_url::{ConnUrl, decode_lossy};
 use indexmap::IndexMap;
 
-/// The libpq keywords of a connection URL: `host`, `port` (5432 when not given), `dbname`, then `user`, `password` and
-/// the parameters after `?`, as far as they are there. IPv6 addresses lose their brackets; several hosts are joined
-/// with commas, as libpq takes them. `None` when it is no such URL or has no host.
+/// Converts a connection URL to libpq keywords: `host`, `port` (default 5432), then `dbname`, `user`, `password` and
+/// the query parameters if present. IPv6 brackets are removed, and multiple hosts are joined with commas. Returns
+/// `None` if the URL is invalid or has no host.
 #[must_use]
 pub fn conn_kwargs(url: &str) -> Option<IndexMap<String, String>> {
     let url = ConnUrl::parse(url.split('#').next().unwrap_or_default())?;

@@ -1,25 +1,25 @@
-//! What the dynamic configuration in the store says about the cluster's mode, for readers without local settings.
+//! The cluster's modes according to the dynamic configuration, for callers that have no local settings.
 
 use super::Cluster;
 use crate::config::loose::parse_bool;
 use crate::config::python::truth;
 use serde_json::Value;
 
-/// Modes of a cluster by its `config` key alone.
+/// The modes of a cluster, derived from its `config` key alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Modes {
     /// `pause`.
     pub paused: bool,
     /// `standby_cluster` has a host, a port or a restore_command.
     pub standby_cluster: bool,
-    /// `synchronous_mode` is on or quorum, in a cluster that is no standby cluster.
+    /// `synchronous_mode` is on or quorum, and this is not a standby cluster.
     pub synchronous: bool,
-    /// `synchronous_mode` is quorum, likewise.
+    /// `synchronous_mode` is quorum, and this is not a standby cluster.
     pub quorum: bool,
 }
 
 impl Modes {
-    /// The modes of this cluster; all off without a configuration.
+    /// All modes are off if there is no `config` key.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Self {
         let Some(config) = &cluster.config else { return Self::default() };

@@ -1,4 +1,4 @@
-//! `failover`: a manual failover or switchover that was asked for.
+//! The `failover` key: a request for a manual failover or switchover.
 
 use super::Revision;
 use super::json::{compact, text};
@@ -7,23 +7,20 @@ use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The request. Legacy text `leader:candidate` is readable too.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failover {
-    /// Version of the key.
     pub revision: Revision,
-    /// Who should step down; absent for a manual failover.
+    /// The leader that should step down; absent for a manual failover.
     pub leader: Option<String>,
-    /// Who should take over (`member` in the JSON).
+    /// The member to promote (`member` in the JSON).
     pub candidate: Option<String>,
-    /// When.
     pub scheduled_at: Option<Wall>,
-    /// `scheduled_at` as it was written, zone and all.
+    /// `scheduled_at` as written, including the time zone.
     pub scheduled_text: Option<String>,
 }
 
 impl Failover {
-    /// Whether it asks for nothing (`{}`, or a time without names): the key is emptied after use, never deleted.
+    /// Whether there is no request (`{}`, or a time without names). The key is emptied after use, never deleted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.leader.is_none() && self.candidate.is_none()
@@ -31,9 +28,9 @@ impl Failover {
 }
 
 impl Failover {
-    /// Reads the key: the JSON object, or the old text `leader:candidate`.
+    /// Parses the JSON object or the legacy form `leader:candidate`.
     ///
-    /// A request whose time cannot be understood asks for nothing: it must not be carried out at once instead.
+    /// A request with an invalid time is treated as empty, so that it is not executed immediately.
     #[must_use]
     pub fn parse(revision: Revision, value: &[u8]) -> Self {
         let fields = match serde_json::from_slice(value) {
@@ -64,7 +61,7 @@ impl Failover {
         Self { revision, leader, candidate, ..Self::default() }
     }
 
-    /// The value of the key for a request; `{}` for none. `scheduled_at` is ISO 8601 with zone.
+    /// The value of the key; `{}` for no request. `scheduled_at` is ISO 8601 with a time zone.
     #[must_use]
     pub fn to_json(leader: Option<&str>, candidate: Option<&str>, scheduled_at: Option<&str>) -> String {
         let parts = [("leader", leader), ("member", candidate), ("scheduled_at", scheduled_at)];

@@ -1,4 +1,4 @@
-//! What a primary without a store asks the other members (POST /failsafe), and what they answer.
+//! The `POST /failsafe` request that a primary sends when it cannot reach the DCS, and the members' responses.
 
 use super::json;
 use crate::types::Lsn;
@@ -7,34 +7,31 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// Nobody is kept from leading for longer than this by one call, whatever it says.
+/// Upper limit on how long one request can keep a member from becoming the leader.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// The question of a primary: may I go on?
+/// A primary's request to remain the primary.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FailsafeCall {
-    /// Its name.
     pub name: String,
-    /// Its server, for those who stream from it.
+    /// The primary's server, for standbys to stream from.
     pub conn_url: String,
-    /// Its REST API.
     pub api_url: String,
-    /// Positions of its slots, and of itself under the name of its own slot.
+    /// The positions of the primary's slots, and its own position under its own slot name.
     pub slots: Option<IndexMap<String, Lsn>>,
-    /// For how long it means to go on when all agree; a caller in Python does not say.
+    /// How long the primary keeps running if all members accept. Python Patroni does not send this.
     pub ttl: Option<Duration>,
 }
 
-/// A call that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("failsafe: '{0}' must be a text that is not empty")]
+#[error("failsafe: '{0}' must be a non-empty string")]
 pub struct FailsafeCallError(&'static str);
 
 impl FailsafeCall {
-    /// Reads the body of a call. Slots without a readable position are left out.
+    /// Parses the request body. Slots with an invalid position are skipped.
     ///
     /// # Errors
-    /// Name or an address is missing.
+    /// `name`, `conn_url` or `api_url` is missing.
     pub fn parse(body: &Map<String, Value>) -> Result<Self, FailsafeCallError> {
         let text = |key: &'static str| json::text(body.get(key)).ok_or(FailsafeCallError(key));
         let slots = body.get("slots").and_then(Value::as_object);
@@ -50,7 +47,6 @@ impl FailsafeCall {
         })
     }
 
-    /// The body of the call.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let mut body = Map::new();
@@ -69,14 +65,12 @@ impl FailsafeCall {
     }
 }
 
-/// What one member answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailsafeAnswer {
-    /// Its name.
     pub name: String,
-    /// It agrees; everything else, silence too, is a refusal.
+    /// Any other response, or no response, counts as a refusal.
     pub accepted: bool,
-    /// How far it has received or replayed.
+    /// The member's received or replayed position.
     pub position: Option<Lsn>,
 }
 
@@ -89,7 +83,6 @@ mod tests {
         FailsafeCall::parse(body.as_object().unwrap()).map_err(|e| e.to_string())
     }
 
-    // rows: FSM-03
     #[test]
     fn a_call_is_written_and_read_as_members_write_it() {
         let body = json!({"name": "a", "conn_url": "postgres://a:5432/postgres", "api_url": "http://a:8008/patroni",
@@ -107,7 +100,7 @@ mod tests {
         for (key, value) in [("name", json!("")), ("conn_url", json!(5)), ("api_url", Value::Null)] {
             let mut body = json!({"name": "a", "conn_url": "p", "api_url": "h"});
             body[key] = value;
-            assert_eq!(read(&body), Err(format!("failsafe: '{key}' must be a text that is not empty")));
+            assert_eq!(read(&body), Err(format!("failsafe: '{key}' must be a non-empty string")));
         }
         let odd =
             json!({"name": "a", "conn_url": "p", "api_url": "h", "slots": {"x": null, "y": -1, "z": "7"}, "ttl": 1e9});

@@ -1,24 +1,24 @@
-//! How the guard process of a member stands.
+//! The state of a member's guard process.
 
 use serde::{Deserialize, Serialize};
 
-/// Its state, as the member publishes it.
+/// The state as published in the member key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GuardState {
-    /// None is to be used, or the first one is just being started.
+    /// No guard is configured, or the first one is still starting.
     #[default]
     Off,
-    /// It runs, and there is nothing to guard: no primary, no lease, or a pause.
+    /// The guard runs but has nothing to do: no primary, no lease, or maintenance mode.
     Idle,
-    /// It knows the deadline of the lease.
+    /// The guard has the lease deadline.
     Armed,
-    /// One is to be used and does not answer.
+    /// A guard is configured but does not respond.
     Broken,
 }
 
 impl GuardState {
-    /// The word for it; `None`: there is nothing to say.
+    /// The display name; `None` for `Off`.
     #[must_use]
     pub fn word(self) -> Option<&'static str> {
         match self {

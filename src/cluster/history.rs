@@ -1,29 +1,28 @@
-//! `history`: how the cluster came to its timeline.
+//! The `history` key: the cluster's timeline switches.
 
 use super::json::{self, compact};
 use crate::types::{Lsn, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// One change of timeline.
+/// One timeline switch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HistoryLine {
     /// The timeline that ended.
     pub timeline: Timeline,
-    /// Where it ended.
+    /// The switch point.
     pub lsn: Lsn,
     /// PostgreSQL's reason.
     pub reason: String,
-    /// When, ISO 8601 with zone; only lines that an agent completed have it.
+    /// ISO 8601 with a time zone. Present only in lines that an agent has completed.
     pub timestamp: Option<String>,
-    /// Who became leader then.
+    /// The member that became the leader.
     pub new_leader: Option<String>,
 }
 
-/// The lines in order. In JSON a list of lists.
+/// Stored as a JSON array of arrays.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct History {
-    /// The lines.
     pub lines: Vec<HistoryLine>,
 }
 
@@ -34,8 +33,14 @@ impl History {
         Timeline(self.lines.last().map_or(0, |l| l.timeline.0).saturating_add(1))
     }
 
-    /// Whether it had ended before this database cluster was made: then it is that of another one, from which pg_upgrade may
-    /// have taken the data. Only lines with a time tell.
+    /// The timeline and switch point of the last line.
+    #[must_use]
+    pub fn end(&self) -> Option<(Timeline, Lsn)> {
+        self.lines.last().map(|line| (line.timeline, line.lsn))
+    }
+
+    /// Whether the history ended before this database cluster was created. It then belongs to another cluster, such as
+    /// the source of a pg_upgrade. Returns `false` if the last line has no timestamp.
     #[must_use]
     pub fn ended_before(&self, data: SystemId) -> bool {
         let end = self.lines.last().and_then(|line| line.timestamp.as_deref()?.parse::<Wall>().ok());
@@ -44,8 +49,8 @@ impl History {
 }
 
 impl History {
-    /// Reads the key. `None` when it is no list, or its last line cannot be understood: then the timeline is unknown.
-    /// Other unreadable lines are left out.
+    /// Parses the key. Returns `None` (timeline unknown) if the value is not an array or its last line is invalid.
+    /// Other invalid lines are skipped.
     #[must_use]
     pub fn parse(value: &[u8]) -> Option<Self> {
         let rows: Vec<Value> = serde_json::from_slice(value).ok()?;
@@ -56,7 +61,6 @@ impl History {
         Some(Self { lines: lines.into_iter().flatten().collect() })
     }
 
-    /// The value of the key.
     #[must_use]
     pub fn to_json(&self) -> String {
         compact(&Value::Array(self.lines.iter().map(HistoryLine::to_row).collect()))
@@ -97,7 +101,6 @@ mod tests {
         r#"[2,67109024,"no recovery target specified"]]"#
     );
 
-    // rows: HA-32
     #[test]
     fn the_key_is_written_and_read_as_python_writes_it() {
         let history = History::parse(PYTHON.as_bytes()).unwrap();
@@ -109,7 +112,7 @@ mod tests {
 
     #[test]
     fn the_history_of_older_data_is_known_by_its_time() {
-        // The last change of timeline with a time: 2026-11-20 10:00:00 UTC.
+        // The last timeline switch with a timestamp: 2026-11-20 10:00:00 UTC.
         let line = r#"[[1,50331744,"no recovery target specified","2026-11-20T10:00:00.123456+00:00","b"]]"#;
         let history = History::parse(line.as_bytes()).unwrap();
         let made = |second: u64| SystemId(second << 32 | 4711);

@@ -1,86 +1,34 @@
-//! JSON as Python's `json.dumps(value, separators=(',', ':'))` writes it, and reading that survives odd types.
+//! Writes JSON like Python's `json.dumps(value, separators=(',', ':'))`, and reads values of unexpected types
+//! leniently.
 
 use crate::config::loose::parse_int;
 use crate::types::Lsn;
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 use serde_json::ser::{CharEscape, Formatter};
-use std::borrow::Cow;
 use std::io::{self, Write};
 
-/// Without blanks, and with everything outside printable ASCII escaped: byte for byte what Python members write.
+/// JSON without spaces, with everything outside printable ASCII escaped. Byte for byte what Python Patroni writes.
 #[must_use]
 pub fn compact(value: &Value) -> String {
     let mut text = Vec::new();
     match value.serialize(&mut serde_json::Serializer::with_formatter(&mut text, AsciiOnly)) {
         Ok(()) => String::from_utf8_lossy(&text).into_owned(),
-        // Writing a value into memory does not fail; its plain form is right in any case.
+        // Writing to memory cannot fail, and the unescaped form is valid JSON anyway.
         Err(_) => value.to_string(),
     }
 }
 
-/// Writes an object field by field, as [`compact`] would. Member keys and `status` change in every cycle of a busy cluster.
-pub(super) struct ObjectWriter(Vec<u8>);
-
-impl ObjectWriter {
-    pub(super) fn new() -> Self {
-        let mut text = Vec::with_capacity(256);
-        text.push(b'{');
-        Self(text)
-    }
-
-    /// Leaves out a value that is absent or has no JSON form. `name` must need no escapes.
-    pub(super) fn field(&mut self, name: &str, value: Option<&impl Serialize>) {
-        let (Some(value), start) = (value, self.0.len()) else { return };
-        for part in [if start > 1 { ",\"" } else { "\"" }, name, "\":"] {
-            self.0.extend_from_slice(part.as_bytes());
-        }
-        if value.serialize(&mut serde_json::Serializer::with_formatter(&mut self.0, AsciiOnly)).is_err() {
-            self.0.truncate(start);
-        }
-    }
-
-    pub(super) fn finish(mut self) -> String {
-        self.0.push(b'}');
-        // It is all ASCII.
-        String::from_utf8(self.0).unwrap_or_default()
-    }
-}
-
-/// The fields of a small object. Cheaper than a [`Value`], which copies and hashes every name.
-pub(super) struct Fields<'a>(Vec<(Name<'a>, Value)>);
-
-#[derive(Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
-
-impl<'a> Fields<'a> {
-    /// `None`: it is no object.
-    pub(super) fn parse(text: &'a [u8]) -> Option<Self> {
-        let mut reader = serde_json::Deserializer::from_slice(text);
-        let fields = reader.deserialize_map(Self(Vec::with_capacity(16))).ok()?;
-        reader.end().ok().map(|()| fields)
-    }
-
-    /// Of a name that is there twice the last value counts, as in Python.
-    pub(super) fn get(&self, name: &str) -> Option<&Value> {
-        self.0.iter().rfind(|(known, _)| known.0 == name).map(|(_, value)| value)
-    }
-}
-
-impl<'a> Visitor<'a> for Fields<'a> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(field) = map.next_entry()? {
-            self.0.push(field);
-        }
-        Ok(self)
-    }
+/// The fields of a struct as a [`compact`] object, without those that are null or empty.
+pub(super) fn object(value: &impl Serialize) -> String {
+    let Ok(Value::Object(mut fields)) = serde_json::to_value(value) else { return "{}".to_owned() };
+    fields.retain(|_, value| match value {
+        Value::Null => false,
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+        _ => true,
+    });
+    compact(&Value::Object(fields))
 }
 
 struct AsciiOnly;
@@ -118,23 +66,23 @@ impl Formatter for AsciiOnly {
     }
 }
 
-/// A text that is not empty.
+/// A non-empty string.
 pub(super) fn text(value: Option<&Value>) -> Option<String> {
     value.and_then(Value::as_str).filter(|s| !s.is_empty()).map(str::to_owned)
 }
 
-/// A whole number, also when it was written as text or as a fraction. `None` for anything else.
+/// An integer, also if it was written as a string or a float.
 pub(super) fn integer(value: Option<&Value>) -> Option<i64> {
     match value? {
-        // Positions are too large for a detour over f64.
+        // LSNs are too large to be converted through f64.
         Value::Number(number) if number.is_i64() => number.as_i64(),
         other => parse_int(other, None),
     }
 }
 
-/// A position in the log, in any spelling of a whole number. `None` for anything else.
+/// An LSN in any notation that `integer` accepts.
 pub(super) fn position(value: Option<&Value>) -> Option<Lsn> {
-    // The upper half of all positions is beyond i64.
+    // The upper half of the LSN range does not fit in i64.
     value?.as_u64().or_else(|| integer(value).and_then(|n| u64::try_from(n).ok())).map(Lsn)
 }
 
@@ -182,28 +130,7 @@ mod tests {
         }
     }
 
-    #[test]
-    fn fields_are_those_of_a_value() {
-        for text in
-            [r#"{"a":1,"a":[2]}"#, r#" {"\u0061":{"b":null}} "#, "{}", r#"{"a":1} x"#, r#"{"a":"#, "[1]", "1", ""]
-        {
-            let value = serde_json::from_str::<Value>(text).ok().filter(Value::is_object);
-            let found = Fields::parse(text.as_bytes()).map(|fields| fields.get("a").cloned());
-            assert_eq!(found, value.map(|value| value.get("a").cloned()), "{text}");
-        }
-    }
-
     proptest::proptest! {
-        #[test]
-        fn fields_are_written_as_a_value_is(a: Option<String>, b: Option<u64>) {
-            let mut writer = ObjectWriter::new();
-            writer.field("a", a.as_ref());
-            writer.field("b", b.as_ref());
-            let mut value = json!({ "a": a, "b": b });
-            value.as_object_mut().unwrap().retain(|_, value| !value.is_null());
-            proptest::prop_assert_eq!(writer.finish(), compact(&value));
-        }
-
         #[test]
         fn what_is_printed_is_ascii_and_reads_the_same(text in ".*") {
             let value = json!({ "k": text });

@@ -1,17 +1,17 @@
-//! JSON text in the form that Python's `json.dumps` gives it by default: what clients of the REST API compare.
+//! JSON in the default format of Python's `json.dumps`, which clients of the REST API may compare against.
 
 use serde::Serialize;
 use serde_json::ser::{CharEscape, Formatter, Serializer};
 use std::io::{self, Write};
 
-/// Writes `value` with a blank after commas and colons, and everything beyond ASCII escaped.
+/// Serializes `value` with a space after commas and colons, and with non-ASCII characters escaped.
 #[must_use]
 pub fn json_text<T: Serialize + ?Sized>(value: &T) -> String {
     let mut out = Vec::new();
     let mut serializer = Serializer::with_formatter(&mut out, Spaced);
     match value.serialize(&mut serializer) {
         Ok(()) => String::from_utf8(out).unwrap_or_else(|_| "null".to_owned()),
-        // Only maps with keys that are no text can fail, and none of our values has such.
+        // Only maps with non-string keys can fail, and we have no such maps.
         Err(error) => {
             tracing::error!("value cannot be written as JSON: {error}");
             "null".to_owned()

@@ -1,6 +1,6 @@
-//! Where the keys of a cluster lie in the store.
+//! The layout of a cluster's keys in the DCS.
 
-/// The key layout of one cluster: `/<namespace>/<scope>/...`; repeated slashes collapse (DCS-02, DCS-03).
+/// The key layout of one cluster: `/<namespace>/<scope>/...`. Repeated slashes are collapsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
     base: String,
@@ -14,19 +14,19 @@ impl Keys {
         Self { base: parts.map(|p| format!("/{p}")).collect() }
     }
 
-    /// Those of one group of a Citus cluster; each has a folder of its own.
+    /// The layout for one group of a Citus cluster. Each group has its own prefix.
     #[must_use]
     pub fn of_group(&self, group: u32) -> Self {
         Self { base: format!("{}/{group}", self.base) }
     }
 
-    /// The same below a folder.
+    /// The same layout under an additional prefix.
     #[must_use]
     pub fn below(&self, folder: &str) -> Self {
         Self::new(folder, &self.base)
     }
 
-    /// The prefix of all keys, with its closing slash.
+    /// The prefix of all keys, with a trailing slash.
     #[must_use]
     pub fn prefix(&self) -> String {
         self.key("")
@@ -38,7 +38,6 @@ impl Keys {
         [&self.base, "/", name].concat()
     }
 
-    /// The key of a member.
     #[must_use]
     pub fn member(&self, name: &str) -> String {
         [&self.base, "/members/", name].concat()
@@ -49,7 +48,6 @@ impl Keys {
 mod tests {
     use super::*;
 
-    // rows: DCS-02, DCS-03, CIT-02
     #[test]
     fn repeated_slashes_collapse() {
         for namespace in ["service", "/service/", "//service"] {

@@ -1,4 +1,4 @@
-//! The cluster's history of timelines, and where a server stands relative to it.
+//! The cluster's timeline history, and a server's position relative to it.
 
 use super::{Cluster, History, NodeStatus, PeerStatus, PublishedTimeline, TimelineStart, TimelineState};
 use crate::types::{Lsn, Timeline};
@@ -18,7 +18,6 @@ pub struct WalEnd {
 }
 
 impl WalEnd {
-    /// The timeline of the server.
     #[must_use]
     pub fn timeline(&self) -> Option<Timeline> {
         self.start.map(|start| start.timeline).max(self.timeline).filter(|timeline| timeline.0 > 0)
@@ -63,14 +62,13 @@ pub enum Branch {
 /// A position that has not diverged from the cluster's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalPosition {
-    /// The history.
     pub branch: Branch,
     /// The LSN on it.
     pub lsn: Lsn,
 }
 
 impl WalPosition {
-    /// Whether the two LSNs refer to the same WAL, as far as the servers tell.
+    /// Whether the two LSNs refer to the same WAL, based on what the servers report.
     #[must_use]
     pub fn shares_history(self, other: Self) -> bool {
         match (self.branch, other.branch) {
@@ -80,8 +78,8 @@ impl WalPosition {
         }
     }
 
-    /// The one ordering of positions: by LSN on the same history, otherwise by timeline. Two timelines of the same
-    /// number are not ordered.
+    /// Orders positions by LSN on the same history, otherwise by timeline. Two different timelines with the same number
+    /// are not ordered.
     #[must_use]
     pub fn compare(self, other: Self) -> Option<Ordering> {
         if self.shares_history(other) {
@@ -104,19 +102,27 @@ pub struct Lineage<'a> {
 }
 
 impl Cluster {
-    /// The `timeline` key, unless it is left from another system identifier.
+    /// The `timeline` key, unless it belongs to another system identifier.
     #[must_use]
     pub fn timeline_key(&self) -> Option<&TimelineState> {
         Some(&self.timeline_state).filter(|state| self.initialize.as_deref() == Some(state.system_id.as_str()))
     }
 
-    /// The cluster's history.
+    /// The LSN at which the last primary left the published timeline, if it could not publish its own.
+    #[must_use]
+    pub fn unpublished_switch_point(&self) -> Option<Lsn> {
+        let (timeline, lsn) = self.timeline_key()?.left?;
+        (timeline == self.lineage().timeline()).then_some(lsn)
+    }
+
     #[must_use]
     pub fn lineage(&self) -> Lineage<'_> {
         let (history, key) = (self.history.as_deref(), self.timeline_key());
-        let parent = history.and_then(|history| history.lines.last()).map(|line| (line.timeline, line.lsn));
-        // A leader that does not know the key changes only `history`.
-        let published = key.and_then(|key| key.current.as_ref()).filter(|current| current.parent == parent);
+        let end = history.and_then(History::end);
+        // A leader that does not support the key updates only `history`.
+        let fits =
+            |current: &&PublishedTimeline| current.parent == end || current.replaces == Some(end.unwrap_or_default());
+        let published = key.and_then(|key| key.current.as_ref()).filter(fits);
         Lineage { history, published, reserved: key.map(|key| key.reserved).unwrap_or_default() }
     }
 }
@@ -126,6 +132,12 @@ impl<'a> Lineage<'a> {
     #[must_use]
     pub fn published(self) -> Option<&'a PublishedTimeline> {
         self.published
+    }
+
+    /// Whether the last primary has published its timeline but has not written `history` yet.
+    #[must_use]
+    pub fn is_history_pending(self) -> bool {
+        self.published.is_some_and(|current| current.parent != self.history.and_then(History::end))
     }
 
     /// The cluster's timeline; 0 if it is unknown. `history` alone gives a lower bound, because numbers can be skipped.
@@ -147,14 +159,14 @@ impl<'a> Lineage<'a> {
         self.reserved.max(self.highest())
     }
 
-    /// Whether the server's timeline has a number of the cluster's history, but was begun by another promotion.
+    /// Whether the server's timeline has a number from the cluster's history but was created by another promotion.
     #[must_use]
     pub fn is_twin(self, end: WalEnd) -> bool {
         let mut starts = self.published.iter().flat_map(|current| &current.starts);
         starts.any(|start| Some(start.timeline) == end.timeline() && end.crc().is_some_and(|crc| crc != start.crc))
     }
 
-    /// Where a server stands. `None`: it has replayed WAL that is not in the cluster's history.
+    /// Locates a server in the history. `None` if it has replayed WAL that is not in the cluster's history.
     #[must_use]
     pub fn locate(self, end: WalEnd) -> Option<WalPosition> {
         let at = |branch, lsn| Some(WalPosition { branch, lsn });
@@ -169,10 +181,13 @@ impl<'a> Lineage<'a> {
         if timeline == self.timeline().max(Timeline(1)) {
             return at(Branch::Published, lsn);
         }
-        // `max_timelines_history` can have removed the oldest lines. The first one that is left bounds those timelines.
-        let lines = self.history.map_or(&[][..], |history| &history.lines);
-        let first = lines.first().filter(|line| timeline < line.timeline);
-        let switch_point = lines.iter().find(|line| line.timeline == timeline).or(first)?.lsn;
+        // The published parent takes precedence over a `history` that is still that of the previous primary.
+        let parent = self.published.and_then(|current| current.parent);
+        let lines = self.history.iter().flat_map(|history| &history.lines).map(|line| (line.timeline, line.lsn));
+        let mut lines = lines.filter(|line| parent.is_none_or(|parent| line.0 < parent.0)).chain(parent).peekable();
+        // `max_timelines_history` may have removed the oldest lines. The first remaining line bounds those timelines.
+        let first = lines.peek().copied().filter(|line| timeline < line.0);
+        let (_, switch_point) = lines.find(|line| line.0 == timeline).or(first)?;
         // WAL beyond the switch point that was only received is discarded when the standby follows the next timeline.
         at(Branch::Published, lsn.min(switch_point)).filter(|_| end.replayed <= switch_point)
     }

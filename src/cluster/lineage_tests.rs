@@ -16,6 +16,7 @@ fn cluster() -> Cluster {
         timeline: Timeline(5),
         leader: "a".to_owned(),
         parent: Some((Timeline(4), Lsn(400))),
+        replaces: None,
         highest: Timeline(6),
         starts: [4, 5].map(|number| TimelineStart { timeline: Timeline(number), crc: number }).to_vec(),
     };

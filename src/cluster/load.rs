@@ -1,8 +1,8 @@
-//! From the entries of a store to a [`Cluster`]: shared by all stores.
+//! Builds a [`Cluster`] from DCS entries. Shared by all DCS back ends.
 
 use super::{
-    Cluster, ClusterConfig, Failover, History, Keys, Leader, Member, MemberData, Revision, Status, SyncState,
-    TimelineState,
+    Cluster, ClusterConfig, Failover, History, Keys, Leader, Member, MemberData, Operation, Revision, Status,
+    SyncState, TimelineState,
 };
 use crate::types::MemberName;
 use indexmap::IndexMap;
@@ -13,28 +13,25 @@ use std::sync::Arc;
 /// The clusters of a Citus cluster by group.
 pub type Groups = BTreeMap<u32, Cluster>;
 
-/// One key as the store returned it.
+/// One key as returned by the DCS.
 #[derive(Clone, Copy, Debug)]
 pub struct RawKey<'a> {
-    /// The whole key.
+    /// The full key, including the prefix.
     pub key: &'a str,
-    /// Its value.
     pub value: &'a [u8],
-    /// Its version.
     pub revision: Revision,
-    /// Whether it is bound to this very session or lease of ours.
+    /// Whether the key is attached to this agent's current session or lease.
     pub own_session: bool,
 }
 
 impl Cluster {
-    /// Builds the view from all entries below the prefix of `keys`. Other entries are passed over, and so are keys that
-    /// Patroni does not know.
+    /// Builds the view from the entries under the prefix of `keys`. Other entries and unknown keys are ignored.
     #[must_use]
     pub fn from_keys<'a>(keys: &Keys, entries: impl IntoIterator<Item = RawKey<'a>>) -> Self {
         Self::default().with_keys(keys, entries)
     }
 
-    /// The view after these keys were written. `optime/leader` counts unless `status` is among them.
+    /// The view after these keys were written. `optime/leader` is used unless `status` is among them.
     #[must_use]
     pub fn with_keys<'a>(self, keys: &Keys, entries: impl IntoIterator<Item = RawKey<'a>>) -> Self {
         let prefix = keys.prefix();
@@ -58,6 +55,7 @@ impl Cluster {
                 "history" => cluster.history = History::parse(entry.value).map(Arc::new),
                 "timeline" => cluster.timeline_state = TimelineState::parse(entry.revision, entry.value),
                 "failsafe" => cluster.failsafe = failsafe(entry.value),
+                "operation" => cluster.operation = Some(Arc::new(Operation::parse(entry.revision, entry.value))),
                 other => {
                     if let Some(member) = member(other, &entry) {
                         cluster.members.retain(|known| known.name != member.name);
@@ -74,14 +72,14 @@ impl Cluster {
     }
 }
 
-/// The clusters of all groups, from all entries below the prefix of `keys`. What belongs to no group is passed over.
+/// Builds the cluster of each group from the entries under the prefix of `keys`. Entries outside a group are ignored.
 #[must_use]
 pub fn groups_from_keys<'a>(keys: &Keys, entries: impl IntoIterator<Item = RawKey<'a>>) -> Groups {
     let prefix = keys.prefix();
     let mut groups: BTreeMap<u32, Vec<RawKey<'a>>> = BTreeMap::new();
     for entry in entries {
         let folder = entry.key.strip_prefix(&prefix).and_then(|rest| rest.split_once('/')).map(|(folder, _)| folder);
-        // "01" and "+1" are no groups.
+        // "01" and "+1" are not group numbers.
         let number = folder.and_then(|folder| folder.parse::<u32>().ok().filter(|n| n.to_string() == folder));
         if let Some(number) = number {
             groups.entry(number).or_default().push(entry);
@@ -142,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_finds_its_place() {
+    fn every_key_is_loaded_into_its_field() {
         let c = cluster(&[
             ("initialize", "7123456789012345678"),
             ("leader", "b"),
@@ -186,7 +184,6 @@ mod tests {
         assert!(!c.is_empty() && cluster(&[]).is_empty());
     }
 
-    // rows: CIT-02
     #[test]
     fn each_group_has_its_cluster() {
         let keys = Keys::new("service", "demo");
@@ -201,9 +198,9 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_entries_break_it(entries: Vec<(String, Vec<u8>)>, known in 0..9usize) {
+        fn no_entries_break_it(entries: Vec<(String, Vec<u8>)>, known in 0..10usize) {
             let keys = Keys::new("service", "demo");
-            let names = ["initialize", "config", "leader", "status", "failover", "sync", "history", "failsafe", "members/a"];
+            let names = ["initialize", "config", "leader", "status", "failover", "sync", "history", "failsafe", "operation", "members/a"];
             let entries: Vec<(String, Vec<u8>)> = entries.into_iter().map(|(n, v)| (if n.len() > 3 { keys.key(names[known]) } else { keys.key(&n) }, v)).collect();
             let _ = Cluster::from_keys(&keys, entries.iter().map(|(key, value)| RawKey { key, value, revision: Revision(1), own_session: false }));
         }

@@ -5,58 +5,53 @@ use crate::types::{Lsn, MemberName, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
-/// State of a PostgreSQL server as its agent sees it (HA-42; the number is the value of the metric `patroni_postgres_state`).
+/// The state of a PostgreSQL server according to its agent. The number is the value of the metric
+/// `patroni_postgres_state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PgState {
-    /// initdb runs.
     #[serde(rename = "initializing new cluster")]
     Initdb = 0,
-    /// initdb failed.
     #[serde(rename = "initdb failed")]
     InitdbFailed = 1,
-    /// The custom bootstrap method runs.
     #[serde(rename = "running custom bootstrap script")]
     CustomBootstrap = 2,
-    /// The custom bootstrap method failed.
     #[serde(rename = "custom bootstrap failed")]
     CustomBootstrapFailed = 3,
-    /// A copy of another member is being made.
+    /// The data directory is being cloned.
     #[serde(rename = "creating replica")]
     CreatingReplica = 4,
     /// The server accepts connections.
     #[serde(rename = "running")]
     Running = 5,
-    /// The postmaster lives but rejects connections still.
+    /// The postmaster is running but still rejects connections.
     #[serde(rename = "starting")]
     Starting = 6,
     /// First start after a custom bootstrap.
     #[serde(rename = "starting after custom bootstrap")]
     BootstrapStarting = 7,
-    /// The postmaster ended before it was ready.
+    /// The postmaster exited before it was ready.
     #[serde(rename = "start failed")]
     StartFailed = 8,
-    /// Stop and start on request.
+    /// A requested restart is in progress.
     #[serde(rename = "restarting")]
     Restarting = 9,
-    /// The restart did not bring the server back.
+    /// The server did not come back after a restart.
     #[serde(rename = "restart failed")]
     RestartFailed = 10,
-    /// A shutdown is under way.
     #[serde(rename = "stopping")]
     Stopping = 11,
-    /// No postmaster, and that is as it should be.
+    /// The server is stopped, as intended.
     #[serde(rename = "stopped")]
     Stopped = 12,
-    /// The shutdown did not work.
     #[serde(rename = "stop failed")]
     StopFailed = 13,
-    /// No postmaster although one should run.
+    /// The postmaster exited unexpectedly.
     #[serde(rename = "crashed")]
     Crashed = 14,
 }
 
 impl PgState {
-    /// All states, by number.
+    /// All states, in numeric order.
     pub const ALL: [Self; 15] = [
         Self::Initdb,
         Self::InitdbFailed,
@@ -75,7 +70,7 @@ impl PgState {
         Self::Crashed,
     ];
 
-    /// The text in the member key and the REST API.
+    /// The value in the member key and the REST API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -104,27 +99,26 @@ impl std::fmt::Display for PgState {
     }
 }
 
-/// Role of a server as its agent sees it (HA-43). Readers take `master` for `primary`.
+/// The role of a server according to its agent. `master` is read as `primary`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Runs (or ran, before a crash) as primary.
+    /// Runs as a primary, or did so before a crash.
     #[serde(alias = "master")]
     Primary,
-    /// A standby.
     Replica,
     /// The leader of a standby cluster.
     StandbyLeader,
-    /// Was told to promote, not confirmed yet.
+    /// Promotion was requested but is not confirmed yet.
     Promoted,
-    /// Was primary and has been stopped for that.
+    /// A former primary that was stopped for demotion.
     Demoted,
     /// No data directory.
     Uninitialized,
 }
 
 impl Role {
-    /// The text in the member key and the REST API.
+    /// The value in the member key and the REST API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -155,7 +149,7 @@ pub enum ReplicationFault {
 }
 
 impl ReplicationFault {
-    /// The text for people.
+    /// The display name.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -165,60 +159,58 @@ impl ReplicationFault {
     }
 }
 
-/// Why a restart is pending: parameter to its present and its wanted value (PG-22).
+/// Why a restart is pending: the current and the new value of each parameter.
 pub type PendingRestart = IndexMap<String, PendingRestartValue>;
 
 /// One entry of [`PendingRestart`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRestartValue {
-    /// What the running server has.
+    /// The value in the running server.
     pub old_value: String,
-    /// What it would have after a restart.
+    /// The value after a restart.
     pub new_value: String,
 }
 
-/// A restart that was asked for a later time (HA-35), as the member key shows it.
+/// A scheduled restart, as shown in the member key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduledRestartData {
-    /// ISO 8601 with zone, as it was asked for.
+    /// ISO 8601 with a time zone, as requested.
     pub schedule: String,
-    /// Start time of the postmaster for which it was asked; the restart lapses when that one is gone.
+    /// Start time of the postmaster to be restarted. The restart is cancelled if that postmaster is replaced.
     pub postmaster_start_time: Option<String>,
-    /// Further filters and values as the client gave them (role, postgres_version, restart_pending, timeout).
+    /// Other filters and values as the client sent them (role, postgres_version, restart_pending, timeout).
     #[serde(flatten)]
     pub rest: serde_json::Map<String, serde_json::Value>,
 }
 
-/// The tags of a member as written, with questions answered by Patroni's rules (TAG-*).
-/// Values keep their type and order: a text `'1'` stays a text in the member key.
+/// A member's tags as written, interpreted by Patroni's rules. Values keep their type and order: the string `'1'` stays
+/// a string in the member key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberTags(pub serde_json::Map<String, serde_json::Value>);
 
-/// The JSON of a member key. Fields are written in this order; absent ones are left out.
+/// The JSON of a member key. Fields are written in this order, and absent ones are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MemberData {
     /// `postgres://host:port/database`.
     pub conn_url: Option<String>,
     /// `http[s]://host:port/patroni`.
     pub api_url: Option<String>,
-    /// State of the server; `None` when unknown to us.
+    /// `None` if absent or not recognized.
     pub state: Option<PgState>,
-    /// Role of the server; `None` when unknown to us.
+    /// `None` if absent or not recognized.
     pub role: Option<Role>,
     /// Version of the agent.
     pub version: Option<String>,
-    /// Address of a connection pool in front of the server.
+    /// Address of a connection pooler in front of the server.
     pub proxy_url: Option<String>,
     /// Only ever `Some(false)`: a new leader before its checkpoint.
     pub checkpoint_after_promote: Option<bool>,
-    /// Tags.
     pub tags: MemberTags,
     /// `Some(true)` when a restart is pending.
     pub pending_restart: Option<bool>,
-    /// Its reasons.
     pub pending_restart_reason: Option<PendingRestart>,
-    /// Own position: written on a primary, the larger of received and replayed on a standby.
+    /// The write position on a primary; the larger of the received and replayed positions on a standby.
     pub xlog_location: Option<Lsn>,
     /// Replayed position of a standby.
     pub replay_lsn: Option<Lsn>,
@@ -226,32 +218,28 @@ pub struct MemberData {
     pub receive_lsn: Option<Lsn>,
     /// `streaming` or `in archive recovery`.
     pub replication_state: Option<String>,
-    /// Timeline.
     pub timeline: Option<Timeline>,
-    /// A restart that waits for its time.
+    /// A pending scheduled restart.
     pub scheduled_restart: Option<ScheduledRestartData>,
     /// `Some(true)` while the cluster is paused.
     pub pause: Option<bool>,
-    /// The guard process, where one is to be used; a field of our own, which other agents pass over.
+    /// The state of the guard, if one is configured. Python Patroni ignores this field.
     pub guard: Option<GuardState>,
-    /// `Some(true)`: `short_leases` is on, and this member supports it. Also a field of our own.
+    /// `Some(true)` if `short_leases` is on and this member supports it. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short_leases: Option<bool>,
-    /// Why the standby cannot follow the leader. Also a field of our own.
+    /// Why the standby cannot follow the leader. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_fault: Option<ReplicationFault>,
 }
 
-/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name.
     pub name: MemberName,
-    /// Version of its key.
+    /// Version of the member key.
     pub revision: Revision,
-    /// Whether the key is bound to this very session or lease of ours.
+    /// Whether the key is attached to this agent's current session or lease.
     pub own_session: bool,
-    /// Its value.
     pub data: MemberData,
 }
 
@@ -259,9 +247,8 @@ pub struct Member {
 mod tests {
     use super::*;
 
-    // rows: HA-42
     #[test]
-    fn states_have_the_originals_texts_and_numbers() {
+    fn states_have_patronis_names_and_numbers() {
         let wanted = [
             "initializing new cluster",
             "initdb failed",
@@ -286,9 +273,8 @@ mod tests {
         }
     }
 
-    // rows: HA-43
     #[test]
-    fn roles_have_the_originals_texts_and_an_old_one_is_understood() {
+    fn roles_have_patronis_names_and_master_is_accepted() {
         let wanted = ["primary", "replica", "standby_leader", "promoted", "demoted", "uninitialized"];
         for text in wanted {
             let role: Role = serde_json::from_value(text.into()).unwrap();

@@ -1,21 +1,21 @@
-//! The text of a member key, both ways.
+//! Parsing and serialization of a member key.
 
-use super::json::{Fields, ObjectWriter, integer, position, text};
+use super::json::{integer, object, position, text};
 use super::{MemberData, MemberTags, Role};
 use crate::config::python::truth;
 use crate::types::Timeline;
 use crate::types::conn_url::decode_lossy;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 impl MemberData {
-    /// Reads a member key. A field that cannot be understood counts as absent, a value that is no object as empty;
-    /// `postgres://...?application_name=<api_url>` is the form of Patroni's ancestor.
+    /// Parses a member key. An invalid field is treated as absent, and a value that is not an object as empty. The
+    /// legacy form `postgres://...?application_name=<api_url>` is also accepted.
     #[must_use]
     pub fn parse(value: &[u8]) -> Self {
         if value.starts_with(b"postgres") {
             return Self::parse_legacy(&String::from_utf8_lossy(value));
         }
-        Fields::parse(value).map(|fields| Self::from_fields(&fields)).unwrap_or_default()
+        serde_json::from_slice(value).map(|fields| Self::from_fields(&fields)).unwrap_or_default()
     }
 
     fn parse_legacy(value: &str) -> Self {
@@ -29,7 +29,7 @@ impl MemberData {
         }
     }
 
-    fn from_fields(fields: &Fields<'_>) -> Self {
+    fn from_fields(fields: &Map<String, Value>) -> Self {
         let get = |name: &str| fields.get(name);
         let lsn = |name: &str| position(get(name));
         Self {
@@ -56,32 +56,11 @@ impl MemberData {
         }
     }
 
-    /// The value of the member key: compact JSON, absent fields left out. Tags are written as they stand here; the
-    /// caller passes [`MemberTags::published`].
+    /// The value of the member key: compact JSON without absent fields. Tags are written unfiltered, so the caller
+    /// passes [`MemberTags::published`].
     #[must_use]
     pub fn to_json(&self) -> String {
-        let mut fields = ObjectWriter::new();
-        fields.field("conn_url", self.conn_url.as_ref());
-        fields.field("api_url", self.api_url.as_ref());
-        fields.field("state", self.state.as_ref());
-        fields.field("role", self.role.as_ref());
-        fields.field("version", self.version.as_ref());
-        fields.field("proxy_url", self.proxy_url.as_ref());
-        fields.field("checkpoint_after_promote", self.checkpoint_after_promote.as_ref());
-        fields.field("tags", Some(&self.tags).filter(|t| !t.0.is_empty()));
-        fields.field("pending_restart", self.pending_restart.as_ref());
-        fields.field("pending_restart_reason", self.pending_restart_reason.as_ref());
-        fields.field("xlog_location", self.xlog_location.as_ref());
-        fields.field("replay_lsn", self.replay_lsn.as_ref());
-        fields.field("receive_lsn", self.receive_lsn.as_ref());
-        fields.field("replication_state", self.replication_state.as_ref());
-        fields.field("timeline", self.timeline.as_ref());
-        fields.field("scheduled_restart", self.scheduled_restart.as_ref());
-        fields.field("pause", self.pause.as_ref());
-        fields.field("guard", self.guard.as_ref());
-        fields.field("short_leases", self.short_leases.as_ref());
-        fields.field("replication_fault", self.replication_fault.as_ref());
-        fields.finish()
+        object(self)
     }
 }
 
@@ -89,7 +68,7 @@ fn typed<T: serde::de::DeserializeOwned>(value: Option<&Value>) -> Option<T> {
     value.and_then(|v| T::deserialize(v).ok())
 }
 
-/// The form in which remote members of standby clusters are described.
+/// Converts `conn_kwargs`, the form that describes the remote member of a standby cluster.
 fn url_from_kwargs(value: Option<&Value>) -> Option<String> {
     let fields = value?.as_object()?;
     let host = text(fields.get("host"))?;

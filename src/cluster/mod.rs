@@ -1,6 +1,6 @@
-//! The cluster as the store holds it: immutable values, their JSON and the layout of the keys. No I/O.
+//! The cluster state in the DCS: immutable values, their JSON and the key layout. No I/O.
 //!
-//! Readers survive garbage: what cannot be understood counts as absent, as in Patroni.
+//! Parsers are lenient. As in Patroni, an invalid value is treated as absent.
 
 mod checkup;
 mod citus;
@@ -17,7 +17,9 @@ mod lineage;
 mod load;
 mod member;
 mod member_json;
+mod name_set;
 mod node;
+pub mod operation;
 mod peer;
 mod progress;
 mod questions;
@@ -26,6 +28,7 @@ mod slot;
 mod slot_name;
 mod status;
 mod sync;
+pub mod sync_list;
 mod tags;
 mod timeline;
 mod view;
@@ -47,10 +50,13 @@ pub use member::{
     Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
     ScheduledRestartData,
 };
+pub use name_set::NameSet;
 pub use node::{
     CallbackEvent, ControlData, ControlState, DataDir, NodeStatus, PeerStatus, Postmaster, Readiness,
-    ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Upstream, WalReceiver,
+    ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Unfinished, Upstream, WalFlush,
+    WalReceiver,
 };
+pub use operation::Operation;
 pub use progress::{Progress, Work};
 pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotKind, SlotPlan, SlotProof, SlotReport, WantedSlot};
@@ -64,45 +70,44 @@ use crate::types::{Lsn, MemberName, SystemId, Timeline};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A version of one key, for compare-and-swap (etcd3: `mod_revision`). Opaque to all but its store.
+/// A version of one key, for compare-and-swap (etcd3: `mod_revision`). Only the DCS back end interprets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
 
-/// Who holds the leader lock.
+/// The holder of the leader lock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Leader {
-    /// The member's name: the plain text value of the key.
+    /// The member's name, which is the value of the key.
     pub name: MemberName,
-    /// Whether the lock is bound to this very session or lease of ours.
+    /// Whether the lock is attached to this agent's current session or lease.
     pub own_session: bool,
     /// Version of the `leader` key.
     pub revision: Revision,
 }
 
-/// The dynamic configuration as it stands under `config`.
+/// The dynamic configuration, stored under `config`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterConfig {
     /// Version of the `config` key.
     pub revision: Revision,
-    /// The JSON object, keys in the order in which they were written; empty when the value was no object. Successive reads share it.
+    /// The JSON object with its keys in their original order; empty if the value is not an object. Shared between
+    /// successive reads.
     pub data: Arc<serde_json::Map<String, serde_json::Value>>,
 }
 
 /// One read of all keys of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// `initialize`: absent, empty while somebody bootstraps, or the system identifier.
+    /// `initialize`: absent, empty during bootstrap, or the system identifier.
     pub initialize: Option<String>,
-    /// `config`.
     pub config: Option<ClusterConfig>,
-    /// `leader`.
     pub leader: Option<Leader>,
     /// `status` (or the legacy `optime/leader`).
     pub status: Status,
     /// `members/*`, sorted by name.
     pub members: Vec<Member>,
-    /// `failover`, when it asks for something or at least exists (then with its revision).
+    /// `failover`. Present whenever the key exists, even if it holds no request.
     pub failover: Option<Failover>,
     /// `sync`; empty when the key is absent.
     pub sync: SyncState,
@@ -111,12 +116,15 @@ pub struct Cluster {
     /// `timeline`; empty when the key is absent.
     #[serde(default)]
     pub timeline_state: TimelineState,
-    /// `failsafe`: member name to API address, when the value is an object.
+    /// `failsafe`: the API URL of each member, if the value is an object.
     pub failsafe: Option<indexmap::IndexMap<String, String>>,
+    /// `operation`: the current or the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<Arc<Operation>>,
 }
 
 impl Cluster {
-    /// Whether nobody holds the leader lock.
+    /// Whether the leader lock is free.
     #[must_use]
     pub fn is_unlocked(&self) -> bool {
         self.leader.as_ref().is_none_or(|l| l.name.as_str().is_empty())
@@ -128,7 +136,6 @@ impl Cluster {
         self.leader.as_ref().map(|l| &l.name).filter(|n| !n.as_str().is_empty())
     }
 
-    /// The member with this name.
     #[must_use]
     pub fn member(&self, name: &str) -> Option<&Member> {
         self.members.iter().find(|m| m.name.as_str() == name)
@@ -140,7 +147,7 @@ impl Cluster {
         self.leader_name().and_then(|n| self.member(n.as_str()))
     }
 
-    /// `initialize` as a system identifier, if it is one.
+    /// `initialize`, if it is a valid system identifier.
     #[must_use]
     pub fn system_id(&self) -> Option<SystemId> {
         self.initialize.as_deref().and_then(SystemId::parse)
@@ -150,6 +157,18 @@ impl Cluster {
     #[must_use]
     pub fn timeline(&self) -> Timeline {
         self.lineage().timeline()
+    }
+
+    /// The operation that is under way.
+    #[must_use]
+    pub fn running_operation(&self) -> Option<&Operation> {
+        self.operation.as_deref().filter(|operation| operation.is_running())
+    }
+
+    /// The old major version, if an upgrade keeps this member stopped on it.
+    #[must_use]
+    pub fn kept_version(&self, member: &str) -> Option<u32> {
+        self.running_operation()?.upgrade().filter(|upgrade| upgrade.keeps(member)).map(|upgrade| upgrade.from)
     }
 
     /// The last position that the leader published.

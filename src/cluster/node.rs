@@ -1,11 +1,11 @@
-//! What one PostgreSQL server is seen to be: by SQL, by its control file, by its agent's REST API.
+//! The observed state of one PostgreSQL server, from SQL, the control file or its agent's REST API.
 
 use super::{MemberTags, Role};
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// One answer of a running server to the status query of a cycle.
+/// The result of the status query that runs in each cycle.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// `pg_is_in_recovery()`.
@@ -18,53 +18,82 @@ pub struct NodeStatus {
     pub replay_lsn: Option<Lsn>,
     /// Position received by streaming or from the archive on a standby.
     pub receive_lsn: Option<Lsn>,
-    /// Replay is paused (by hand or by too low parameters).
+    /// Replay is paused, manually or because a parameter is lower than on the primary.
     pub replay_paused: bool,
-    /// Timeline in control data by SQL (9.6+).
+    /// The timeline in the control file, read through SQL (9.6+).
     pub control_timeline: Option<Timeline>,
     /// The WAL receiver (9.6+), when there is one.
     pub receiver: Option<WalReceiver>,
-    /// `restore_command` as the server has it (12+); whether archive recovery is possible.
+    /// The server's `restore_command` (12+), which shows whether archive recovery is possible.
     pub restore_command: Option<String>,
     /// Rows of `pg_stat_replication`.
     pub replication: Vec<ReplicationConnection>,
-    /// Commit time of the last replayed transaction, as text (`replayed_timestamp`).
+    /// Commit time of the last replayed transaction.
     pub replayed_timestamp: Option<String>,
-    /// Start of the postmaster, in PostgreSQL's own text with zone.
+    /// Start time of the postmaster, in PostgreSQL's text format with a time zone.
     pub postmaster_start_time: Option<String>,
-    /// `synchronous_standby_names` as the server has it.
+    /// The value in effect on the server.
     pub synchronous_standby_names: String,
-    /// `synchronous_commit` as the server has it.
+    /// The value in effect on the server.
     pub synchronous_commit: String,
-    /// The server shows `synchronous_standby_names`, but its commits do not wait for anybody yet.
+    /// The server shows `synchronous_standby_names`, but commits do not wait for a standby yet.
     #[serde(default)]
     pub waits_for_nobody_yet: bool,
-    /// A standby that was started and has not replayed all of its own WAL yet: its positions say less than it has.
+    /// The standby is still replaying its local WAL after a start, so its positions understate the WAL that it has.
     #[serde(default)]
     pub replays_own_wal: bool,
-    /// How the server's timeline began.
+    /// The record that started the server's timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline_start: Option<TimelineStart>,
+    /// Where recovery ended, on a primary that has not been restarted since its promotion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promoted_at: Option<Lsn>,
+    /// Whether a primary has WAL that is not flushed.
+    #[serde(default)]
+    pub wal_flush: WalFlush,
+    /// The WAL senders whose standbys have stopped confirming while another standby is ahead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_senders: Vec<i32>,
 }
 
-/// The WAL record with which a promotion began a timeline. It holds the time of the promotion, so two timelines of the same number
-/// differ in it, even if they branch off at the same position.
+/// The state of a primary's most recent WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WalFlush {
+    /// All WAL is flushed, or the server does not report it.
+    #[default]
+    Done,
+    /// Some WAL is not flushed, and no process was seen waiting for it.
+    Pending,
+    /// A process waits for a write or a flush of WAL.
+    Awaited,
+}
+
+/// The WAL record with which a promotion started a timeline. It contains the promotion time, so it distinguishes two
+/// timelines with the same number, even if they branch off at the same position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineStart {
-    /// The number of the timeline.
     pub timeline: Timeline,
-    /// The CRC of the record.
     pub crc: u32,
 }
 
 impl NodeStatus {
-    /// Own position: written on a primary, the larger of received and replayed on a standby.
+    /// The write position on a primary; the larger of the received and replayed positions on a standby.
     #[must_use]
     pub fn position(&self) -> Lsn {
         if self.in_recovery {
             self.receive_lsn.unwrap_or_default().max(self.replay_lsn.unwrap_or_default())
         } else {
             self.write_lsn
+        }
+    }
+
+    /// The standby's position that commits wait for, depending on `synchronous_commit`.
+    #[must_use]
+    pub fn confirmed_by(&self, row: &ReplicationConnection) -> Option<Lsn> {
+        match self.synchronous_commit.as_str() {
+            "remote_apply" => row.replay_lsn,
+            "remote_write" => row.write_lsn,
+            _ => row.flush_lsn,
         }
     }
 }
@@ -84,26 +113,19 @@ pub struct WalReceiver {
     pub latest_end_lsn: Option<Lsn>,
 }
 
-/// A row of `pg_stat_replication`, named as the REST API shows it.
+/// A row of `pg_stat_replication`, with the field names of the REST API.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicationConnection {
-    /// `usename`.
     pub usename: Option<String>,
     /// `application_name`: the member's name.
     pub application_name: String,
-    /// `client_addr`.
     pub client_addr: Option<String>,
     /// `state`: "streaming", "catchup", "backup", ...
     pub state: String,
-    /// `sync_state`.
     pub sync_state: String,
-    /// `sync_priority`.
     pub sync_priority: i32,
-    /// `write_lsn`.
     pub write_lsn: Option<Lsn>,
-    /// `flush_lsn`.
     pub flush_lsn: Option<Lsn>,
-    /// `replay_lsn`.
     pub replay_lsn: Option<Lsn>,
     /// `pid` of the WAL sender.
     pub pid: i32,
@@ -112,12 +134,20 @@ pub struct ReplicationConnection {
     pub slot_name: Option<String>,
 }
 
-/// A postmaster that lives.
+impl ReplicationConnection {
+    /// Whether its confirmations count for commits.
+    #[must_use]
+    pub fn is_synchronous(&self) -> bool {
+        matches!(self.sync_state.as_str(), "sync" | "quorum")
+    }
+}
+
+/// A running postmaster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Postmaster {
-    /// Process id.
     pub pid: i32,
-    /// Start of the process in clock ticks since boot (`/proc/PID/stat`, field 22): with the pid it names one process for good.
+    /// Start time in clock ticks since boot (`/proc/PID/stat`, field 22). Together with the PID it identifies the
+    /// process uniquely.
     pub start_ticks: u64,
 }
 
@@ -135,7 +165,7 @@ pub enum ControlState {
     Unrecognized,
 }
 
-/// What the rules need of pg_controldata's output.
+/// The parts of pg_controldata's output that the rules need.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ControlData {
     /// `Database system identifier`.
@@ -156,29 +186,39 @@ pub struct ControlData {
     pub checksums: bool,
     /// `wal_log_hints setting` is on.
     pub wal_log_hints: bool,
-    /// All lines as name and value, in order: for the log, and for limits that a standby must not go below.
+    /// All lines as name and value, in order. Used for logging and for the minimum parameter values of a standby.
     pub lines: Arc<[(String, String)]>,
 }
 
-/// What stands where the data directory should be.
+/// What is found at the path of the data directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DataDir {
     /// Missing or empty.
     Empty,
-    /// It cannot be read: the reason.
+    /// It cannot be read, for this reason.
     Inaccessible(String),
-    /// A cluster, with its major version where PG_VERSION could be read.
+    /// A database cluster, with its major version if PG_VERSION is readable.
     Present(Option<PgVersion>),
 }
 
-/// What can be seen of a server without a connection: data directory, control file, process.
+impl DataDir {
+    /// The major version as one number, which is 9 for all of 9.x.
+    #[must_use]
+    pub fn major(&self) -> Option<u32> {
+        match self {
+            Self::Present(version) => version.map(PgVersion::number),
+            Self::Empty | Self::Inaccessible(_) => None,
+        }
+    }
+}
+
+/// What is known about a server without a connection: data directory, control file and process.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ServerFacts {
-    /// When it was looked at.
+    /// When the facts were collected.
     pub at: Mono,
-    /// The data directory.
     pub data_dir: DataDir,
-    /// The living postmaster of this data directory.
+    /// The running postmaster of this data directory.
     pub postmaster: Option<Postmaster>,
     /// Control data, when it could be read.
     pub control: Option<ControlData>,
@@ -186,77 +226,86 @@ pub struct ServerFacts {
     pub recovery_files: bool,
     /// `backup_label` exists.
     pub backup_label: bool,
-    /// The disk of the data directory or of its WAL takes no more.
+    /// The file system of the data directory or of its WAL is full.
     #[serde(default)]
     pub disk_full: bool,
-    /// The newest timeline that the data directory knows of, by control data and history files: somebody has led on it.
-    /// 0: there is no data; `None`: it could not be found out.
+    /// The newest timeline in the control file and the history files, which proves that it had a primary. 0 if there is
+    /// no data; `None` if it could not be determined.
     #[serde(default)]
     pub newest_timeline: Option<Timeline>,
+    /// A bootstrap or base backup started to fill the data directory and has not finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfinished: Option<Unfinished>,
+    /// Why the last start failed, until the server accepts connections again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_failure: Option<String>,
 }
 
-/// Whom a standby streams from, with all that its connection string is made of.
+/// The stage of an unfinished data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unfinished {
+    /// No server has accepted connections on it.
+    NeverStarted,
+    /// A server was started, but creating the users or running the `post_bootstrap` script has not finished.
+    Started,
+}
+
+/// The server that a standby streams from, with the parts of its connection string.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upstream {
-    /// The member's name (for logs and messages); the text "remote member" for one outside the cluster.
+    /// The member's name, for messages; "remote member" for a server outside the cluster.
     pub name: String,
-    /// libpq keywords: host, port, and whatever the member or the standby cluster's section gives besides.
-    /// User, password and TLS files of the replication user are added by the server's own configuration.
+    /// libpq keywords: host, port, and any others from the member key or the `standby_cluster` section. The replication
+    /// user's name, password and TLS files are added from the local configuration.
     pub conn: indexmap::IndexMap<String, String>,
-    /// Slot on the upstream; `None`: no slot.
+    /// The slot on the upstream server, if any.
     pub slot: Option<String>,
-    /// `restore_command` and `archive_cleanup_command` of a standby cluster's section.
+    /// `restore_command` and `archive_cleanup_command` from the `standby_cluster` section.
     pub recovery: indexmap::IndexMap<String, String>,
     /// Whether it is a member of this cluster.
     pub is_member: bool,
 }
 
-/// A member's answer to GET on its `api_url`, as the race reads it.
+/// A member's response to a GET on its `api_url`, as used in the leader race.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerStatus {
-    /// The member's name.
     pub name: String,
-    /// It answered with JSON that has the needed fields.
+    /// The member responded with JSON that has the required fields.
     pub reachable: bool,
-    /// `Some(false)`: it runs as primary.
+    /// `Some(false)` on a primary.
     pub in_recovery: Option<bool>,
-    /// The larger of received and replayed position of a standby, else 0.
+    /// The larger of a standby's received and replayed positions; otherwise 0.
     pub position: Lsn,
     /// The replayed position of a standby, or the written position of a primary.
     #[serde(default)]
     pub replayed: Lsn,
-    /// `timeline`.
     pub timeline: Option<Timeline>,
-    /// `tags`.
     pub tags: MemberTags,
-    /// `watchdog_failed`.
     pub watchdog_failed: bool,
-    /// `disk_full`.
     pub disk_full: bool,
-    /// `replays_own_wal`: it has more than its position says.
+    /// The member has more WAL than its position shows.
     #[serde(default)]
     pub replays_own_wal: bool,
-    /// `role`, as far as we know the word.
+    /// `None` if absent or not recognized.
     pub role: Option<Role>,
-    /// When it answered, for people.
+    /// When the member responded, for display.
     pub at: Option<Wall>,
-    /// Its agent answered, whatever it has to say of its server.
+    /// The agent responded, whatever the state of its server.
     #[serde(default)]
     pub answered: bool,
-    /// The newest timeline that its data directory knows of, also while its server does not run. 0: it has no data; `None`:
-    /// it does not tell.
+    /// The newest timeline in the member's data directory, even if its server is stopped. 0 if it has no data; `None`
+    /// if it is not reported.
     #[serde(default)]
     pub newest_timeline: Option<Timeline>,
-    /// `timeline_start`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline_start: Option<TimelineStart>,
-    /// `unfenced_primary`: a former leader whose agent is gone and whose server this member found writable.
+    /// A former leader whose agent is down and whose server this member found writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfenced_primary: Option<String>,
 }
 
 impl PeerStatus {
-    /// A member that could not be asked or did not answer.
+    /// A member that could not be queried or did not respond.
     #[must_use]
     pub fn unreachable(name: &str) -> Self {
         Self {
@@ -279,15 +328,14 @@ impl PeerStatus {
         }
     }
 
-    /// The newest timeline on which somebody has led as far as this member can tell, by its server or its data directory.
-    /// 0: it has no data; `None`: it cannot tell, or not yet.
+    /// The newest timeline that had a primary, according to this member's server or data directory. 0 if it has no
+    /// data; `None` if it is unknown.
     #[must_use]
     pub fn evidence(&self) -> Option<Timeline> {
         self.timeline.filter(|t| t.0 > 0).max(self.newest_timeline)
     }
 }
 
-/// Callbacks (CB-01).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs)]
@@ -299,32 +347,31 @@ pub enum CallbackEvent {
     OnRoleChange,
 }
 
-/// What `synchronous_standby_names` is to be (PG-27).
+/// The desired value of `synchronous_standby_names`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncNames {
-    /// What the user's parameters say.
+    /// The value from the user's parameters.
     Users,
-    /// This text, which the rules made.
+    /// A value computed by the rules.
     Own(String),
 }
 
 /// pg_ctl's stop modes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopMode {
-    /// Sessions are ended, a shutdown checkpoint is written (SIGINT).
+    /// Terminates sessions and writes a shutdown checkpoint (SIGINT).
     Fast,
-    /// Everything is dropped (SIGQUIT).
+    /// Aborts all processes without a checkpoint (SIGQUIT).
     Immediate,
 }
 
-/// pg_isready's answers.
+/// The results of pg_isready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Readiness {
     /// Connections are accepted.
     Accepting,
-    /// The server answers and rejects (starting, stopping).
+    /// The server responds but rejects connections (starting or stopping).
     Rejecting,
-    /// No answer.
     NoResponse,
     /// Not probed.
     Unknown,

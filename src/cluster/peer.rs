@@ -1,12 +1,12 @@
-//! What a member's answer to GET on its `api_url` says of it.
+//! Parses a member's response to a GET on its `api_url`.
 
 use super::{MemberTags, PeerStatus, Role};
 use crate::types::{Lsn, Timeline, Wall};
 use serde_json::{Map, Value};
 
 impl PeerStatus {
-    /// Reads a member's answer. One that lacks what a member that can be counted on must have is not
-    /// reachable to the rules, whatever its agent tells besides. `None`: it is no answer of an agent.
+    /// Parses the response. If it has no WAL position, the rules treat the member as unreachable. Returns `None` if the
+    /// body is not a JSON object.
     #[must_use]
     pub fn parse(name: &str, body: &[u8], now: Wall) -> Option<Self> {
         let Value::Object(answer) = serde_json::from_slice(body).ok()? else { return None };
@@ -17,7 +17,7 @@ impl PeerStatus {
         };
         let newest_timeline = timeline("newest_timeline");
         let tags = MemberTags(answer.get("tags").and_then(Value::as_object).cloned().unwrap_or_default());
-        // Agents before 4.1 call it `xlog`, and then an empty one will do.
+        // Agents before 4.1 call it `xlog`, which may be empty.
         let Some(wal) = filled("wal").or_else(|| answer.get("xlog").and_then(Value::as_object)) else {
             return Some(Self { answered: true, newest_timeline, tags, at: Some(now), ..Self::unreachable(name) });
         };

@@ -1,8 +1,7 @@
-//! How far long work on a server is.
+//! Progress of long-running operations on a server.
 
 use serde::{Deserialize, Serialize};
 
-/// What is being done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Work {
@@ -11,12 +10,12 @@ pub enum Work {
     BaseBackup,
     /// pg_rewind copies what differs from the leader.
     Rewind,
-    /// A server that starts replays WAL.
+    /// A starting server replays WAL.
     Recovery,
 }
 
 impl Work {
-    /// The word for people.
+    /// The display name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -27,19 +26,17 @@ impl Work {
     }
 }
 
-/// How far it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// What.
     pub work: Work,
     /// Bytes done.
     pub bytes: u64,
-    /// Bytes in all, as far as that is known.
+    /// `None` if the total is unknown.
     pub total_bytes: Option<u64>,
 }
 
 impl Progress {
-    /// Per cent done, 100 at most; `None` without a total.
+    /// Percent done, at most 100; `None` without a total.
     #[must_use]
     pub fn percent(&self) -> Option<u64> {
         let total = u128::from(self.total_bytes.filter(|total| *total > 0)?);

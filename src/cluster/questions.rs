@@ -1,16 +1,16 @@
-//! Questions that a view of the cluster answers by itself.
+//! Queries on the cluster view and its members.
 
 use super::{Cluster, Member, PgState, Role, Upstream, conn_kwargs};
 use indexmap::IndexMap;
 
 impl Cluster {
-    /// Whether the store holds nothing of this cluster.
+    /// Whether the DCS has no keys for this cluster.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The oldest agent among the members that say their version.
+    /// The lowest agent version among the members that publish one.
     #[must_use]
     pub fn min_version(&self) -> Option<Vec<u32>> {
         self.members.iter().filter_map(Member::version).min()
@@ -18,41 +18,41 @@ impl Cluster {
 }
 
 impl Member {
-    /// Whether its server accepts connections, by its own word.
+    /// Whether the member reports that its server accepts connections.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.data.state == Some(PgState::Running)
     }
 
-    /// Whether it says to run as primary.
+    /// Whether the member reports the primary role.
     #[must_use]
     pub fn is_primary(&self) -> bool {
         self.data.role == Some(Role::Primary)
     }
 
-    /// Whether it wants to be copied from and says where.
+    /// Whether the member has the `clonefrom` tag and a `conn_url`.
     #[must_use]
     pub fn clonefrom(&self) -> bool {
         self.data.tags.clonefrom() && self.data.conn_url.is_some()
     }
 
-    /// The version of its agent as numbers, when it is such.
+    /// The agent's version, if all its parts are numeric.
     #[must_use]
     pub fn version(&self) -> Option<Vec<u32>> {
         self.data.version.as_deref()?.split('.').map(|part| part.parse().ok()).collect()
     }
 
-    /// libpq keywords of its server: `host`, `port`, `dbname` and whatever else its URL has.
+    /// libpq keywords from the member's `conn_url`.
     #[must_use]
     pub fn conn_kwargs(&self) -> Option<IndexMap<String, String>> {
         conn_kwargs(self.data.conn_url.as_deref()?)
     }
 
-    /// The member as a server to stream from. `None` when it does not say where its server is.
+    /// The member as a server to stream from. `None` if it has no valid `conn_url`.
     #[must_use]
     pub fn upstream(&self, slot: Option<String>) -> Option<Upstream> {
         let mut conn = self.conn_kwargs()?;
-        // The replication user logs in, and to no database.
+        // The connection uses the replication user and no database.
         conn.retain(|keyword, _| !matches!(keyword.as_str(), "dbname" | "user" | "password"));
         Some(Upstream { name: self.name.to_string(), conn, slot, recovery: IndexMap::new(), is_member: true })
     }

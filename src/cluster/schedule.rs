@@ -1,4 +1,4 @@
-//! Times as people write them for switchovers and restarts.
+//! Parses the times given for scheduled switchovers and restarts.
 
 use crate::types::Wall;
 use jiff::civil::{Date, DateTime, Time};
@@ -7,16 +7,14 @@ use jiff::tz::Offset;
 /// A date and time as written, with its zone if one was given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScheduleTime {
-    /// Date and time of day.
     pub civil: DateTime,
-    /// Distance from UTC.
     pub offset: Option<Offset>,
 }
 
 impl ScheduleTime {
-    /// Reads ISO 8601 and its common relatives: date (`2026-05-29`, `2026/05/29`, `20260529`), then optionally
-    /// `T` or a blank and the time of day (`04:32[:31[.5]]`, `0432[31]`), then optionally a zone
-    /// (`Z`, `UTC`, `GMT`, `+02:00`, `+0200`, `-3`). `None` for anything else.
+    /// Parses ISO 8601 and common variants: a date (`2026-05-29`, `2026/05/29`, `20260529`), then optionally `T` or a
+    /// space and a time (`04:32[:31[.5]]`, `0432[31]`), then optionally a zone (`Z`, `UTC`, `GMT`, `+02:00`, `+0200`,
+    /// `-3`). Returns `None` for anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
@@ -36,13 +34,13 @@ impl ScheduleTime {
         Some(Self { civil: date.to_datetime(parse_time(time)?), offset })
     }
 
-    /// The moment; `None` without a zone or out of range.
+    /// The timestamp; `None` if there is no zone or it is out of range.
     #[must_use]
     pub fn moment(&self) -> Option<Wall> {
         self.offset?.to_timestamp(self.civil).ok()
     }
 
-    /// The moment, with `zone` where none was written; and the time with its zone.
+    /// This time with the offset of `zone`, unless it already has an offset.
     #[must_use]
     pub fn in_zone(&self, zone: &jiff::tz::TimeZone) -> Option<Self> {
         if self.offset.is_some() {
@@ -87,7 +85,7 @@ impl ScheduleTime {
 }
 
 impl std::fmt::Display for ScheduleTime {
-    /// As [`ScheduleTime::isoformat`], with a blank between date and time.
+    /// Like [`ScheduleTime::isoformat`], with a space between date and time.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.render(' '))
     }
@@ -206,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_makes_a_moment() {
+    fn a_time_with_a_zone_is_a_timestamp() {
         let with = ScheduleTime::parse("2026-05-29T04:32:31+02:00").unwrap();
         assert_eq!(with.moment().unwrap().to_string(), "2026-05-29T02:32:31Z");
         let without = ScheduleTime::parse("2026-05-29T04:32:31").unwrap();

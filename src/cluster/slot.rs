@@ -1,18 +1,14 @@
-//! Replication slots: what the rules want of them, and what a pass over them found.
+//! Replication slots: the desired state, and the result of a reconciliation pass.
 
 use super::Upstream;
 use crate::types::Lsn;
 use serde::{Deserialize, Serialize};
 
-/// What a slot is for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SlotKind {
-    /// Physical.
     Physical,
-    /// Logical.
     Logical {
-        /// Database.
         database: String,
         /// Output plugin.
         plugin: String,
@@ -22,48 +18,48 @@ pub enum SlotKind {
 /// A slot that must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedSlot {
-    /// Name.
     pub name: String,
-    /// What for.
     pub kind: SlotKind,
-    /// Where an unused one should be by now; `None`: not known, or its user moves it.
+    /// The position to advance an inactive slot to. `None` if it is unknown or the slot's consumer advances it.
     pub lsn: Option<Lsn>,
-    /// Whether somebody is expected to use it on this node; `None`: nobody knows (a member that is away).
+    /// Whether the slot is expected to be in use on this node. `None` if that is unknown (its member is absent).
     pub expected_active: Option<bool>,
 }
 
-/// Slots as the rules want them.
+/// The slots that the rules want.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SlotPlan {
     /// Slots that must exist.
     pub slots: Vec<WantedSlot>,
-    /// Drop other inactive slots, and those that lost their WAL (never in pause).
+    /// Drop other inactive slots, and those that lost their WAL. Never set in maintenance mode.
     pub drop_unknown: bool,
-    /// Drop unused physical slots that hold a transaction back (SLOT-07): somebody leads for sure.
+    /// Drop unused physical slots that hold back `xmin`. Set only when the cluster is known to have a leader.
     pub drop_xmin: bool,
-    /// The server is a primary: missing logical slots are created; a standby copies and advances them.
+    /// A primary creates missing logical slots; a standby copies and advances them.
     pub primary: bool,
-    /// My replay position: a standby moves no logical slot past it.
+    /// The server streams while another member is the primary, and the cluster is not paused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_primary: bool,
+    /// The local replay position. A standby does not advance logical slots past it.
     pub replay: Option<Lsn>,
     /// `ignore_slots` matchers.
     pub ignore: Vec<serde_json::Value>,
-    /// Where logical slots on a standby are proven.
+    /// Where a standby verifies its logical slots.
     pub proof: Option<SlotProof>,
 }
 
-/// Where a standby learns whether its logical slots are safe to use (SLOT-18).
+/// Where a standby checks whether its logical slots are safe to use.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SlotProof {
-    /// The leader.
     pub leader: Box<Upstream>,
     /// The physical slot on the leader that carries this standby's feedback.
     pub slot: Option<String>,
 }
 
-/// What a pass over the slots found.
+/// The result of a reconciliation pass.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SlotReport {
-    /// Wanted slots that are there: name, position (`restart_lsn`, of logical ones `confirmed_flush_lsn`), active.
+    /// The wanted slots that exist: name, position (`restart_lsn`, or `confirmed_flush_lsn` if logical), active.
     pub slots: Vec<(String, Option<Lsn>, bool)>,
     /// Logical slots that must be copied from the primary.
     pub copy: Vec<String>,
@@ -71,23 +67,21 @@ pub struct SlotReport {
     pub unproven: Vec<String>,
 }
 
-/// A logical slot as the primary keeps it.
+/// A logical slot as stored on the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotCopy {
-    /// Name.
     pub name: String,
-    /// Content of its state file.
+    /// The content of the slot's state file.
     pub state: Vec<u8>,
 }
 
 impl WantedSlot {
-    /// A physical slot whose user is not known.
+    /// A physical slot that may or may not be in use.
     #[must_use]
     pub fn physical(name: &str, lsn: Option<Lsn>) -> Self {
         Self { name: name.to_owned(), kind: SlotKind::Physical, lsn, expected_active: None }
     }
 
-    /// Whether it is a logical one.
     #[must_use]
     pub fn is_logical(&self) -> bool {
         self.kind != SlotKind::Physical
@@ -95,13 +89,11 @@ impl WantedSlot {
 }
 
 impl SlotPlan {
-    /// The wanted slot of this name.
     #[must_use]
     pub fn wanted(&self, name: &str) -> Option<&WantedSlot> {
         self.slots.iter().find(|slot| slot.name == name)
     }
 
-    /// The logical slots among the wanted.
     pub fn logical(&self) -> impl Iterator<Item = &WantedSlot> {
         self.slots.iter().filter(|slot| slot.is_logical())
     }

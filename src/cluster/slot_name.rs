@@ -1,7 +1,8 @@
 //! The replication slot of a member.
 
-/// The slot name of a member: lower case, `-` and `.` become `_`, any other letter outside `[a-z0-9_]` becomes `u` with
-/// its code in at least four decimal digits; cut at 63. Different members may share a name.
+/// Derives a slot name from a member name. It is lower-cased, `-` and `.` become `_`, and any other character outside
+/// `[a-z0-9_]` becomes `u` plus its code point in at least four decimal digits. The result is truncated to 63 bytes.
+/// Different members may get the same name.
 #[must_use]
 pub fn slot_name(member: &str) -> String {
     let mut name = String::new();
@@ -20,7 +21,6 @@ pub fn slot_name(member: &str) -> String {
 mod tests {
     use super::*;
 
-    // rows: PG-17
     #[test]
     fn member_names_become_slot_names() {
         for (member, slot) in

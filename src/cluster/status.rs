@@ -1,20 +1,20 @@
 //! `status`: the leader's position and the positions of slots.
 
-use super::json::{self, Fields, ObjectWriter};
+use super::json;
 use crate::types::{Lsn, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::borrow::Cow;
 
-/// `{"optime":N,"slots":{name:lsn},"retain_slots":[...]}`; absent parts are left out.
+/// `{"optime":N,"slots":{name:lsn},"retain_slots":[...]}`; absent parts are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     /// Position of the leader.
     pub optime: Option<Lsn>,
     /// Positions of slots.
     pub slots: Option<IndexMap<String, Lsn>>,
-    /// Member slots that are kept although their member is away.
+    /// Member slots that are retained while their member is absent.
     pub retain_slots: Option<Vec<String>>,
     /// In a synchronous mode, how far the synchronous standbys have confirmed the leader's WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,11 +31,12 @@ pub struct Confirmed {
 }
 
 impl Status {
-    /// Reads `status`, or the bare number of the older `optime/leader`. Slots without a readable position are at 0.
+    /// Parses `status`, or the plain number in the legacy `optime/leader`. A slot with an invalid position gets 0.
     #[must_use]
     pub fn parse(value: &[u8]) -> Self {
-        let Some(fields) = Fields::parse(value) else {
-            let number = serde_json::from_slice(value).ok().filter(Value::is_number);
+        let value = serde_json::from_slice(value).ok();
+        let Some(Value::Object(fields)) = value else {
+            let number = value.filter(Value::is_number);
             return Self { optime: json::position(number.as_ref()), ..Self::default() };
         };
         let slots = structure(fields.get("slots")).and_then(|value| match &*value {
@@ -52,28 +53,13 @@ impl Status {
         Self { optime: json::position(fields.get("optime")), slots, retain_slots, confirmed }
     }
 
-    /// The value of the key. Absent and empty parts are left out.
+    /// The value of the key. Absent and empty parts are omitted.
     #[must_use]
     pub fn to_json(&self) -> String {
-        let mut fields = ObjectWriter::new();
-        fields.field("optime", self.optime.as_ref());
-        fields.field("slots", self.slots.as_ref().filter(|slots| !slots.is_empty()));
-        fields.field("retain_slots", self.retain_slots.as_ref().filter(|names| !names.is_empty()));
-        fields.field("confirmed", self.confirmed.as_ref());
-        fields.finish()
+        json::object(self)
     }
 
-    /// Whether [`Self::to_json`] gives the same for both.
-    #[must_use]
-    pub fn has_same_json(&self, other: &Self) -> bool {
-        self.optime == other.optime
-            && self.confirmed == other.confirmed
-            && self.slots.iter().flatten().eq(other.slots.iter().flatten())
-            && self.retain_slots.iter().flatten().eq(other.retain_slots.iter().flatten())
-    }
-
-    /// What a partial update comes to: parts that `self` does not mention are those of `last` (DCS-33). An empty part
-    /// is mentioned: it takes the old one away.
+    /// Applies `self` as a partial update to `last`. An absent part keeps its old value; an empty part clears it.
     #[must_use]
     pub fn over(&self, last: &Self) -> Self {
         Self {
@@ -85,7 +71,7 @@ impl Status {
     }
 }
 
-/// A part as it stands, or as JSON inside a text (Kubernetes annotations).
+/// The value itself, or the JSON inside it if it is a string (Kubernetes annotations).
 fn structure(value: Option<&Value>) -> Option<Cow<'_, Value>> {
     match value? {
         Value::String(text) => serde_json::from_str(text).ok().map(Cow::Owned),
@@ -118,7 +104,6 @@ mod tests {
         }
     }
 
-    // rows: DCS-33
     #[test]
     fn a_partial_update_keeps_what_it_does_not_mention() {
         let last = Status::parse(br#"{"optime":5,"slots":{"a":5},"retain_slots":["a"]}"#);

@@ -1,4 +1,4 @@
-//! `sync`: who may take over in synchronous mode.
+//! The `sync` key: the members that may be promoted in synchronous mode.
 
 use super::Revision;
 use super::json::{self, compact};
@@ -13,14 +13,14 @@ pub struct SyncState {
     pub revision: Option<Revision>,
     /// The primary that wrote it; `None` or empty: synchronous mode is not active.
     pub leader: Option<String>,
-    /// Names, sorted.
+    /// Sorted by name.
     pub sync_standby: Vec<String>,
     /// Votes needed besides the candidate's own (quorum mode).
     pub quorum: u32,
 }
 
 impl SyncState {
-    /// Reads the key (`None`: it does not exist). What cannot be understood is empty but keeps its version.
+    /// Parses the key; `revision` is `None` if it does not exist. An invalid value is empty but keeps its version.
     #[must_use]
     pub fn parse(revision: Option<Revision>, value: &[u8]) -> Self {
         let empty = Self { revision, ..Self::default() };
@@ -38,7 +38,6 @@ impl SyncState {
         Self { revision, leader, sync_standby, quorum }
     }
 
-    /// The value of the key.
     #[must_use]
     pub fn to_json(&self) -> String {
         let mut names = self.sync_standby.clone();
@@ -51,13 +50,13 @@ impl SyncState {
         compact(&Value::Object(fields))
     }
 
-    /// Whether nobody is named as leader: synchronous mode is not active.
+    /// Whether no leader is named, which means that synchronous mode is not active.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.leader.as_deref().is_none_or(str::is_empty)
     }
 
-    /// Whether the member is among the standbys, or with `or_leader` the leader. Case does not matter, as in
+    /// Whether the member is one of the standbys or, with `or_leader`, the leader. Case-insensitive, like
     /// `synchronous_standby_names`.
     #[must_use]
     pub fn matches(&self, name: &str, or_leader: bool) -> bool {
@@ -67,7 +66,7 @@ impl SyncState {
             && (self.sync_standby.iter().any(same) || or_leader && self.leader_matches(name))
     }
 
-    /// Whether the member is the leader that wrote the key; case does not matter.
+    /// Whether the member is the leader that wrote the key. Case-insensitive.
     #[must_use]
     pub fn leader_matches(&self, name: &str) -> bool {
         !name.is_empty() && self.leader.as_deref().is_some_and(|leader| leader.to_lowercase() == name.to_lowercase())

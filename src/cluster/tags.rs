@@ -1,4 +1,4 @@
-//! The rules by which tags are understood (TAG-01 to TAG-09).
+//! Interpretation of member tags.
 
 use super::MemberTags;
 use super::json::integer;
@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Tags that are shown only when they are set.
 const SWITCHES: [&str; 5] = ["clonefrom", "nofailover", "noloadbalance", "nosync", "nostream"];
 
-/// A switch and the priority whose value 0 means the same.
+/// Each boolean tag with the priority tag whose value 0 is equivalent.
 const PARTNERS: [(&str, &str); 2] = [("nofailover", "failover_priority"), ("nosync", "sync_priority")];
 
 impl MemberTags {
@@ -42,13 +42,13 @@ impl MemberTags {
         self.switch("noloadbalance")
     }
 
-    /// Whether the member is a preferred source for copies.
+    /// Whether the member is a preferred source for cloning.
     #[must_use]
     pub fn clonefrom(&self) -> bool {
         self.switch("clonefrom")
     }
 
-    /// Whether the member replays from the archive alone. Unlike its siblings it is read as a PostgreSQL boolean.
+    /// Whether the member replays only from the archive. Unlike the other tags, this is parsed as a PostgreSQL boolean.
     #[must_use]
     pub fn nostream(&self) -> bool {
         let word = match self.0.get("nostream") {
@@ -65,8 +65,8 @@ impl MemberTags {
         self.0.get("replicatefrom").and_then(Value::as_str).filter(|name| !name.is_empty())
     }
 
-    /// The tags as the member key and the REST API show them: switches that are off are left out, unless their
-    /// priority is given too (TAG-09).
+    /// The tags as shown in the member key and the REST API. Boolean tags that are off are omitted, unless the matching
+    /// priority is also set.
     #[must_use]
     pub fn published(&self) -> Self {
         let shown = |name: &str, value: &Value| {
@@ -102,7 +102,6 @@ mod tests {
         MemberTags(value.as_object().cloned().unwrap_or_default())
     }
 
-    // rows: TAG-01, TAG-02
     #[test]
     fn nofailover_and_priority_agree_by_patronis_rules() {
         // value, nofailover, failover_priority
@@ -126,20 +125,18 @@ mod tests {
         }
     }
 
-    // rows: TAG-05, TAG-07
     #[test]
-    fn the_other_questions() {
+    fn the_remaining_tags_are_interpreted() {
         let t = tags(json!({"nosync": true, "noloadbalance": 1, "clonefrom": "yes", "nostream": "on",
             "replicatefrom": "a", "sync_priority": 3}));
         assert!(t.nosync() && t.noloadbalance() && t.clonefrom() && t.nostream());
         assert_eq!((t.sync_priority(), t.replicatefrom()), (0, Some("a")));
-        // `nostream` alone is read as a word.
+        // Only `nostream` is parsed as a PostgreSQL boolean.
         assert!(!tags(json!({"nostream": "off"})).nostream());
         assert!(tags(json!({"clonefrom": "off"})).clonefrom());
         assert_eq!(tags(json!({"replicatefrom": ""})).replicatefrom(), None);
     }
 
-    // rows: TAG-08, TAG-09
     #[test]
     fn false_switches_are_hidden_unless_their_priority_is_given() {
         let all_off = json!({"clonefrom": false, "nofailover": false, "noloadbalance": false, "nosync": 0,

@@ -1,4 +1,5 @@
-//! `timeline`: which timeline the cluster is on, and which numbers promotions have reserved. Patroni in Python ignores this key.
+//! The `timeline` key: the cluster's timeline and the numbers that promotions have reserved. Python Patroni ignores
+//! this key.
 
 use super::{Revision, TimelineStart};
 use crate::types::{Lsn, Timeline};
@@ -21,17 +22,23 @@ pub struct TimelineState {
     /// The timeline of the last primary that published one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<PublishedTimeline>,
+    /// The cluster's timeline and the LSN at which a primary left it. Set if the primary could not read its history
+    /// file and so could not publish its own timeline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left: Option<(Timeline, Lsn)>,
 }
 
 /// A primary's timeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PublishedTimeline {
-    /// Its number.
     pub timeline: Timeline,
     /// The primary.
     pub leader: String,
     /// The parent timeline and the switch point, as in the last line of `history`. `None` on timeline 1.
     pub parent: Option<(Timeline, Lsn)>,
+    /// The last line of `history` before the primary wrote that key; zeros if there was none. The two writes are not atomic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<(Timeline, Lsn)>,
     /// The value of `reserved` at publication. Timelines up to it that are not in `history` were abandoned.
     pub highest: Timeline,
     /// The identities of this timeline and of its most recent ancestors, oldest first.
@@ -40,13 +47,12 @@ pub struct PublishedTimeline {
 }
 
 impl TimelineState {
-    /// Reads the key. An unreadable value is empty but keeps its version.
+    /// Parses the key. An invalid value is empty but keeps its version.
     #[must_use]
     pub fn parse(revision: Revision, value: &[u8]) -> Self {
         Self { revision: Some(revision), ..serde_json::from_slice(value).unwrap_or_default() }
     }
 
-    /// The value of the key.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(&Self { revision: None, ..self.clone() }).unwrap_or_default()

@@ -1,81 +1,69 @@
-//! The cluster as `/cluster` and `patronictl list` show it (API-17, API-18).
+//! The cluster as `/cluster` and `patronictl list` show it.
 
 use super::{Cluster, GuardState, Member, Modes, PendingRestart, ReplicationFault, ScheduleTime, ScheduledRestartData};
 use crate::types::address::{bare, split_port};
 use crate::types::{Lsn, Timeline};
 use serde_json::{Map, Value, json};
 
-/// The cluster for people.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterView {
     /// Members, sorted by name.
     pub members: Vec<MemberView>,
     /// Maintenance mode.
     pub pause: bool,
-    /// A switchover that waits for its time.
     pub scheduled_switchover: Option<ScheduledSwitchover>,
+    /// The summary of the operation that is under way.
+    pub operation: Option<String>,
 }
 
-/// A switchover that waits for its time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScheduledSwitchover {
     /// ISO 8601.
     pub at: String,
-    /// Who steps down.
+    /// The leader that steps down.
     pub from: Option<String>,
-    /// Who takes over.
+    /// The member to promote.
     pub to: Option<String>,
 }
 
-/// A member for people.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberView {
-    /// Name.
     pub name: String,
     /// leader, standby_leader, sync_standby, quorum_standby or replica.
     pub role: &'static str,
     /// `replication_state` of a standby, else `state`.
     pub state: String,
-    /// Its REST API.
     pub api_url: Option<String>,
     /// Host of the server.
     pub host: Option<String>,
     /// Port of the server.
     pub port: Option<u16>,
-    /// Timeline.
     pub timeline: Option<Timeline>,
-    /// A restart is pending.
     pub pending_restart: Option<bool>,
-    /// Why.
     pub pending_restart_reason: Option<PendingRestart>,
-    /// A restart that waits for its time.
     pub scheduled_restart: Option<ScheduledRestartData>,
-    /// Why it cannot follow the leader.
+    /// Why the member cannot follow the leader.
     pub replication_fault: Option<ReplicationFault>,
-    /// Its guard process; for people only, it is not in the JSON.
+    /// For display only; not part of the JSON.
     pub guard: Option<GuardState>,
-    /// Tags.
     pub tags: Map<String, Value>,
-    /// Received, replayed and own position, each with its lag; not for the leader.
+    /// Positions and lag; `None` for the leader.
     pub positions: Option<Positions>,
 }
 
 /// Positions of a standby.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Positions {
-    /// Received.
     pub receive: Position,
-    /// Replayed.
     pub replay: Position,
-    /// The larger of both.
+    /// The larger of the two.
     pub own: Position,
 }
 
-/// A position and how far it is behind the leader's, in bytes; `None`: unknown.
+/// A position and its lag behind the leader in bytes; `None` if unknown.
 pub type Position = Option<(Lsn, u64)>;
 
 impl ClusterView {
-    /// How this cluster looks.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Self {
         let modes = Modes::of(cluster);
@@ -86,10 +74,11 @@ impl ClusterView {
             from: f.leader.clone(),
             to: f.candidate.clone(),
         });
-        Self { members, pause: modes.paused, scheduled_switchover: scheduled }
+        let operation = cluster.running_operation().map(super::Operation::summary);
+        Self { members, pause: modes.paused, scheduled_switchover: scheduled, operation }
     }
 
-    /// The JSON of `/cluster`, but for `scope`.
+    /// The JSON of `/cluster`, without `scope`.
     #[must_use]
     pub fn to_json(&self) -> Map<String, Value> {
         let mut out = Map::new();
@@ -106,6 +95,9 @@ impl ClusterView {
                 }
             }
             out.insert("scheduled_switchover".into(), Value::Object(entry));
+        }
+        if let Some(operation) = &self.operation {
+            out.insert("operation".into(), json!(operation));
         }
         out
     }
@@ -140,7 +132,7 @@ impl MemberView {
                 [("receive_", positions.receive), ("replay_", positions.replay), ("", positions.own)]
             {
                 let (lsn_key, lag_key) = (format!("{prefix}lsn"), format!("{prefix}lag"));
-                // Which of the two keys comes first differs in the original too.
+                // The order of the two keys varies in the same way in Patroni.
                 if let Some((lsn, lag)) = position {
                     out.insert(lag_key, json!(lag));
                     out.insert(lsn_key, json!(lsn.to_string()));
@@ -154,7 +146,7 @@ impl MemberView {
     }
 }
 
-/// The time of a scheduled action in its stored form, or as UTC when that was not readable.
+/// The time of a scheduled action in its stored form, or in UTC if that form cannot be parsed.
 fn scheduled_text(text: Option<&str>, at: Option<crate::types::Wall>) -> String {
     let written = text.and_then(ScheduleTime::parse).map(|t| t.isoformat());
     written.or_else(|| at.map(|t| t.to_string())).unwrap_or_default()
@@ -201,7 +193,7 @@ fn member_view(cluster: &Cluster, modes: Modes, member: &Member) -> MemberView {
     }
 }
 
-/// Host (brackets of IPv6 removed, lower case) and port of a connection URL; the port is 5432 where none is given.
+/// The host (lower case, without IPv6 brackets) and port (default 5432) of a connection URL.
 #[must_use]
 pub fn host_and_port(url: &str) -> (Option<String>, Option<u16>) {
     let Some((_, rest)) = url.split_once("://") else { return (None, None) };

@@ -46,9 +46,8 @@ fn cluster() -> Cluster {
     }
 }
 
-// rows: API-17, API-18
 #[test]
-fn the_json_is_that_of_the_original() {
+fn the_json_matches_patroni() {
     assert_eq!(
         json_text(&ClusterView::of(&cluster()).to_json()),
         concat!(
@@ -63,7 +62,6 @@ fn the_json_is_that_of_the_original() {
     );
 }
 
-// rows: API-17
 #[test]
 fn modes_and_the_failover_key_show() {
     let mut paused = cluster();

@@ -1,4 +1,4 @@
-//! The agent's configuration: local layers, dynamic configuration, and the settings they make.
+//! The agent's configuration: the local layers, the dynamic configuration and the resulting settings.
 
 use super::build;
 use super::cache;
@@ -14,20 +14,21 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Lines for the log, as warnings.
+/// Messages to log as warnings.
 pub type Warnings = Vec<String>;
 
-/// What the user wrote, before anything is made of it.
+/// The local configuration before it is converted to settings.
 pub(super) struct Layers {
     pub local: Local,
     pub environment: Vec<Setting>,
-    /// The path that was given, if there is something.
+    /// The given path, if it exists.
     pub existing: Option<PathBuf>,
     pub warnings: Warnings,
 }
 
 impl Layers {
-    /// Puts file or folder and environment (CFG-03), `PATRONI_CONFIGURATION` (CFG-02), or the environment on `start`.
+    /// Adds to `start` the first source that exists: the file or directory plus the environment,
+    /// `PATRONI_CONFIGURATION`, or the environment alone.
     pub fn read<I>(path: Option<&Path>, environment: I, start: Local) -> Result<Self, ConfigError>
     where
         I: IntoIterator<Item = (String, String)>,
@@ -56,21 +57,21 @@ impl Layers {
     }
 }
 
-/// Everything the user wrote, and the settings in force. After an error the former state holds.
+/// All configuration sources and the current settings. An operation that fails leaves them unchanged.
 #[derive(Clone)]
 pub struct Config {
-    /// File or folder; `None`: environment only.
+    /// A file or directory; `None`: environment only.
     path: Option<PathBuf>,
     environment: Vec<Setting>,
     local: Local,
     dynamic: Arc<Map<String, Value>>,
     stores: &'static [StoreKind],
     settings: Arc<Settings>,
-    /// Warnings that were given already: each is given once.
+    /// Warnings already logged, so that each is logged once.
     given: HashSet<String>,
 }
 
-/// Without the values: passwords are among them.
+/// Omits the values, which include passwords.
 impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config").field("path", &self.path).finish_non_exhaustive()
@@ -78,12 +79,12 @@ impl std::fmt::Debug for Config {
 }
 
 impl Config {
-    /// Reads file or folder with the environment over it (CFG-03); without an existing path `PATRONI_CONFIGURATION`
-    /// (CFG-02) or, when that is not set, the environment alone. The dynamic configuration is empty at first: see
-    /// [`Config::load_cache`]. `stores`: those that can be used.
+    /// Reads the file or directory and applies the environment on top. If the path does not exist, reads
+    /// `PATRONI_CONFIGURATION` or, if that is not set, the environment alone. The dynamic configuration starts empty:
+    /// see [`Config::load_cache`]. `stores` lists the available DCS back ends.
     ///
     /// # Errors
-    /// There is no configuration, it cannot be read, or it makes no settings.
+    /// The configuration is missing, unreadable or invalid.
     pub fn load<I>(
         path: Option<&Path>,
         environment: I,
@@ -107,11 +108,11 @@ impl Config {
         Ok((Self { path: existing, environment, local, dynamic, stores, settings, given }, warnings))
     }
 
-    /// Reads the local layers again (CFG-05). Returns whether something changed. New warnings are logged. What is fixed
-    /// while an agent runs (its name, its data directory, its store) stays as it is, with a warning.
+    /// Rereads the local layers, logs new warnings and returns whether anything changed. Keys that need an agent
+    /// restart (name, data directory, DCS) keep their values, with a warning.
     ///
     /// # Errors
-    /// They cannot be read or make no settings; the former ones stay in force.
+    /// The layers are unreadable or invalid. The previous settings stay in effect.
     pub fn reload(&mut self) -> Result<bool, ConfigError> {
         let Some(path) = &self.path else { return Ok(false) };
         let mut local = Local::from_path(path, &self.environment)?;
@@ -131,11 +132,11 @@ impl Config {
         Ok(true)
     }
 
-    /// Puts a dynamic configuration in force. Returns whether something changed. Values that cannot be used are
-    /// replaced by their defaults or bounds with a warning in the log (CFG-30).
+    /// Applies a dynamic configuration and returns whether anything changed. An invalid value is replaced by its
+    /// default or the nearest bound, with a warning.
     ///
     /// # Errors
-    /// It makes no settings; the former one stays in force.
+    /// The resulting settings are invalid. The previous ones stay in effect.
     pub fn set_dynamic(&mut self, dynamic: &Map<String, Value>) -> Result<bool, ConfigError> {
         if patch::same(&self.dynamic, dynamic) {
             return Ok(false);
@@ -147,10 +148,10 @@ impl Config {
         Ok(true)
     }
 
-    /// Takes the dynamic configuration from the cache file in the data directory (CFG-04). Returns whether there was one.
+    /// Loads the dynamic configuration from the cache file in the data directory. Returns whether the file exists.
     ///
     /// # Errors
-    /// The file cannot be read or is no mapping in JSON; nothing changes then.
+    /// The file is unreadable or not a JSON object. Nothing changes.
     pub fn load_cache(&mut self) -> Result<bool, ConfigError> {
         match cache::load(&self.settings.postgresql.data_dir)? {
             Some(dynamic) => self.set_dynamic(&dynamic).map(|_| true),
@@ -158,28 +159,27 @@ impl Config {
         }
     }
 
-    /// Writes the dynamic configuration into the cache file; nothing is written while the data directory is missing or
-    /// empty. Returns whether it was written.
+    /// Saves the dynamic configuration to the cache file, unless the data directory is missing or empty. Returns
+    /// whether it was written.
     ///
     /// # Errors
-    /// The file cannot be written; the old one stays as it is.
+    /// The file cannot be written. The old file is kept.
     pub fn save_cache(&self) -> Result<bool, ConfigError> {
         cache::save(&self.settings.postgresql.data_dir, &self.dynamic)
     }
 
-    /// The settings in force.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
         self.settings.clone()
     }
 
-    /// The dynamic configuration in force, as it was given.
+    /// The current dynamic configuration, as received.
     #[must_use]
     pub fn dynamic(&self) -> Arc<Map<String, Value>> {
         self.dynamic.clone()
     }
 
-    /// The local configuration: files with the environment over them.
+    /// The local configuration: the files merged with the environment.
     #[must_use]
     pub fn local(&self) -> &Map<String, Value> {
         &self.local.tree

@@ -1,4 +1,4 @@
-//! From layers to [`Settings`].
+//! Builds [`Settings`] from the layers.
 
 use super::clients;
 use super::effective;
@@ -18,10 +18,10 @@ use super::store::{self, StoreKind};
 use super::unsupported;
 use serde_json::{Map, Value};
 
-/// The settings that the layers make, and the warnings.
+/// Returns the settings and the warnings.
 ///
 /// # Errors
-/// A local value is missing or cannot be used, or there is no store.
+/// A local value is missing or invalid, or no DCS is configured.
 pub(super) fn settings(
     local: &Local,
     dynamic: &Map<String, Value>,
@@ -29,7 +29,7 @@ pub(super) fn settings(
 ) -> Result<(Settings, Vec<String>), ConfigError> {
     let mut warnings = Vec::new();
     let merged = effective::merge(dynamic, &local.tree, &mut warnings);
-    // It would say the same again.
+    // The warnings would be duplicates.
     let written = effective::merge(dynamic, &local.written, &mut Vec::new());
     let problems = Problems::default();
     let root = Section::root(&merged.root, local, &problems).with_written(&written.root);
@@ -40,7 +40,7 @@ pub(super) fn settings(
         }
     }
     if root.text("name").is_some_and(|name| name.eq_ignore_ascii_case(STRICT_PLACEHOLDER_NAME)) {
-        root.problem("name", &format!("'{STRICT_PLACEHOLDER_NAME}' is the name of nobody"));
+        root.problem("name", &format!("'{STRICT_PLACEHOLDER_NAME}' is a reserved name"));
     }
     protection::check(&root);
     let scope = root.text("scope").unwrap_or_default();
@@ -73,12 +73,12 @@ pub(super) fn settings(
     };
     clients::check_proxy(&root.section("proxy"), &settings);
     if settings.citus.is_some() {
-        // What a worker has confirmed must not be lost while the others keep it (CIT-04).
+        // A worker must not lose a commit that the other groups keep.
         let dcs = &mut settings.bootstrap.get_or_insert_default().dcs;
         dcs.entry("synchronous_mode").or_insert_with(|| "quorum".into());
     }
     let mut errors = problems.errors.into_inner();
-    errors.extend(protection::misspelt(&local.tree));
+    errors.extend(protection::misspelt(&local.tree).iter().map(protection::refusal));
     if !errors.is_empty() {
         let mut seen = std::collections::HashSet::new();
         errors.retain(|line| seen.insert(line.clone()));
@@ -91,14 +91,14 @@ pub(super) fn settings(
     Ok((settings, warnings))
 }
 
-/// nofailover against failover_priority, nosync against sync_priority (TAG-*); the boolean wins.
+/// Warns when `nofailover` contradicts `failover_priority`, or `nosync` contradicts `sync_priority`. The boolean wins.
 fn contradictory_tags(tags: &Map<String, Value>) -> Vec<String> {
     [("nofailover", "failover_priority"), ("nosync", "sync_priority")]
         .iter()
         .filter_map(|(switch, priority)| {
             let flag = tags.get(*switch)?;
             let number = parse_int(tags.get(*priority)?, None)?;
-            // Patroni tests the value itself: any text that is not empty counts as true.
+            // Patroni uses Python's truth value: any non-empty string is true.
             let contradiction = if python::truth(flag) { number > 0 } else { number <= 0 };
             let flag = python::text(flag);
             contradiction.then(|| {

@@ -1,4 +1,4 @@
-//! `patroni.dynamic.json` in the data directory: the last dynamic configuration, should the store lose it (CFG-04).
+//! `patroni.dynamic.json` in the data directory: a copy of the dynamic configuration, in case the DCS loses it.
 
 use super::error::ConfigError;
 use serde_json::{Map, Value};
@@ -7,7 +7,6 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// The file's name in the data directory.
 pub const FILE: &str = "patroni.dynamic.json";
 
 /// The cached configuration; `None` when there is no file.
@@ -21,8 +20,7 @@ pub(super) fn load(data_dir: &Path) -> Result<Option<Map<String, Value>>, Config
     serde_json::from_str(&text).map(Some).map_err(|error| failed(error.to_string()))
 }
 
-/// Writes beside the file and renames. The mode is that of files in this data directory: readable by the group if the
-/// directory is.
+/// Writes a temporary file and renames it. The file is group-readable if the data directory is.
 pub(super) fn save(data_dir: &Path, dynamic: &Map<String, Value>) -> Result<bool, ConfigError> {
     let path = data_dir.join(FILE);
     let failed = |error: std::io::Error| ConfigError::File { path: path.clone(), reason: error.to_string() };

@@ -1,5 +1,5 @@
-//! The column *change* of docs/manual/configuration.md beside the program: each key is changed, and what has changed of the
-//! settings says what else is needed.
+//! Checks the *change* column of docs/manual/configuration.md: changes each key and derives the required action from
+//! the settings that differ.
 
 use super::config_tests::{MINIMAL, map};
 use super::manual_tests::{Key, is_dynamic, keys, only, other};
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 type Words = BTreeSet<&'static str>;
 
-/// Collects the words of the fields that differ. Each field has to be named.
+/// Collects the actions for the fields that differ. Every field must be listed.
 macro_rules! differing {
     ($words:ident, $before:expr, $after:expr, $type:ident { $($word:literal: $($field:ident)+;)+ }) => {
         let $type { $($($field,)+)+ } = $before;
@@ -24,7 +24,7 @@ macro_rules! differing {
     };
 }
 
-/// What it takes until the difference between these settings counts.
+/// The actions needed for the difference between these settings to take effect.
 fn needed(before: &Settings, after: &Settings) -> Words {
     let mut words = Words::new();
     if before.postgresql != after.postgresql {
@@ -32,7 +32,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     }
     if before.restapi != after.restapi {
         let (mut before, mut after) = (before.restapi.clone(), after.restapi.clone());
-        // The listener has its queue when it is opened.
+        // The backlog is set when the listener is opened.
         if std::mem::take(&mut before.request_queue_size) != std::mem::take(&mut after.request_queue_size) {
             words.insert("agent");
         }
@@ -97,15 +97,15 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     words
 }
 
-/// Jobs and hooks read their settings when they begin; all else follows a reload: files of the server, connections,
-/// what is published.
+/// Jobs and hooks read their settings when they start. A reload applies the rest: server files, connections and
+/// published data.
 fn needed_by_server(before: &Postgresql, after: &Postgresql) -> Words {
     let mut words = Words::new();
     differing!(words, before, after, Postgresql {
         "agent": data_dir config_dir config_base_name;
         "server": listen_addresses port parameters;
         "next": bin_dir bin_name pgpass create_replica_methods basebackup rewind_options pg_ctl_timeout callbacks
-            before_stop pre_promote;
+            before_stop pre_promote post_upgrade bin_dir_template;
         "reload": connect_address proxy_address database superuser replication rewind pg_hba pg_ident custom_conf
             recovery_conf use_unix_socket use_unix_socket_repl krbsrvname;
         "by role": by_role;
@@ -180,7 +180,7 @@ fn sample(key: &str, row: &Key) -> Value {
     }
 }
 
-/// The minimal configuration, and what has to stand beside a key so that it counts.
+/// The minimal configuration, plus the other keys that `key` needs to have an effect.
 fn beside(key: &str) -> Value {
     if let Some(key) = key.strip_prefix("etcd.") {
         let mut tree = map(beside(&format!("etcd3.{key}")));
@@ -226,7 +226,7 @@ fn beside(key: &str) -> Value {
     Value::Object(tree)
 }
 
-/// What a change of the key does, by the way that changes come.
+/// The settings before and after the key is changed, locally or dynamically as appropriate.
 fn changed(key: &str, value: Value) -> Result<(Settings, Settings), ConfigError> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("p.yml");
@@ -262,11 +262,11 @@ fn the_column_change_of_the_manual_says_what_a_change_takes() {
             }
         };
         let mut words = needed(&before, &after);
-        // A reload leaves it as it is.
+        // A reload does not change the key.
         if before == after && fixed::is_fixed(&key) {
             words.insert("agent");
         }
-        // Parameters that PostgreSQL takes up by a reload are told apart there.
+        // PostgreSQL decides which parameters a reload can apply.
         let parameters = key.contains(".parameters");
         if words.remove("by role") {
             words.insert(if parameters { "server" } else { "reload" });
@@ -284,7 +284,7 @@ fn the_column_change_of_the_manual_says_what_a_change_takes() {
 }
 
 #[test]
-fn who_and_where_is_all_that_is_fixed() {
+fn only_identity_and_location_keys_are_fixed() {
     for (key, row) in keys() {
         let fixed = fixed::is_fixed(&key) || key == "restapi.request_queue_size";
         assert_eq!(row.change == "agent", fixed, "{key}");

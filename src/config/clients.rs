@@ -1,19 +1,18 @@
 //! `proxy` and `pgbouncer` as typed settings.
 
-use super::loose::Bytes;
+use super::loose::{Bytes, Words};
 use super::reader::Section;
 use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings};
-use crate::types::address::split_host_port;
+use crate::types::address::{is_one_host, split_host_port};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Reads `proxy`.
 pub(super) fn proxy(section: &Section<'_>) -> Proxy {
     let balance = match section.text_or_default("balance").as_str() {
         "source" => Balance::Source,
         "least_connections" => Balance::LeastConnections,
         other => {
-            section.problem("balance", &format!("'{other}' is none of least_connections, source"));
+            section.problem("balance", &format!("'{other}' is not one of least_connections, source"));
             Balance::LeastConnections
         }
     };
@@ -22,7 +21,7 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         "v2" => Some(ProxyProtocol::V2),
         "none" => None,
         other => {
-            section.problem("proxy_protocol", &format!("'{other}' is none of none, v1, v2"));
+            section.problem("proxy_protocol", &format!("'{other}' is not one of none, v1, v2"));
             None
         }
     };
@@ -62,7 +61,8 @@ fn listen(section: &Section<'_>, key: &str) -> Option<(String, u16)> {
     address
 }
 
-/// Checks `proxy` against the other sections. It opens its ports before PostgreSQL starts, and must not take the server's.
+/// Checks `proxy` against the other sections. The proxy binds its ports before PostgreSQL starts, so it must not use
+/// the server's port.
 pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
     let (proxy, postgresql) = (&settings.proxy, &settings.postgresql);
     let mut taken = vec![("postgresql.listen", (postgresql.listen_addresses.clone(), postgresql.port))];
@@ -72,7 +72,7 @@ pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
         let clash =
             taken.iter().find(|(_, (hosts, other))| other == port && hosts.split(',').any(|h| may_overlap(h, host)));
         if let Some((other, _)) = clash {
-            section.problem(key, &format!("{other} has the port {port}: choose another one"));
+            section.problem(key, &format!("{other} already uses port {port}: choose another one"));
         }
         taken.push((key, (host.clone(), *port)));
     }
@@ -90,7 +90,7 @@ fn may_overlap(one: &str, other: &str) -> bool {
     specific(one).zip(specific(other)).is_none_or(|(one, other)| one == other)
 }
 
-/// Whether a line of pg_hba.conf admits TCP clients by where they come from.
+/// Whether a `pg_hba.conf` line admits TCP clients by their address alone.
 fn trusts_address(line: &str, loopback_counts: bool) -> bool {
     let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
     let [kind, _, _, address, rest @ ..] = words.as_slice() else { return false };
@@ -98,7 +98,6 @@ fn trusts_address(line: &str, loopback_counts: bool) -> bool {
     kind.starts_with("host") && (loopback_counts || !is_loopback) && rest.iter().any(|w| ["trust", "ident"].contains(w))
 }
 
-/// Reads `pgbouncer`.
 pub(super) fn pgbouncer(section: &Section<'_>) -> Option<PgBouncer> {
     if !section.present() {
         return None;
@@ -117,8 +116,7 @@ pub(super) fn pgbouncer(section: &Section<'_>) -> Option<PgBouncer> {
     Some(PgBouncer {
         databases: entries.collect(),
         databases_file: file.unwrap_or_default(),
-        host: section.text_or_default("host"),
-        port: number(section, "port"),
+        consoles: consoles(section),
         username: section.text_or_default("username"),
         password: section.text("password").map(Secret::new),
         pause_timeout: Duration::from_secs(number(section, "pause_timeout")),
@@ -126,12 +124,32 @@ pub(super) fn pgbouncer(section: &Section<'_>) -> Option<PgBouncer> {
     })
 }
 
-/// The options of a database, if they and its name make exactly one line of pgbouncer.ini.
+/// One address per PgBouncer process.
+fn consoles(section: &Section<'_>) -> Vec<(String, u16)> {
+    let port = number(section, "port");
+    let hosts = section.get::<Words>("host").map(|words| words.0).filter(|hosts| !hosts.is_empty());
+    let mut consoles = Vec::new();
+    for host in hosts.unwrap_or_else(|| vec![section.text_or_default("host")]) {
+        let address = if host.starts_with('/') || host.parse::<std::net::IpAddr>().is_ok() {
+            Some((host.clone(), port))
+        } else {
+            split_host_port(&host, port).filter(|(host, _)| is_one_host(host))
+        };
+        match address {
+            Some(address) if !consoles.contains(&address) => consoles.push(address),
+            Some(_) => section.problem("host", &format!("'{host}' is named twice: give each process its own address")),
+            None => section.problem("host", &format!("'{host}' is not a socket directory, HOST or HOST:PORT")),
+        }
+    }
+    consoles
+}
+
+/// Returns the options of a database, if the name and options form exactly one line of pgbouncer.ini.
 fn database<'a>(name: &str, options: &'a Value) -> Result<&'a str, &'static str> {
     let is_plain =
         (1..64).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
     if name == "pgbouncer" || !is_plain && name != "*" {
-        return Err("is no usable name: take * or up to 63 letters, digits, _, - and ., but not pgbouncer");
+        return Err("is not a valid name: use * or up to 63 letters, digits, _, - and ., other than pgbouncer");
     }
     let options = if options.is_null() { Some("") } else { options.as_str().map(str::trim) };
     let options = options.filter(|text| !text.contains(char::is_control));
@@ -153,14 +171,16 @@ mod tests {
         let pools = |databases| json!({"pgbouncer": {"databases_file": "/f", "databases": databases}});
         for (given, advice) in [
             (json!({"proxy": {"primary_listen": "5000"}}), "<HOST>:<PORT>"),
-            (json!({"proxy": {"primary_listen": "*:5432"}}), "postgresql.listen has the port"),
-            (json!({"proxy": {"replica_listen": "localhost:8008"}}), "restapi.listen has the port"),
-            (json!({"proxy": {"primary_listen": "*:1", "replica_listen": "*:1"}}), "primary_listen has the port"),
+            (json!({"proxy": {"primary_listen": "*:5432"}}), "postgresql.listen already uses port"),
+            (json!({"proxy": {"replica_listen": "localhost:8008"}}), "restapi.listen already uses port"),
+            (json!({"proxy": {"primary_listen": "*:1", "replica_listen": "*:1"}}), "primary_listen already uses port"),
             (json!({"proxy": {"primary_listen": "*:1", "proxy_protocol": "v2"}}), "use_proxy_address"),
             (json!({"proxy": {"max_lag": -1}}), "0 or more"),
             (json!({"proxy": {"balance": "random"}}), "least_connections"),
             (json!({"pgbouncer": {"databases": {"a": ""}}}), "databases_file is missing"),
-            (pools(json!({"a b": ""})), "no usable name"),
+            (json!({"pgbouncer": {"host": "a, a:6432"}}), "named twice"),
+            (json!({"pgbouncer": {"host": "a:b"}}), "HOST:PORT"),
+            (pools(json!({"a b": ""})), "not a valid name"),
             (pools(json!({"a": "password=hidden\n[users]"})), "one line"),
             (pools(json!({"a": "password=hidden host = x"})), "leave them out"),
         ] {
@@ -168,6 +188,9 @@ mod tests {
             assert!(error.contains(advice) && !error.contains("hidden"), "{error}");
         }
         assert_eq!(settings_with(pools(json!({"*": "", "a": "dbname=host"}))).pgbouncer.unwrap().databases.len(), 2);
+        let consoles =
+            settings_with(json!({"pgbouncer": {"host": ["/run/1", "::1", "h:7"]}})).pgbouncer.unwrap().consoles;
+        assert_eq!(consoles, [("/run/1".into(), 6432), ("::1".into(), 6432), ("h".into(), 7)]);
         let proxy = settings_with(json!({"proxy": {"primary_listen": "10.0.0.1:8008", "max_lag": "1kB"}})).proxy;
         assert_eq!(proxy.max_lag, Some(1024));
     }

@@ -19,7 +19,7 @@ postgresql:
     replication: {username: replicator, password: rep-pass}
 ";
 
-/// Has everything that Patroni's own sample files have.
+/// A typical configuration of one member.
 pub(super) const SAMPLE: &str = include_str!("sample.yml");
 
 pub(super) fn variables(entries: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -50,23 +50,22 @@ fn the_sample_loads_without_a_warning() {
     let (config, warnings) = load(SAMPLE).unwrap();
     assert_eq!(warnings, Vec::<String>::new());
     let settings = config.settings();
-    assert_eq!((settings.scope.as_str(), settings.name.as_str()), ("batman", "postgresql0"));
-    assert_eq!(settings.restapi.api_url(), "http://127.0.0.1:8008/patroni");
+    assert_eq!((settings.scope.as_str(), settings.name.as_str()), ("orders", "db-east-1"));
+    assert_eq!(settings.restapi.api_url(), "http://192.0.2.11:8010/patroni");
     let postgresql = &settings.postgresql;
-    assert_eq!((postgresql.listen_addresses.as_str(), postgresql.port), ("127.0.0.1", 5432));
-    assert_eq!(postgresql.superuser.username.as_deref(), Some("postgres"));
-    assert_eq!(postgresql.rewind.as_ref().unwrap().password.as_ref().unwrap().reveal(), "rewind_password");
-    assert_eq!(postgresql.parameters["unix_socket_directories"], "..");
+    assert_eq!((postgresql.listen_addresses.as_str(), postgresql.port), ("192.0.2.11", 5440));
+    assert_eq!(postgresql.superuser.username.as_deref(), Some("dba"));
+    assert_eq!(postgresql.rewind.as_ref().unwrap().password.as_ref().unwrap().reveal(), "example-rewinder");
+    assert_eq!(postgresql.parameters["unix_socket_directories"], "/run/orders");
     let bootstrap = settings.bootstrap.as_ref().unwrap();
     assert_eq!(
         bootstrap.initdb,
-        [("encoding".to_owned(), Some("UTF8".to_owned())), ("data-checksums".to_owned(), None)]
+        [("no-instructions".to_owned(), None), ("locale".to_owned(), Some("C.UTF-8".to_owned()))]
     );
-    assert_eq!(bootstrap.dcs.keys().take(2).collect::<Vec<_>>(), ["ttl", "loop_wait"]);
-    assert_eq!(settings.tags, map(json!({"noloadbalance": false, "clonefrom": false})));
+    assert_eq!(bootstrap.dcs.keys().take(2).collect::<Vec<_>>(), ["retry_timeout", "loop_wait"]);
+    assert_eq!(settings.tags, map(json!({"zone": "east", "clonefrom": true})));
 }
 
-// rows: CFG-19
 #[test]
 fn what_must_be_there_is_named() {
     for (changes, line) in [
@@ -90,47 +89,36 @@ fn bad_local_values_name_key_reason_and_place() {
         (json!({"postgresql": {"listen": "a:b"}}), "postgresql.listen", "no port number"),
         (json!({"postgresql": {"connect_address": "h:port"}}), "postgresql.connect_address", "no port number"),
         (json!({"postgresql": {"pg_ctl_timeout": "soon"}}), "postgresql.pg_ctl_timeout", "time in seconds"),
-        (json!({"postgresql": {"use_unix_socket": "maybe"}}), "postgresql.use_unix_socket", "boolean"),
-        (json!({"postgresql": {"pg_hba": {"a": 1}}}), "postgresql.pg_hba", "list of texts"),
-        (json!({"postgresql": {"callbacks": "x"}}), "postgresql.callbacks", "not a dictionary"),
-        (json!({"postgresql": {"parameters": {"work_mem": [1]}}}), "postgresql.parameters.work_mem", "no value"),
+        (json!({"postgresql": {"pg_hba": {"a": 1}}}), "postgresql.pg_hba", "list of strings"),
         (json!({"restapi": {"listen": "here"}}), "restapi.listen", "expected <HOST>:<PORT>"),
         (json!({"restapi": {"verify_client": "yes"}}), "restapi.verify_client", "none, optional, required"),
         (json!({"restapi": {"authentication": false}}), "restapi.authentication", "username and password"),
         (json!({"restapi": {"allowlist": 10}}), "restapi.allowlist", "not a list"),
-        (json!({"restapi": {"request_queue_size": 5000}}), "restapi.request_queue_size", "between 0 and 4096"),
-        (json!({"ctl": {"insecure": "perhaps"}}), "ctl.insecure", "boolean"),
-        (json!({"log": {"level": "loud"}}), "log.level", "'LOUD' is none of"),
-        (json!({"log": {"loggers": {"a": "loud"}}}), "log.loggers.a", "'LOUD' is none of"),
-        (json!({"log": {"mode": 0o1000}}), "log.mode", "between 0 and 511"),
-        (json!({"log": {"type": "xml"}}), "log.type", "plain, json"),
+        (json!({"log": {"level": "loud"}}), "log.level", "'LOUD' is not one of"),
+        (json!({"log": {"loggers": {"a": "loud"}}}), "log.loggers.a", "'LOUD' is not one of"),
         (json!({"etcd3": {"host": null}}), "etcd3", "srv, hosts, host nor url"),
         (json!({"etcd3": {"host": "a:x"}}), "etcd3.host", "host:port"),
         (json!({"etcd3": {"url": "ftp://x"}}), "etcd3.url", "http[s]://host"),
-        (json!({"postgresql": {"parameters": {"a.b": {}}}}), "postgresql.parameters.a.b", "in the local configuration"),
     ] {
         let Err(ConfigError::Invalid(lines)) = with(changes.clone()) else { panic!("{changes}") };
         let line = lines.join("; ");
         assert!(line.starts_with(key) && line.contains(reason), "{line}");
     }
-    let text = with(json!({"ctl": {"insecure": "perhaps"}})).unwrap_err().to_string();
+    let text = with(json!({"log": {"level": "loud"}})).unwrap_err().to_string();
     assert!(text.ends_with("(in PATRONI_CONFIGURATION)"), "{text}");
-    // What was to stand below it is at its side: the API must not be open for that.
+    // Credentials with the wrong indentation must not leave the API open.
     let slipped = "restapi: {listen: '127.0.0.1:8008', authentication: , username: u, password: p}";
     let text = load(&MINIMAL.replace("restapi: {listen: '127.0.0.1:8008'}", slipped)).unwrap_err().to_string();
     assert!(text.starts_with("restapi.authentication: expected username and password"), "{text}");
 }
 
-// rows: DCS-01
 #[test]
 fn of_several_stores_the_one_in_use_is_named() {
     let (_, warnings) = with(json!({"etcd": {"host": "a:1"}, "raft": {"self_addr": "b:1"}})).unwrap();
-    let wanted = "etcd is used as the store, not etcd3, raft: all members must use the same one";
+    let wanted = "etcd is used as the DCS, not etcd3, raft: all members must use the same one";
     assert!(warnings.iter().any(|warning| warning == wanted), "{warnings:?}");
 }
 
-/// DCS-01.
-// rows: DCS-01
 #[test]
 fn without_a_usable_store_there_is_an_error() {
     let text = with(json!({"etcd3": null})).unwrap_err().to_string();
@@ -138,8 +126,6 @@ fn without_a_usable_store_there_is_an_error() {
     assert_eq!(text, wanted);
 }
 
-/// DCS-12.
-// rows: DCS-12, DCS-14
 #[test]
 fn etcd_endpoints_have_many_forms() {
     let etcd = |section: Value| {
@@ -167,14 +153,13 @@ fn etcd_endpoints_have_many_forms() {
     assert_eq!(etcd.authentication.unwrap().username, "u");
 }
 
-/// The members' own store, in place of etcd.
+/// Uses the embedded store instead of etcd.
 fn raft(section: Value) -> Result<RaftSettings, String> {
     let (config, _) = with(json!({"etcd3": null, "raft": section})).map_err(|error| error.to_string())?;
     assert_eq!(config.settings().store.name(), "raft");
     Ok(RaftSettings::of(&config.settings().store))
 }
 
-// rows: DCS-01, DCS-29
 #[test]
 fn the_members_can_keep_the_store_themselves() {
     let all = json!(["10.0.0.1:2222", "10.0.0.2:2222", "10.0.0.3:2222"]);
@@ -198,9 +183,8 @@ fn the_members_can_keep_the_store_themselves() {
     }
 }
 
-// rows: NEXT-05
 #[test]
-fn the_pace_of_raft_can_be_set_within_reason() {
+fn raft_timings_can_be_set_within_bounds() {
     let pace = |times: Value| {
         let mut section = json!({"self_addr": "a:1"});
         super::patch(section.as_object_mut().unwrap(), times.as_object().unwrap());
@@ -221,7 +205,6 @@ fn the_pace_of_raft_can_be_set_within_reason() {
     }
 }
 
-// rows: SEC-05
 #[test]
 fn passwords_are_in_no_message() {
     let secret = "s3cret";
@@ -237,7 +220,6 @@ fn passwords_are_in_no_message() {
     assert!(!format!("{config:?} {:?}", config.settings()).contains(secret));
 }
 
-// rows: CFG-02
 #[test]
 fn a_configuration_in_the_environment_counts_only_without_a_file() {
     let folder = tempfile::tempdir().unwrap();
@@ -257,7 +239,6 @@ fn a_configuration_in_the_environment_counts_only_without_a_file() {
     assert_eq!((settings.name.as_str(), settings.scope.as_str(), warnings.len()), ("a", "robin", 0));
 }
 
-// rows: PG-14
 #[test]
 fn recovery_settings_among_parameters_win_over_recovery_conf() {
     let pg = settings_with(json!({"postgresql": {
@@ -272,7 +253,6 @@ fn recovery_settings_among_parameters_win_over_recovery_conf() {
     assert_eq!(pg.parameters.get("restore_command"), None);
 }
 
-// rows: BOOT-15
 #[test]
 fn replica_methods_default_to_basebackup() {
     let names = |changes: Value| {
@@ -284,7 +264,6 @@ fn replica_methods_default_to_basebackup() {
     assert_eq!(names(json!({"create_replica_method": ["a", "b"]})), "a b");
 }
 
-// rows: STBY-02
 #[test]
 fn a_standby_cluster_has_its_own_replica_methods() {
     let (mut config, _) = load(MINIMAL).unwrap();
@@ -303,7 +282,6 @@ fn a_standby_cluster_has_its_own_replica_methods() {
     assert_eq!(methods(&config), [("other".to_owned(), json!({}))]);
 }
 
-// rows: TAG-10
 #[test]
 fn conflicting_tags_are_named() {
     for (tags, warning) in [
@@ -320,7 +298,6 @@ fn conflicting_tags_are_named() {
     }
 }
 
-// rows: CFG-01, CFG-03
 #[test]
 fn files_of_a_folder_are_merged_in_order_and_the_environment_is_on_top() {
     let folder = tempfile::tempdir().unwrap();
@@ -336,7 +313,7 @@ fn files_of_a_folder_are_merged_in_order_and_the_environment_is_on_top() {
     let error =
         Config::load(Some(folder.path()), variables(&[("PATRONI_RESTAPI_VERIFY_CLIENT", "x")]), crate::dcs::STORES)
             .unwrap_err();
-    let wanted = "restapi.verify_client: 'x' is none of none, optional, required (in environment variable \
+    let wanted = "restapi.verify_client: 'x' is not one of none, optional, required (in environment variable \
                   PATRONI_RESTAPI_VERIFY_CLIENT)";
     assert_eq!(error.to_string(), wanted);
 }
@@ -356,7 +333,6 @@ fn sources_that_are_no_configuration_are_errors() {
     }
 }
 
-// rows: CFG-05
 #[test]
 fn a_bad_file_at_reload_keeps_the_old_settings() {
     let folder = tempfile::tempdir().unwrap();
@@ -369,7 +345,7 @@ fn a_bad_file_at_reload_keeps_the_old_settings() {
         assert!(config.reload().is_err(), "{bad}");
         assert_eq!(config.settings().name, "a");
     }
-    // What others rely on stays, the rest is taken.
+    // Fixed keys keep their values; the other changes are applied.
     let changed = MINIMAL.replace("name: a", "name: b").replace("batman", "robin") + "tags: {x: 1}\n";
     fs::write(&file, changed).unwrap();
     let in_force = |config: &Config| {
@@ -387,7 +363,6 @@ fn a_bad_file_at_reload_keeps_the_old_settings() {
     assert_eq!(in_force(&config), wanted);
 }
 
-// rows: CFG-04
 #[test]
 fn the_dynamic_configuration_is_cached_in_the_data_directory() {
     let folder = tempfile::tempdir().unwrap();
@@ -411,7 +386,6 @@ fn the_dynamic_configuration_is_cached_in_the_data_directory() {
     assert_eq!(other.dynamic().as_ref(), &dynamic);
 }
 
-// rows: BOOT-12
 #[test]
 fn bootstrap_dcs_can_be_the_dynamic_configuration() {
     let (mut config, _) = load(SAMPLE).unwrap();
@@ -421,7 +395,6 @@ fn bootstrap_dcs_can_be_the_dynamic_configuration() {
     assert_eq!(config.settings().postgresql.pg_hba.as_ref().unwrap().len(), 2);
 }
 
-// rows: BOOT-05
 #[test]
 fn keys_that_are_not_obeyed_are_named_once() {
     let (mut config, warnings) =

@@ -1,4 +1,4 @@
-//! What `patroni_raft_controller` is told: `raft` and `log`, without the need of a whole agent's configuration.
+//! The configuration of `patroni_raft_controller`: only the `raft` and `log` sections.
 
 use super::agent::{Layers, Warnings};
 use super::error::ConfigError;
@@ -12,19 +12,17 @@ use std::path::Path;
 /// The configuration of a voter without PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct ControllerConfig {
-    /// `raft`.
+    /// The `raft` section.
     pub store: Store,
-    /// `log`.
     pub log: Log,
-    /// Lines to warn of.
     pub warnings: Warnings,
 }
 
 impl ControllerConfig {
-    /// Reads the same layers as the agent does. `raft`: the embedded store.
+    /// Reads the same layers as the agent. `raft` describes the embedded store.
     ///
     /// # Errors
-    /// They cannot be read, or have no `raft` section with a `self_addr`.
+    /// The layers are unreadable, or `raft.self_addr` is missing.
     pub fn load<I>(path: Option<&Path>, environment: I, raft: &StoreKind) -> Result<Self, ConfigError>
     where
         I: IntoIterator<Item = (String, String)>,

@@ -5,7 +5,6 @@ fn load(text: &str) -> Result<ControllerConfig, ConfigError> {
     ControllerConfig::load(None, [("PATRONI_CONFIGURATION".to_owned(), text.to_owned())], &raft::KIND)
 }
 
-// rows: EXT-04
 #[test]
 fn a_raft_section_is_enough() {
     let config = load("raft: {self_addr: 'a:1', partner_addrs: ['b:1', 'a:1', 'c:1']}\nlog: {level: DEBUG}").unwrap();

@@ -1,4 +1,4 @@
-//! What `patronictl` is told: the store and how members are called, without the need of a whole agent's configuration.
+//! The configuration of `patronictl`: the DCS and the REST client settings. The agent's other sections are optional.
 
 use super::environment::{self, Setting};
 use super::error::ConfigError;
@@ -11,30 +11,27 @@ use crate::types::address::{UrlParts, is_one_host, join, split_host_port};
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 
-/// Stores that `-d` can name, with their default port. An address alone means the first that has its port.
+/// The schemes that `-d` accepts, with their default ports. Without a scheme, the first entry with a matching port is
+/// used.
 const SCHEMES: [(&str, u16); 6] =
     [("zookeeper", 2181), ("exhibitor", 8181), ("consul", 8500), ("etcd3", 2379), ("etcd", 2379), ("raft", 2222)];
 
-/// The configuration of `patronictl`.
 #[derive(Clone)]
 pub struct CtlConfig {
-    /// `scope`, the default for a cluster's name.
+    /// The default cluster name.
     pub scope: Option<String>,
-    /// `namespace`, default `service`.
     pub namespace: String,
-    /// `ctl`, filled from `restapi`.
+    /// `ctl`, with defaults from `restapi`.
     pub ctl: Ctl,
-    /// `citus`.
     pub citus: Option<Citus>,
-    /// The store. Commands that need none work without.
+    /// An error here affects only the commands that use the DCS.
     pub store: Result<Store, ConfigError>,
-    /// The local configuration as a whole.
+    /// The complete local configuration.
     pub tree: Map<String, Value>,
-    /// Lines to warn of.
     pub warnings: Vec<String>,
 }
 
-/// Without the values: passwords are among them.
+/// Omits the values, which include passwords.
 impl std::fmt::Debug for CtlConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CtlConfig").field("scope", &self.scope).finish_non_exhaustive()
@@ -42,7 +39,7 @@ impl std::fmt::Debug for CtlConfig {
 }
 
 impl CtlConfig {
-    /// `patronictl.yaml` in the user's folder for the application `patroni`.
+    /// `patroni/patronictl.yaml` in the user's configuration directory.
     #[must_use]
     pub fn default_path(variable: impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
         let non_empty = |name: &str| variable(name).filter(|text| !text.is_empty()).map(PathBuf::from);
@@ -50,11 +47,12 @@ impl CtlConfig {
         Some(folder.join("patroni").join("patronictl.yaml"))
     }
 
-    /// Reads the file (`-c` or PATRONICTL_CONFIG_FILE; `None`: the default path, which may be missing), with the
-    /// environment over it, and the store of `dcs_url` (`-d`, `DCS_URL`) in place of the configured one. `stores`: those that can be used.
+    /// Reads the file (`-c` or `PATRONICTL_CONFIG_FILE`; `None`: the default path, which may be missing) and applies
+    /// the environment on top. `dcs_url` (`-d`, `DCS_URL`) replaces the configured DCS. `stores` lists the available
+    /// back ends.
     ///
     /// # Errors
-    /// A file that was asked for is missing, something cannot be read, or the URL names an unknown store.
+    /// The given file is missing, a source is unreadable, or the URL has an unknown scheme.
     pub fn load<I>(
         path: Option<&Path>,
         environment: I,
@@ -100,8 +98,12 @@ impl CtlConfig {
     }
 }
 
-/// Puts the store of a URL like `etcd3://host:port,host:port/namespace` (each part may be missing) in place of all others.
+/// Replaces all DCS sections with the one in a URL such as `etcd3://host:port,host:port/namespace`. Every part of the
+/// URL is optional.
 fn replace_store(tree: &mut Map<String, Value>, url: &str) -> Result<(), ConfigError> {
+    if let Some(meant) = with_slashes(url) {
+        return Err(ConfigError::DcsUrl { given: url.to_owned(), meant });
+    }
     let full = if url.contains("//") { url.to_owned() } else { format!("//{url}") };
     let unknown = || ConfigError::DcsScheme(url.to_owned());
     let parsed = UrlParts::of(&full).ok_or_else(unknown)?;
@@ -118,7 +120,7 @@ fn replace_store(tree: &mut Map<String, Value>, url: &str) -> Result<(), ConfigE
     let host_of = |host: &str| if host.is_empty() { "localhost".to_owned() } else { host.to_owned() };
     let port_of = |port: u16| if port == 0 { default_port } else { port };
     let addresses: Vec<String> = named.iter().map(|(host, port)| join(&host_of(host), port_of(*port))).collect();
-    // The password and the certificates of the embedded store do not fit into a URL.
+    // A URL cannot carry the password and certificates of the embedded store, so they are kept.
     let mut raft = tree.get("raft").and_then(Value::as_object).cloned().unwrap_or_default();
     for (name, _) in SCHEMES {
         tree.shift_remove(name);
@@ -142,6 +144,14 @@ fn replace_store(tree: &mut Map<String, Value>, url: &str) -> Result<(), ConfigE
         tree.insert("namespace".into(), json!(namespace));
     }
     Ok(())
+}
+
+/// The URL that `etcd3:HOST:PORT` probably means. `etcd3:2379` is a host named `etcd3`.
+fn with_slashes(url: &str) -> Option<String> {
+    let (scheme, rest) = url.split_once(':').filter(|_| !url.contains("//"))?;
+    let is_port = rest.split([',', '/']).next().is_some_and(|port| port.parse::<u16>().is_ok());
+    let is_scheme = SCHEMES.iter().any(|(name, _)| *name == scheme);
+    (is_scheme && !is_port).then(|| format!("{scheme}://{}", rest.trim_start_matches('/')))
 }
 
 /// The dynamic configuration as `patronictl edit-config` shows it and reads it back.

@@ -1,4 +1,4 @@
-//! What patronictl is told.
+//! The configuration of patronictl.
 
 use super::config_tests::variables;
 use super::{ConfigError, CtlConfig};
@@ -38,6 +38,7 @@ fn patronictl_reads_its_own_file_and_the_store_of_its_url() {
         ("etcd3://a,[::1],b:1", "a:2379 [::1]:2379 b:1", "/n"),
         ("b:2379", "b:2379", "/n"),
         ("b", "b:2379", "/n"),
+        ("etcd:2379", "etcd:2379", "/n"),
         ("a:2379,b:2379", "a:2379 b:2379", "/n"),
     ] {
         let ctl = CtlConfig::load(None, environment.clone(), Some(url), crate::dcs::STORES).unwrap();
@@ -46,10 +47,12 @@ fn patronictl_reads_its_own_file_and_the_store_of_its_url() {
     }
     let error = CtlConfig::load(None, environment.clone(), Some("redis://x"), crate::dcs::STORES).unwrap_err();
     assert_eq!(error.to_string(), "Unknown dcs scheme: redis");
+    let error = CtlConfig::load(None, environment.clone(), Some("etcd3:a:1"), crate::dcs::STORES).unwrap_err();
+    assert_eq!(error.to_string(), "Unknown dcs scheme: etcd3:a:1; write etcd3://a:1");
     for wrong in ["etcd3://a:x", "etcd3://a b", "http://a:2379"] {
         assert!(CtlConfig::load(None, environment.clone(), Some(wrong), crate::dcs::STORES).is_err(), "{wrong}");
     }
-    // Of the members' own store all nodes may be named.
+    // The URL may list all nodes of the embedded store.
     let ctl = CtlConfig::load(None, environment.clone(), Some("raft://a:1,b"), crate::dcs::STORES).unwrap();
     let raft = RaftSettings::of(&ctl.store.unwrap());
     assert_eq!(raft.partner_addrs, ["a:1", "b:2222"]);

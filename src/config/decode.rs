@@ -1,16 +1,34 @@
-//! The text of a file, whoever has saved it.
+//! Decodes configuration files from UTF-8 or UTF-16.
 
-/// Bytes as text: UTF-8, or UTF-16 where a byte-order mark says so.
+use std::io::Read;
+
+/// The maximum size of a configuration, in MiB.
+pub(super) const MAX_MIB: usize = 16;
+
+/// Reads a configuration, up to the size limit.
 ///
 /// # Errors
-/// The place of the first byte that is no text.
+/// The input is unreadable, too large or wrongly encoded.
+pub fn read_text(source: impl Read) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    source.take((MAX_MIB << 20) as u64 + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    if bytes.len() > MAX_MIB << 20 {
+        return Err(format!("it is larger than {MAX_MIB} MiB, the limit for a configuration"));
+    }
+    decode(bytes)
+}
+
+/// Decodes UTF-8, or UTF-16 if there is a byte-order mark.
+///
+/// # Errors
+/// The encoding is invalid. For UTF-8, the message gives the position.
 pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (units, rest) = bytes.as_chunks::<2>();
         let text = String::from_utf16(&units.iter().map(|two| unit(*two)).collect::<Vec<_>>());
         text.ok()
             .filter(|_| rest.is_empty())
-            .ok_or_else(|| "it begins as UTF-16 and is broken: save it as UTF-8".to_owned())
+            .ok_or_else(|| "it has a UTF-16 byte-order mark but is not valid UTF-16: save it as UTF-8".to_owned())
     };
     match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
@@ -21,7 +39,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
             let line = before.matches('\n').count() + 1;
             let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
             let byte = bytes.get(good).copied().unwrap_or_default();
-            format!("line {line}, column {column}: the byte 0x{byte:02X} is no UTF-8: save the file in that encoding")
+            format!("line {line}, column {column}: the byte 0x{byte:02X} is not valid UTF-8: save the file as UTF-8")
         }),
     }
 }
@@ -31,6 +49,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn endless_input_is_refused() {
+        assert!(read_text(std::io::repeat(b'#')).unwrap_err().contains("larger than 16 MiB"));
+    }
+
+    #[test]
     fn files_of_other_systems_are_read_or_say_where_they_are_broken() {
         let utf16 =
             |unit: fn(u16) -> [u8; 2]| "\u{feff}name: ü😀\r\n".encode_utf16().flat_map(unit).collect::<Vec<u8>>();
@@ -38,7 +61,7 @@ mod tests {
             assert_eq!(decode(bytes).as_deref(), Ok("name: ü😀\r\n"));
         }
         let refusal = decode(b"a: 1\nname: \xc3\xbc M\xfcller\n".to_vec()).unwrap_err();
-        assert!(refusal.starts_with("line 2, column 10: the byte 0xFC is no UTF-8"), "{refusal}");
+        assert!(refusal.starts_with("line 2, column 10: the byte 0xFC is not valid UTF-8"), "{refusal}");
         assert!(decode(vec![0xff, 0xfe, 0x41]).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Dynamic values: defaults, bounds, the timing rule, and nonsense.
+//! Dynamic values: defaults, bounds, the timing rule and invalid input.
 
 use super::config_tests::{MINIMAL, SAMPLE, load, map};
 use super::settings::SynchronousMode;
@@ -13,8 +13,6 @@ fn global_with(dynamic: Value) -> (Global, Value) {
     (config.settings().global.clone(), json!(config.dynamic().as_ref()))
 }
 
-/// CFG-06 to CFG-17 and CFG-30: default, value, bounds, nonsense.
-// rows: CFG-06, CFG-07, CFG-08, CFG-10, CFG-11, CFG-12, CFG-13, CFG-14, CFG-15, CFG-16, CFG-17, CFG-30
 #[test]
 fn dynamic_values_have_defaults_and_bounds() {
     assert_eq!(global_with(json!({"x": 1})).0, Global::default());
@@ -106,7 +104,7 @@ fn no_slot_is_dropped_by_a_value_that_cannot_be_used() {
     }
 }
 
-/// A mapping of known keys (of the root or of `postgresql`) to anything.
+/// Maps known keys (top-level or in `postgresql`) to arbitrary values.
 fn nonsense() -> impl Strategy<Value = Map<String, Value>> {
     let leaf = || {
         prop_oneof![
@@ -147,7 +145,6 @@ fn nonsense() -> impl Strategy<Value = Map<String, Value>> {
 }
 
 proptest! {
-    // rows: CFG-30
     #[test]
     fn no_dynamic_configuration_is_refused(dynamic in nonsense()) {
         let (mut config, _) = load(SAMPLE).unwrap();
@@ -156,15 +153,14 @@ proptest! {
         let global = &settings.global;
         prop_assert!(global.ttl >= Duration::from_secs(20) && global.loop_wait >= Duration::from_secs(1));
         prop_assert!(global.loop_wait + 2 * global.retry_timeout <= global.ttl);
-        prop_assert_eq!(settings.postgresql.port, 5432);
-        prop_assert_eq!(settings.postgresql.parameters["port"].as_str(), "5432");
+        prop_assert_eq!(settings.postgresql.port, 5440);
+        prop_assert_eq!(settings.postgresql.parameters["port"].as_str(), "5440");
         for name in parameters::on_command_line() {
             prop_assert!(settings.postgresql.parameters.contains_key(name), "{}", name);
         }
     }
 }
 
-// rows: CFG-09
 #[test]
 fn timing_is_corrected() {
     for (ttl, loop_wait, retry_timeout, wanted) in [
@@ -196,7 +192,7 @@ fn readers_without_local_settings_get_the_same_values() {
 }
 
 #[test]
-fn what_members_will_not_obey_is_known_before() {
+fn invalid_dynamic_values_are_reported_in_advance() {
     let dynamic = map(json!({"synchronous_mod": true, "synchronous_mode": "quorm", "ttl": 30, "own": 1}));
     let lines = super::complaints(&dynamic);
     assert!(lines.len() == 2 && lines[0].starts_with("synchronous_mode='quorm'"), "{lines:?}");

@@ -1,28 +1,28 @@
-//! Dynamic configuration under the local one, key by key as Patroni does it (CFG-03, CFG-18, CFG-29).
+//! Merges the local configuration over the dynamic one, key by key, as Patroni does.
 
 use super::keys::{Key, Layer, ROOT, dynamic, postgresql};
 use super::parameters::{self, Parameters};
 use serde_json::{Map, Value};
 
-/// Whether a key of `postgresql` counts in this layer.
+/// Whether this layer may set a key of `postgresql`.
 fn counts_in(layer: Layer, key: &str) -> bool {
     let row = postgresql::KEYS.iter().find(|row| row.name == key);
     row.is_none_or(|row| row.layer == Layer::Both || row.layer == layer)
 }
 
-/// Whether only the dynamic configuration sets this key of the root.
+/// Whether a top-level key can only be set dynamically.
 fn is_dynamic_only(key: &str) -> bool {
     let is_in = |rows: &[Key]| rows.iter().any(|row| row.names().any(|name| name == key));
     is_in(dynamic::KEYS) && !is_in(ROOT)
 }
 
-/// The merged tree; server parameters apart.
+/// The merged tree, with the server parameters kept separately.
 pub(super) struct Effective {
     pub root: Map<String, Value>,
     pub parameters: Parameters,
 }
 
-/// Merges; complaints about dynamic values go to `warnings`.
+/// Appends problems with dynamic values to `warnings`.
 pub(super) fn merge(dynamic: &Map<String, Value>, local: &Map<String, Value>, warnings: &mut Vec<String>) -> Effective {
     let dynamic_pg = mapping(dynamic, "postgresql");
     let local_pg = mapping(local, "postgresql");
@@ -65,7 +65,7 @@ pub(super) fn merge(dynamic: &Map<String, Value>, local: &Map<String, Value>, wa
     Effective { root, parameters }
 }
 
-/// Users outside of `authentication` (CFG-29).
+/// Supports the legacy layout with users outside `authentication`.
 fn old_authentication(postgresql: &mut Map<String, Value>) {
     let rewind = postgresql.get("pg_rewind").cloned();
     if postgresql.get("authentication").is_none_or(Value::is_null) {
@@ -97,7 +97,6 @@ mod tests {
         Value::Object(merge(&dynamic, &local, &mut Vec::new()).root)
     }
 
-    // rows: CFG-03, CFG-18
     #[test]
     fn local_keys_win_and_some_cannot_be_dynamic() {
         let dynamic = json!({"ttl": 20, "tags": {"x": 1}, "postgresql": {
@@ -111,7 +110,6 @@ mod tests {
         assert_eq!(merged(dynamic, local), wanted);
     }
 
-    // rows: CFG-29
     #[test]
     fn old_layouts_are_understood() {
         let local =

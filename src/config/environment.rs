@@ -1,16 +1,16 @@
-//! The `PATRONI_*` variables (ENV-01 to ENV-10): which there are, where they belong and how their texts are read.
+//! The `PATRONI_*` variables: their names, the keys they set and how their values are parsed.
 
 use super::keys::{self, Form, Key, citus, consul, etcd, exhibitor, kubernetes, zookeeper};
 use super::loose::{parse_bool, parse_int};
 use super::yaml;
 use serde_json::{Map, Value};
 
-/// Every variable of ours begins so.
 pub const PREFIX: &str = "PATRONI_";
-/// A whole configuration as YAML (CFG-02).
+/// Holds a complete configuration as YAML.
 pub const CONFIGURATION: &str = "PATRONI_CONFIGURATION";
 
-/// The variables of this process. One of ours that is no UTF-8 has U+FFFD in it, to be named; others are left out.
+/// The process environment. Variables that are not valid UTF-8 are skipped, except those that could set a key: these
+/// keep U+FFFD in their value so that a warning can name them.
 pub fn text_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
@@ -22,22 +22,20 @@ pub fn text_variables() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// Stands for what is no text.
+/// Marks invalid UTF-8.
 const NO_TEXT: char = char::REPLACEMENT_CHARACTER;
 
-/// One variable that was understood.
+/// A parsed variable.
 #[derive(Clone, PartialEq)]
 pub struct Setting {
-    /// The variable's name.
     pub variable: String,
-    /// Keys from the root.
+    /// The path of the key.
     pub path: Vec<String>,
-    /// The parsed value.
     pub value: Value,
 }
 
 impl Setting {
-    /// The setting as a tree of its own.
+    /// A tree that contains only this setting.
     #[must_use]
     pub fn tree(&self) -> Map<String, Value> {
         let nested = self
@@ -66,7 +64,7 @@ const PREFIXES: [(&str, &str); 6] = [
 const FOR_ANY_NAME: [&[Key]; 6] =
     [consul::KEYS, etcd::KEYS, exhibitor::KEYS, kubernetes::KEYS, zookeeper::KEYS, citus::KEYS];
 
-/// Other names of variables: older ones, and one that only Patroni's manual has. The second name wins.
+/// Aliases: legacy names, and one that appears only in Patroni's manual. If both are set, the second name wins.
 const OTHER_NAMES: [(&str, &str); 4] = [
     ("LOGLEVEL", "LOG_LEVEL"),
     ("LOGFORMAT", "LOG_FORMAT"),
@@ -84,14 +82,13 @@ pub fn variable(path: &[&str]) -> String {
     format!("{PREFIX}{}", format!("{prefix}{separator}{key}").to_uppercase())
 }
 
-/// Whether the agent reads this variable. Programs and scripts that it starts must not see it, since passwords are
-/// among them.
+/// Whether the agent reads this variable. Such variables may hold passwords, so child processes must not inherit them.
 #[must_use]
 pub fn is_read(variable: &str) -> bool {
     variable == CONFIGURATION || place(variable).is_some() || other_name(variable).is_some()
 }
 
-/// The settings that the variables make, and what is wrong with some. Empty variables count as absent.
+/// Returns the settings and a warning for each invalid variable. An empty variable counts as unset.
 pub fn read<I>(variables: I) -> (Vec<Setting>, Vec<String>)
 where
     I: IntoIterator<Item = (String, String)>,
@@ -126,7 +123,7 @@ fn other_name(variable: &str) -> Option<String> {
     OTHER_NAMES.iter().find(|(other, _)| *other == name).map(|(_, new)| format!("{PREFIX}{new}"))
 }
 
-/// The path of the key that a variable sets, and how the text is read.
+/// The path of the key that a variable sets, and how its value is parsed.
 fn place(variable: &str) -> Option<(Vec<String>, Form)> {
     let name = variable.strip_prefix(PREFIX)?;
     let mut found = None;
@@ -141,7 +138,7 @@ fn place(variable: &str) -> Option<(Vec<String>, Form)> {
     found.or_else(|| of_any_name(name))
 }
 
-/// Whether the variable's name ends with the key in capital letters.
+/// Whether the variable name ends with the key, ignoring case.
 fn is_end(name: &str, key: &str) -> bool {
     let end = name.len().checked_sub(key.len()).and_then(|start| name.get(start..));
     end.is_some_and(|end| end.eq_ignore_ascii_case(key))
@@ -154,7 +151,7 @@ fn of_any_name(name: &str) -> Option<(Vec<String>, Form)> {
         return None;
     }
     let row = FOR_ANY_NAME.iter().copied().flatten().find(|row| row.name.to_uppercase() == key)?;
-    // The number of a group is one in the section `citus` alone.
+    // `group` is an integer only in the `citus` section.
     let form = if key == "GROUP" { Form::Text } else { row.variable? };
     Some((vec![section.to_lowercase(), key.to_lowercase()], form))
 }
@@ -177,7 +174,7 @@ fn parse(text: &str, form: Form) -> Result<Option<Value>, String> {
     }
 }
 
-/// Whether it has something like `%(message)`.
+/// Whether the string contains a field such as `%(message)`.
 fn names_a_field(text: &str) -> bool {
     text.match_indices("%(").any(|(at, _)| {
         let rest = text.get(at + 2..).unwrap_or("");

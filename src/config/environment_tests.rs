@@ -1,4 +1,4 @@
-//! Every variable has its place and form.
+//! The key and the format of every variable.
 
 use super::environment::{PREFIX, is_read, read};
 use serde_json::{Map, Value, json};
@@ -12,8 +12,6 @@ fn tree(variables: &[(&str, &str)]) -> (Value, Vec<String>) {
     (Value::Object(tree), warnings)
 }
 
-/// One row a rule of ENV-01 to ENV-10.
-// rows: QUIRK-01, QUIRK-02, QUIRK-03, ENV-10
 #[test]
 fn variables_have_their_places_and_forms() {
     for (variable, text, wanted) in [
@@ -66,7 +64,6 @@ fn variables_have_their_places_and_forms() {
     }
 }
 
-// rows: ENV-10
 #[test]
 fn a_variable_that_cannot_be_read_is_named() {
     for (variable, text) in
@@ -78,14 +75,12 @@ fn a_variable_that_cannot_be_read_is_named() {
     }
 }
 
-// rows: ENV-02
 #[test]
 fn the_newer_name_wins() {
     let variables = [("PATRONI_LOGLEVEL", "DEBUG"), ("PATRONI_LOG_LEVEL", "ERROR")];
     assert_eq!(tree(&variables).0, json!({"log": {"level": "ERROR"}}));
 }
 
-// rows: ENV-10
 #[test]
 fn what_is_read_is_hidden_from_children() {
     for variable in ["PATRONI_REPLICATION_PASSWORD", "PATRONI_CONFIGURATION", "PATRONI_LOGLEVEL", "PATRONI_X_HOST"] {
@@ -96,7 +91,7 @@ fn what_is_read_is_hidden_from_children() {
     }
 }
 
-/// Each of these variables is read, into the section and key of its name.
+/// Asserts that each variable sets the section and key in its name.
 fn all_are_read(section: &[&str], prefix: &str, keys: &str) {
     for key in keys.split_whitespace() {
         let value = match key {
@@ -132,13 +127,11 @@ fn all_are_read(section: &[&str], prefix: &str, keys: &str) {
     }
 }
 
-// rows: ENV-01
 #[test]
 fn the_root_has_variables() {
     all_are_read(&[], "", "NAME NAMESPACE SCOPE THREAD_POOL_SIZE THREAD_STACK_SIZE");
 }
 
-// rows: ENV-02
 #[test]
 fn the_log_has_variables() {
     all_are_read(
@@ -152,7 +145,6 @@ fn the_log_has_variables() {
     }
 }
 
-// rows: ENV-03, ENV-04
 #[test]
 fn restapi_and_ctl_have_variables() {
     all_are_read(
@@ -166,7 +158,6 @@ fn restapi_and_ctl_have_variables() {
     all_are_read(&["ctl", "authentication"], "CTL_", "USERNAME PASSWORD");
 }
 
-// rows: ENV-05
 #[test]
 fn postgresql_has_variables() {
     all_are_read(
@@ -181,7 +172,6 @@ fn postgresql_has_variables() {
     );
 }
 
-// rows: ENV-06
 #[test]
 fn users_have_variables() {
     let keys = "USERNAME PASSWORD SSLMODE SSLCERT SSLKEY SSLPASSWORD SSLROOTCERT SSLCRL SSLCRLDIR GSSENCMODE \
@@ -191,7 +181,6 @@ fn users_have_variables() {
     }
 }
 
-// rows: ENV-07
 #[test]
 fn stores_have_variables() {
     let keys = "HOST HOSTS PORT USE_PROXIES PROTOCOL SRV SRV_SUFFIX URL PROXY CACERT CERT KEY VERIFY TOKEN CHECKS DC \
@@ -207,7 +196,6 @@ fn stores_have_variables() {
     }
 }
 
-// rows: ENV-08, ENV-09
 #[test]
 fn citus_and_raft_have_variables() {
     all_are_read(&["citus"], "CITUS_", "GROUP DATABASE");

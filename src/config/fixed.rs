@@ -1,14 +1,14 @@
-//! What is fixed while an agent runs: who it is, where its data are, which store it asks. Other members and the server rely
-//! on it, so that a reload cannot change it.
+//! Keys that a reload cannot change: the member's identity, its data directory and its DCS. Other members and the
+//! running server depend on them.
 
 use super::keys::{self, Change, Key, ROOT, State, citus, postgresql};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// Sections whose fixed keys are put back. (The queue of the REST API counts when its listener is opened anew.)
+/// Sections whose fixed keys are restored. (The REST API's queue size takes effect when the listener is reopened.)
 const SECTIONS: [(&str, &[Key]); 3] = [("", ROOT), ("postgresql", postgresql::KEYS), ("citus", citus::KEYS)];
 
-/// The paths of the fixed keys outside of the stores' sections.
+/// The paths of the fixed keys outside the DCS sections.
 fn fixed() -> impl Iterator<Item = Vec<String>> {
     SECTIONS.into_iter().flat_map(|(section, rows)| {
         let fixed = rows.iter().filter(|row| row.change == Change::Agent);
@@ -18,14 +18,12 @@ fn fixed() -> impl Iterator<Item = Vec<String>> {
     })
 }
 
-/// Whether a key of a store is fixed: all but how we show who we are. The password of `raft` is the same for all members, so
-/// it cannot change while they talk.
+/// All keys of a DCS section are fixed except credentials. `raft.password` is fixed too, because all members share it.
 fn is_fixed_in(store: &Key, key: &str) -> bool {
     let row = store.rule.rows().iter().find(|row| row.names().any(|name| name == key));
     row.is_none_or(|row| row.change != Change::Reload)
 }
 
-/// The sections of stores that can be used.
 fn usable_stores() -> impl Iterator<Item = &'static Key> {
     keys::stores().filter(|store| store.state == State::Obeyed)
 }
@@ -37,14 +35,14 @@ pub(super) fn is_fixed(path: &str) -> bool {
     fixed().any(|fixed| fixed.join(".") == path) || path.split_once('.').is_some_and(of_store)
 }
 
-/// Puts what was in force in the place of what is new; one line for each key that would have changed.
+/// Restores the previous values of fixed keys in `fresh`. Returns one warning per restored key.
 pub(super) fn keep(former: &Map<String, Value>, fresh: &mut Map<String, Value>) -> Vec<String> {
     let paths: Vec<Vec<String>> = fixed().chain(stores(former, fresh)).collect();
     let changed = paths.iter().filter(|path| put_back(path, former, fresh));
-    changed.map(|path| format!("{} has changed: that counts when the agent is restarted", path.join("."))).collect()
+    changed.map(|path| format!("{} has changed: restart the agent to apply it", path.join("."))).collect()
 }
 
-/// The paths of the stores' sections that are fixed.
+/// The paths of the fixed keys in the DCS sections.
 fn stores(former: &Map<String, Value>, fresh: &Map<String, Value>) -> Vec<Vec<String>> {
     let keys = |tree: &Map<String, Value>, store: &str| {
         let section = tree.get(store).and_then(Value::as_object)?;
@@ -63,7 +61,7 @@ fn stores(former: &Map<String, Value>, fresh: &Map<String, Value>) -> Vec<Vec<St
     paths
 }
 
-/// Whether there was something to put back.
+/// Returns whether the value had changed.
 fn put_back(path: &[String], former: &Map<String, Value>, fresh: &mut Map<String, Value>) -> bool {
     let Some((key, deeper)) = path.split_first() else { return false };
     let old = former.get(key).filter(|value| !value.is_null());
@@ -87,7 +85,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn who_and_where_stay_as_they_are() {
+    fn identity_and_location_keys_keep_their_values() {
         let map = |value: Value| value.as_object().unwrap().clone();
         let former = json!({"scope": "a", "name": "n", "namespace": null, "etcd3": {"host": "x"}, "tags": {},
             "citus": {"group": 1}, "postgresql": {"data_dir": "/d", "listen": "a"}});
@@ -111,10 +109,10 @@ mod tests {
         let former = map(json!({"etcd3": {"hosts": "x", "username": "u", "password": "p", "cert": "/c"}}));
         let mut fresh = map(json!({"etcd3": {"hosts": "y", "password": "q", "cacert": "/a"}}));
         let lines = keep(&former, &mut fresh);
-        assert_eq!(lines, ["etcd3.hosts has changed: that counts when the agent is restarted"]);
+        assert_eq!(lines, ["etcd3.hosts has changed: restart the agent to apply it"]);
         assert_eq!(Value::Object(fresh), json!({"etcd3": {"password": "q", "cacert": "/a", "hosts": "x"}}));
         let mut gone = map(json!({"consul": {"host": "y"}}));
-        let changed = |name: &str| format!("{name} has changed: that counts when the agent is restarted");
+        let changed = |name: &str| format!("{name} has changed: restart the agent to apply it");
         assert_eq!(keep(&former, &mut gone), [changed("consul"), changed("etcd3")]);
         assert_eq!(gone, former);
     }

@@ -1,4 +1,4 @@
-//! The dynamic configuration's values for the rules (CFG-06 to CFG-17): defaults, bounds, timing rule.
+//! The dynamic settings that the HA rules read: defaults, bounds and the timing rule.
 
 use super::keys::Rule;
 use super::keys::dynamic::{KEYS, SHORT_LEASES, STRICT_PLACEHOLDER, with_short_leases};
@@ -13,11 +13,11 @@ use serde_json::{Map, Value};
 use std::time::Duration;
 
 const MIN_LOOP_WAIT: i64 = 1;
-/// Names of the mapping of permanent slots; the first that has any counts.
+/// Names of the permanent slots key. The first non-empty one is used.
 const PERMANENT_SLOTS: [&str; 3] = ["permanent_replication_slots", "permanent_slots", "slots"];
 
-/// Reads the values. `postgresql` is the merged section: the switches for pg_rewind may also be local; so may
-/// `strict_placeholder`, as long as the dynamic configuration does not say it.
+/// `postgresql` is the merged section, because the pg_rewind options may also be local. `strict_placeholder` is the
+/// local value, used unless the dynamic configuration sets one.
 pub(super) fn read(
     dynamic: &Map<String, Value>,
     postgresql: &Section<'_>,
@@ -27,7 +27,7 @@ pub(super) fn read(
     let mut reader = Reader { dynamic, warnings, short_leases: false };
     reader.short_leases = reader.switch(SHORT_LEASES);
     let wanted = timing(&mut reader);
-    // What Patroni makes of the same values. It is in force until all members support short leases.
+    // The timing within Patroni's bounds. It applies until all members support short leases.
     let Timing { ttl, loop_wait, retry_timeout } =
         timing(&mut Reader { dynamic, warnings: &mut Vec::new(), short_leases: false });
     let stop_timeout = reader.integer("primary_stop_timeout");
@@ -57,6 +57,7 @@ pub(super) fn read(
         },
         primary_race_backoff: seconds(reader.integer("primary_race_backoff")),
         synchronous_node_count: u32::try_from(reader.integer("synchronous_node_count")).unwrap_or(1),
+        manage_synchronized_standby_slots: reader.switch("manage_synchronized_standby_slots"),
         member_slots_ttl: seconds(reader.integer("member_slots_ttl")),
         use_slots,
         use_pg_rewind: switch("use_pg_rewind"),
@@ -69,8 +70,7 @@ pub(super) fn read(
     }
 }
 
-/// What the members will say of this dynamic configuration when they take it up: values that cannot be used, and keys that
-/// look misspelt.
+/// The warnings that members will log for this dynamic configuration: invalid values and likely misspellings.
 #[must_use]
 pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
     let (_, mut lines) = Global::of_dynamic(dynamic);
@@ -78,7 +78,7 @@ pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
     lines
 }
 
-/// Without a dynamic configuration.
+/// The values for an empty dynamic configuration.
 impl Default for Global {
     fn default() -> Self {
         Self::of_dynamic(&Map::new()).0
@@ -86,7 +86,7 @@ impl Default for Global {
 }
 
 impl Global {
-    /// The values by the dynamic configuration alone, and what is wrong with it: for readers without a member's settings.
+    /// The values and warnings from the dynamic configuration alone, for callers without a member's settings.
     #[must_use]
     pub fn of_dynamic(dynamic: &Map<String, Value>) -> (Self, Vec<String>) {
         let (local, problems) = (Local::default(), Problems::default());
@@ -104,7 +104,7 @@ fn seconds(number: i64) -> Duration {
     Duration::from_secs(u64::try_from(number).unwrap_or(0))
 }
 
-/// ttl, loop_wait and retry_timeout within their bounds and the timing rule (CFG-09).
+/// Adjusts `ttl`, `loop_wait` and `retry_timeout` to their bounds and to the timing rule.
 fn timing(reader: &mut Reader<'_>) -> Timing {
     let loop_wait = reader.integer("loop_wait");
     let retry_timeout = reader.integer("retry_timeout");
@@ -137,8 +137,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The value under the first of the key's names that is there; what is no number gives the default, what is too low the
-    /// least value.
+    /// Reads the first of the key's names that is present. An invalid number gives the default; a number that is too
+    /// low gives the minimum.
     fn integer(&mut self, name: &str) -> i64 {
         let Some(row) = KEYS.iter().find(|row| row.name == name) else {
             debug_assert!(false, "{name} has no row");
@@ -153,7 +153,7 @@ impl Reader<'_> {
         match parse_int(value, unit).filter(|number| number.abs() <= i64::from(u32::MAX) * 1_048_576) {
             None => {
                 let text = python::repr(value);
-                self.warnings.push(format!("{key}={text} is not a number that can be used, defaulting to {default}"));
+                self.warnings.push(format!("{key}={text} is not a valid number, defaulting to {default}"));
                 default
             }
             Some(number) if number < least => {
@@ -199,8 +199,7 @@ impl Reader<'_> {
             .unwrap_or_default()
     }
 
-    /// While a value does not tell which slots are wanted, or which are left alone, a matcher that fits every slot stands for
-    /// it: none is dropped by a typing error.
+    /// If `slots` or `ignore_slots` is invalid, returns a matcher for every slot, so that a typo cannot drop a slot.
     fn ignore_slots(&mut self) -> Vec<Value> {
         let are_mappings = |value: &Value| value.as_array().is_some_and(|items| items.iter().all(Value::is_object));
         let mut is_unusable = !self.tells_slots("ignore_slots", "a list of mappings", are_mappings);
@@ -213,11 +212,12 @@ impl Reader<'_> {
         self.dynamic.get("ignore_slots").and_then(Value::as_array).cloned().unwrap_or_default()
     }
 
-    /// Whether there is nothing under the key, or what there should be; anything else is named.
+    /// Whether the key is absent or valid. Otherwise adds a warning.
     fn tells_slots(&mut self, key: &str, wanted: &str, fits: impl Fn(&Value) -> bool) -> bool {
         let Some(value) = self.dynamic.get(key).filter(|value| !value.is_null() && !fits(value)) else { return true };
         let text = python::repr(value);
-        self.warnings.push(format!("{key}={text} is not {wanted}, no replication slot is dropped until it is mended"));
+        self.warnings
+            .push(format!("{key}={text} is not {wanted}, no replication slot is dropped until it is corrected"));
         false
     }
 }

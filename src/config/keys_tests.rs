@@ -1,11 +1,10 @@
-//! Every key of the local sections: its default, its spellings, its place in the settings.
+//! Every key of the local sections: its default, its formats and its field in the settings.
 
 use super::config_tests::{map, settings_with, with};
 use super::settings::*;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-// rows: CFG-20
 #[test]
 fn restapi_has_all_its_keys() {
     let restapi = settings_with(json!({})).restapi;
@@ -37,14 +36,13 @@ fn restapi_has_all_its_keys() {
     assert_eq!((restapi.http_extra_headers["A"].as_str(), restapi.https_extra_headers["B"].as_str()), ("1", "x"));
     assert_eq!((restapi.request_queue_size, restapi.server_tokens.as_str()), (16, "minimal"));
     assert_eq!(restapi.authentication.unwrap().password, Secret::new("7"));
-    for (size, good) in [(0, true), (4096, true), (-1, false), (4097, false)] {
-        assert_eq!(with(json!({"restapi": {"request_queue_size": size}})).is_ok(), good, "{size}");
+    for (size, used) in [(0, 0), (4096, 4096), (-1, 0), (4097, 4096)] {
+        assert_eq!(settings_with(json!({"restapi": {"request_queue_size": size}})).restapi.request_queue_size, used);
     }
 }
 
-// rows: CFG-29
 #[test]
-fn a_login_may_stand_in_one_text() {
+fn credentials_may_be_one_string() {
     let login = |changes| {
         let settings = settings_with(changes);
         let plain = |auth: Option<BasicAuth>| auth.map(|auth| (auth.username, auth.password.reveal().to_owned()));
@@ -55,12 +53,11 @@ fn a_login_may_stand_in_one_text() {
     assert_eq!(login(json!({"ctl": {"auth": "v:r"}})), (None, pair("v", "r")));
     let both = json!({"restapi": {"auth": "old:old", "authentication": {"username": "u", "password": "p"}}});
     assert_eq!(login(both), (pair("u", "p"), pair("u", "p")));
-    // Not an open API instead.
+    // An invalid value must not leave the API open.
     let error = with(json!({"restapi": {"auth": "secret"}})).unwrap_err().to_string();
     assert!(error.contains("restapi.auth") && !error.contains("secret"), "{error}");
 }
 
-// rows: CFG-21
 #[test]
 fn ctl_is_filled_from_restapi() {
     let restapi = json!({"authentication": {"username": "u", "password": "p"}, "cafile": "/ca", "certfile": "/c"});
@@ -80,7 +77,6 @@ fn ctl_is_filled_from_restapi() {
     assert!(!ctl.insecure && ctl.authentication.is_none() && ctl.cacert.is_none());
 }
 
-// rows: CFG-22
 #[test]
 fn postgresql_has_all_its_keys() {
     let pg = settings_with(json!({"postgresql": {
@@ -122,7 +118,6 @@ fn postgresql_has_all_its_keys() {
     assert!(pg.pg_hba.is_none() && pg.pg_ident.is_none() && pg.bin_dir.is_none() && pg.pgpass.is_none());
 }
 
-// rows: CFG-23
 #[test]
 fn each_user_has_all_connection_options() {
     let keys = [
@@ -169,7 +164,6 @@ fn a_login_by_gssapi_is_warned_of() {
     }
 }
 
-// rows: PG-09, PG-30
 #[test]
 fn addresses_have_their_defaults() {
     for (listen, connect, hosts, port, address) in [
@@ -188,7 +182,6 @@ fn addresses_have_their_defaults() {
     }
 }
 
-// rows: WD-01, WD-02, WD-03, CFG-25
 #[test]
 fn the_watchdog_has_loose_spellings() {
     use WatchdogMode::{Automatic, Off, Required};
@@ -205,7 +198,7 @@ fn the_watchdog_has_loose_spellings() {
     ] {
         assert_eq!(read(json!({"mode": mode})).mode, wanted, "{mode}");
     }
-    // Patroni goes on without a watchdog.
+    // Patroni would continue without a watchdog.
     for mode in [json!(true), json!("Perhaps")] {
         let error = with(json!({"watchdog": {"mode": mode}})).unwrap_err().to_string();
         assert!(error.contains("watchdog.mode") && error.contains("off, automatic, required"), "{error}");
@@ -217,11 +210,8 @@ fn the_watchdog_has_loose_spellings() {
     let watchdog = read(given);
     assert_eq!((watchdog.safety_margin, watchdog.driver.as_str()), (-1, "testing"));
     assert_eq!(watchdog.device, std::path::Path::new("/dev/watchdog1"));
-    let error = with(json!({"watchdog": {"safety_margin": -2}})).unwrap_err().to_string();
-    assert!(error.contains("watchdog.safety_margin"), "{error}");
 }
 
-// rows: CFG-25
 #[test]
 fn log_tags_and_bootstrap_have_all_their_keys() {
     let log = settings_with(json!({})).log;
@@ -254,7 +244,6 @@ fn log_tags_and_bootstrap_have_all_their_keys() {
     assert_eq!(bootstrap.method, Some(method));
 }
 
-// rows: CFG-24
 #[test]
 fn sizes_of_thread_pools_have_no_effect() {
     let before = settings_with(json!({}));

@@ -1,31 +1,30 @@
-//! Finds misspelt keys: unknown keys are ignored (CFG-28), but near misses are named.
+//! Finds misspelt keys. Unknown keys are ignored, but those that resemble a known key cause a warning.
 
 use super::keys::{Key, ROOT, Rule, dynamic, postgresql, tags};
 use serde_json::{Map, Value};
 
-/// Names that one file has in different sections.
-const TLS_FILES: [&[&str]; 3] = [&["certfile", "cert"], &["keyfile", "key"], &["cafile", "cacert", "ca_cert"]];
+/// The names that different sections use for the same TLS file.
+pub(super) const TLS_FILES: [&[&str]; 3] =
+    [&["certfile", "cert"], &["keyfile", "key"], &["cafile", "cacert", "ca_cert"]];
 
-/// A key that nobody knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Unknown {
     pub path: Vec<String>,
-    /// The known key that looks like it.
+    /// The most similar known key.
     pub meant: Option<&'static str>,
 }
 
 impl Unknown {
-    /// The line that names it.
     pub fn line(&self) -> String {
-        // Own tags are published all the same.
+        // Custom tags are still published.
         let own_tag = self.path.len() == 2 && self.path.first().is_some_and(|section| section == "tags");
-        let fate = if own_tag { "is a tag of your own" } else { "is ignored" };
+        let fate = if own_tag { "is treated as a custom tag" } else { "is ignored" };
         let hint = self.meant.map(|name| format!("; did you mean {name}?")).unwrap_or_default();
         format!("unknown key {} {fate}{hint}", self.path.join("."))
     }
 }
 
-/// One line for each key that nobody knows but that looks like a known one.
+/// One warning per unknown key that resembles a known key.
 pub(super) fn near_misses(local: &Map<String, Value>, dynamic: &Map<String, Value>) -> Vec<String> {
     let mut found = unknown(local);
     check("", dynamic, dynamic::KEYS, &mut found);
@@ -35,12 +34,12 @@ pub(super) fn near_misses(local: &Map<String, Value>, dynamic: &Map<String, Valu
     found.iter().filter(|key| key.meant.is_some()).map(Unknown::line).collect()
 }
 
-/// The keys of the local configuration that nobody knows. Of tags only those that look like a known one.
+/// The unknown keys of the local configuration. Tags are included only if they resemble a known tag.
 pub(super) fn unknown(local: &Map<String, Value>) -> Vec<Unknown> {
     let mut found = Vec::new();
     let root: Vec<Key> = ROOT.iter().chain(dynamic::KEYS).copied().collect();
     check("", local, &root, &mut found);
-    // What holds for this member comes before what a new cluster gets.
+    // Report this member's keys before those in `bootstrap`.
     let (bootstrap, others): (Vec<&Key>, Vec<&Key>) = ROOT.iter().partition(|row| row.name == "bootstrap");
     for row in others.into_iter().chain(bootstrap) {
         check_section(row.name, local.get(row.name), row, &mut found);
@@ -53,7 +52,7 @@ pub(super) fn unknown(local: &Map<String, Value>) -> Vec<Unknown> {
     found
 }
 
-/// Looks through a section, and the sections in it, if it has no keys but those of the table.
+/// Checks a section recursively, unless it allows arbitrary keys.
 fn check_section(path: &str, value: Option<&Value>, row: &Key, found: &mut Vec<Unknown>) {
     let (Rule::Section(rows), Some(Value::Object(map))) = (row.rule, value) else { return };
     if path == "bootstrap.dcs.postgresql" {
@@ -67,7 +66,7 @@ fn check_section(path: &str, value: Option<&Value>, row: &Key, found: &mut Vec<U
 
 fn check(path: &str, map: &Map<String, Value>, rows: &[Key], found: &mut Vec<Unknown>) {
     let known: Vec<&'static str> = rows.iter().flat_map(Key::names).collect();
-    // Sections of replica methods, initdb and the like have names of the user's own.
+    // The user names the sections of custom replica and bootstrap methods.
     let mentioned = |name: &str| map.iter().any(|(_, value)| mentions(value, name));
     for key in map.keys().filter(|key| !known.contains(&key.as_str()) && !mentioned(key)) {
         let nearest = known.iter().map(|name| (strsim::osa_distance(key, name), *name)).min();
@@ -79,13 +78,13 @@ fn check(path: &str, map: &Map<String, Value>, rows: &[Key], found: &mut Vec<Unk
     }
 }
 
-/// The name that this section has for what others call so.
+/// This section's name for a TLS file that other sections call `key`.
 fn other_name(key: &str, known: &[&'static str]) -> Option<&'static str> {
     let names = TLS_FILES.iter().find(|names| names.contains(&key))?;
     names.iter().find(|name| known.contains(name)).copied()
 }
 
-/// Whether a value is this name or a list with it.
+/// Whether a value is this name or a list that contains it.
 fn mentions(value: &Value, name: &str) -> bool {
     match value {
         Value::String(text) => text == name,
@@ -112,7 +111,7 @@ mod tests {
             "unknown key postgresql.data_dirr is ignored; did you mean data_dir?",
             "unknown key postgresql.authentication.superuser.sslmod is ignored; did you mean sslmode?",
             "unknown key bootstrap.dcs.looop_wait is ignored; did you mean loop_wait?",
-            "unknown key tags.nofailovr is a tag of your own; did you mean nofailover?",
+            "unknown key tags.nofailovr is treated as a custom tag; did you mean nofailover?",
             "unknown key maximum_lag_on_failove is ignored; did you mean maximum_lag_on_failover?",
         ];
         assert_eq!(near_misses(local.as_object().unwrap(), dynamic.as_object().unwrap()), wanted);

@@ -1,7 +1,7 @@
-//! The local layers: files under environment. figment knows which layer a value came from, for the error messages; an
-//! ordered tree holds the values, since key order matters for tags and for the first dynamic configuration.
+//! The local layers: files, overridden by the environment. figment tracks the source of each value for error messages.
+//! An ordered tree holds the values, because key order matters for tags and `bootstrap.dcs`.
 
-use super::decode::decode;
+use super::decode::read_text;
 use super::environment::Setting;
 use super::error::ConfigError;
 use super::places::Places;
@@ -15,62 +15,59 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Default)]
 pub(super) struct Local {
     pub tree: Map<String, Value>,
-    /// The same with numbers as they were written, where that is another text than Python makes of them.
+    /// Like `tree`, but a number that Python would print differently is the string that the user wrote.
     pub written: Map<String, Value>,
     layers: Figment,
-    /// Line and column of each key, kept only where they are asked for.
+    /// The line and column of each key, recorded only on request.
     pub places: Option<Places>,
 }
 
 impl Local {
-    /// No layer yet; the places of keys will be kept.
+    /// An empty configuration that records key locations.
     pub fn recording() -> Self {
         Self { places: Some(Places::default()), ..Self::default() }
     }
 
-    /// The environment alone.
     pub fn from_environment(settings: &[Setting]) -> Self {
         Self::default().with_environment(settings)
     }
 
-    /// One text, as `PATRONI_CONFIGURATION` holds it.
+    /// A YAML string, such as the value of `PATRONI_CONFIGURATION`.
     pub fn from_text(text: &str, name: &str) -> Result<Self, ConfigError> {
         Self::default().with_text(text, name)
     }
 
-    /// A file or folder with the environment on top.
+    /// A file or directory, with the environment on top.
     pub fn from_path(path: &Path, settings: &[Setting]) -> Result<Self, ConfigError> {
         Self::default().with_path(path, settings)
     }
 
-    /// The variables on top.
     pub fn with_environment(mut self, settings: &[Setting]) -> Self {
         self.add_environment(settings);
         self
     }
 
-    /// A text on top.
     pub fn with_text(mut self, text: &str, name: &str) -> Result<Self, ConfigError> {
         self.add_text(text, name)?;
         Ok(self)
     }
 
-    /// A file, or a folder of *.yml and *.yaml files in the order of their names (CFG-01), and the environment on top.
+    /// Adds a file, or a directory's `*.yml` and `*.yaml` files in name order, and then the environment.
     pub fn with_path(mut self, path: &Path, settings: &[Setting]) -> Result<Self, ConfigError> {
         for file in files(path)? {
-            let read = std::fs::read(&file).map_err(|error| error.to_string()).and_then(decode);
+            let read = std::fs::File::open(&file).map_err(|error| error.to_string()).and_then(read_text);
             let text = read.map_err(|reason| ConfigError::File { path: file.clone(), reason })?;
             self.add_text(&text, &file.display().to_string())?;
         }
         Ok(self.with_environment(settings))
     }
 
-    /// Where the value under this path comes from; `None` when it is not local.
+    /// The source of the value at this path; `None` if it is not local.
     pub fn origin(&self, path: &[String]) -> Option<String> {
         let mut keys = path.iter();
         let first = self.tree.get(keys.next()?)?;
         keys.try_fold(first, |value, key| value.get(key))?;
-        // figment finds no key with a dot in it.
+        // figment cannot find a key that contains a dot.
         let metadata = self.layers.find_metadata(&path.join("."));
         Some(metadata.map_or_else(|| "the local configuration".into(), |metadata| metadata.name.to_string()))
     }

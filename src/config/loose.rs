@@ -1,4 +1,4 @@
-//! Patroni's loose spellings: `on`, `'1'`, `10s`, `16MB` (CFG-31), as functions and as types for serde.
+//! Patroni's lenient value formats (`on`, `'1'`, `10s`, `16MB`), as functions and as serde types.
 
 use super::python;
 use crate::types::quantity;
@@ -6,19 +6,19 @@ use serde::de::{Deserialize, Deserializer, Error};
 use serde_json::Value;
 use std::time::Duration;
 
-/// [`quantity::parse_bool`] of a text, number or boolean.
+/// [`quantity::parse_bool`] of a string, number or boolean.
 #[must_use]
 pub fn parse_bool(value: &Value) -> Option<bool> {
     quantity::parse_bool(&python::text(value))
 }
 
-/// [`quantity::parse_int`] of a text or number.
+/// [`quantity::parse_int`] of a string or number.
 #[must_use]
 pub fn parse_int(value: &Value, base_unit: Option<&str>) -> Option<i64> {
     quantity::parse_int(&python::text(value), base_unit)
 }
 
-/// [`quantity::parse_real`] of a text or number.
+/// [`quantity::parse_real`] of a string or number.
 #[must_use]
 pub fn parse_real(value: &Value, base_unit: Option<&str>) -> Option<f64> {
     quantity::parse_real(&python::text(value), base_unit)
@@ -61,15 +61,15 @@ loose_type!(
     |value| parse_int(value, Some("B"))
 );
 loose_type!(
-    /// A time that is not negative: seconds, or with units us, ms, s, min, h, d.
+    /// A non-negative duration: seconds, or with units us, ms, s, min, h, d.
     Seconds(Duration),
     "a time in seconds",
     |value| parse_real(value, Some("s")).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
 );
 loose_type!(
-    /// A text; numbers become texts.
+    /// A string; numbers are converted.
     Text(String),
-    "a text",
+    "a string",
     |value| match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(_) => Some(python::text(value)),
@@ -77,9 +77,9 @@ loose_type!(
     }
 );
 loose_type!(
-    /// A list of texts.
+    /// A list of strings, or the lines of one string.
     Lines(Vec<String>),
-    "a list of texts",
+    "a list of strings",
     |value| match value {
         Value::Array(items) => items
             .iter()
@@ -90,9 +90,9 @@ loose_type!(
     }
 );
 loose_type!(
-    /// Words: a list, or a text with commas.
+    /// A list, or a comma-separated string.
     Words(Vec<String>),
-    "a list of words",
+    "a list of strings",
     |value| match value {
         Value::Array(items) => items
             .iter()
@@ -123,7 +123,6 @@ mod tests {
         }
     }
 
-    // rows: CFG-31
     #[test]
     fn only_texts_and_numbers_are_numbers() {
         assert_eq!(parse_int(&json!(50), None), Some(50));
@@ -134,7 +133,6 @@ mod tests {
         assert_eq!(parse_real(&json!("x"), None), None);
     }
 
-    // rows: CFG-31
     #[test]
     fn loose_types_say_what_they_want() {
         let seconds = |value: Value| serde_json::from_value::<Seconds>(value).map(|s| s.0);

@@ -1,5 +1,4 @@
-//! docs/manual/configuration.md beside the program: every key, default, bound and variable of the page is obeyed, and none
-//! is missing.
+//! Checks that docs/manual/configuration.md lists every key, default, bound and variable, and that the code agrees.
 
 use super::config_tests::{load, map, settings_with, with};
 use super::keys::{self, Key as Row, Layer, Rule, dynamic, postgresql};
@@ -33,7 +32,7 @@ pub(super) struct Key {
     variable: Option<String>,
 }
 
-/// The keys of the page; those of `<user>` for each user.
+/// The keys on the page, with `<user>` expanded for each user.
 pub(super) fn keys() -> BTreeMap<String, Key> {
     let mut keys = BTreeMap::new();
     for row in table(HEADER) {
@@ -59,7 +58,7 @@ fn is_unsupported(key: &str) -> bool {
     unsupported::unsupported().iter().any(|section| is_in(section))
 }
 
-/// Path and row of each key that the manual has to have; those of the dynamic configuration begin at its root.
+/// The path and row of each key that the manual must list. Dynamic keys have no `bootstrap.dcs` prefix.
 fn rows() -> Vec<(String, &'static Row)> {
     let mut rows = Vec::new();
     keys::visit(|path, row| {
@@ -102,7 +101,7 @@ fn variables() -> BTreeMap<String, String> {
         }
     });
     let read = |variable: String| {
-        // A text that every form can read.
+        // Every form can parse one of these.
         let value = ["1", "a: 1"].into_iter().find_map(|text| {
             environment::read([(variable.clone(), text.to_owned())]).0.into_iter().next().map(|s| s.path.join("."))
         });
@@ -130,7 +129,7 @@ fn the_manual_has_every_variable() {
     }
 }
 
-/// The tree with this one key.
+/// A tree with only this key.
 pub(super) fn only(key: &str, value: Value) -> Map<String, Value> {
     let nested = key.split('.').rev().fold(value, |value, part| json!({ part: value }));
     map(nested)
@@ -146,12 +145,12 @@ pub(super) fn is_dynamic(key: &str) -> bool {
 pub(super) fn other(default: &Value, values: &str) -> Value {
     match default {
         Value::Bool(flag) => json!(!flag),
-        // Within the rules between the times of raft.
+        // Stay within the constraints between the Raft timeouts.
         Value::Number(number) if number.is_f64() => {
             let time = number.as_f64().unwrap();
             json!(time * if time < 1.0 { 0.8 } else { 1.1 })
         }
-        // Not above the default where ttl is a bound.
+        // Do not exceed the default where `ttl` is a bound.
         Value::Number(number) => json!(number.as_i64().map(|n| if n > 5 { n - 1 } else { n + 100 }).unwrap()),
         Value::Array(_) => json!(["other"]),
         _ => {
@@ -161,7 +160,7 @@ pub(super) fn other(default: &Value, values: &str) -> Value {
     }
 }
 
-/// What is told to be the default changes nothing when it is written down, and anything else does.
+/// Setting the documented default changes nothing; setting another value does.
 #[test]
 fn the_defaults_of_the_manual_are_those_of_the_program() {
     let plain = settings_with(json!({}));
@@ -198,7 +197,7 @@ fn the_defaults_of_the_manual_are_those_of_the_program() {
             super::patch(changes.as_object_mut().unwrap(), &only(&key, value));
             settings_with(changes)
         };
-        // The names of programs are kept as they are written.
+        // Binary names are stored as written.
         if let Some(program) = key.strip_prefix("postgresql.bin_name.") {
             assert_eq!(default, program);
         } else if key.starts_with("etcd") {
@@ -283,7 +282,7 @@ fn local_keys_of_the_manual_cannot_be_dynamic() {
 
 #[test]
 fn the_manual_has_the_controlled_parameters() {
-    let rows = table("| parameter | default | least or values |");
+    let rows = table("| parameter | default | minimum or values |");
     let named: BTreeSet<&str> = rows.iter().map(|row| code(&row[0]).unwrap()).collect();
     assert_eq!(named, parameters::controlled_names().collect());
     let effective = |name: &str, value: &str| {
@@ -312,7 +311,7 @@ fn the_manual_has_the_controlled_parameters() {
     }
 }
 
-/// The examples of the page are configurations.
+/// The example on the page is a valid configuration.
 #[test]
 fn the_slots_of_the_example_are_taken() {
     let example: String = PAGE

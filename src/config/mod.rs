@@ -1,4 +1,4 @@
-//! What the user wrote: YAML, environment and the dynamic configuration, in layers, validated, as typed settings.
+//! Configuration: merges YAML files, the environment and the dynamic configuration into validated, typed settings.
 
 mod agent;
 mod build;
@@ -38,7 +38,7 @@ pub mod yaml;
 pub use agent::{Config, Warnings};
 pub use controller::ControllerConfig;
 pub use ctl::{CtlConfig, for_editing};
-pub use decode::decode;
+pub use decode::{decode, read_text};
 pub use error::ConfigError;
 pub use global::complaints;
 pub use patch::{patch, same};

@@ -1,16 +1,16 @@
-//! Options of programs (`bootstrap.initdb`, `postgresql.basebackup`, `postgresql.rewind`): a list of words and of one-entry
-//! mappings, or a mapping (BOOT-02, BOOT-14, NEXT-02).
+//! Command-line options in `bootstrap.initdb`, `postgresql.basebackup` and `postgresql.rewind`. They are given as a
+//! mapping, or as a list of names and one-entry mappings.
 
 use super::{python, words};
 use serde_json::Value;
 
-/// Option name and value; `None`: a switch.
+/// Option name and value; `None`: a flag.
 pub(super) type ProgramOption = (String, Option<String>);
 
-/// Options of initdb that are Patroni's own business.
+/// initdb options that the user may not set.
 pub(super) const REFUSED_BY_INITDB: [&str; 5] = ["pgdata", "nosync", "pwfile", "sync-only", "version"];
 
-/// Those of pg_basebackup. (`compress` depends on the version, so its user decides.)
+/// pg_basebackup options that the user may not set. The caller handles `compress`, which depends on the version.
 pub(super) const REFUSED_BY_BASEBACKUP: [&str; 11] = [
     "pgdata",
     "format",
@@ -25,7 +25,7 @@ pub(super) const REFUSED_BY_BASEBACKUP: [&str; 11] = [
     "password",
 ];
 
-/// Those of pg_rewind: where it works, and what has to agree with what is done before and after it.
+/// pg_rewind options that the user may not set: source, target, and those that the surrounding steps depend on.
 pub(super) const REFUSED_BY_REWIND: [&str; 10] = [
     "target-pgdata",
     "source-pgdata",
@@ -39,7 +39,7 @@ pub(super) const REFUSED_BY_REWIND: [&str; 10] = [
     "help",
 ];
 
-/// The options in order, and a complaint for each that is left out.
+/// Returns the options in order, and a warning for each rejected one.
 pub(super) fn read(tool: &str, options: &Value, refused: &[&str]) -> (Vec<ProgramOption>, Vec<String>) {
     let mut accepted = Vec::new();
     let mut complaints = Vec::new();
@@ -83,7 +83,7 @@ pub(super) fn read(tool: &str, options: &Value, refused: &[&str]) -> (Vec<Progra
     (accepted, complaints)
 }
 
-/// A mapping of one key to a text or a number.
+/// A one-entry mapping whose value is a string or a number.
 fn single(map: &serde_json::Map<String, Value>) -> Option<(&String, String)> {
     let mut entries = map.iter();
     match (entries.next(), entries.next()) {
@@ -92,7 +92,7 @@ fn single(map: &serde_json::Map<String, Value>) -> Option<(&String, String)> {
     }
 }
 
-/// Takes shell quotes off a value that is one shell word.
+/// Removes shell quotes from a value that is one shell word.
 fn unquote(text: &str) -> String {
     match words::split(text) {
         Some(words) => match words.as_slice() {
@@ -108,7 +108,6 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    // rows: BOOT-02, BOOT-17
     #[test]
     fn lists_and_mappings_become_options() {
         let option = |name: &str, value: Option<&str>| (name.to_owned(), value.map(str::to_owned));
@@ -125,7 +124,6 @@ mod tests {
         }
     }
 
-    // rows: BOOT-02
     #[test]
     fn what_cannot_be_used_is_left_out_and_named() {
         for (options, complaint) in [
@@ -142,9 +140,8 @@ mod tests {
         }
     }
 
-    // rows: NEXT-02
     #[test]
-    fn what_the_agent_decides_is_no_option_of_pg_rewind() {
+    fn reserved_pg_rewind_options_are_refused() {
         let given = json!([
             "debug",
             "dry-run",

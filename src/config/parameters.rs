@@ -1,5 +1,4 @@
-//! PostgreSQL's parameters: which are controlled by the cluster (PG-09), their bounds and defaults (PG-10, PG-11), and how
-//! they are merged.
+//! PostgreSQL parameters: which ones the cluster controls, their bounds and defaults, and how the layers are merged.
 
 use super::loose::{parse_bool, parse_int};
 use super::python;
@@ -7,7 +6,7 @@ use crate::types::PgVersion;
 use indexmap::IndexMap;
 use serde_json::{Map, Value, json};
 
-/// Parameters with values, by PostgreSQL's rule that the case of names does not matter. Order is kept.
+/// An ordered map of parameters. Names are case-insensitive, as in PostgreSQL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Parameters(IndexMap<String, (String, Value)>);
 
@@ -16,10 +15,10 @@ impl Parameters {
         self.0.insert(name.to_ascii_lowercase(), (name.to_owned(), value));
     }
 
-    /// Numbers as they were written, by the same parameters read so: a time of day is none for PostgreSQL.
+    /// Restores numbers to their written form. YAML reads `12:34:56` as a base-60 number; PostgreSQL does not.
     pub fn with_written(mut self, written: &Self) -> Self {
         for (key, (_, value)) in self.0.iter_mut().filter(|(_, (_, value))| value.is_number()) {
-            // 1_000 is a number for YAML only.
+            // Only YAML accepts 1_000.
             if let Some((_, Value::String(text))) = written.0.get(key)
                 && !text.contains('_')
             {
@@ -34,10 +33,10 @@ impl Parameters {
     }
 }
 
-/// What a controlled parameter may be.
+/// The valid values of a controlled parameter.
 #[derive(Clone, Copy)]
 enum Check {
-    /// Set by Patroni alone.
+    /// Only the agent sets it.
     Never,
     WalLevel,
     True,
@@ -56,8 +55,8 @@ const fn controlled(name: &'static str, default: Option<&'static str>, check: Ch
     Controlled { name, default, check, since }
 }
 
-/// Passed on the command line, in this order, so that ALTER SYSTEM cannot change them; set in the dynamic
-/// configuration only. (The two for kept WAL are controlled but stand in the file.)
+/// These can only be set dynamically. They are passed on the command line in this order, so ALTER SYSTEM cannot change
+/// them. The two WAL retention parameters are written to the file instead.
 const CONTROLLED: [Controlled; 15] = [
     controlled("listen_addresses", None, Check::Never, 90_100),
     controlled("port", None, Check::Never, 90_100),
@@ -78,7 +77,7 @@ const CONTROLLED: [Controlled; 15] = [
 
 const KEPT_WAL: [&str; 2] = ["wal_keep_segments", "wal_keep_size"];
 
-/// Recovery settings; under `parameters` they mean the same as under `recovery_conf`, and win over those.
+/// Recovery settings. They may be set in `recovery_conf` or in `parameters`; `parameters` wins.
 pub const RECOVERY_PARAMETERS: [&str; 18] = [
     "archive_cleanup_command",
     "pause_at_recovery_target",
@@ -104,14 +103,14 @@ fn find(name: &str) -> Option<&'static Controlled> {
     CONTROLLED.iter().find(|parameter| parameter.name.eq_ignore_ascii_case(name))
 }
 
-/// Whether the parameter is only set through the dynamic configuration (or by Patroni alone).
+/// Whether only the dynamic configuration or the agent can set the parameter.
 #[must_use]
 pub fn is_controlled(name: &str) -> bool {
     find(name).is_some()
 }
 
-/// Defaults of controlled parameters as the first dynamic configuration has them: numbers as numbers, without the two for
-/// kept WAL, of which only one exists in a version.
+/// The defaults of the controlled parameters for a generated `bootstrap.dcs`, with numbers as numbers. Omits the two
+/// WAL retention parameters, because each version has only one of them.
 pub(super) fn defaults() -> Map<String, Value> {
     let stated = CONTROLLED.iter().filter(|parameter| !KEPT_WAL.contains(&parameter.name));
     stated
@@ -123,18 +122,17 @@ pub(super) fn defaults() -> Map<String, Value> {
         .collect()
 }
 
-/// The names of all parameters that are only set through the dynamic configuration or by Patroni alone.
 pub fn controlled_names() -> impl Iterator<Item = &'static str> {
     CONTROLLED.iter().map(|parameter| parameter.name)
 }
 
-/// Whether it is a recovery setting.
 #[must_use]
 pub fn is_recovery(name: &str) -> bool {
     RECOVERY_PARAMETERS.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Defaults, dynamic values within bounds, local values of what is not controlled; null removes.
+/// Merges the defaults, the valid dynamic values, and the local values of uncontrolled parameters. Null removes a
+/// parameter.
 pub(super) fn merge(
     dynamic: Option<&Map<String, Value>>,
     local: Option<&Map<String, Value>>,
@@ -202,13 +200,13 @@ pub fn first_version(name: &str) -> Option<PgVersion> {
     find(name).map(|parameter| PgVersion(parameter.since))
 }
 
-/// Names of those parameters that go on the postmaster's command line (PG-02), in Patroni's order; pg_settings never calls a
-/// change of theirs in a file pending.
+/// The parameters on the postmaster's command line, in Patroni's order. `pg_settings` never shows a file change to one
+/// of them as pending a restart.
 pub fn on_command_line() -> impl Iterator<Item = &'static str> {
     CONTROLLED.iter().map(|parameter| parameter.name).filter(|name| !KEPT_WAL.contains(name))
 }
 
-/// Parameters that Patroni itself looks at.
+/// Parameters that the agent reads.
 const LOOKED_AT: [&str; 6] = [
     "hba_file",
     "ident_file",
@@ -218,7 +216,7 @@ const LOOKED_AT: [&str; 6] = [
     "hot_standby_feedback",
 ];
 
-/// The name in lower case if it is one that the agent looks at; PostgreSQL does not care, and others stay as written.
+/// Lower-cases the names that the agent reads. Other names keep their case, which PostgreSQL ignores.
 pub(super) fn canonical(name: String) -> String {
     let folded = name.to_ascii_lowercase();
     let known = is_controlled(&folded) || is_recovery(&folded) || LOOKED_AT.contains(&folded.as_str());
@@ -236,7 +234,6 @@ mod tests {
         (spelled, warnings)
     }
 
-    // rows: PG-11
     #[test]
     fn without_settings_there_are_defaults() {
         let (parameters, _) = merged(json!({}), json!({}));
@@ -256,8 +253,7 @@ mod tests {
         assert_eq!(parameters.into_iter().collect::<Vec<_>>(), wanted);
     }
 
-    /// What is lower than the least value falls back to the default, with Patroni's warning.
-    // rows: PG-10
+    /// A value below the minimum falls back to the default, with Patroni's warning.
     #[test]
     fn dynamic_values_stay_within_bounds() {
         for (name, value, wanted) in [
@@ -300,7 +296,6 @@ mod tests {
         }
     }
 
-    // rows: CFG-03, PG-09
     #[test]
     fn local_values_win_unless_controlled() {
         let (parameters, warnings) = merged(

@@ -3,8 +3,8 @@
 use super::python;
 use serde_json::{Map, Value};
 
-/// Writes `changes` over `target`: null removes a key, mappings are merged, anything else replaces. Values whose
-/// Python text is equal (1 and '1') count as equal and stay. Returns whether something changed.
+/// Applies `changes` to `target`: null removes a key, mappings are merged, and any other value replaces the old one.
+/// Values with the same Python `str()` (1 and '1') count as equal. Returns whether anything changed.
 pub fn patch(target: &mut Map<String, Value>, changes: &Map<String, Value>) -> bool {
     let mut changed = false;
     for (key, value) in changes {
@@ -31,7 +31,7 @@ pub fn patch(target: &mut Map<String, Value>, changes: &Map<String, Value>) -> b
     changed
 }
 
-/// Whether two trees have the same keys and values of the same Python text.
+/// Whether two trees are equal when values are compared by Python's `str()`.
 #[must_use]
 pub fn same(one: &Map<String, Value>, other: &Map<String, Value>) -> bool {
     one.len() == other.len()

@@ -1,4 +1,4 @@
-//! Where each key of the local configuration was written: file, line and column, or the variable.
+//! The location of each local key: file, line and column, or the environment variable.
 
 use super::environment::Setting;
 use super::yaml;
@@ -6,15 +6,15 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The place of one key or list item.
+/// The location of one key or list item.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Origin {
     source: Arc<str>,
     /// Line and column, from 1; `None` in a variable.
     at: Option<(usize, usize)>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.at {
             Some((line, column)) => write!(f, "{}, line {line}, column {column}", self.source),
@@ -23,21 +23,20 @@ impl fmt::Display for Place {
     }
 }
 
-/// The places of all keys. A later layer hides an earlier one.
+/// The locations of all keys. A later layer overrides an earlier one.
 #[derive(Clone, Debug, Default)]
 pub struct Places {
-    known: HashMap<Vec<String>, Place>,
-    /// Keys that stand twice in one mapping: path, first and last place.
-    twice: Vec<(Vec<String>, Place, Place)>,
+    known: HashMap<Vec<String>, Origin>,
+    /// Duplicate keys within a mapping: path, first location and last location.
+    twice: Vec<(Vec<String>, Origin, Origin)>,
 }
 
 impl Places {
-    /// The keys of one text.
-    pub(super) fn add_text(&mut self, source: &str, found: Vec<yaml::Place>) {
+    pub(super) fn add_text(&mut self, source: &str, found: Vec<yaml::KeyLocation>) {
         let source: Arc<str> = source.into();
-        let mut own: HashMap<Vec<String>, Place> = HashMap::with_capacity(found.len());
+        let mut own: HashMap<Vec<String>, Origin> = HashMap::with_capacity(found.len());
         for entry in found {
-            let place = Place { source: source.clone(), at: Some((entry.line, entry.column)) };
+            let place = Origin { source: source.clone(), at: Some((entry.line, entry.column)) };
             if let Some(first) = own.insert(entry.path.clone(), place.clone()) {
                 self.twice.push((entry.path, first, place));
             }
@@ -45,12 +44,11 @@ impl Places {
         self.known.extend(own);
     }
 
-    /// The key that a variable sets.
     pub(super) fn add_variable(&mut self, setting: &Setting) {
         let source: Arc<str> = format!("environment variable {}", setting.variable).into();
         for length in 1..=setting.path.len() {
             let path: Vec<String> = setting.path.iter().take(length).cloned().collect();
-            let place = Place { source: source.clone(), at: None };
+            let place = Origin { source: source.clone(), at: None };
             if length == setting.path.len() {
                 self.known.insert(path, place);
             } else {
@@ -59,14 +57,14 @@ impl Places {
         }
     }
 
-    /// The place of this key, or of the nearest section around it that has one.
+    /// The location of this key, or of the nearest enclosing section that has one.
     #[must_use]
-    pub fn nearest(&self, path: &[String]) -> Option<&Place> {
+    pub fn nearest(&self, path: &[String]) -> Option<&Origin> {
         (1..=path.len()).rev().find_map(|length| self.known.get(path.get(..length)?))
     }
 
-    /// Keys that stand twice in one mapping, of which the last counts: path, first and last place.
-    pub fn twice(&self) -> impl Iterator<Item = (String, &Place, &Place)> {
+    /// Duplicate keys within a mapping: path, first location and last location. The last value is used.
+    pub fn twice(&self) -> impl Iterator<Item = (String, &Origin, &Origin)> {
         self.twice.iter().map(|(path, first, last)| (path.join("."), first, last))
     }
 }

@@ -1,4 +1,4 @@
-//! `postgresql` (CFG-22, CFG-23) and `bootstrap` as typed settings.
+//! `postgresql` and `bootstrap` as typed settings.
 
 use super::keys::postgresql::USER;
 use super::loose::{Lines, Seconds, Text, Words};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 const DEFAULT_PORT: u16 = 5432;
 
-/// Reads `postgresql`, whose parameters are `merged` already. Problems are noted in the section.
+/// Reads `postgresql`. `merged` holds its merged parameters. Problems are recorded in the section.
 pub(super) fn read(section: &Section<'_>, scope: &str, merged: &Parameters) -> Postgresql {
     let (listen_addresses, port) = listen(section);
     let data_dir = section.path("data_dir").unwrap_or_else(|| {
@@ -45,6 +45,7 @@ pub(super) fn read(section: &Section<'_>, scope: &str, merged: &Parameters) -> P
         config_base_name: section.text_or_default("config_base_name"),
         data_dir,
         bin_dir: section.path("bin_dir"),
+        bin_dir_template: section.text("bin_dir_template"),
         bin_name: section.section("bin_name").texts(),
         pgpass: section.path("pgpass").as_deref().map(absolute),
         database: section.text_or_default("database"),
@@ -65,6 +66,7 @@ pub(super) fn read(section: &Section<'_>, scope: &str, merged: &Parameters) -> P
         use_unix_socket_repl: section.flag("use_unix_socket_repl"),
         before_stop: section.text("before_stop"),
         pre_promote: section.text("pre_promote"),
+        post_upgrade: section.text("post_upgrade"),
         krbsrvname: section.text("krbsrvname"),
         by_role: ByRole::default(),
     };
@@ -90,7 +92,8 @@ pub(super) fn bootstrap(section: &Section<'_>) -> Option<Bootstrap> {
     let dcs = section.section("dcs").entries().map(|(key, value)| (key.clone(), value.clone())).collect();
     let method = section.text("method").filter(|name| name != "initdb").map(|name| {
         if !section.section(&name).present() {
-            section.section(&name).missing("command");
+            // Patroni runs initdb in this case, but an empty cluster must not replace a restore.
+            section.replace("method", &format!("there is no section bootstrap.{name}"), "a bootstrap would fail");
         }
         CustomMethod { options: method_options(section, &name), name }
     });
@@ -107,12 +110,12 @@ pub(super) fn bootstrap(section: &Section<'_>) -> Option<Bootstrap> {
 fn listen(section: &Section<'_>) -> (String, u16) {
     let Some(Text(listen)) = section.required::<Text>("listen") else { return ("localhost".into(), DEFAULT_PORT) };
     split_host_port(&listen, DEFAULT_PORT).unwrap_or_else(|| {
-        section.problem("listen", &format!("'{listen}' is not host:port, or has no port number behind its last colon"));
+        section.problem("listen", &format!("'{listen}' is not host:port, or has no port number after its last colon"));
         (listen, DEFAULT_PORT)
     })
 }
 
-/// Where the server can be reached from its own host: localhost when it listens there.
+/// The host for local connections: `localhost` if the server listens there.
 fn local_host(listen_addresses: &str) -> String {
     let mut hosts = listen_addresses.split(',').map(str::trim);
     let local = |host: &str| ["*", "localhost", "0.0.0.0", "127.0.0.1"].contains(&host.to_lowercase().as_str());
@@ -120,10 +123,10 @@ fn local_host(listen_addresses: &str) -> String {
 }
 
 fn address(section: &Section<'_>, key: &str, port: u16) -> Option<String> {
-    let address = section.text(key)?;
+    let address = section.address(key)?;
     let joined = netloc(&address, port);
     if joined.is_none() {
-        section.problem(key, &format!("'{address}' is not host:port, or has no port number behind its last colon"));
+        section.problem(key, &format!("'{address}' is not host:port, or has no port number after its last colon"));
     }
     joined
 }
@@ -131,15 +134,15 @@ fn address(section: &Section<'_>, key: &str, port: u16) -> Option<String> {
 fn name_bad_values(section: &Section<'_>, merged: &Parameters) {
     let given = section.section("parameters");
     for (name, value) in merged.entries().filter(|(_, value)| !value.is_null() && spelled(value).is_none()) {
-        given.problem(name, &format!("{} is no value of a parameter", python::repr(value)));
+        given.ignore(name, &format!("{} is not a valid parameter value", python::repr(value)));
     }
 }
 
-/// PostgreSQL and its programs log in by GSSAPI (Kerberos); the agent's own connections cannot.
+/// PostgreSQL and its client programs support GSSAPI (Kerberos); the agent's own connections do not.
 fn name_gssapi(section: &Section<'_>, settings: &Postgresql) {
     if settings.krbsrvname.is_some() {
         let text =
-            "postgresql.krbsrvname is for PostgreSQL's own programs: the agent cannot log in by GSSAPI (Kerberos)";
+            "postgresql.krbsrvname applies only to PostgreSQL's programs: the agent does not support GSSAPI (Kerberos)";
         section.warn(text.into());
     }
     let users = [
@@ -157,8 +160,8 @@ fn name_gssapi(section: &Section<'_>, settings: &Postgresql) {
     }
 }
 
-/// Server parameters with Patroni's own in place, and the recovery settings: those of `recovery_conf`, and over them those
-/// among the parameters.
+/// Returns the server parameters, including those that the agent sets, and the recovery settings. Recovery settings in
+/// `parameters` override `recovery_conf`.
 fn server_parameters(
     section: &Section<'_>,
     merged: &Parameters,
@@ -198,7 +201,7 @@ fn replica_methods(section: &Section<'_>) -> Vec<CustomMethod> {
     methods(section, &names.unwrap_or_default())
 }
 
-/// The methods of these names, by default pg_basebackup, each with its section.
+/// The named methods with their sections; `basebackup` if there are no names.
 pub(super) fn methods(section: &Section<'_>, names: &[String]) -> Vec<CustomMethod> {
     let basebackup = ["basebackup".to_owned()];
     let names = if names.is_empty() { &basebackup } else { names };

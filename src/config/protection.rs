@@ -1,5 +1,4 @@
-//! Settings that protect. Where one cannot take effect the agent does not start, and a reload leaves the former settings in
-//! force: nobody finds out by himself that a door stands open.
+//! Security settings. If one cannot take effect, the agent does not start and a reload keeps the previous settings.
 
 use super::keys::{self, State};
 use super::known::{self, Unknown};
@@ -7,14 +6,14 @@ use super::python;
 use super::reader::Section;
 use serde_json::{Map, Value};
 
-/// Options of libpq that take one of a few words.
+/// libpq options with enumerated values.
 const WORDS: [(&str, &[&str]); 3] = [
     ("sslmode", &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
     ("channel_binding", &["disable", "prefer", "require"]),
     ("gssencmode", &["disable", "prefer", "require"]),
 ];
 
-/// Notes what is wrong in the sections of an agent.
+/// Records the problems in the agent's sections.
 pub(super) fn check(root: &Section<'_>) {
     restapi(&root.section("restapi"));
     let users = root.section("postgresql").section("authentication");
@@ -22,7 +21,7 @@ pub(super) fn check(root: &Section<'_>) {
         let user = users.section(user);
         for (key, words) in WORDS {
             if let Some(word) = user.text(key).filter(|word| !words.contains(&word.as_str())) {
-                user.problem(key, &format!("'{word}' is none of {}", words.join(", ")));
+                user.problem(key, &format!("'{word}' is not one of {}", words.join(", ")));
             }
         }
     }
@@ -35,48 +34,65 @@ fn restapi(section: &Section<'_>) {
             [("verify_client", verify), ("keyfile", section.text("keyfile")), ("ciphers", section.text("ciphers"))]
         {
             if given.is_some() {
-                section.problem(key, "it protects nothing, because without restapi.certfile there is no TLS");
+                section.problem(key, "has no effect, because TLS is off without restapi.certfile");
             }
         }
     }
     let login = section.section("authentication");
     if login.raw("password").is_some_and(|password| password == "") {
-        login.problem("password", "it is empty");
+        login.problem("password", "must not be empty");
     }
     let is_blank = |text: &str| text.split(',').all(|entry| entry.trim().is_empty());
     let text = section.raw("allowlist").and_then(Value::as_str);
     let names_nobody = section.is_blank("allowlist") || text.is_some_and(is_blank);
     if names_nobody && !section.flag("allowlist_include_members") {
-        // As in Patroni an empty list is none.
-        section.warn("restapi.allowlist names nobody, so that everybody is admitted".to_owned());
+        // As in Patroni, an empty list means no allowlist.
+        section.warn("restapi.allowlist is empty, so all clients are allowed".to_owned());
     }
 }
 
-/// A line for each local key that nobody knows, has a value, and looks like one that protects and is not there.
-pub(super) fn misspelt(local: &Map<String, Value>) -> Vec<String> {
-    known::unknown(local).iter().filter(|key| is_misspelt(key, local)).map(Unknown::line).collect()
+/// Unknown local keys that have a value and resemble a security key that is not set.
+pub(super) fn misspelt(local: &Map<String, Value>) -> Vec<Unknown> {
+    known::unknown(local).into_iter().filter(|key| is_misspelt(key, local)).collect()
+}
+
+/// The error message for a key from [`misspelt`].
+pub(super) fn refusal(key: &Unknown) -> String {
+    let (path, meant) = (key.path.join("."), key.meant.unwrap_or_default());
+    format!("unknown key {path} looks like the security setting {meant}, which is not set: correct or remove it")
 }
 
 fn is_misspelt(unknown: &Unknown, local: &Map<String, Value>) -> bool {
     let (Some(meant), Some((key, section))) = (unknown.meant, unknown.path.split_last()) else { return false };
-    let map = section.iter().try_fold(local, |map, key| map.get(key)?.as_object());
-    let value = |key: &str| map.and_then(|map| map.get(key)).is_some_and(python::truth);
-    protects(section, meant) && value(key) && !value(meant)
+    let Some(map) = section.iter().try_fold(local, |map, key| map.get(key)?.as_object()) else { return false };
+    let value = |key: &str| map.get(key).is_some_and(python::truth);
+    let default = keys::default(&format!("{}.{meant}", section.join(".")));
+    let is_tls_file = known::TLS_FILES.iter().any(|names| names.contains(&meant));
+    let changes_nothing = map.get(key) == Some(&default) || is_tls_file && chooses_transport(map);
+    protects(section, meant) && value(key) && !value(meant) && !changes_nothing
 }
 
-/// Whether a key protects this member.
+/// Whether a DCS section turns TLS on or off explicitly. A missing TLS file then does not disable TLS.
+fn chooses_transport(section: &Map<String, Value>) -> bool {
+    let has = |key: &str| section.get(key).is_some_and(|value| !value.is_null());
+    let has_scheme = |key: &str| section.get(key).is_some_and(|value| python::text(value).contains("://"));
+    ["protocol", "scheme", "use_ssl", "srv"].into_iter().any(has)
+        || ["url", "proxy", "host", "hosts"].into_iter().any(has_scheme)
+}
+
+/// Whether a key is a security setting of this member.
 fn protects(section: &[String], key: &str) -> bool {
     let section = section.join(".");
     let path = if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
     let (root, _) = path.split_once('.').unwrap_or((&path, ""));
     let is_in_force = root != "bootstrap" && keys::find(root).is_some_and(|row| row.state == State::Obeyed);
-    // Without the login for pg_rewind the superuser's is used.
+    // Without a `rewind` user, pg_rewind uses the superuser.
     is_in_force && section != "postgresql.authentication.rewind" && keys::find(&path).is_some_and(|row| row.protects)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::config_tests::{load, with};
+    use super::super::config_tests::{load, settings_with, with};
     use serde_json::{Value, json};
 
     fn refusal(changes: Value) -> Option<String> {
@@ -84,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_protects_takes_effect_or_is_refused() {
+    fn security_settings_take_effect_or_are_refused() {
         for (changes, key) in [
             (json!({"restapi": {"verify_client": "required"}}), "restapi.verify_client"),
             (json!({"restapi": {"certfil": "/c", "keyfile": "/k"}}), "restapi.keyfile"),
@@ -99,7 +115,18 @@ mod tests {
             ),
             (json!({"etcd3": {"cacert": "/ca"}}), "etcd3.cacert"),
             (json!({"etcd3": {"protocl": "https"}}), "etcd3.protocl"),
-            (json!({"etcd3": {"protocol": "https", "certfile": "/c"}}), "etcd3.certfile"),
+            (json!({"etcd3": {"certfile": "/c"}}), "etcd3.certfile"),
+            (json!({"etcd3": {"protocol": "htps", "cacert": "/ca"}}), "etcd3.cacert"),
+            (json!({"restapi": {"certfile": "/c", "verify_clent": "required"}}), "restapi.verify_clent"),
+            (
+                json!({"restapi": {"authentication": {"username": false, "password": "p"}}}),
+                "restapi.authentication.username",
+            ),
+            (
+                json!({"restapi": {"authentication": {"username": "u", "password": false}}}),
+                "restapi.authentication.password",
+            ),
+            (json!({"etcd3": null, "consul": {"url": "https://a", "verify": ""}}), "consul.verify"),
             (json!({"etcd3": {"protocol": "https", "key": "/k"}}), "etcd3.key"),
             (json!({"etcd3": {"password": "p"}}), "etcd3.password"),
             (json!({"watchdog": {"mode": "requird"}}), "watchdog.mode"),
@@ -117,12 +144,95 @@ mod tests {
             let shown = changes.to_string();
             let refusal = refusal(changes).unwrap_or_default();
             let is_named = refusal.lines().any(|line| line.split([' ', ':']).any(|word| word == key));
-            assert!(is_named, "{shown}: {refusal}");
+            assert!(is_named && !refusal.contains("ignored"), "{shown}: {refusal}");
         }
         let raft = super::super::config_tests::MINIMAL
             .replace("etcd3: {host: '127.0.0.1:2379'}", "raft: {self_addr: 'a:1', partner_addrs: ['b:1'], password: }");
         let refusal = load(&raft).err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(refusal.contains("raft.password: it is empty"), "{refusal}");
+        assert!(refusal.contains("raft.password: must not be empty"), "{refusal}");
+    }
+
+    #[test]
+    fn what_patroni_starts_with_is_a_warning() {
+        let login = json!({"authentication": {"superuser": {"pasword": "p"}}});
+        for (changes, warning) in [
+            (
+                json!({"restapi": {"certfile": "/c", "cacert": "/ca", "verify_client": "none"}}),
+                "restapi.cacert is ignored",
+            ),
+            (json!({"restapi": {"verify_clent": "none"}}), "restapi.verify_clent is ignored"),
+            (json!({"ctl": {"cafile": "/ca"}}), "ctl.cafile is ignored"),
+            (json!({"etcd3": {"protocol": "https", "certfile": "/c"}}), "etcd3.certfile is ignored"),
+            (
+                json!({"etcd3": {"protocol": "http", "cacert": "/ca"}}),
+                "etcd3.cacert: has no effect, because TLS is off",
+            ),
+            (json!({"etcd3": null, "consul": {"host": "a", "scheme": "http", "cert": "/c"}}), "consul.cert"),
+            (json!({"etcd3": null, "zookeeper": {"hosts": "a", "use_ssl": false, "key": "/k"}}), "zookeeper.key"),
+            (
+                json!({"etcd3": null, "kubernetes": {"labels": {}, "retriable_http_codes": "x"}}),
+                "not an HTTP status code",
+            ),
+            (json!({"postgresql": login}), "superuser.pasword is ignored"),
+            (
+                json!({"postgresql": {"use_unix_socket": "maybe"}}),
+                "postgresql.use_unix_socket: 'maybe' is not a boolean",
+            ),
+            (json!({"postgresql": {"callbacks": "x"}}), "postgresql.callbacks: is not a dictionary"),
+            (json!({"postgresql": {"callbacks": {"on_start": ["x"]}}}), "postgresql.callbacks.on_start"),
+            (
+                json!({"postgresql": {"parameters": {"work_mem": [1]}}}),
+                "postgresql.parameters.work_mem: [1] is not a valid parameter value",
+            ),
+            (json!({"postgresql": {"parameters": {"a.b": {}}}}), "(in the local configuration); it is ignored"),
+            (json!({"postgresql": {"proxy_address": "h:port"}}), "postgresql.proxy_address"),
+            (
+                json!({"restapi": {"request_queue_size": 5000}}),
+                "between 0 and 4096 (in PATRONI_CONFIGURATION); 4096 is used",
+            ),
+            (json!({"log": {"mode": 640}}), "0600 is used"),
+            (json!({"log": {"type": "xml"}}), "log.type: 'xml' is not one of plain, json"),
+            (json!({"log": {"traceback_level": "never"}}), "log.traceback_level"),
+            (json!({"citus": {"group": "x", "database": "d"}}), "citus needs a group"),
+            (json!({"bootstrap": {"method": "restore"}}), "a bootstrap would fail"),
+        ] {
+            let (_, warnings) = with(changes.clone()).unwrap_or_else(|error| panic!("{changes}: {error}"));
+            assert!(warnings.iter().any(|line| line.contains(warning)), "{changes}: {warnings:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_values_that_patroni_starts_with_cause_warnings() {
+        let given = json!({"restapi": {"connect_address": "http://a:8008/patroni"}, "ctl": {"insecure": "perhaps"},
+            "postgresql": {"connect_address": "postgres://u:secret@a:5432/d",
+                "authentication": {"replication": {"password": true}}},
+            "watchdog": {"safety_margin": -2}, "etcd3": {"use_proxies": "perhaps"}});
+        let (settings, (_, warnings)) = (settings_with(given.clone()), with(given).unwrap());
+        assert_eq!((&*settings.restapi.connect_address, &*settings.postgresql.connect_address), ("a:8008", "a:5432"));
+        assert_eq!(
+            settings.postgresql.replication.password,
+            Some(crate::config::settings::Secret::new("True".to_owned()))
+        );
+        assert_eq!((settings.ctl.insecure, settings.watchdog.safety_margin), (false, -1));
+        let warnings = warnings.join("\n");
+        for key in ["restapi.connect", "postgresql.connect", "ctl.insecure", "password", "safety_margin", "use_proxies"]
+        {
+            assert!(warnings.contains(key) && !warnings.contains("secret"), "{key}: {warnings}");
+        }
+    }
+
+    #[test]
+    fn values_of_real_templates_are_read_as_patroni_reads_them() {
+        let unset = json!({"watchdog": {"safety_margin": ""}, "log": {"dir": false, "loggers": {"a": "NOTSET"}},
+            "restapi": {"certfile": false, "verify_client": false, "allowlist": false, "allowlist_include_members": ""},
+            "postgresql": {"pg_hba": {}, "pre_promote": false, "use_unix_socket": "", "bin_dir": []}});
+        assert_eq!(settings_with(unset), settings_with(json!({})));
+        let given = json!({"log": {"file_num": 10_080, "level": 30, "mode": 640},
+            "restapi": {"http_extra_headers": {"Access-Control-Allow-Credentials": true}}});
+        let settings = settings_with(given);
+        assert_eq!((settings.log.file_num, &*settings.log.level, settings.log.mode), (10_080, "WARNING", Some(0o600)));
+        assert_eq!(settings.restapi.http_extra_headers["Access-Control-Allow-Credentials"], "true");
+        assert_eq!(settings_with(json!({"log": {"file_num": -1}})).log.file_num, 0);
     }
 
     #[test]

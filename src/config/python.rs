@@ -1,4 +1,4 @@
-//! Python's view of values, where Patroni's behaviour or texts depend on it: `str()`, `repr()`, truth.
+//! Python's `str()`, `repr()` and truth value, for behaviour and messages that must match Patroni's.
 
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ pub fn truth(value: &Value) -> bool {
     }
 }
 
-/// The name of the value's type, as messages name it.
+/// The Python type name, for messages.
 #[must_use]
 pub fn type_name(value: &Value) -> &'static str {
     match value {
@@ -79,7 +79,7 @@ fn string_repr(text: &str) -> String {
     out
 }
 
-/// `repr()` of a float: the shortest digits that read back, with an exponent from 1e16 and below 1e-4.
+/// `repr()` of a float: the shortest digits that round-trip, with an exponent from 1e16 up and below 1e-4.
 #[must_use]
 pub fn float_repr(float: f64) -> String {
     if float == 0.0 || !float.is_finite() {

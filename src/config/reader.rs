@@ -1,9 +1,9 @@
-//! Reading typed values out of the merged tree. A bad local value is an error that names key, reason and place; a bad
-//! dynamic value is a warning, and the default is used (CFG-30).
+//! Reads typed values from the merged tree. An invalid local value is an error that names the key, reason and source.
+//! An invalid dynamic value, or one of a lenient key, is a warning and the default is used.
 
 use super::keys::{self, Key, Rule};
 use super::layers::Local;
-use super::loose::{Count, Flag, Text};
+use super::loose::{Count, Flag, Text, parse_bool};
 use super::{python, yaml};
 use indexmap::IndexMap;
 use serde::de::DeserializeOwned;
@@ -11,7 +11,6 @@ use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::path::PathBuf;
 
-/// What was found wrong while reading.
 #[derive(Default)]
 pub(super) struct Problems {
     pub errors: RefCell<Vec<String>>,
@@ -22,7 +21,7 @@ pub(super) struct Problems {
 #[derive(Clone)]
 pub struct Section<'a> {
     map: Option<&'a Map<String, Value>>,
-    /// The same mapping as [`Local::written`] has it.
+    /// The corresponding mapping of [`Local::written`].
     written: Option<&'a Map<String, Value>>,
     path: Vec<String>,
     local: &'a Local,
@@ -34,7 +33,7 @@ impl<'a> Section<'a> {
         Self { map: Some(map), written: None, path: Vec::new(), local, problems }
     }
 
-    /// Reads a section that stands alone. What is wrong with it is reported to nobody.
+    /// Reads a standalone section and discards its problems.
     pub(super) fn alone<T>(
         name: &str,
         map: &Map<String, Value>,
@@ -46,7 +45,7 @@ impl<'a> Section<'a> {
         read(&Section { map: Some(map), written: Some(written), path, local: &local, problems: &problems })
     }
 
-    /// The mapping, and the values in it that were written otherwise.
+    /// The mapping, and the written form of the values that YAML changed.
     pub(super) fn maps(&self) -> (Map<String, Value>, Map<String, Value>) {
         let map = self.map.cloned().unwrap_or_default();
         let misread =
@@ -56,13 +55,13 @@ impl<'a> Section<'a> {
         (map, written)
     }
 
-    /// The last part of its path.
+    /// The last component of the section's path.
     #[must_use]
     pub fn name(&self) -> &str {
         self.path.last().map_or("", String::as_str)
     }
 
-    /// Texts are taken from here where YAML has made other numbers of them.
+    /// Sets the source of strings for the values that YAML parsed as different numbers.
     pub(super) fn with_written(self, written: &'a Map<String, Value>) -> Self {
         Self { written: Some(written), ..self }
     }
@@ -72,7 +71,7 @@ impl<'a> Section<'a> {
         self.map?.get(key).filter(|value| !value.is_null())
     }
 
-    /// The value with the numbers in it as they were written, for whoever wants texts.
+    /// The value with its numbers as written, for callers that need strings.
     pub fn written(&self, key: &str) -> Option<&'a Value> {
         let value = self.raw(key)?;
         let Some(written) = self.written.and_then(|map| map.get(key)).filter(|written| is_misread(written, value))
@@ -87,8 +86,8 @@ impl<'a> Section<'a> {
         Some(written)
     }
 
-    /// Names the entries, also those further below, that are numbers with other digits than were written there: the store
-    /// and the log get the numbers.
+    /// Warns, recursively, about numbers whose digits differ from what was written. The DCS and the log receive the
+    /// parsed numbers.
     pub fn name_misread(&self) {
         let is_of_server = self.path.last().is_some_and(|section| section.starts_with("parameters"));
         for (key, value) in self.entries() {
@@ -104,33 +103,38 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// The key is there, with nothing behind it or what Python takes for nothing.
+    /// Whether the key is present but null or false in Python's sense.
     pub fn is_blank(&self, key: &str) -> bool {
         self.map.and_then(|map| map.get(key)).is_some_and(|value| !python::truth(value))
     }
 
-    /// Whether there is such a section.
     #[must_use]
     pub fn present(&self) -> bool {
         self.map.is_some()
     }
 
-    /// Entries of the mapping.
     pub fn entries(&self) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
         self.map.into_iter().flatten()
     }
 
-    /// A typed value; `None` when it is absent or cannot be read.
+    /// A typed value; `None` if it is absent or invalid.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         let value = self.raw(key)?;
-        // What is no text may be readable only as the number (1_000).
+        // A non-string type may accept only the parsed number (1_000).
         match T::deserialize(self.written(key)?).or_else(|_| T::deserialize(value)) {
             Ok(typed) => Some(typed),
-            // The message has the value in it.
+            // The REST API is not protected by a password that is `True` or `False`, so that one is refused below.
+            Err(_) if key == "password" && value.is_boolean() && self.path_of(key).starts_with("postgresql.") => {
+                let text = python::text(value);
+                self.replace(key, "YAML reads it as a boolean: put it in quotes", "it is converted as in Patroni");
+                T::deserialize(Value::String(text)).ok()
+            }
+            // serde's message would contain the password.
             Err(_) if key.contains("password") => {
-                self.problem(key, "it is not a text: put it in quotes");
+                self.problem(key, "it is not a string: put it in quotes");
                 None
             }
+            Err(_) if self.means_unset(key) => None,
             Err(error) => {
                 self.problem(key, &error.to_string());
                 None
@@ -138,15 +142,22 @@ impl<'a> Section<'a> {
         }
     }
 
-    /// A typed value that must be there.
-    pub fn required<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        if self.raw(key).is_none() {
-            self.missing(key);
-        }
-        self.get(key)
+    /// Templates write `''`, `false`, `[]` or `{}` for an unset key, and Patroni treats them as unset.
+    fn means_unset(&self, key: &str) -> bool {
+        // A name such as `no` is not meant as unset, and an empty `verify` must not disable verification.
+        let needs_value = |row: &Key| row.shared || row.default == Some("true");
+        self.is_blank(key) && !keys::find(&self.path_of(key)).is_some_and(needs_value)
     }
 
-    /// The section below a key. What is there and no mapping is a problem.
+    pub fn required<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        let value = self.get(key);
+        if value.is_none() && (self.raw(key).is_none() || self.means_unset(key)) {
+            self.missing(key);
+        }
+        value
+    }
+
+    /// The section under a key. A value that is not a mapping is reported as a problem.
     pub fn section(&self, key: &str) -> Self {
         let value = self.raw(key);
         let map = value.and_then(Value::as_object);
@@ -157,7 +168,7 @@ impl<'a> Section<'a> {
         Self { map, written, path: self.path_to(key), local: self.local, problems: self.problems }
     }
 
-    /// A text; an empty one counts as absent.
+    /// A string; an empty one counts as absent.
     pub fn text(&self, key: &str) -> Option<String> {
         self.get::<Text>(key).map(|text| text.0).filter(|text| !text.is_empty())
     }
@@ -172,12 +183,33 @@ impl<'a> Section<'a> {
         self.get::<Flag>(key).is_some_and(|flag| flag.0)
     }
 
+    /// A boolean that Patroni tests for truth, so that any other value that is not empty counts as true.
+    pub fn truth(&self, key: &str) -> bool {
+        let Some(value) = self.raw(key) else { return false };
+        parse_bool(value).unwrap_or_else(|| {
+            if python::truth(value) {
+                self.replace(key, &format!("{} is not a boolean", python::repr(value)), "it counts as true");
+            }
+            python::truth(value)
+        })
+    }
+
+    /// A string that should be `HOST[:PORT]`. The scheme and path of a URL are dropped with a warning.
+    pub fn address(&self, key: &str) -> Option<String> {
+        let text = self.text(key)?;
+        let Some((_, rest)) = text.split_once("://") else { return Some(text) };
+        let location = rest.split('/').next().unwrap_or(rest);
+        let address = location.rsplit('@').next().unwrap_or(location);
+        self.replace(key, "expected <HOST>:<PORT>, but got a URL", &format!("{address} is used"));
+        Some(address.to_owned())
+    }
+
     /// A typed value, or the default of the key's row.
     pub fn value_or_default<T: DeserializeOwned + Default>(&self, key: &str) -> T {
         self.get(key).or_else(|| self.default(key)).unwrap_or_default()
     }
 
-    /// The text, or the default of the key's row.
+    /// The string, or the default of the key's row.
     pub fn text_or_default(&self, key: &str) -> String {
         self.text(key).or_else(|| self.default::<Text>(key).map(|text| text.0)).unwrap_or_default()
     }
@@ -187,7 +219,8 @@ impl<'a> Section<'a> {
         PathBuf::from(self.text_or_default(key))
     }
 
-    /// An integer within the bounds of the key's row; what is outside is a problem. Absent: the row's default, if any.
+    /// An integer within the bounds of the key's row, or the row's default if absent. A value out of range is a
+    /// problem; a lenient key gets the nearest bound instead.
     pub fn number(&self, key: &str) -> Option<i64> {
         let Some(Count(number)) = self.get(key) else { return self.default::<Count>(key).map(|number| number.0) };
         let (min, max) = match self.row(key).map(|row| row.rule) {
@@ -197,11 +230,17 @@ impl<'a> Section<'a> {
         if (min..=max).contains(&number) {
             return Some(number);
         }
-        self.problem(key, &format!("{number} is not between {min} and {max}"));
+        let reason = format!("{number} is not between {min} and {max}");
+        if self.is_lenient(key) {
+            let nearest = number.clamp(min, max);
+            self.replace(key, &reason, &format!("{nearest} is used"));
+            return Some(nearest);
+        }
+        self.problem(key, &reason);
         None
     }
 
-    /// The key's row in the table. Every key that is read by a getter with a default or bounds has one.
+    /// The key's row. Every key read with a default or bounds has one.
     fn row(&self, key: &str) -> Option<&'static Key> {
         let row = keys::find(&self.path_of(key));
         debug_assert!(row.is_some(), "{} has no row", self.path_of(key));
@@ -213,31 +252,56 @@ impl<'a> Section<'a> {
         yaml::load(text, key).ok().and_then(|value| T::deserialize(value).ok())
     }
 
-    /// All entries as texts; empty ones count as absent.
+    /// All entries as strings; empty ones count as absent.
     pub fn texts(&self) -> IndexMap<String, String> {
         self.entries().filter_map(|(key, _)| Some((key.clone(), self.text(key)?))).collect()
     }
 
-    /// A key that must be there is not.
     pub fn missing(&self, key: &str) {
         self.problems.errors.borrow_mut().push(format!("{} is missing", self.path_of(key)));
     }
 
-    /// Something is wrong with the value of a key.
+    /// Reports an invalid value: an error if it is local and the key is not lenient, otherwise a warning.
     pub fn problem(&self, key: &str, reason: &str) {
-        let path = self.path_of(key);
-        match self.local.origin(&self.path_to(key)) {
-            Some(origin) => self.problems.errors.borrow_mut().push(format!("{path}: {reason} (in {origin})")),
-            None => self.warn(format!("{path}: {reason} (in the dynamic configuration); it is ignored")),
+        match self.local.origin(&self.path_to(key)).filter(|_| !self.is_lenient(key)) {
+            Some(origin) => {
+                self.problems.errors.borrow_mut().push(format!("{}: {reason} (in {origin})", self.path_of(key)));
+            }
+            None => self.ignore(key, reason),
         }
     }
 
-    /// The section as a whole cannot be used.
+    /// Warns that the value of a key is not used.
+    pub fn ignore(&self, key: &str, reason: &str) {
+        self.replace(key, reason, "it is ignored");
+    }
+
+    /// Warns that the value of a key is not used. `instead` describes the fallback.
+    pub fn replace(&self, key: &str, reason: &str, instead: &str) {
+        let origin = self.local.origin(&self.path_to(key)).unwrap_or_else(|| "the dynamic configuration".to_owned());
+        self.warn(format!("{}: {reason} (in {origin}); {instead}", self.path_of(key)));
+    }
+
+    /// Reports a TLS file for a connection without TLS. That is an error, unless the section turns TLS off explicitly.
+    pub fn unused_tls_file(&self, key: &str, reason: &str) {
+        let is_http = |key| self.raw(key).and_then(Value::as_str).is_some_and(|word| word.eq_ignore_ascii_case("http"));
+        if is_http("protocol") || is_http("scheme") || self.raw("use_ssl").and_then(parse_bool) == Some(false) {
+            self.ignore(key, reason);
+        } else {
+            self.problem(key, reason);
+        }
+    }
+
+    fn is_lenient(&self, key: &str) -> bool {
+        [self.path.join("."), self.path_of(key)].iter().any(|path| keys::find(path).is_some_and(|row| row.lenient))
+    }
+
+    /// Reports an error for the whole section.
     pub fn fail(&self, reason: &str) {
         self.problems.errors.borrow_mut().push(format!("{}: {reason}", self.path.join(".")));
     }
 
-    /// Each warning is given once, however often a value is read.
+    /// Adds a warning once, however often the value is read.
     pub fn warn(&self, text: String) {
         let mut warnings = self.problems.warnings.borrow_mut();
         if !warnings.contains(&text) {
@@ -254,7 +318,7 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Whether these are two readings of one value, of which one has a number where the other has the text behind it.
+/// Whether the two differ only in that `value` has a number where `written` has its source text.
 fn is_misread(written: &Value, value: &Value) -> bool {
     written != value && same_meaning(written, value)
 }
@@ -274,7 +338,5 @@ fn same_meaning(written: &Value, value: &Value) -> bool {
 }
 
 fn misread(path: &str) -> String {
-    format!(
-        "{path} is written without quotes, and YAML makes a number of it that has other digits: put what is meant in quotes"
-    )
+    format!("{path} is not quoted, so YAML reads it as a number with different digits: put the value in quotes")
 }

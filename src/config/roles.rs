@@ -1,4 +1,4 @@
-//! Keys of `postgresql` that hold in one role only (NEXT-01): `parameters_primary`, `pg_hba_replica` and so on.
+//! Role-specific keys of `postgresql`: `parameters_primary`, `pg_hba_replica` and so on.
 
 use super::loose::Lines;
 use super::parameters::{Parameters, is_controlled, spelled};
@@ -7,8 +7,8 @@ use super::reader::Section;
 use super::settings::{ByRole, Postgresql, RoleSettings};
 use indexmap::IndexMap;
 
-/// Reads the keys of all roles. `common` is what holds without them, `merged` its parameters before they were completed;
-/// `complete` does that again for a role's.
+/// Reads the keys of all roles. `common` holds the settings without them and `merged` its raw parameters. `complete`
+/// turns a role's raw parameters into final ones.
 pub(super) fn read(
     section: &Section<'_>,
     common: &Postgresql,
@@ -22,7 +22,7 @@ pub(super) fn read(
         }
         let [parameters, hba, ident] = keys;
         let (parameters, recovery_conf) = complete(&with_own(merged, &section.section(&parameters)));
-        // Lines are replaced as a whole, as Patroni does it; an empty list leaves the file alone.
+        // As in Patroni, the list is replaced as a whole. An empty list leaves the file unchanged.
         let lines = |key: &str, common: &Option<Vec<String>>| match section.get::<Lines>(key) {
             Some(lines) => Some(lines.0).filter(|lines| !lines.is_empty()),
             None => common.clone(),
@@ -33,7 +33,7 @@ pub(super) fn read(
     ByRole { primary: of("primary"), replica: of("replica"), standby_leader: of("standby_leader") }
 }
 
-/// A role's parameters over the common ones; null removes. What the members must agree on is no matter of roles.
+/// Merges a role's parameters over the common ones; null removes. Controlled parameters cannot differ by role.
 fn with_own(common: &Parameters, own: &Section<'_>) -> Parameters {
     let mut parameters = common.clone();
     for (name, value) in own.entries() {
@@ -42,7 +42,7 @@ fn with_own(common: &Parameters, own: &Section<'_>) -> Parameters {
         } else if spelled(value).is_some() || value.is_null() {
             parameters.insert(name, own.written(name).unwrap_or(value).clone());
         } else {
-            own.problem(name, &format!("{} is no value of a parameter", python::repr(value)));
+            own.ignore(name, &format!("{} is not a valid parameter value", python::repr(value)));
         }
     }
     parameters

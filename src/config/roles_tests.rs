@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 const ROLES: [Option<PgRole>; 4] = [Some(PgRole::Primary), Some(PgRole::Replica), Some(PgRole::StandbyLeader), None];
 
-/// What a local and a dynamic `postgresql` come to as primary, replica, standby leader and without a role.
+/// The settings as primary, replica, standby leader and without a role, from a local and a dynamic `postgresql`
+/// section.
 fn in_roles(local: Value, dynamic: Value) -> [Postgresql; 4] {
     let (mut config, _) = with(json!({"postgresql": local})).unwrap();
     config.set_dynamic(&map(json!({"postgresql": dynamic}))).unwrap();
@@ -18,9 +19,8 @@ fn values<'a>(roles: &'a [Postgresql; 4], name: &str) -> [Option<&'a str>; 4] {
     roles.each_ref().map(|pg| pg.parameters.get(name).map(String::as_str))
 }
 
-// rows: NEXT-01
 #[test]
-fn parameters_of_a_role_lie_over_the_common_ones() {
+fn role_parameters_override_the_common_ones() {
     let roles = in_roles(
         json!({"parameters": {"work_mem": "1MB", "log_statement": "none"}}),
         json!({
@@ -33,7 +33,7 @@ fn parameters_of_a_role_lie_over_the_common_ones() {
     assert_eq!(values(&roles, "log_statement"), [Some("none"); 4]);
     assert_eq!(values(&roles, "max_connections"), [Some("50"); 4]);
     assert_eq!(values(&roles, "port"), [Some("5432"); 4]);
-    // PostgreSQL does not look at the case of names: there is one work_mem in each role.
+    // Parameter names are case-insensitive, so each role has one work_mem.
     assert_eq!(values(&roles, "work_mem"), [None, Some("3MB"), Some("1MB"), Some("1MB")]);
     assert_eq!(primary.parameters["Work_Mem"], "2MB");
     assert_eq!(values(&roles, "archive_mode"), [None, Some("on"), Some("on"), Some("on")]);
@@ -41,7 +41,6 @@ fn parameters_of_a_role_lie_over_the_common_ones() {
     assert_eq!(replica.parameters["hba_file"], replica.config_dir.join("replica.conf").to_string_lossy());
 }
 
-// rows: NEXT-01
 #[test]
 fn local_keys_of_a_role_take_the_place_of_dynamic_ones_as_a_whole() {
     let roles = in_roles(
@@ -63,7 +62,6 @@ fn local_keys_of_a_role_take_the_place_of_dynamic_ones_as_a_whole() {
     assert_eq!(lines(|pg| &pg.pg_ident), ["", "", "one two", ""]);
 }
 
-// rows: NEXT-01
 #[test]
 fn a_standby_may_have_recovery_settings_of_its_own() {
     let roles = in_roles(
@@ -75,9 +73,8 @@ fn a_standby_may_have_recovery_settings_of_its_own() {
     assert_eq!(values(&roles, "restore_command"), [None; 4]);
 }
 
-// rows: NEXT-01
 #[test]
-fn what_members_must_agree_on_and_what_cannot_be_read_is_named() {
+fn controlled_and_invalid_role_parameters_are_reported() {
     let local = json!({"parameters_primary": {"MAX_connections": 7, "wal_keep_size": "1GB", "work_mem": "1MB"}});
     let (config, warnings) = with(json!({"postgresql": local})).unwrap();
     let primary = config.settings().in_role(Some(PgRole::Primary)).postgresql.clone();
@@ -90,15 +87,20 @@ fn what_members_must_agree_on_and_what_cannot_be_read_is_named() {
         .map(|name| format!("Role-based config attempted to override protected parameter '{name}', ignoring"));
     assert_eq!(warnings, wanted);
 
+    let (_, warnings) = with(json!({"postgresql": {"parameters_replica": {"work_mem": [1]}}})).unwrap();
+    assert!(
+        warnings[0].starts_with("postgresql.parameters_replica.work_mem: [1] is not a valid parameter value"),
+        "{warnings:?}"
+    );
+
     for (local, wanted) in [
-        (json!({"parameters_replica": {"work_mem": [1]}}), "postgresql.parameters_replica.work_mem: [1] is no value"),
         (json!({"parameters_replica": "x"}), "postgresql.parameters_replica: is not a dictionary"),
         (json!({"pg_hba_primary": {"a": 1}}), "postgresql.pg_hba_primary: "),
     ] {
         let error = with(json!({"postgresql": local})).err().unwrap().to_string();
         assert!(error.contains(wanted), "{error}");
     }
-    // In the dynamic configuration it is left out, and the rest holds.
+    // An invalid dynamic value is ignored and the rest applies.
     let roles = in_roles(
         json!({"pg_hba": ["common"]}),
         json!({"parameters_primary": {"work_mem": [1], "autovacuum": "on"}, "pg_hba_primary": 5, "parameters_replica": 5}),
@@ -107,7 +109,6 @@ fn what_members_must_agree_on_and_what_cannot_be_read_is_named() {
     assert!(roles.iter().all(|pg| pg.pg_hba.as_ref().is_some_and(|lines| lines == &["common"])));
 }
 
-// rows: NEXT-01
 #[test]
 fn without_keys_of_a_role_nothing_is_copied() {
     let (config, _) = with(json!({"postgresql": {"parameters_replica": {"work_mem": "1MB"}}})).unwrap();

@@ -1,17 +1,14 @@
 //! `restapi`, `ctl`, `log`, `citus` and `watchdog` as typed settings.
 
 use super::keys::{self, Rule};
-use super::loose::{Bytes, Flag, Text, parse_bool};
+use super::loose::{Bytes, Flag, Text, parse_bool, parse_int};
 use super::python;
 use super::reader::Section;
 use super::settings::{BasicAuth, Citus, Ctl, Log, RestApi, Secret, VerifyClient, Watchdog, WatchdogMode};
 use crate::types::address::{netloc, split_host_port};
+use indexmap::IndexMap;
 use serde_json::{Map, Value};
 
-/// Each of them is renamed when the log goes on to a new file.
-const MOST_FILES: i64 = 10_000;
-
-/// Reads `restapi` (CFG-20).
 pub(super) fn restapi(section: &Section<'_>) -> RestApi {
     let listen = section.required::<Text>("listen").map(|text| text.0).unwrap_or_default();
     let port = split_host_port(&listen, 0).map(|(_, port)| port);
@@ -19,7 +16,7 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         section.problem("listen", &format!("expected <HOST>:<PORT>, but got \"{listen}\""));
     }
     let port = port.unwrap_or(0);
-    let connect_address = section.text("connect_address").unwrap_or_else(|| listen.clone());
+    let connect_address = section.address("connect_address").unwrap_or_else(|| listen.clone());
     let address = netloc(&connect_address, port).unwrap_or_else(|| {
         section.problem("connect_address", &format!("expected <HOST>:<PORT>, but got \"{connect_address}\""));
         connect_address
@@ -36,15 +33,28 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         verify_client: verify_client(section),
         allowlist: allowlist(section),
         allowlist_include_members: section.flag("allowlist_include_members"),
-        http_extra_headers: section.section("http_extra_headers").texts(),
-        https_extra_headers: section.section("https_extra_headers").texts(),
+        http_extra_headers: headers(&section.section("http_extra_headers")),
+        https_extra_headers: headers(&section.section("https_extra_headers")),
         request_queue_size: amount(section, "request_queue_size"),
         server_tokens: section.text_or_default("server_tokens"),
         ui: section.value_or_default::<Flag>("ui").0,
     }
 }
 
-/// One entry may stand for itself: in Patroni what is no list admits everybody.
+/// Accepts booleans, as in `Access-Control-Allow-Credentials`.
+fn headers(section: &Section<'_>) -> IndexMap<String, String> {
+    let text = |name: &String, value: &Value| match value {
+        Value::Bool(flag) => Some(flag.to_string()),
+        Value::Array(_) | Value::Object(_) => {
+            section.ignore(name, "it is not a string");
+            None
+        }
+        _ => section.text(name),
+    };
+    section.entries().filter_map(|(name, value)| Some((name.clone(), text(name, value)?))).collect()
+}
+
+/// Also accepts a string. In Patroni, a value that is not a list admits every client.
 fn allowlist(section: &Section<'_>) -> Option<Vec<String>> {
     match section.raw("allowlist")? {
         Value::Array(items) => Some(items.iter().map(python::text).collect()),
@@ -52,6 +62,7 @@ fn allowlist(section: &Section<'_>) -> Option<Vec<String>> {
             let entries = entries.split(',').map(str::trim).filter(|entry| !entry.is_empty());
             Some(entries.map(str::to_owned).collect())
         }
+        _ if section.is_blank("allowlist") => None,
         _ => {
             section.problem("allowlist", "is not a list");
             None
@@ -65,13 +76,13 @@ fn verify_client(section: &Section<'_>) -> VerifyClient {
         "optional" => VerifyClient::Optional,
         "" | "none" => VerifyClient::None,
         other => {
-            section.problem("verify_client", &format!("'{other}' is none of none, optional, required"));
+            section.problem("verify_client", &format!("'{other}' is not one of none, optional, required"));
             VerifyClient::None
         }
     }
 }
 
-/// Reads `ctl` (CFG-21): without credentials or CA of its own it has those of `restapi`.
+/// The credentials and the CA default to those of `restapi`.
 pub(super) fn ctl(section: &Section<'_>, restapi: &Section<'_>) -> Ctl {
     Ctl {
         authentication: authentication(section).or_else(|| authentication(restapi)),
@@ -87,7 +98,7 @@ fn authentication(section: &Section<'_>) -> Option<BasicAuth> {
     let pair = section.section("authentication");
     if !pair.present() {
         if section.is_blank("authentication") {
-            // Whoever wrote the key does not want an open API.
+            // An empty section is a mistake, not a request for an open API.
             section.problem("authentication", "expected username and password below it");
             return None;
         }
@@ -98,7 +109,7 @@ fn authentication(section: &Section<'_>) -> Option<BasicAuth> {
     Some(BasicAuth { username, password: Secret::new(password) })
 }
 
-/// `auth: username:password`, from before there was `authentication` (CFG-29).
+/// The legacy form `auth: username:password`.
 fn old_authentication(section: &Section<'_>) -> Option<BasicAuth> {
     let text = section.text("auth")?;
     let Some((username, password)) = text.split_once(':') else {
@@ -108,7 +119,6 @@ fn old_authentication(section: &Section<'_>) -> Option<BasicAuth> {
     Some(BasicAuth { username: username.to_owned(), password: Secret::new(password) })
 }
 
-/// Reads `log` (LOG-*).
 pub(super) fn log(section: &Section<'_>) -> Log {
     let dateformat = section.raw("dateformat").and_then(|value| {
         if !value.is_string() {
@@ -137,54 +147,66 @@ pub(super) fn log(section: &Section<'_>) -> Log {
             .filter(|lines| *lines > 0)
             .unwrap_or(usize::MAX),
         dir: section.path("dir"),
-        file_num: file_num(section),
+        file_num: u32::try_from(section.number("file_num").unwrap_or_default().max(0)).unwrap_or(u32::MAX),
         file_size: u64::try_from(section.value_or_default::<Bytes>("file_size").0).unwrap_or(0),
-        mode: section.number("mode").and_then(|mode| u32::try_from(mode).ok()),
+        mode: log_mode(section),
         loggers: loggers.entries().filter_map(|(name, _)| Some((name.clone(), level(&loggers, name)?))).collect(),
         deduplicate_heartbeat_logs: section.flag("deduplicate_heartbeat_logs"),
     }
 }
 
-fn file_num(section: &Section<'_>) -> u32 {
-    let number = section.number("file_num").unwrap_or_default();
-    if !(0..=MOST_FILES).contains(&number) {
-        section.problem("file_num", &format!("{number} is not between 0 and {MOST_FILES}"));
+/// An invalid mode, such as decimal 640, must not make the log readable by more users than intended.
+fn log_mode(section: &Section<'_>) -> Option<u32> {
+    let value = section.raw("mode").filter(|value| *value != "")?;
+    let mode = parse_int(value, None).and_then(|mode| u32::try_from(mode).ok()).filter(|mode| *mode <= 0o777);
+    if mode.is_none() {
+        section.replace("mode", &format!("{} is not an octal mode such as 0640", python::repr(value)), "0600 is used");
     }
-    u32::try_from(number).unwrap_or_default()
+    mode.or(Some(0o600))
 }
 
 fn json_type(section: &Section<'_>) -> bool {
     let kind = section.text_or_default("type");
     if !["plain", "json"].contains(&kind.as_str()) {
-        section.problem("type", &format!("'{kind}' is none of plain, json"));
+        section.problem("type", &format!("'{kind}' is not one of plain, json"));
     }
     kind == "json"
 }
 
 fn level(section: &Section<'_>, key: &str) -> Option<String> {
     let name = section.text(key)?.to_uppercase();
+    // Python also accepts numeric levels. NOTSET logs everything; for a single logger it means the common level.
+    let name = match if name == "NOTSET" { Ok(0) } else { name.parse::<u32>() } {
+        Ok(0) if section.name() == "loggers" => return None,
+        Ok(..=10) => "DEBUG".to_owned(),
+        Ok(11..=20) => "INFO".to_owned(),
+        Ok(21..=30) => "WARNING".to_owned(),
+        Ok(31..=40) => "ERROR".to_owned(),
+        Ok(_) => "CRITICAL".to_owned(),
+        Err(_) => name,
+    };
     let Some(Rule::OneOf { words, .. }) = keys::find("log.level").map(|row| row.rule) else { return Some(name) };
     if words.contains(&name.as_str()) {
         return Some(name);
     }
-    section.problem(key, &format!("'{name}' is none of {}", words.join(", ")));
+    section.problem(key, &format!("'{name}' is not one of {}", words.join(", ")));
     None
 }
 
-/// Patroni passes a section over that is not complete; here a warning says so.
+/// An incomplete section is ignored as in Patroni, but with a warning.
 pub(super) fn citus(section: &Section<'_>) -> Option<Citus> {
     if !section.present() {
         return None;
     }
-    let group = section.number("group").and_then(|group| u32::try_from(group).ok());
+    let group =
+        section.raw("group").and_then(|group| parse_int(group, None)).and_then(|group| u32::try_from(group).ok());
     let citus = group.zip(section.text("database")).map(|(group, database)| Citus { group, database });
     if citus.is_none() {
-        section.warn("citus needs a group (a number from 0 on) and a database: without both it has no effect".into());
+        section.warn("citus needs a group (0 or greater) and a database: without both it has no effect".into());
     }
     citus
 }
 
-/// Reads `watchdog` (WD-*).
 pub(super) fn watchdog(section: &Section<'_>) -> Watchdog {
     let mode = match section.raw("mode") {
         None => WatchdogMode::Automatic,
@@ -193,9 +215,9 @@ pub(super) fn watchdog(section: &Section<'_>) -> Watchdog {
             "auto" | "automatic" => WatchdogMode::Automatic,
             "require" | "required" => WatchdogMode::Required,
             text => {
-                // Patroni goes on without a watchdog.
+                // Patroni would continue without a watchdog.
                 if parse_bool(value) != Some(false) {
-                    section.problem("mode", &format!("'{text}' is none of off, automatic, required"));
+                    section.problem("mode", &format!("'{text}' is not one of off, automatic, required"));
                 }
                 WatchdogMode::Off
             }
@@ -209,7 +231,7 @@ pub(super) fn watchdog(section: &Section<'_>) -> Watchdog {
     }
 }
 
-/// A number of things, with the bounds and the default of the key's row.
+/// A count, with the bounds and default of the key's row.
 fn amount(section: &Section<'_>, key: &str) -> u32 {
     section.number(key).and_then(|number| u32::try_from(number).ok()).unwrap_or_default()
 }

@@ -1,32 +1,30 @@
-//! `standby_cluster`: the remote cluster that this one follows (STBY-01, STBY-02).
+//! `standby_cluster`: the remote cluster that this one follows.
 
 use super::loose::{Text, Words};
 use super::python;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The section, when it makes the cluster a standby cluster.
+/// The section of a standby cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyCluster {
-    /// `host`: where the remote primary is; several with commas.
+    /// The remote primary; may be a comma-separated list.
     pub host: Option<String>,
-    /// `port`: one, or one for each host.
+    /// One port, or one per host.
     pub port: Option<String>,
-    /// `primary_slot_name`: the slot there; `None`: no slot is used.
+    /// The slot on the remote server; `None`: no slot is used.
     pub primary_slot_name: Option<String>,
-    /// `create_replica_methods`; empty: pg_basebackup.
+    /// Empty: pg_basebackup.
     pub create_replica_methods: Vec<String>,
-    /// `restore_command`.
     pub restore_command: Option<String>,
-    /// `archive_cleanup_command`.
     pub archive_cleanup_command: Option<String>,
-    /// `recovery_min_apply_delay`, of the standby leader alone.
+    /// Applies to the standby leader only.
     pub recovery_min_apply_delay: Option<String>,
 }
 
 impl StandbyCluster {
-    /// Reads the section. `None`: it names neither host nor port nor restore_command, or is none. A value that cannot be
-    /// used is left out with a warning and never makes a primary of the cluster; of an address nothing is left then.
+    /// Returns `None` if the section is not a mapping or has no `host`, `port` or `restore_command`. An invalid value
+    /// is dropped with a warning and never promotes the cluster. If the host or the port is invalid, both are dropped.
     pub(super) fn read(section: &Value, warnings: &mut Vec<String>) -> Option<Self> {
         let section = section.as_object()?;
         let given = |key: &str| section.get(key).is_some_and(python::truth);
@@ -59,13 +57,13 @@ fn are_ports(text: &str) -> bool {
     text.split(',').all(|port| port.trim().parse::<u16>().is_ok_and(|number| number > 0))
 }
 
-/// What is empty counts as absent.
+/// An empty value counts as absent.
 fn text(section: &Map<String, Value>, key: &str, warnings: &mut Vec<String>) -> Option<String> {
     let value = section.get(key).filter(|value| python::truth(value))?;
     match Text::deserialize(value) {
         Ok(text) => Some(text.0),
         Err(_) => {
-            warn(key, Some(value), "a text", warnings);
+            warn(key, Some(value), "a string", warnings);
             None
         }
     }
@@ -74,14 +72,14 @@ fn text(section: &Map<String, Value>, key: &str, warnings: &mut Vec<String>) -> 
 fn words(section: &Map<String, Value>, key: &str, warnings: &mut Vec<String>) -> Vec<String> {
     let Some(value) = section.get(key).filter(|value| python::truth(value)) else { return Vec::new() };
     Words::deserialize(value).map(|words| words.0).unwrap_or_else(|_| {
-        warn(key, Some(value), "a list of words", warnings);
+        warn(key, Some(value), "a list of strings", warnings);
         Vec::new()
     })
 }
 
 fn warn(key: &str, value: Option<&Value>, wanted: &str, warnings: &mut Vec<String>) {
     let value = python::repr(value.unwrap_or(&Value::Null));
-    warnings.push(format!("standby_cluster.{key}={value} is not {wanted}, it is not used"));
+    warnings.push(format!("standby_cluster.{key}={value} is not {wanted}, it is ignored"));
 }
 
 #[cfg(test)]
@@ -94,7 +92,6 @@ mod tests {
         (StandbyCluster::read(&value, &mut warnings), warnings)
     }
 
-    // rows: STBY-01, STBY-02
     #[test]
     fn host_port_or_restore_command_make_a_standby_cluster() {
         for value in [
@@ -128,14 +125,14 @@ mod tests {
     #[test]
     fn what_cannot_be_used_leaves_a_standby_cluster_without_address() {
         for (value, warning) in [
-            (json!({"host": ["a"]}), "standby_cluster.host=['a'] is not a text, it is not used"),
-            (json!({"host": "a", "port": 0.5}), "standby_cluster.port=0.5 is not a port number, it is not used"),
+            (json!({"host": ["a"]}), "standby_cluster.host=['a'] is not a string, it is ignored"),
+            (json!({"host": "a", "port": 0.5}), "standby_cluster.port=0.5 is not a port number, it is ignored"),
             (
                 json!({"host": "a", "port": "5432,x"}),
-                "standby_cluster.port='5432,x' is not a port number, it is not used",
+                "standby_cluster.port='5432,x' is not a port number, it is ignored",
             ),
-            (json!({"port": 99999}), "standby_cluster.port=99999 is not a port number, it is not used"),
-            (json!({"port": true}), "standby_cluster.port=True is not a text, it is not used"),
+            (json!({"port": 99999}), "standby_cluster.port=99999 is not a port number, it is ignored"),
+            (json!({"port": true}), "standby_cluster.port=True is not a string, it is ignored"),
         ] {
             assert_eq!(read(value.clone()), (Some(StandbyCluster::default()), vec![warning.to_owned()]), "{value}");
         }

@@ -1,4 +1,4 @@
-//! Which store is used (DCS-01). What its section says is read by the store itself, in `src/dcs`.
+//! Selects the DCS. Each back end in `src/dcs` reads its own section.
 
 use super::error::ConfigError;
 use super::keys;
@@ -6,25 +6,25 @@ use super::reader::Section;
 use serde_json::{Map, Value};
 use std::path::PathBuf;
 
-/// A store that can be used.
+/// An available DCS back end.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreKind {
-    /// Its section.
+    /// The name of its section.
     pub section: &'static str,
-    /// Reports what is wrong with the section.
+    /// Reports problems in the section.
     pub check: fn(&Section<'_>),
 }
 
-/// The store that was chosen: its section as it was written.
+/// The selected DCS and its raw section.
 #[derive(Clone, PartialEq)]
 pub struct Store {
     name: &'static str,
     section: Map<String, Value>,
-    /// What YAML has made numbers of, as it was written.
+    /// The written form of the values that YAML parsed as different numbers.
     written: Map<String, Value>,
 }
 
-/// Without the values: passwords are among them.
+/// Omits the values, which include passwords.
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Store").field("name", &self.name).finish_non_exhaustive()
@@ -32,7 +32,6 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// The store with this section.
     #[must_use]
     pub fn new(name: &'static str, section: Map<String, Value>) -> Self {
         Self { name, section, written: Map::new() }
@@ -44,7 +43,7 @@ impl Store {
         self.name
     }
 
-    /// Reads the section. What is wrong with it was reported when the store was chosen.
+    /// Reads the section. Its problems were already reported when the DCS was selected.
     pub fn read<T>(&self, read: impl FnOnce(&Section<'_>) -> T) -> T {
         Section::alone(self.name, &self.section, &self.written, read)
     }
@@ -56,10 +55,10 @@ impl Store {
     }
 }
 
-/// The store of the configuration.
+/// Selects the configured DCS.
 ///
 /// # Errors
-/// There is no section of a store that can be used.
+/// No supported DCS is configured.
 pub(super) fn read(root: &Section<'_>, stores: &[StoreKind]) -> Result<Store, ConfigError> {
     let kind = |name: &str| stores.iter().find(|store| store.section == name);
     let named: Vec<&str> = keys::stores().map(|row| row.name).filter(|name| root.raw(name).is_some()).collect();
@@ -68,14 +67,14 @@ pub(super) fn read(root: &Section<'_>, stores: &[StoreKind]) -> Result<Store, Co
     };
     let others: Vec<&str> = named.iter().copied().filter(|name| *name != kind.section).collect();
     if !others.is_empty() {
-        // A member that takes another one of them would lead beside ours.
+        // Members that use different ones would elect separate leaders.
         let used = kind.section;
-        root.warn(format!("{used} is used as the store, not {}: all members must use the same one", others.join(", ")));
+        root.warn(format!("{used} is used as the DCS, not {}: all members must use the same one", others.join(", ")));
     }
     Ok(take(root, kind))
 }
 
-/// The store of this kind, whether or not it has a section.
+/// A DCS of this kind, even if its section is missing.
 pub(super) fn take(root: &Section<'_>, kind: &StoreKind) -> Store {
     let section = root.section(kind.section);
     (kind.check)(&section);

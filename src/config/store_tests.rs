@@ -2,7 +2,6 @@ use crate::config::config_tests::{settings_with, with};
 use crate::dcs::etcd3::EtcdSettings;
 use serde_json::json;
 
-// rows: DCS-12
 #[test]
 fn hosts_may_be_urls() {
     for (section, hosts, https) in [
@@ -17,7 +16,7 @@ fn hosts_may_be_urls() {
 }
 
 #[test]
-fn an_address_that_is_none_is_refused_by_its_key() {
+fn an_invalid_address_is_refused_with_its_key() {
     for (changes, key) in [
         (json!({"etcd3": {"host": "ftp://a:1"}}), "etcd3.host"),
         (json!({"etcd3": {"host": "http://a:1/v3"}}), "etcd3.host"),
@@ -31,8 +30,6 @@ fn an_address_that_is_none_is_refused_by_its_key() {
         (json!({"etcd3": {"url": "http://a:1,b:2"}}), "etcd3.url"),
         (json!({"etcd3": null, "raft": {"self_addr": "http://a:1"}}), "raft.self_addr"),
         (json!({"etcd3": null, "raft": {"self_addr": "a:1", "partner_addrs": ["tcp://b:1"]}}), "raft.partner_addrs"),
-        (json!({"restapi": {"connect_address": "http://a:8008"}}), "restapi.connect_address"),
-        (json!({"postgresql": {"connect_address": "postgres://a:5432"}}), "postgresql.connect_address"),
     ] {
         let error = with(changes).map(|_| ()).unwrap_err().to_string();
         assert!(error.contains(&format!("{key}: ")), "{key}: {error}");

@@ -1,12 +1,11 @@
-//! The keys of Patroni 4.1 that are not obeyed, each with the sentence that the warning gives. `docs/differences.md` has
-//! them, too (a test compares them).
+//! The keys of Patroni 4.1 that have no effect here. A test compares them with the table in `docs/differences.md`.
 
 use super::keys::{self, State};
 use super::loose::parse_bool;
 use super::python;
 use serde_json::{Map, Value};
 
-/// Paths of the keys that are not obeyed. A section stands for all keys in it.
+/// The paths of the keys without effect. A section includes all its keys.
 #[must_use]
 pub fn unsupported() -> Vec<String> {
     let mut found = Vec::new();
@@ -18,13 +17,13 @@ pub fn unsupported() -> Vec<String> {
     found
 }
 
-/// One line for each of them that the local configuration sets to something.
+/// One warning per such key that the local configuration sets.
 pub(super) fn warnings(local: &Map<String, Value>) -> Vec<String> {
     let set = unsupported().into_iter().filter(|key| is_set(key, local));
     set.map(|key| format!("{key} has no effect")).collect()
 }
 
-/// Whether a key has a value that asks for something; what says off does not.
+/// Whether a key is set to a value other than empty or off.
 fn is_set(key: &str, tree: &Map<String, Value>) -> bool {
     let mut path = key.split('.');
     let first = path.next().and_then(|name| tree.get(name));

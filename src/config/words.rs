@@ -1,9 +1,9 @@
-//! Commands in the configuration as words, by the rules of Python's `shlex.split`, for which they were written.
+//! Splits configured commands like Python's `shlex.split`, which existing configurations rely on.
 
-/// The words of a command. `None`: a quote is not closed, or nothing follows the last backslash.
+/// The words of a command. `None`: an unclosed quote or a trailing backslash.
 ///
-/// A shell has other rules: here `#` begins no comment, and between double quotes a backslash stands for itself unless a
-/// backslash or a double quote follows.
+/// Unlike in a shell, `#` does not start a comment, and a backslash in double quotes is literal unless a backslash or a
+/// double quote follows.
 #[must_use]
 pub fn split(text: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
@@ -21,7 +21,7 @@ pub fn split(text: &str) -> Option<Vec<String>> {
     Some(words)
 }
 
-/// Takes what follows up to the closing quote.
+/// Consumes the input up to the closing quote.
 fn quoted(quote: char, chars: &mut std::str::Chars<'_>, word: &mut String) -> Option<()> {
     loop {
         match chars.next()? {
@@ -42,7 +42,6 @@ fn quoted(quote: char, chars: &mut std::str::Chars<'_>, word: &mut String) -> Op
 mod tests {
     use super::*;
 
-    // rows: CB-02
     #[test]
     fn commands_are_split_as_python_does() {
         for (text, words) in [

@@ -1,16 +1,16 @@
-//! Texts without quotes of which YAML makes something else.
+//! Unquoted strings that YAML parses as another type.
 
 use super::config_tests::{MINIMAL, load, settings_with};
 use serde_json::json;
 
 fn warned(yaml: &str) -> Vec<String> {
     let (_, warnings) = load(yaml).unwrap();
-    let misread = warnings.iter().filter_map(|line| line.split_once(" is written without quotes"));
+    let misread = warnings.iter().filter_map(|line| line.split_once(" is not quoted"));
     misread.map(|(key, _)| key.to_owned()).collect()
 }
 
 #[test]
-fn where_a_text_is_wanted_it_is_the_one_that_was_written() {
+fn string_settings_keep_their_written_form() {
     for written in ["01234567", "1.10", "12:34:56", "1_000", "0x1F", "+5", "1e3", "2026-01-02", "12345"] {
         let text = MINIMAL.replace("rep-pass}", &format!("{written}}}"))
             + &format!(
@@ -24,15 +24,15 @@ fn where_a_text_is_wanted_it_is_the_one_that_was_written() {
         assert_eq!(pg.basebackup, [("label".to_owned(), Some(written.to_owned()))]);
         assert_eq!(pg.recovery_conf["recovery_target_name"], written);
         assert_eq!(crate::config::python::text(&pg.create_replica_methods[0].options["label"]), written);
-        // YAML's own way to write a thousand is none of PostgreSQL.
+        // PostgreSQL does not accept YAML's digit separator.
         assert_eq!(pg.parameters["my.text"], written.replace("1_000", "1000"));
         assert_eq!(warned(&text), Vec::<String>::new());
     }
 }
 
-/// In the store, and between members, all must mean the same, also those in Python.
+/// All members, including Python Patroni, must see the same value.
 #[test]
-fn what_others_read_too_stays_a_number_and_is_named() {
+fn shared_keys_stay_numbers_with_a_warning() {
     let text = MINIMAL.replace("name: a", "name: 007").replace(
         "restapi: {",
         "tags: {release: 1.10, zone: 01, weight: 5, ok: yes}\nlog: {static_fields: {build: 0123}}\nbootstrap: {dcs: {ttl: 030, \
@@ -70,7 +70,7 @@ fn a_reload_takes_up_quotes() {
     };
     assert_eq!(password(&config).as_deref(), Some("0123"));
     std::fs::write(&file, MINIMAL.replace("rep-pass", "83")).unwrap();
-    assert!(config.reload().unwrap(), "83 is what YAML makes of 0123");
+    assert!(config.reload().unwrap(), "YAML reads 0123 as 83");
     assert_eq!(password(&config).as_deref(), Some("83"));
 }
 

@@ -1,7 +1,8 @@
 //! Commands and options.
 
 use super::complete::Completion;
-use super::output::Format;
+use super::operation_args::{Operation, Upgrade};
+use super::output::{Format, ReportFormat};
 use super::query_args::{Query, Watch};
 use super::select::RoleChoice;
 use super::usage;
@@ -9,55 +10,54 @@ use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcomm
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Command-line interface for interacting with Patroni.
+/// Inspect and manage a Patroni cluster
 #[derive(Debug, Parser)]
 #[command(
     name = "patronictl",
     disable_version_flag = true,
     disable_help_subcommand = true,
     arg_required_else_help = true,
-    after_help = "The level of messages on standard error is that of LOGLEVEL, PATRONI_LOGLEVEL or PATRONI_LOG_LEVEL, by default WARNING."
+    after_help = "LOGLEVEL, PATRONI_LOGLEVEL or PATRONI_LOG_LEVEL sets the log level on standard error. The default is WARNING."
 )]
 pub struct Cli {
-    /// Configuration file, or folder of such; by default that of PATRONICTL_CONFIG_FILE, else patronictl.yaml in the
-    /// folder patroni of XDG_CONFIG_HOME or ~/.config
+    /// Configuration file or directory. Default: PATRONICTL_CONFIG_FILE, then patroni/patronictl.yaml in
+    /// XDG_CONFIG_HOME or ~/.config
     #[arg(short, long, value_name = "FILE")]
     pub config_file: Option<OsString>,
-    /// The DCS connect url, as etcd3://host:port/namespace or raft://host:port; by default that of DCS_URL, else the configured store
+    /// DCS to use, such as etcd3://host:port/namespace or raft://host:port. Default: DCS_URL, then the configuration
     #[arg(short, long, visible_alias = "dcs", value_name = "URL")]
     pub dcs_url: Option<String>,
-    /// Allow connections to SSL sites without certs
+    /// Do not verify the TLS certificates of the members' REST APIs
     #[arg(short = 'k', long)]
     pub insecure: bool,
-    /// What to do.
     #[command(subcommand)]
     pub command: Command,
-    /// `--group` of the command.
+    /// The command's `--group` option.
     #[arg(skip)]
     pub group: Option<u32>,
 }
 
-/// The option of nearly all commands; read by [`Cli::read`].
+/// An option of most commands; read by [`Cli::read`].
 const GROUP: &str = "group";
 
 impl Cli {
-    /// Reads the arguments by the definition.
+    /// Parses the arguments.
     ///
     /// # Errors
-    /// They do not fit, or ask for help.
+    /// The arguments are invalid or request help.
     pub fn read<I>(definition: &mut clap::Command, arguments: I) -> Result<Self, clap::Error>
     where
         I: IntoIterator<Item: Into<OsString> + Clone>,
     {
         let matches = definition.try_get_matches_from_mut(arguments)?;
         let (_, command) = matches.subcommand().unzip();
-        // Commands without the option do not know its name.
+        // Not every command defines the option.
         let group = command.and_then(|command| command.try_get_one(GROUP).ok().flatten().copied());
         Ok(Self { group, ..Self::from_arg_matches(&matches)? })
     }
 
-    /// The commands with the habits of the original: of an option that is given twice the last one counts, and what
-    /// follows an option is its value, whatever it looks like.
+    /// The command definition, with Patroni's parsing rules: the last occurrence of an option wins, and an option's
+    /// value may start with a hyphen.
     #[must_use]
     pub fn definition() -> clap::Command {
         fn click_compat(command: clap::Command) -> clap::Command {
@@ -68,7 +68,7 @@ impl Cli {
                 }
                 let id = arg.get_id().clone();
                 let arg = if arg.get_action().takes_values() { arg.allow_hyphen_values(true) } else { arg };
-                // Those that may be repeated keep all their values.
+                // Repeatable options keep all their values.
                 if matches!(arg.get_action(), ArgAction::Set | ArgAction::SetTrue) {
                     arg.overrides_with(id)
                 } else {
@@ -80,7 +80,7 @@ impl Cli {
     }
 }
 
-/// Adds `--group` to a command, unless it is never about one group alone.
+/// Adds `--group` to the commands that can apply to a single group.
 fn with_group(command: clap::Command) -> clap::Command {
     if matches!(command.get_name(), "raft" | "completion" | "demote-cluster" | "promote-cluster") {
         return command;
@@ -89,73 +89,76 @@ fn with_group(command: clap::Command) -> clap::Command {
     command.arg(group.help("Citus group; 0 is the coordinator"))
 }
 
-/// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Generate a dsn for the provided member, defaults to a dsn of the leader
+    /// Print the host and port of the leader, or of another member, as a connection string
     Dsn(Dsn),
-    /// Check clocks, certificates, disks, slots, lag and settings; exit code 0, 1, 2 or 3 for monitoring
+    /// Check clocks, certificates, disks, slots, lag and settings; exits with 0, 1, 2 or 3 for monitoring
     Doctor(Doctor),
-    /// Edit cluster configuration
+    /// Change the dynamic configuration, in an editor or from options
     EditConfig(EditConfig),
-    /// Say in plain words what the members do and why, and what a failover would bring
+    /// Explain what each member is doing and why, and what a failover would do
     Explain(Explain),
-    /// Failover to a replica
+    /// Promote a chosen replica, even if the cluster has no leader; may lose data
     Failover(Failover),
-    /// Discard scheduled events
+    /// Cancel scheduled restarts or a scheduled switchover
     Flush(Flush),
-    /// Show the history of failovers/switchovers
+    /// List past timeline changes with their position, time and new leader
     History(History),
-    /// List the Patroni members for a given Patroni
+    /// Show each member's role, state, timeline and lag
     List(List),
-    /// Disable auto failover
+    /// Show, wait for or abort the current rolling restart or upgrade
+    Operation(Operation),
+    /// Enter maintenance mode, in which there is no automatic failover
     Pause(Pause),
-    /// Query a Patroni PostgreSQL member
+    /// Run SQL on the leader or on another member
     Query(Query),
-    /// Show the nodes that keep the embedded store, or remove one that does not come back
+    /// List the nodes of the embedded store, or remove one that is permanently lost
     Raft(Raft),
-    /// Demote cluster to a standby cluster
+    /// Turn this cluster into a standby of a remote cluster
     DemoteCluster(DemoteCluster),
-    /// Promote cluster, make it run standalone
+    /// Detach a standby cluster from its source and promote its leader
     PromoteCluster(PromoteCluster),
-    /// Reinitialize cluster member
+    /// Delete a replica's data directory and clone it again
     Reinit(Reinit),
-    /// Reload cluster member configuration
+    /// Make agents reread their local configuration
     Reload(Reload),
-    /// Remove cluster from DCS
+    /// Delete all keys of a cluster from the DCS
     Remove(Remove),
-    /// Restart cluster member
+    /// Restart PostgreSQL on members, now or at a scheduled time
     Restart(Restart),
-    /// Resume auto failover
+    /// Leave maintenance mode and enable automatic failover again
     Resume(Pause),
-    /// Show cluster configuration
+    /// Print the dynamic configuration as YAML
     ShowConfig(OneCluster),
-    /// Switchover to a replica
+    /// Hand the leader role to a replica cleanly, now or at a scheduled time
     Switchover(Switchover),
-    /// Prints ASCII topology for given cluster
+    /// Show the members as a replication tree
     Topology(Topology),
-    /// Output version of patronictl command or a running Patroni instance
+    /// Upgrade all members to a new major version of PostgreSQL
+    Upgrade(Upgrade),
+    /// Print the version of patronictl and, given a cluster, the versions of its members
     Version(Version),
-    /// Print a script that completes commands and options in a shell
+    /// Print a shell completion script
     Completion(Completion),
 }
 
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct OneCluster {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
 }
 
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Dsn {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// Give a dsn of any member with this role
+    /// Use the first member that has this role
     #[arg(short, long)]
     pub role: Option<RoleChoice>,
-    /// Generate a dsn for this member
+    /// Use this member
     #[arg(short, long)]
     pub member: Option<String>,
 }
@@ -163,21 +166,21 @@ pub struct Dsn {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct DemoteCluster {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// Do not ask for confirmation at any point
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
-    /// Address of the remote node
+    /// Host to stream WAL from
     #[arg(long)]
     pub host: Option<String>,
-    /// Port of the remote node
+    /// PostgreSQL port on that host
     #[arg(long, allow_negative_numbers = true)]
     pub port: Option<i64>,
-    /// Command to restore WAL records from the remote primary
+    /// Shell command that fetches WAL from the remote cluster's archive
     #[arg(long)]
     pub restore_command: Option<String>,
-    /// Name of the slot on the remote node to use for replication
+    /// Existing replication slot to use on that host
     #[arg(long)]
     pub primary_slot_name: Option<String>,
 }
@@ -185,25 +188,17 @@ pub struct DemoteCluster {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct PromoteCluster {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// Do not ask for confirmation at any point
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
-}
-
-/// `--format` of reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[allow(missing_docs)]
-pub enum ReportFormat {
-    Pretty,
-    Json,
 }
 
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Explain {
-    /// The cluster; one word that names none is a member of the configured cluster
+    /// Cluster name. A single argument that matches no cluster is taken as a member of the configured cluster
     pub cluster_name: Option<String>,
     /// Explain this member only
     pub member_name: Option<String>,
@@ -215,7 +210,7 @@ pub struct Explain {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Doctor {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
     /// Warn when the cluster has fewer members
     #[arg(long, value_name = "NUMBER")]
@@ -228,24 +223,24 @@ pub struct Doctor {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct EditConfig {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// Do not show changes
+    /// Do not print the diff
     #[arg(short, long)]
     pub quiet: bool,
-    /// Set specific configuration value. Can be specified multiple times
+    /// Set a key to a YAML value, as in ttl=20; an empty value removes the key. Repeatable
     #[arg(short, long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Set specific PostgreSQL parameter value. Shorthand for -s postgresql.parameters. Can be specified multiple times
+    /// Set a key in postgresql.parameters, as in work_mem=8MB. Repeatable
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub pg: Vec<String>,
-    /// Apply configuration from file. Use - for stdin.
+    /// Merge this YAML file into the configuration; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub apply: Option<PathBuf>,
-    /// Apply configuration from file, replacing existing configuration. Use - for stdin.
+    /// Replace the whole configuration with this YAML file; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub replace: Option<PathBuf>,
-    /// Do not ask for confirmation at any point
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
 }
@@ -253,12 +248,12 @@ pub struct EditConfig {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Failover {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// The name of the candidate
+    /// Member to promote
     #[arg(long)]
     pub candidate: Option<String>,
-    /// Do not ask for confirmation at any point
+    /// Skip all prompts; requires --candidate
     #[arg(long)]
     pub force: bool,
 }
@@ -266,18 +261,18 @@ pub struct Failover {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Switchover {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// The name of the current leader
+    /// Refuse unless this member is the leader
     #[arg(long, visible_alias = "primary")]
     pub leader: Option<String>,
-    /// The name of the candidate
+    /// Member to promote. Default: the best available replica
     #[arg(long)]
     pub candidate: Option<String>,
-    /// Timestamp of a scheduled switchover in unambiguous format (e.g. ISO 8601)
+    /// When to switch over: now, or an ISO 8601 time such as 2030-01-31T02:00+00:00
     #[arg(long)]
     pub scheduled: Option<String>,
-    /// Do not ask for confirmation at any point
+    /// Skip all prompts
     #[arg(long)]
     pub force: bool,
 }
@@ -285,15 +280,15 @@ pub struct Switchover {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Flush {
-    /// Name of the cluster
+    /// Cluster name
     pub cluster_name: String,
-    /// Names of members (by default all), then what is discarded: restart or switchover
+    /// Member names (default: all), then what to cancel: restart or switchover
     #[arg(required = true, value_name = "[MEMBER_NAMES]... {restart|switchover}")]
     pub members_and_target: Vec<String>,
-    /// Flush only members with this role
+    /// Cancel restarts only on members that have this role
     #[arg(short, long, default_value = "any")]
     pub role: RoleChoice,
-    /// Do not ask for confirmation at any point
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
 }
@@ -301,7 +296,7 @@ pub struct Flush {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct History {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
     /// Output format
     #[arg(short, long, default_value = "pretty")]
@@ -311,12 +306,12 @@ pub struct History {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct List {
-    /// Names of clusters; by default the scope of the configuration
+    /// Cluster names. Default: the configured scope
     pub cluster_names: Vec<String>,
-    /// Show some extra information
+    /// Show the optional columns even if they are empty: pending restart, scheduled restart and tags
     #[arg(short, long)]
     pub extended: bool,
-    /// Print timestamp
+    /// Print the current time above the table
     #[arg(short, long)]
     pub timestamp: bool,
     /// Output format
@@ -329,7 +324,7 @@ pub struct List {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Topology {
-    /// Names of clusters; by default the scope of the configuration
+    /// Cluster names. Default: the configured scope
     pub cluster_names: Vec<String>,
     #[command(flatten)]
     pub watch: Watch,
@@ -338,14 +333,14 @@ pub struct Topology {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Pause {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// Wait until it is applied on all nodes
+    /// Wait for every member to report the change
     #[arg(long)]
     pub wait: bool,
 }
 
-/// What `patronictl raft` does.
+/// The action of `patronictl raft`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[allow(missing_docs)]
 pub enum RaftAction {
@@ -356,7 +351,7 @@ pub enum RaftAction {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Raft {
-    /// What to do
+    /// List the nodes or remove one
     #[arg(default_value = "list")]
     pub action: RaftAction,
     /// The node to remove, as HOST:PORT
@@ -364,7 +359,7 @@ pub struct Raft {
     /// Output format
     #[arg(short, long, default_value = "pretty")]
     pub format: Format,
-    /// Do not ask for confirmation at any point
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
 }
@@ -372,17 +367,17 @@ pub struct Raft {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Reinit {
-    /// Name of the cluster
+    /// Cluster name
     pub cluster_name: String,
-    /// Names of members; without them it is asked for one
+    /// Replicas to reinitialize. Default: prompt for one
     pub member_names: Vec<String>,
-    /// Do not ask for confirmation at any point
+    /// Skip all prompts and cancel any operation that is running on the member
     #[arg(long)]
     pub force: bool,
-    /// Get basebackup from leader
+    /// Clone from the leader with pg_basebackup, ignoring clonefrom tags and other replica methods
     #[arg(long)]
     pub from_leader: bool,
-    /// Wait until reinitialization completes
+    /// Wait for the clone to finish and show its progress
     #[arg(long)]
     pub wait: bool,
 }
@@ -390,14 +385,14 @@ pub struct Reinit {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Reload {
-    /// Name of the cluster
+    /// Cluster name
     pub cluster_name: String,
-    /// Names of members; by default all
+    /// Member names. Default: all
     pub member_names: Vec<String>,
-    /// Reload only members with this role
+    /// Limit the reload to members that have this role
     #[arg(short, long, default_value = "any")]
     pub role: RoleChoice,
-    /// Do not ask for confirmation at any point
+    /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
 }
@@ -405,7 +400,7 @@ pub struct Reload {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Remove {
-    /// Name of the cluster
+    /// Cluster name
     pub cluster_name: String,
     /// Output format
     #[arg(short, long, default_value = "pretty")]
@@ -415,29 +410,33 @@ pub struct Remove {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Restart {
-    /// Name of the cluster
+    /// Cluster name
     pub cluster_name: String,
-    /// Names of members; by default all
+    /// Member names. Default: all
     pub member_names: Vec<String>,
-    /// Restart only members with this role
+    /// Limit the restart to members that have this role
     #[arg(short, long, default_value = "any")]
     pub role: RoleChoice,
-    /// Restart a single member only
+    /// Pick one of the selected members at random
     #[arg(long)]
     pub any: bool,
-    /// Timestamp of a scheduled restart in unambiguous format (e.g. ISO 8601)
+    /// When to restart: now, or an ISO 8601 time such as 2030-01-31T02:00+00:00
     #[arg(long)]
     pub scheduled: Option<String>,
-    /// Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)
+    /// Only restart servers older than this version, such as 16.4
     #[arg(long)]
     pub pg_version: Option<String>,
-    /// Restart if pending
+    /// Only restart servers with a parameter change that needs a restart
     #[arg(long)]
     pub pending: bool,
-    /// Return error and fail over if necessary when restarting takes longer than this.
+    /// How long PostgreSQL may take to start, such as 60 or 2min. After that the command fails and a primary may fail
+    /// over
     #[arg(long)]
     pub timeout: Option<String>,
-    /// Do not ask for confirmation at any point
+    /// Restart all members one at a time, the leader by a switchover. This continues if patronictl exits
+    #[arg(long)]
+    pub rolling: bool,
+    /// Skip all prompts and replace a restart that is already scheduled
     #[arg(long)]
     pub force: bool,
 }
@@ -445,8 +444,8 @@ pub struct Restart {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Version {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Also print the versions of this cluster's members
     pub cluster_name: Option<String>,
-    /// Names of members; by default all
+    /// Member names. Default: all
     pub member_names: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Asks all members at once, for reports about the cluster.
+//! Queries all members concurrently, for cluster reports.
 
 use super::context::Context;
 use crate::cluster::Member;
@@ -8,22 +8,22 @@ use futures_util::future::join_all;
 use hyper::Method;
 use std::time::Duration;
 
-/// A member that takes longer to answer is not fit to lead either.
+/// A member that responds more slowly is not fit to be the leader either.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends GET to this path of all members; the answers come in their order, within `patience`.
-pub async fn all(context: &Context<'_>, members: &[&Member], path: &str, patience: Duration) -> Vec<Answer> {
-    let ask = |member| one(context, member, path, patience);
+/// Sends GET `path` to all members and returns the responses in member order, within `time_limit`.
+pub async fn all(context: &Context<'_>, members: &[&Member], path: &str, time_limit: Duration) -> Vec<Answer> {
+    let ask = |member| one(context, member, path, time_limit);
     join_all(members.iter().copied().map(ask)).await
 }
 
-async fn one(context: &Context<'_>, member: &Member, path: &str, patience: Duration) -> Answer {
+async fn one(context: &Context<'_>, member: &Member, path: &str, time_limit: Duration) -> Answer {
     let asked = context.clock.wall();
     let result = match member.data.api_url {
         Some(_) => {
-            context.request(member, Method::GET, path, None, patience).await.map_err(|e: HttpError| e.to_string())
+            context.request(member, Method::GET, path, None, time_limit).await.map_err(|e: HttpError| e.to_string())
         }
-        None => Err("the store does not say where its REST API is".to_owned()),
+        None => Err("its member key in the DCS has no api_url".to_owned()),
     };
     Answer { result, asked, answered: context.clock.wall() }
 }

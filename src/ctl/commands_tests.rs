@@ -24,7 +24,7 @@ pub(super) mod gateway;
 pub(super) struct World {
     store: MemoryStore,
     pub(super) fake: Arc<Fake>,
-    /// What the last command has printed.
+    /// The output of the last command.
     shown: Output,
     /// `citus.group` of the configuration.
     pub(super) citus: Option<u32>,
@@ -73,7 +73,7 @@ impl World {
         serde_json::from_str(&text).ok()
     }
 
-    /// Runs `patronictl` with these arguments and answers; returns the output and the complaint.
+    /// Runs `patronictl` with these arguments and answers. Returns the output and the error message.
     pub(super) fn run(&self, arguments: &str, answers: &'static str) -> (String, Option<String>) {
         let arguments = std::iter::once("patronictl").chain(arguments.split(' '));
         let cli = Cli::read(&mut Cli::definition(), arguments).unwrap();
@@ -161,7 +161,6 @@ fn the_configuration_is_edited() {
     assert_eq!(world.value("config"), Some(json!({"ttl": 40})));
 }
 
-// rows: CTL-21, STBY-09
 #[test]
 fn the_cluster_is_demoted_and_promoted_through_its_leader() {
     let world = World::new();
@@ -174,7 +173,7 @@ fn the_cluster_is_demoted_and_promoted_through_its_leader() {
     assert_eq!(error.as_deref(), Some("Error: Aborted cluster demotion"));
     assert!(world.fake.with(|s| s.written_config.is_none()));
 
-    // The leader is asked; then the role in its key is waited for.
+    // The command sends its request to the leader, then waits for the role in the leader's member key.
     let store = world.store.clone();
     let key = Keys::new("service", "batman").key("members/a");
     let entry = store.entries().get(&key).cloned().unwrap().replace("\"primary\"", "\"standby_leader\"");
@@ -203,7 +202,6 @@ fn the_cluster_is_demoted_and_promoted_through_its_leader() {
     assert_eq!(world.error("promote-cluster", ""), "Error: Cluster has no leader, promotion is not possible");
 }
 
-// rows: PAUSE-01
 #[test]
 fn pause_and_resume_go_through_the_api() {
     let world = World::new();
@@ -215,7 +213,7 @@ fn pause_and_resume_go_through_the_api() {
     assert_eq!(world.error("pause", ""), "Error: Cluster is already paused");
     world.fake.with(|s| s.cluster.as_mut().unwrap().config = None);
     let (text, error) = world.run("resume", "");
-    assert_eq!(error, None, "that the API refuses is no error");
+    assert_eq!(error, None, "a refusal by the API is not an error");
     assert!(text.starts_with("Failed: resume cluster management status code=503, (<!DOCTYPE HTML>"), "{text}");
     let waited = world.run("pause --wait", "");
     assert_eq!(waited.1.as_deref(), Some("Error: Cluster is already paused"));
@@ -275,13 +273,12 @@ fn a_switchover_falls_back_to_the_store() {
     assert_eq!(world.value("failover").unwrap()["leader"], "a");
 }
 
-// rows: QUIRK-12
 #[test]
 fn members_are_restarted_reloaded_and_copied() {
     let world = World::new();
     assert_eq!(world.last_line("restart batman b --force", ""), "Success: restart on member b");
     assert!(matches!(world.fake.with(|s| s.requests.pop()), Some(Request::Restart { .. })));
-    assert_eq!(world.last_line("restart batman --pending --force", "").get(..2), Some("+-"), "nobody needs one");
+    assert_eq!(world.last_line("restart batman --pending --force", "").get(..2), Some("+-"), "no restart is pending");
     let (text, error) = world.run("restart batman a", "now\ny\n\n");
     assert_eq!(error, None, "{text}");
     assert!(text.contains("Are you sure you want to restart members a? [y/N]: "), "{text}");
@@ -318,7 +315,7 @@ fn members_are_restarted_reloaded_and_copied() {
 }
 
 #[test]
-fn a_member_that_is_away_does_not_keep_the_others_from_a_reload() {
+fn an_unreachable_member_does_not_block_a_reload() {
     let world = World::new();
     let away = |port: u16| json!({"conn_url": "postgres://h/p", "api_url": format!("http://127.0.0.1:{port}/patroni")});
     world.put("members/a", &away(1).to_string());

@@ -1,4 +1,4 @@
-//! `patronictl completion`: a script for the user's shell.
+//! `patronictl completion`: shell completion scripts.
 
 use clap::{Args, ValueEnum};
 use clap_complete::aot;
@@ -6,11 +6,10 @@ use clap_complete::aot;
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Completion {
-    /// The shell
+    /// Shell to print the script for
     pub shell: Shell,
 }
 
-/// Shells that can be completed in.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[allow(missing_docs)]
 pub enum Shell {
@@ -19,7 +18,7 @@ pub enum Shell {
     Fish,
 }
 
-/// The script for this command line, to be read by the shell at its start.
+/// The completion script, to be sourced at shell startup.
 #[must_use]
 pub fn script(shell: Shell, mut command: clap::Command) -> String {
     let mut out = Vec::new();

@@ -1,11 +1,11 @@
-//! Output, questions and answers.
+//! Output and prompts.
 
 use super::CtlError;
-use crate::config::decode;
+use crate::config::{decode, read_text};
 use crate::sys::terminal::hidden_answer;
 use std::io::{BufRead, IsTerminal, Write};
 
-/// Where a command prints and whom it asks.
+/// The input and output streams of a command.
 pub struct Console {
     input: Box<dyn BufRead>,
     output: Box<dyn Write>,
@@ -25,7 +25,7 @@ impl Console {
         }
     }
 
-    /// Answers that are known before, and output that is kept.
+    /// A console with predefined answers and captured output.
     #[cfg(test)]
     pub fn scripted(answers: &'static str, output: impl Write + 'static) -> Self {
         Self {
@@ -36,18 +36,16 @@ impl Console {
         }
     }
 
-    /// Whether a person sees the output at once.
     #[must_use]
     pub fn is_terminal(&self) -> bool {
         self.terminal
     }
 
-    /// Prints a line.
     pub fn line(&mut self, text: &str) {
         self.write(&format!("{text}\n"));
     }
 
-    /// Prints text as it stands. A reader that has gone away (`patronictl list | head`) is no error.
+    /// Prints without adding a newline. A closed pipe (`patronictl list | head`) is not an error.
     pub fn write(&mut self, text: &str) {
         let written = self.output.write_all(text.as_bytes()).and_then(|()| self.output.flush());
         if let Err(error) = written {
@@ -55,17 +53,17 @@ impl Console {
         }
     }
 
-    /// Prints a line of complaint.
+    /// Prints a line to standard error.
     pub fn complain(&mut self, text: &str) {
         if let Err(error) = writeln!(self.error, "{text}") {
             tracing::debug!("error output: {error}");
         }
     }
 
-    /// Asks for a text. An empty answer is `default`; without one the question comes again.
+    /// Prompts for a string. An empty answer gives `default` or, without one, repeats the prompt.
     ///
     /// # Errors
-    /// The input ended.
+    /// End of input.
     pub fn prompt(&mut self, question: &str, default: Option<&str>) -> Result<String, CtlError> {
         let shown = default.map_or_else(|| format!("{question}: "), |d| format!("{question} [{d}]: "));
         loop {
@@ -79,10 +77,10 @@ impl Console {
         }
     }
 
-    /// Asks for a number until it gets one.
+    /// Prompts until the answer is a number.
     ///
     /// # Errors
-    /// The input ended.
+    /// End of input.
     pub fn prompt_number(&mut self, question: &str) -> Result<u32, CtlError> {
         loop {
             let answer = self.prompt(question, None)?;
@@ -93,10 +91,10 @@ impl Console {
         }
     }
 
-    /// Asks for a yes; an empty answer is no.
+    /// Prompts for yes or no. An empty answer is no.
     ///
     /// # Errors
-    /// The input ended.
+    /// End of input.
     pub fn confirm(&mut self, question: &str) -> Result<bool, CtlError> {
         loop {
             self.write(&format!("{question} [y/N]: "));
@@ -108,10 +106,10 @@ impl Console {
         }
     }
 
-    /// Asks for a text that nobody shall see: at the terminal of the process, else on standard input.
+    /// Prompts without echo on the controlling terminal or, without one, reads standard input.
     ///
     /// # Errors
-    /// The input ended.
+    /// End of input.
     pub fn prompt_hidden(&mut self, question: &str) -> Result<String, CtlError> {
         let shown = format!("{question}: ");
         loop {
@@ -127,7 +125,7 @@ impl Console {
                     answer
                 }
             };
-            // As what was typed is not shown, the line is still open.
+            // Without echo, the newline was not printed.
             let answer = answer.inspect_err(|_| self.line(""))?;
             if !answer.is_empty() {
                 return Ok(answer);
@@ -135,14 +133,22 @@ impl Console {
         }
     }
 
-    /// Everything that comes on standard input.
+    /// Reads all of standard input.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The input is unreadable.
     pub fn read_all(&mut self) -> Result<String, CtlError> {
         let mut bytes = Vec::new();
         let read = self.input.read_to_end(&mut bytes).map_err(|e| e.to_string());
         read.and_then(|_| decode(bytes)).map_err(|reason| CtlError::message(format!("standard input: {reason}")))
+    }
+
+    /// Reads a configuration from standard input.
+    ///
+    /// # Errors
+    /// The input is unreadable or too large.
+    pub fn read_config(&mut self) -> Result<String, CtlError> {
+        read_text(&mut self.input).map_err(|reason| CtlError::message(format!("standard input: {reason}")))
     }
 
     fn answer(&mut self) -> Result<String, CtlError> {

@@ -1,4 +1,4 @@
-//! What every command works with: the store, the members' REST APIs, the console.
+//! The context of every command: the DCS, the members' REST APIs and the console.
 
 use super::CtlError;
 use super::console::Console;
@@ -18,92 +18,82 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request that is answered at once takes no longer.
+/// The timeout for requests that return immediately.
 pub const QUICK: Duration = Duration::from_secs(60);
-/// A request that is answered when work is done.
+/// The timeout for requests that return when the operation has finished.
 pub const LONG: Duration = Duration::from_secs(3600);
 
-/// How the store of a cluster, or of a group of it, is reached.
+/// Connects to the DCS for a cluster or for one of its groups.
 pub type OpenStore = Box<dyn Fn(&str, Option<u32>) -> Result<Arc<dyn Dcs>, CtlError>>;
 
-/// How all groups of a cluster are read.
+/// Reads all groups of a cluster.
 pub type ReadGroups = Box<dyn Fn(&str) -> LocalBoxFuture<'static, Result<Groups, CtlError>>>;
 
-/// How the nodes of the embedded store are reached.
+/// Connects to the nodes of the embedded store.
 pub type OpenNodes = Box<dyn Fn() -> Result<Nodes, CtlError>>;
 
-/// What the configuration says.
+/// The parts of the context that come from the configuration.
 pub struct Setup {
-    /// The cluster that is meant when none is named.
+    /// The default cluster name.
     pub scope: Option<String>,
-    /// Which groups are meant.
     pub extent: Extent,
-    /// How members are called.
     pub ctl: Ctl,
-    /// Budget of a store operation (`retry_timeout`).
+    /// The time budget of a DCS operation (`retry_timeout`).
     pub budget: Duration,
     /// `loop_wait` of the local configuration.
     pub loop_wait: Duration,
-    /// Opens the store of a cluster.
     pub open: OpenStore,
-    /// Reads all groups of a cluster.
     pub groups: ReadGroups,
-    /// Opens the way to the embedded store's nodes.
     pub nodes: OpenNodes,
 }
 
-/// What a command works with.
 pub struct Context<'a> {
     setup: Setup,
-    /// Output and questions.
     pub console: &'a mut Console,
-    /// Time.
     pub clock: Clock,
     http: HttpClient,
     stores: HashMap<(String, Option<u32>), Arc<dyn Dcs>>,
 }
 
 impl<'a> Context<'a> {
-    /// Nothing is connected yet.
+    /// Does not connect yet.
     #[must_use]
     pub fn new(setup: Setup, console: &'a mut Console) -> Self {
         let http = HttpClient::new(http_options(&setup.ctl));
         Self { setup, console, clock: Clock::system(), http, stores: HashMap::new() }
     }
 
-    /// The named cluster, else the configured one (CTL-02).
+    /// The given cluster name, or else the configured scope.
     ///
     /// # Errors
-    /// There is neither.
+    /// Neither is set.
     pub fn cluster_name(&self, given: Option<&String>) -> Result<String, CtlError> {
         let name = given.or(self.setup.scope.as_ref()).cloned();
-        name.ok_or_else(|| CtlError::message("Missing argument 'CLUSTER_NAME': the configuration has no scope either"))
+        name.ok_or_else(|| {
+            CtlError::message("Missing argument 'CLUSTER_NAME': the configuration has no scope to use instead")
+        })
     }
 
-    /// The configured cluster.
     #[must_use]
     pub fn scope(&self) -> Option<&String> {
         self.setup.scope.as_ref()
     }
 
-    /// Which groups are meant.
     #[must_use]
     pub fn extent(&self) -> Extent {
         self.setup.extent
     }
 
-    /// From now on this group is meant.
+    /// Restricts all later operations to this group.
     pub fn choose_group(&mut self, group: u32) {
         self.setup.extent = Extent::One(group);
     }
 
-    /// How members are called.
     #[must_use]
     pub fn ctl(&self) -> &Ctl {
         &self.setup.ctl
     }
 
-    /// Budget of a store operation.
     #[must_use]
     pub fn budget(&self) -> Duration {
         self.setup.budget
@@ -116,10 +106,10 @@ impl<'a> Context<'a> {
         seconds.filter(|s| *s > 0).map_or(self.setup.loop_wait, Duration::from_secs)
     }
 
-    /// The store of a cluster, where all groups are meant that of the coordinator; opened once.
+    /// The cached DCS connection for a cluster. If all groups are selected, that of the coordinator.
     ///
     /// # Errors
-    /// The configuration does not allow it.
+    /// The DCS configuration is missing or invalid.
     pub fn store(&mut self, cluster: &str) -> Result<Arc<dyn Dcs>, CtlError> {
         let group = self.setup.extent.main_group();
         let place = (cluster.to_owned(), group);
@@ -131,18 +121,18 @@ impl<'a> Context<'a> {
         Ok(store)
     }
 
-    /// The way to the nodes that keep the embedded store.
+    /// The nodes of the embedded store.
     ///
     /// # Errors
-    /// Another store is configured.
+    /// Another DCS is configured.
     pub fn nodes(&self) -> Result<Nodes, CtlError> {
         (self.setup.nodes)()
     }
 
-    /// Reads all that is meant by the name of a cluster.
+    /// Reads all selected groups of a cluster.
     ///
     /// # Errors
-    /// The store does not answer.
+    /// The DCS request failed.
     pub async fn load_all(&mut self, cluster: &str) -> Result<Clusters, CtlError> {
         match self.setup.extent {
             Extent::All => Ok(Clusters::all((self.setup.groups)(cluster).await?)),
@@ -150,10 +140,10 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Reads a cluster, where all groups are meant the coordinator's.
+    /// Reads a cluster. If all groups are selected, reads the coordinator's.
     ///
     /// # Errors
-    /// The store does not answer.
+    /// The DCS request failed.
     pub async fn load(&mut self, cluster: &str) -> Result<Cluster, CtlError> {
         let store = self.store(cluster)?;
         store.load(self.setup.budget).await.map(Arc::unwrap_or_clone).map_err(store_error)
@@ -162,7 +152,7 @@ impl<'a> Context<'a> {
     /// Sends a request to a member.
     ///
     /// # Errors
-    /// The member cannot be reached; a status code is no error.
+    /// The member is unreachable. An HTTP error status is not an error here.
     pub async fn request(
         &self,
         member: &Member,
@@ -176,10 +166,10 @@ impl<'a> Context<'a> {
         self.http.send(HttpRequest { method, url: &url, body, timeout }).await
     }
 
-    /// As [`Context::request`], for commands that end when a member cannot be reached.
+    /// Like [`Context::request`], for commands that fail if a member is unreachable.
     ///
     /// # Errors
-    /// With the member's name.
+    /// The message names the member.
     pub async fn call(
         &self,
         member: &Member,
@@ -198,7 +188,7 @@ impl<'a> Context<'a> {
         self.clock.wall().to_zoned(TimeZone::system())
     }
 
-    /// The time as it stands before results: to the hundredth of a millisecond, or to the second.
+    /// The timestamp that precedes results: with five decimals if `fine`, otherwise in whole seconds.
     #[must_use]
     pub fn timestamp(&self, fine: bool) -> String {
         let now = self.local_now();
@@ -206,17 +196,17 @@ impl<'a> Context<'a> {
         if fine { format!("{seconds}.{:05}", now.subsec_nanosecond() / 10_000) } else { seconds }
     }
 
-    /// An example for a time to come: in an hour.
+    /// The time one hour from now, as an example in prompts.
     #[must_use]
     pub fn next_hour(&self) -> String {
         let later = self.local_now().checked_add(jiff::SignedDuration::from_hours(1));
         later.unwrap_or_else(|_| self.local_now()).strftime("%Y-%m-%dT%H:%M").to_string()
     }
 
-    /// Reads `--scheduled`: `None` for now. A time without zone is local.
+    /// Parses `--scheduled`; `None` means now. A time without a zone is local.
     ///
     /// # Errors
-    /// It is no time.
+    /// The timestamp is invalid.
     pub fn schedule(&self, text: Option<&str>) -> Result<Option<ScheduleTime>, CtlError> {
         let Some(text) = text.filter(|t| !t.is_empty() && *t != "now") else { return Ok(None) };
         let time = ScheduleTime::parse(text).and_then(|t| t.in_zone(&TimeZone::system()));
@@ -228,7 +218,6 @@ impl<'a> Context<'a> {
     }
 }
 
-/// How an error of the store is shown.
 #[must_use]
 pub fn store_error(error: DcsError) -> CtlError {
     CtlError::message(error.to_string())
@@ -248,7 +237,7 @@ fn http_options(ctl: &Ctl) -> HttpOptions {
         key: ctl.keyfile.clone(),
         password: ctl.keyfile_password.as_ref().map(|p| p.reveal().to_owned()),
     });
-    // With a client certificate "insecure" only means that names are not compared.
+    // With a client certificate, `insecure` skips only the host name check.
     let verify = match (ctl.insecure, &key_pair) {
         (false, _) => Verify::Full,
         (true, Some(_)) => Verify::Chain,
@@ -264,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_stand_beside_the_status() {
+    fn endpoints_replace_the_path_of_api_url() {
         for (api_url, url) in [
             ("http://127.0.0.1:8008/patroni", "http://127.0.0.1:8008/restart"),
             ("https://[::1]:8008/patroni", "https://[::1]:8008/restart"),

@@ -1,4 +1,4 @@
-//! Two texts compared, as `diff -u` shows it.
+//! Unified diffs, as printed by `diff -u`.
 
 use similar::{ChangeTag, TextDiff};
 
@@ -28,7 +28,7 @@ pub fn unified(before: &str, after: &str) -> Vec<String> {
     out
 }
 
-/// The same in colours.
+/// Adds ANSI colours.
 #[must_use]
 pub fn coloured(lines: &[String]) -> String {
     let colour = |line: &str| match line.get(..1) {
@@ -59,7 +59,7 @@ mod tests {
     use serde_json::Value;
 
     #[test]
-    fn differences_are_shown_as_the_original_does() {
+    fn diffs_match_patronis() {
         let all: Value = serde_json::from_str(include_str!("../../tests/ctl/golden.json")).unwrap();
         for case in 0..4 {
             let golden = all[format!("diff_{case}")].as_str().unwrap();

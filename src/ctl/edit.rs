@@ -1,4 +1,4 @@
-//! Changes to the dynamic configuration: by files, in an editor.
+//! Changes to the dynamic configuration from files or an editor.
 
 use super::{CtlError, pairs};
 use crate::config::{self, words, yaml};
@@ -8,16 +8,16 @@ use serde_json::{Map, Value};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-/// The configuration as people read and edit it.
+/// The configuration as YAML, for display and editing.
 #[must_use]
 pub fn text(data: &Map<String, Value>) -> String {
     yaml::dump(&Value::Object(data.clone()), true)
 }
 
-/// Applies a YAML text as a patch.
+/// Applies YAML as a patch.
 ///
 /// # Errors
-/// It is no YAML mapping.
+/// The input is not a YAML mapping.
 pub fn apply_yaml(data: &mut Map<String, Value>, text: &str, name: &str) -> Result<(), CtlError> {
     config::patch(data, &mapping(text, name)?);
     Ok(())
@@ -34,10 +34,10 @@ fn mapping(text: &str, name: &str) -> Result<Map<String, Value>, CtlError> {
     }
 }
 
-/// Lets the user edit the configuration with `$EDITOR` (else `editor` or `vi`). Returns text and mapping afterwards.
+/// Opens the configuration in `$EDITOR` (else `editor` or `vi`). Returns the edited text and its mapping.
 ///
 /// # Errors
-/// There is no editor, it failed, or left something that is no mapping.
+/// There is no editor, it failed, or the result is not a mapping.
 pub fn in_editor(before: &str, cluster: &str) -> Result<(String, Map<String, Value>), CtlError> {
     let missing = || CtlError::message("EDITOR environment variable is not set. editor or vi are not available");
     let named = std::env::var("EDITOR").ok().filter(|e| !e.is_empty());
@@ -57,7 +57,7 @@ pub fn in_editor(before: &str, cluster: &str) -> Result<(String, Map<String, Val
     Ok((after, data))
 }
 
-/// Program and options of `$EDITOR`; a program whose name has blanks is taken as it stands.
+/// Splits `$EDITOR` into program and options, unless the whole value names a program.
 fn with_options(named: &str) -> (PathBuf, Vec<String>) {
     let whole = PathBuf::from(named);
     if whole.is_file() || find_program(named).is_some() {
@@ -69,16 +69,16 @@ fn with_options(named: &str) -> (PathBuf, Vec<String>) {
     }
 }
 
-/// Reads a file.
+/// Reads a configuration file.
 ///
 /// # Errors
-/// It cannot be read.
+/// The file is unreadable.
 pub fn read_file(path: &Path) -> Result<String, CtlError> {
-    let read = std::fs::read(path).map_err(|e| e.to_string()).and_then(config::decode);
+    let read = std::fs::File::open(path).map_err(|e| e.to_string()).and_then(config::read_text);
     read.map_err(|reason| CtlError::message(format!("{}: {reason}", path.display())))
 }
 
-/// A file that only we can read, and that goes away.
+/// A private temporary file, removed on drop.
 struct Scratch {
     path: PathBuf,
 }
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(Value::Object(data.clone()), json!({"a": {"b": 5, "c": 2}}));
         assert_eq!(text(&data), "a:\n  b: 5\n  c: 2\n");
         assert!(apply_yaml(&mut data, "- a\n", "file").is_err());
-        // A time of day, which YAML makes a number of.
+        // YAML parses a time of day as a number.
         let change = "n: 010\npostgresql: {parameters: {b: 12:34:56, c: 0640, d: 1_000, e: 1.5}}\n";
         apply_yaml(&mut data, change, "file").unwrap();
         assert_eq!(data["n"], 8);

@@ -1,24 +1,22 @@
-//! How a command ends badly.
+//! Command errors and exit codes.
 
-/// Why a command ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CtlError {
-    /// It cannot be done, or was refused.
+    /// The command failed or was refused.
     #[error("{0}")]
     Message(String),
-    /// The arguments make no sense.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The input ended at a question.
+    /// End of input at a prompt.
     #[error("Aborted!")]
     Aborted,
-    /// A report was printed, and its result is an exit code.
+    /// A report was printed; this is its exit code.
     #[error("the result is {0}")]
     Verdict(u8),
 }
 
 impl CtlError {
-    /// A refusal with its reason.
     #[must_use]
     pub fn message(text: impl Into<String>) -> Self {
         Self::Message(text.into())
@@ -33,13 +31,12 @@ impl CtlError {
         }
     }
 
-    /// What is complained of on standard error, if anything: a report has said all by itself.
+    /// The message for standard error. A report needs none.
     #[must_use]
     pub fn complaint(&self) -> Option<String> {
         (!matches!(self, Self::Verdict(_))).then(|| self.shown())
     }
 
-    /// The exit code (CTL-23).
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {

@@ -1,5 +1,5 @@
-//! A Citus cluster of two groups, as far as our own commands go and where the original shows another group than the one
-//! that is meant. All else is compared with the original in `tests/patronictl.rs`.
+//! Tests with two Citus groups: our own commands, and cases where Patroni shows the wrong group. `tests/patronictl.rs`
+//! compares everything else with Patroni.
 
 use super::tests::World;
 use serde_json::Value;
@@ -18,15 +18,14 @@ fn world() -> World {
     world
 }
 
-// rows: CIT-11
 #[test]
 fn reports_tell_of_each_group_or_of_one() {
     let world = world();
     let (text, error) = world.run("explain", "");
     assert_eq!(error, None);
-    assert!(text.starts_with("Citus group: 0\nCluster batman: a leads\n"), "{text}");
-    assert!(text.contains("\n\nCitus group: 1\nCluster batman: c leads\n"), "{text}");
-    assert!(world.run("explain --group 1", "").0.starts_with("Cluster batman: c leads\n"));
+    assert!(text.starts_with("Citus group: 0\nCluster batman: a is the leader\n"), "{text}");
+    assert!(text.contains("\n\nCitus group: 1\nCluster batman: c is the leader\n"), "{text}");
+    assert!(world.run("explain --group 1", "").0.starts_with("Cluster batman: c is the leader\n"));
     let (text, _) = world.run("doctor", "");
     assert!(text.starts_with("CRITICAL: cluster batman: "), "the first line says it all: {text}");
     assert!(text.contains("\nCitus group: 0\n") && text.contains("\nCitus group: 1\n"), "{text}");
@@ -44,7 +43,6 @@ fn reports_tell_of_each_group_or_of_one() {
     }
 }
 
-// rows: CIT-11, CTL-08
 #[test]
 fn one_group_is_shown_and_removed() {
     let world = world();

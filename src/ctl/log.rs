@@ -1,4 +1,4 @@
-//! Warnings on standard error, in the form of Python's logging.
+//! Logs to standard error in the format of Python's `logging`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -11,8 +11,8 @@ struct Lines {
     level: Level,
 }
 
-/// Starts logging at the level of LOGLEVEL, PATRONI_LOGLEVEL or PATRONI_LOG_LEVEL (the last one set counts), by
-/// default WARNING.
+/// Starts logging at the level in `LOGLEVEL`, `PATRONI_LOGLEVEL` or `PATRONI_LOG_LEVEL` (the last one set wins). The
+/// default is WARNING.
 pub fn start() {
     let names = ["LOGLEVEL", "PATRONI_LOGLEVEL", "PATRONI_LOG_LEVEL"];
     let name = names.iter().filter_map(|name| std::env::var(name).ok()).next_back();
@@ -24,14 +24,14 @@ pub fn start() {
     };
     let subscriber = tracing_subscriber::registry().with(Lines { level });
     if let Err(error) = tracing::subscriber::set_global_default(subscriber) {
-        writeln!(std::io::stderr(), "no log: {error}").ok();
+        writeln!(std::io::stderr(), "logging cannot be started: {error}").ok();
     }
 }
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let meta = event.metadata();
-        // Other crates speak only when something is wrong.
+        // Other crates log only warnings and errors.
         let limit = if meta.target().starts_with("patroni") { self.level } else { self.level.min(Level::WARN) };
         if *meta.level() > limit {
             return;
@@ -47,7 +47,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         let now = crate::clock::Clock::system().wall().to_zoned(jiff::tz::TimeZone::system());
         let time = now.strftime("%Y-%m-%d %H:%M:%S");
         let millis = now.subsec_nanosecond() / 1_000_000;
-        // There is nobody to tell that standard error is gone.
+        // A failure to write to standard error cannot be reported.
         writeln!(std::io::stderr(), "{time},{millis:03} - {level} - {}", message.0).ok();
     }
 }

@@ -1,4 +1,4 @@
-//! docs/manual/patronictl.md beside the definition of the command line.
+//! Checks docs/manual/patronictl.md against the command-line definition.
 
 use super::args::Cli;
 use crate::markdown;
@@ -15,14 +15,14 @@ fn codes(cell: &str) -> BTreeSet<String> {
     markdown::codes(cell).into_iter().collect()
 }
 
-/// `-f` and `--format`, with other names that are shown.
+/// `-f` and `--format`, plus visible aliases.
 fn names(option: &Arg) -> BTreeSet<String> {
     let long = option.get_long().into_iter().chain(option.get_visible_aliases().unwrap_or_default());
     let short = option.get_short().map(|letter| format!("-{letter}"));
     long.map(|name| format!("--{name}")).chain(short).collect()
 }
 
-/// All but those that have a table of their own.
+/// All options except those that have their own table.
 fn options(command: &Command) -> BTreeSet<BTreeSet<String>> {
     let is_listed = |argument: &&Arg| !argument.is_positional() && argument.get_id() != "help" && !is_group(argument);
     let options = command.get_arguments().filter(is_listed);
@@ -33,7 +33,7 @@ fn is_group(argument: &Arg) -> bool {
     argument.get_id() == "group"
 }
 
-/// Each command with its options and whether it wants an argument.
+/// Each command with its options and whether it requires an argument.
 fn page() -> BTreeMap<String, (BTreeSet<BTreeSet<String>>, bool)> {
     let mut commands = BTreeMap::new();
     let mut current = String::new();
@@ -71,7 +71,6 @@ fn the_manual_has_the_options_before_the_command() {
     assert_eq!(listed, options(&Cli::definition()));
 }
 
-// rows: CIT-11
 #[test]
 fn the_manual_has_the_commands_with_groups() {
     let definition = Cli::definition();
@@ -83,7 +82,7 @@ fn the_manual_has_the_commands_with_groups() {
     assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), wanted);
 }
 
-/// Words in the column of meanings that are values of the option.
+/// The meaning column lists exactly the option's values.
 #[test]
 fn the_manual_has_the_choices() {
     let definition = Cli::definition();

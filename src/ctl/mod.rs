@@ -1,5 +1,5 @@
-//! `patronictl`: the operator's tool. It works with nothing but the store and the members' REST APIs.
-//! One file a command; what is fetched is rendered elsewhere.
+//! `patronictl`: the administration tool. It uses only the DCS and the members' REST APIs. Each command has a file in
+//! `commands`; the other modules render the results.
 
 mod args;
 mod ask;
@@ -12,6 +12,7 @@ mod edit;
 mod error;
 mod groups;
 mod log;
+mod operation_args;
 mod output;
 mod pairs;
 mod progress;
@@ -78,7 +79,7 @@ pub fn main() -> u8 {
     }
 }
 
-/// Help that was asked for is output, and no error.
+/// Requested help goes to standard output and is not an error.
 fn wrong_arguments(console: &mut Console, error: &clap::Error, definition: &clap::Command, texts: &[String]) -> u8 {
     match error.kind() {
         ErrorKind::DisplayHelp => {
@@ -98,6 +99,6 @@ fn run(cli: &Cli, console: &mut Console) -> Result<(), CtlError> {
     }
     let setup = setup::load(cli)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| CtlError::message(format!("no runtime: {e}")))?;
+    let runtime = runtime.map_err(|e| CtlError::message(format!("the runtime cannot be started: {e}")))?;
     runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)))
 }

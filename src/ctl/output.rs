@@ -1,4 +1,4 @@
-//! Rows in the form that was asked for: table, TSV, JSON or YAML.
+//! Renders rows as a table, TSV, JSON or YAML.
 
 use super::table::{self, Align};
 use crate::cluster::json_text;
@@ -15,36 +15,41 @@ pub enum Format {
     Json,
     #[value(alias = "yml")]
     Yaml,
-    /// Of the command `topology` only.
+    /// Used only by the `topology` command.
     #[value(skip)]
     Topology,
 }
 
+/// `--format` of reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[allow(missing_docs)]
+pub enum ReportFormat {
+    Pretty,
+    Json,
+}
+
 impl Format {
-    /// Whether people read it: then there are a title and notes.
+    /// Whether the output is a table, which has a title and notes.
     #[must_use]
     pub fn is_table(self) -> bool {
         matches!(self, Self::Pretty | Self::Topology)
     }
 }
 
-/// Columns and values.
 #[derive(Clone, Debug, Default)]
 pub struct Rows {
     /// Title of the table; empty for none.
     pub title: String,
-    /// So many of the first columns stand in the title of a table, and nowhere else.
+    /// The number of leading columns that a table omits because its title shows them.
     pub in_title: usize,
-    /// Names of the columns.
     pub columns: Vec<&'static str>,
-    /// Columns whose values stand at the right.
+    /// Right-aligned columns.
     pub right: &'static [&'static str],
-    /// Values.
     pub rows: Vec<Vec<Value>>,
 }
 
 impl Rows {
-    /// The text, without a closing line break.
+    /// The output, without a final newline.
     #[must_use]
     pub fn render(&self, format: Format) -> String {
         match format {
@@ -69,7 +74,7 @@ impl Rows {
     fn objects(&self) -> Vec<Value> {
         let object = |row: &Vec<Value>| {
             let pairs = self.columns.iter().zip(row);
-            // Of a cluster only what is there is listed.
+            // Member lists omit empty values.
             let shown = pairs.filter(|(_, v)| self.title.is_empty() || v.as_str() != Some(""));
             Value::Object(shown.map(|(k, v)| ((*k).to_owned(), v.clone())).collect::<Map<_, _>>())
         };
@@ -105,7 +110,7 @@ fn flow(value: &Value) -> String {
             let block = yaml::dump(scalar, true);
             let block = block.trim_end_matches("...\n").trim_end();
             match scalar {
-                // Within braces these end a plain text.
+                // These characters end a plain scalar in flow context.
                 Value::String(s) if block == s && s.contains([',', '[', ']', '{', '}', '?']) => format!("'{s}'"),
                 _ => block.to_owned(),
             }

@@ -1,4 +1,4 @@
-//! `path.to.key=value` on the command line, as changes of the dynamic configuration.
+//! Applies `path.to.key=value` arguments to the dynamic configuration.
 
 use super::CtlError;
 use crate::config::parameters::spelled;
@@ -6,19 +6,19 @@ use crate::config::yaml;
 use crate::postgres::configuration::catalogue;
 use serde_json::{Map, Value};
 
-/// Sections of `postgresql` with server parameters: a dot in a name belongs to the name.
+/// The sections of `postgresql` that hold server parameters, whose names may contain dots.
 const PARAMETERS: [&str; 5] =
     ["parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader", "recovery_conf"];
 /// Keys of `standby_cluster` that become recovery parameters.
 const STANDBY_CLUSTER: [&str; 3] = ["restore_command", "archive_cleanup_command", "recovery_min_apply_delay"];
-/// Parameters that list names: a value in double quotes is one name whose case counts.
+/// Parameters that list identifiers, where double quotes are part of the value.
 const LISTS_OF_NAMES: [&str; 3] = ["search_path", "synchronous_standby_names", "temp_tablespaces"];
 
-/// Applies `path.to.key=value` pairs: values are YAML, null removes a key, parents are made and emptied ones removed. The
-/// value of a server parameter is the text itself: see [`parameter`].
+/// Applies `path.to.key=value` pairs. Values are YAML, and null removes a key. Parent sections are created as needed
+/// and removed when empty. Server parameters are taken literally: see [`parameter`].
 ///
 /// # Errors
-/// A pair without `=`, or a value that is no YAML.
+/// A pair has no `=`, or a value is invalid YAML.
 pub fn apply<'a>(data: &mut Map<String, Value>, pairs: impl IntoIterator<Item = &'a str>) -> Result<(), CtlError> {
     for pair in pairs {
         let wrong = || CtlError::message(format!("Invalid parameter setting {pair}"));
@@ -42,16 +42,16 @@ fn keys(path: &str) -> Vec<&str> {
     }
 }
 
-/// The value of a server parameter, as it was typed: no part of it is read as YAML. Nothing and `null` remove it. Quotes
-/// around the whole value are taken off, as in postgresql.conf. What is spelled in the same way as a number or `on` and
-/// `off` is stored as such.
+/// The value of a server parameter, taken literally instead of as YAML. An empty value or `null` removes it. Quotes
+/// around the whole value are removed, as in postgresql.conf. A number, `on` or `off` is stored with its type if that
+/// preserves its spelling.
 fn parameter(name: &str, text: &str) -> Value {
     let text = text.trim_start();
     if matches!(text.trim_end(), "" | "~" | "null" | "Null" | "NULL") {
         return Value::Null;
     }
     let read = yaml::load(text, name).unwrap_or_default();
-    // In numbers, booleans and enumerations no blank and no comment means anything.
+    // Spaces and comments are insignificant in numbers, booleans and enumerations.
     let typed = catalogue::kind(name).is_some_and(|kind| kind != "string");
     let literal = if typed { text.trim_end() } else { text };
     let keeps = match &read {
@@ -62,7 +62,7 @@ fn parameter(name: &str, text: &str) -> Value {
     if keeps { read } else { Value::String(literal.to_owned()) }
 }
 
-/// Whether a text that YAML reads as one scalar has quotes around it that do not belong to the value.
+/// Whether the quotes around a YAML scalar are delimiters and not part of the value.
 fn is_quoted(name: &str, text: &str) -> bool {
     let within = |quote| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
     within('\'') || within('"') && !LISTS_OF_NAMES.iter().any(|list| list.eq_ignore_ascii_case(name))
@@ -88,7 +88,7 @@ fn set(data: &mut Map<String, Value>, path: &[&str], value: Value) {
     }
 }
 
-/// Puts server parameters in place of which YAML has made other numbers, as they were written.
+/// Restores the written form of server parameters that YAML parsed as different numbers.
 pub fn restore_parameters(data: &mut Map<String, Value>, written: &Map<String, Value>) {
     let (Some(Value::Object(sections)), Some(written)) = (data.get_mut("postgresql"), written.get("postgresql")) else {
         return;
@@ -96,7 +96,7 @@ pub fn restore_parameters(data: &mut Map<String, Value>, written: &Map<String, V
     for (section, parameters) in sections.iter_mut().filter(|(section, _)| PARAMETERS.contains(&section.as_str())) {
         for (name, value) in parameters.as_object_mut().into_iter().flatten().filter(|(_, value)| value.is_number()) {
             let text = written.get(section).and_then(|parameters| parameters.get(name)).and_then(Value::as_str);
-            // 1_000 is a number for YAML only.
+            // Only YAML accepts 1_000.
             if let Some(text) = text.filter(|text| !text.contains('_')) {
                 *value = Value::String(text.to_owned());
             }
@@ -104,10 +104,10 @@ pub fn restore_parameters(data: &mut Map<String, Value>, written: &Map<String, V
     }
 }
 
-/// Names the first server parameter that `after` has with a value that no parameter takes, and `before` has not so.
+/// Rejects lists and mappings as values of server parameters, unless `before` already had that value.
 ///
 /// # Errors
-/// There is one.
+/// The message names the first such parameter.
 pub fn check_parameters(before: &Map<String, Value>, after: &Map<String, Value>) -> Result<(), CtlError> {
     let below = |data: &Map<String, Value>, section| {
         data.get("postgresql").and_then(|pg| pg.get(section)).and_then(Value::as_object).cloned().unwrap_or_default()
@@ -118,7 +118,7 @@ pub fn check_parameters(before: &Map<String, Value>, after: &Map<String, Value>)
             if (value.is_array() || value.is_object()) && former.get(&name) != Some(&value) {
                 let kind = if value.is_array() { "a list" } else { "a mapping" };
                 return Err(CtlError::message(format!(
-                    "postgresql.{section}.{name} would be {kind}, which is no value of a parameter: put the text in quotes"
+                    "postgresql.{section}.{name} would be {kind}, which is not a valid parameter value: put it in quotes"
                 )));
             }
         }
@@ -215,7 +215,7 @@ mod tests {
         let with = |value: Value| json!({"postgresql": {"parameters": {"a": value}}}).as_object().cloned().unwrap();
         let (text, list) = (with(json!("x")), with(json!(["x"])));
         assert_eq!(check_parameters(&list, &text), Ok(()));
-        assert_eq!(check_parameters(&list, &list), Ok(()), "an old fault is no reason to refuse another change");
+        assert_eq!(check_parameters(&list, &list), Ok(()), "an existing invalid value must not block other changes");
         let refusal = check_parameters(&text, &list).unwrap_err().to_string();
         assert!(refusal.starts_with("postgresql.parameters.a would be a list"), "{refusal}");
     }

@@ -1,4 +1,4 @@
-//! Long work under way on members, as far as their agents tell.
+//! The progress of long operations, as reported by the members' agents.
 
 use super::ask;
 use super::context::Context;
@@ -9,13 +9,13 @@ use serde_json::Value;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A list must not wait for a member that is in trouble.
+/// Short, so that an unresponsive member does not delay `list`.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What members are at, by group and name.
+/// Progress descriptions by group and member name.
 pub type AtWork = HashMap<(u32, String), String>;
 
-/// Asks the members that are at such work by what the store says of them, and nobody else.
+/// Queries only the members whose state in the DCS suggests a long operation.
 pub async fn of_members(context: &Context<'_>, clusters: &Clusters) -> AtWork {
     let all = clusters.iter().flat_map(|(group, cluster)| cluster.members.iter().map(move |member| (group, member)));
     let (groups, members): (Vec<u32>, Vec<&Member>) =
@@ -50,7 +50,6 @@ pub fn of_status(status: &Value) -> Option<Progress> {
     serde_json::from_value(status.get("progress")?.clone()).ok()
 }
 
-/// For people.
 #[must_use]
 pub fn text(progress: &Progress) -> String {
     let done = format!("{} {}", progress.work.as_str(), bytes(progress.bytes));

@@ -1,4 +1,4 @@
-//! Arguments of `patronictl query`, and those of a repetition, which other commands have too.
+//! Arguments of `patronictl query`, and the watch options that it shares with other commands.
 
 use super::output::Format;
 use super::select::RoleChoice;
@@ -8,10 +8,10 @@ use std::path::PathBuf;
 #[derive(Clone, Copy, Debug, Args)]
 #[allow(missing_docs)]
 pub struct Watch {
-    /// Auto update the screen every 2 seconds
+    /// Repeat every 2 seconds
     #[arg(short = 'W')]
     pub every_two_seconds: bool,
-    /// Auto update the screen every X seconds
+    /// Repeat every X seconds
     #[arg(short = 'w', long, value_name = "X")]
     pub watch: Option<f64>,
 }
@@ -19,35 +19,35 @@ pub struct Watch {
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
 pub struct Query {
-    /// Name of the cluster; by default the scope of the configuration
+    /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
     /// Output format
     #[arg(long, default_value = "tsv")]
     pub format: Format,
-    /// Execute the SQL commands from this file. Use - for stdin.
+    /// Read the SQL from this file; - reads standard input
     #[arg(short, long)]
     pub file: Option<PathBuf>,
-    /// Force password prompt
+    /// Prompt for the database password
     #[arg(long)]
     pub password: bool,
-    /// Database user name
+    /// Connect as this user. Default: PGUSER, then the operating system user
     #[arg(short = 'U', long)]
     pub username: Option<String>,
     #[command(flatten)]
     pub watch: Watch,
-    /// The role of the query
+    /// Use the first member that has this role. Default: the leader
     #[arg(short, long)]
     pub role: Option<RoleChoice>,
-    /// Query a specific member
+    /// Use this member
     #[arg(short, long)]
     pub member: Option<String>,
-    /// The column delimiter of the format tsv; by default a tab
+    /// Column separator for the tsv format. Default: tab
     #[arg(long, default_value = "\t", hide_default_value = true)]
     pub delimiter: String,
-    /// The SQL commands to execute
+    /// SQL to run
     #[arg(short, long)]
     pub command: Option<String>,
-    /// Database name to connect to
+    /// Connect to this database. Default: PGDATABASE, then the user name
     #[arg(short, long)]
     pub dbname: Option<String>,
 }

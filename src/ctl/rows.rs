@@ -8,22 +8,22 @@ use crate::cluster::{Cluster, ClusterView, GuardState, MemberView, Position, Pos
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
-/// Columns that are shown when somebody has something there, or when asked for.
+/// Columns shown if any member has a value, or with `--extended`.
 const EXTRA: [&str; 4] = ["Pending restart", "Pending restart reason", "Scheduled restart", "Tags"];
-/// A column that Patroni does not have: shown when asked for where there are guards, and when one is broken.
+/// Not in Patroni. Shown if a guard is broken, or with `--extended` if any member has a guard.
 const GUARD: &str = "Guard";
-/// Another column that Patroni does not have: shown when a member has one.
+/// Not in Patroni. Shown if any member has a fault.
 const FAULT: &str = "Replication fault";
 /// Longer reasons are hidden in tables.
 const REASON_LIMIT: usize = 50;
 
-/// The members of a cluster, as `patronictl list` prints them (CTL-03, CTL-04), with the notes below the table.
+/// The output of `patronictl list`, with the notes below the table.
 #[must_use]
 pub fn members(clusters: &Clusters, name: &str, extended: bool, format: Format) -> String {
     members_at_work(clusters, name, extended, format, &AtWork::new())
 }
 
-/// The same, with a column for long work under way, where there is any.
+/// Like [`members`], with a Progress column if `at_work` is not empty.
 #[must_use]
 pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: Format, at_work: &AtWork) -> String {
     let views: Vec<(u32, ClusterView)> = clusters.iter().map(|(group, c)| (group, ClusterView::of(c))).collect();
@@ -55,7 +55,7 @@ pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: 
             row.extend(has_groups.then(|| json!(group)));
             row.extend(cells(member, format, with_port, &extra));
             if !at_work.is_empty() {
-                // Names of a tree are indented.
+                // Names are indented in the topology format.
                 let own = member.name.trim_start_matches([' ', '+']).to_owned();
                 row.push(json!(at_work.get(&(group, own)).map_or("", String::as_str)));
             }
@@ -67,7 +67,7 @@ pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: 
     format!("{}\n{notes_below}", rows.render(format))
 }
 
-/// The title of the table, and how many columns it makes needless.
+/// The table title, and the number of leading columns that it replaces.
 fn title(clusters: &Clusters, name: &str) -> (String, usize) {
     let initialize = match clusters.main.initialize.as_deref() {
         None => "uninitialized",
@@ -81,7 +81,6 @@ fn title(clusters: &Clusters, name: &str) -> (String, usize) {
     }
 }
 
-/// The history of a cluster (CTL-20).
 #[must_use]
 pub fn history(cluster: &Cluster, format: Format) -> String {
     let lines = cluster.history.as_ref().map(|h| h.lines.as_slice()).unwrap_or_default();
@@ -111,14 +110,14 @@ fn has(member: &MemberView, column: &str) -> bool {
     }
 }
 
-/// Ports are shown when one is unusual or two members share a host.
+/// Ports are shown if one is not 5432 or two members share a host.
 fn needs_port(members: &[&MemberView]) -> bool {
     let hosts: Vec<&str> = members.iter().filter_map(|m| m.host.as_deref()).collect();
     let different: HashSet<&&str> = hosts.iter().collect();
     different.len() < hosts.len() || members.iter().any(|m| m.port.is_some_and(|p| p != 5432))
 }
 
-/// All but the names of cluster and group.
+/// The cells after the cluster and group columns.
 fn cells(member: &MemberView, format: Format, with_port: bool, extra: &[&str]) -> Vec<Value> {
     let host = match (&member.host, member.port) {
         (Some(host), Some(port)) if with_port => format!("{host}:{port}"),
@@ -146,7 +145,7 @@ fn cells(member: &MemberView, format: Format, with_port: bool, extra: &[&str]) -
     row
 }
 
-/// Received and replayed position, each with its lag in MB. Members that publish only one position are shown with it.
+/// The receive and replay positions, each with its lag in MB. Also handles members that publish only one position.
 fn positions(member: &MemberView) -> [[Value; 2]; 2] {
     let cells = |position: Position| match position {
         #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
@@ -198,6 +197,9 @@ fn notes(view: &ClusterView) -> String {
     let mut out = String::new();
     if view.pause {
         out += " Maintenance mode: on\n";
+    }
+    if let Some(operation) = &view.operation {
+        out += &format!(" Operation: {operation}\n");
     }
     if let Some(scheduled) = &view.scheduled_switchover {
         out += &format!(" Switchover scheduled at: {}\n", scheduled.at);

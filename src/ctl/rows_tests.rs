@@ -5,7 +5,7 @@ use crate::cluster::{
 };
 use crate::types::{Lsn, Timeline};
 
-/// What the original printed.
+/// Patroni's recorded output.
 fn golden(name: &str) -> String {
     let all: Value = serde_json::from_str(include_str!("../../tests/ctl/golden.json")).unwrap();
     all[name].as_str().unwrap().to_owned()
@@ -99,7 +99,7 @@ fn sync() -> Cluster {
 }
 
 #[test]
-fn members_are_printed_as_the_original_does() {
+fn members_are_printed_as_by_patroni() {
     for (name, cluster) in [("full", full()), ("single", single()), ("empty", Cluster::default()), ("sync", sync())] {
         for (format, word) in [
             (Format::Pretty, "pretty"),
@@ -119,7 +119,7 @@ fn members_are_printed_as_the_original_does() {
 }
 
 #[test]
-fn history_is_printed_as_the_original_does() {
+fn history_is_printed_as_by_patroni() {
     let line = |timeline, lsn, rest: Option<(&str, &str)>| HistoryLine {
         timeline: Timeline(timeline),
         lsn: Lsn(lsn),

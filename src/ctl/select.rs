@@ -1,4 +1,4 @@
-//! Which members a command means.
+//! Selects the members that a command applies to.
 
 use super::console::Console;
 use super::groups::Clusters;
@@ -7,7 +7,7 @@ use super::{CtlError, rows};
 use crate::cluster::{Cluster, Member, Role};
 use clap::ValueEnum;
 
-/// `--role` (CTL-22).
+/// `--role`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[allow(missing_docs)]
 pub enum RoleChoice {
@@ -34,7 +34,7 @@ impl RoleChoice {
     }
 }
 
-/// All members in this role, by the store.
+/// All members that have this role according to the DCS.
 #[must_use]
 pub fn with_role(clusters: &Clusters, role: RoleChoice) -> Vec<&Member> {
     clusters.iter().flat_map(|(_, cluster)| with_role_in(cluster, role)).collect()
@@ -55,10 +55,10 @@ fn with_role_in(cluster: &Cluster, role: RoleChoice) -> Vec<&Member> {
     }
 }
 
-/// The member of this name, or the first one with this role; without either the leader. `None`: there is none.
+/// The named member, or the first one with the role. The default is the leader.
 ///
 /// # Errors
-/// Both are given.
+/// Both a name and a role are given.
 pub fn any<'c>(
     clusters: &'c Clusters,
     role: Option<RoleChoice>,
@@ -71,7 +71,7 @@ pub fn any<'c>(
     Ok(with_role(clusters, role).into_iter().find(|m| name.is_none_or(|n| n == m.name.as_str())))
 }
 
-/// The members that have a REST API, the leader first (CTL-26).
+/// The members that have a REST API, the leader first.
 #[must_use]
 pub fn leader_first(cluster: &Cluster) -> Vec<&Member> {
     let mut members: Vec<&Member> = cluster.members.iter().filter(|m| m.data.api_url.is_some()).collect();
@@ -80,24 +80,20 @@ pub fn leader_first(cluster: &Cluster) -> Vec<&Member> {
     members
 }
 
-/// What is to be done, and to whom.
+/// An action and the arguments that select its members.
 pub struct Selection<'a> {
-    /// Name of the cluster.
     pub cluster_name: &'a str,
-    /// Names that were given.
     pub names: &'a [String],
-    /// Role that was given.
     pub role: RoleChoice,
-    /// `--force`.
     pub force: bool,
     /// reload, restart, reinitialize or flush.
     pub action: &'a str,
 }
 
-/// The members that are meant; prints the cluster first, and asks when it is not clear.
+/// Prints the cluster and returns the selected members, prompting if necessary.
 ///
 /// # Errors
-/// Nobody is meant, or somebody who is no member.
+/// No member matches, or the name entered is not a member.
 pub fn members<'c>(
     console: &mut Console,
     clusters: &'c Clusters,
@@ -114,12 +110,12 @@ pub fn members<'c>(
         let chosen: Vec<&Member> =
             candidates.iter().copied().filter(|m| names.iter().any(|n| n == m.name.as_str())).collect();
         if chosen.is_empty() {
-            // A role from the command line stands in quotes, the fixed one of reinit does not.
+            // Patroni quotes a role from the command line, but not the fixed role of reinit.
             let role = if action == "reinitialize" { role.name().to_owned() } else { format!("'{}'", role.name()) };
             return Err(CtlError::message(format!("No {role} among provided members")));
         }
         for name in names.iter().filter(|name| !is_candidate(name)) {
-            tracing::warn!("{name} is left out: there is no such member, or it has another role");
+            tracing::warn!("{name} is skipped: there is no such member, or it has another role");
         }
         return Ok(chosen);
     }
@@ -127,7 +123,7 @@ pub fn members<'c>(
         return Ok(candidates);
     }
     if force {
-        tracing::warn!("No member is named, so none is meant: with --force nobody is asked for one");
+        tracing::warn!("No member selected: with --force, name the members to reinitialize");
         return Ok(Vec::new());
     }
     let list: Vec<&str> = candidates.iter().map(|m| m.name.as_str()).collect();
@@ -139,10 +135,10 @@ pub fn members<'c>(
     Ok(candidates.into_iter().filter(|m| m.name.as_str() == name).collect())
 }
 
-/// Asks whether to go on with these members.
+/// Asks for confirmation of the action.
 ///
 /// # Errors
-/// No.
+/// The user declined.
 pub fn confirm(console: &mut Console, members: &[&Member], force: bool, action: &str) -> Result<(), CtlError> {
     if force || console.confirm(&format!("Are you sure you want to {action} members {}?", names(members)))? {
         return Ok(());
@@ -150,7 +146,6 @@ pub fn confirm(console: &mut Console, members: &[&Member], force: bool, action: 
     Err(CtlError::message(format!("Aborted {action}")))
 }
 
-/// The names with commas.
 #[must_use]
 pub fn names(members: &[&Member]) -> String {
     members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>().join(", ")

@@ -1,4 +1,4 @@
-//! From configuration to what commands work with.
+//! Builds the command context from the configuration.
 
 use super::CtlError;
 use super::args::{Cli, Command};
@@ -16,10 +16,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Reads configuration file and environment; options of the command line come over them.
+/// Reads the configuration file and the environment. Command-line options override both.
 ///
 /// # Errors
-/// What cannot be read or used.
+/// The configuration is unreadable or invalid.
 pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
     let variable = |name| std::env::var_os(name).filter(|text| !text.is_empty());
     let file = cli.config_file.clone().or_else(|| variable("PATRONICTL_CONFIG_FILE"));
@@ -54,15 +54,15 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
             raft if raft.name() == "raft" => {
                 Nodes::new(&RaftSettings::of(raft), &Clock::system()).map_err(|e| CtlError::message(e.to_string()))
             }
-            other => Err(CtlError::message(format!("The configured store is {}, not raft", other.name()))),
+            other => Err(CtlError::message(format!("The configured DCS is {}, not raft", other.name()))),
         }),
     })
 }
 
-/// `--group` makes a cluster one of Citus, also where the configuration does not.
+/// `--group` implies a Citus cluster, even without a `citus` section.
 #[must_use]
 pub fn extent(cli: &Cli, configured: Option<u32>) -> Extent {
-    // Each group has history and configuration of its own.
+    // Each group has its own history and configuration.
     let is_for_one = matches!(
         cli.command,
         Command::Pause(_) | Command::Resume(_) | Command::EditConfig(_) | Command::ShowConfig(_) | Command::History(_)
@@ -75,7 +75,7 @@ pub fn extent(cli: &Cli, configured: Option<u32>) -> Extent {
     }
 }
 
-/// Opens the store of each cluster once: a list may be repeated.
+/// Caches the DCS connection per cluster, because `--watch` repeats the read.
 fn read_groups(config: Rc<CtlConfig>, budget: Duration) -> ReadGroups {
     let connect = move |scope: &str| {
         let opened = dcs::connect_to_groups(store(&config)?, &config.namespace, scope, &Clock::system());

@@ -1,26 +1,27 @@
-//! Values of a query as the original prints them: its driver makes objects of them, and these are shown as Python does.
+//! Formats query results as Patroni does: its driver converts values to Python objects and prints those.
 
 use crate::config::python;
 use serde_json::{Number, Value, json};
 
-/// A value of a result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SqlValue {
-    /// What JSON has too.
+    /// A value that JSON can represent.
     Plain(Value),
-    /// An object: alone, and within a list.
-    Object { text: String, repr: String },
-    /// An array.
+    /// A Python object, with its `str()` and its `repr()`.
+    Object {
+        text: String,
+        repr: String,
+    },
     List(Vec<SqlValue>),
     /// A composite value.
     Tuple(Vec<SqlValue>),
 }
 
 impl SqlValue {
-    /// Reads the text of a value of this type (OID); types that are not known stay text.
+    /// Parses a value of the type with this OID. Unknown types stay strings.
     ///
     /// # Errors
-    /// The original cannot hold the value either.
+    /// The value is out of range for Patroni's driver too.
     pub fn read(oid: u32, text: Option<&str>) -> Result<Self, String> {
         let Some(text) = text else { return Ok(Self::Plain(Value::Null)) };
         if let Some(element) = element_of(oid) {
@@ -59,7 +60,7 @@ impl SqlValue {
         Self::Object { text, repr }
     }
 
-    /// As a column shows it: `str()`.
+    /// `str()`, as shown in a column.
     #[must_use]
     pub fn text(&self) -> String {
         match self {
@@ -80,7 +81,7 @@ impl SqlValue {
         }
     }
 
-    /// For JSON and YAML, where objects are text.
+    /// For JSON and YAML output, where objects become strings.
     #[must_use]
     pub fn json(&self) -> Value {
         match self {
@@ -155,7 +156,7 @@ fn address(oid: u32, text: &str) -> SqlValue {
     SqlValue::object(text.to_owned(), format!("{family}{kind}('{text}')"))
 }
 
-/// What does not fit between the years 1 and 9999 has no object.
+/// Python supports only the years 1 to 9999.
 fn in_range(kind: &str, text: &str) -> Result<(), String> {
     let year = text.split('-').next().unwrap_or_default();
     if text == "infinity" || year.len() > 4 {
@@ -180,7 +181,7 @@ fn date(text: &str) -> Result<SqlValue, String> {
     Ok(SqlValue::object(text.to_owned(), format!("datetime.date({})", arguments(&numbers(text)))))
 }
 
-/// Fractions of a second have six digits, offsets have minutes.
+/// Pads fractional seconds to six digits and adds minutes to offsets.
 fn padded(text: &str) -> String {
     let (head, fraction) = text.split_once('.').map_or((text, None), |(head, rest)| (head, Some(rest)));
     let Some(rest) = fraction else { return with_minutes(head) };
@@ -194,7 +195,7 @@ fn with_minutes(text: &str) -> String {
     if offset.is_some() && text.contains(':') { format!("{text}:00") } else { text.to_owned() }
 }
 
-/// Without the zeros at the end: seconds and their fractions.
+/// Drops trailing zero seconds and microseconds.
 fn short(mut values: Vec<u32>, least: usize) -> Vec<u32> {
     while values.len() > least && values.last() == Some(&0) {
         values.pop();
@@ -215,12 +216,12 @@ fn timestamp(text: &str) -> Result<SqlValue, String> {
     Ok(SqlValue::object(text, repr))
 }
 
-/// With an offset: the name of the zone, which belongs to its object, is not known.
+/// The `repr()` differs from Python's, which includes a zone name that is not known here.
 fn zoned(text: &str) -> SqlValue {
     SqlValue::object(text.to_owned(), python::repr(&json!(text)))
 }
 
-/// Days and microseconds, as a time span has them: months have 30 days, years 365.
+/// Converts to days and microseconds like a `timedelta`: a month has 30 days and a year 365.
 fn interval(text: &str) -> SqlValue {
     const DAY: i64 = 86_400_000_000;
     let (mut days, mut micros) = (0i64, 0i64);
@@ -319,7 +320,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `(1,"a b",)`: nothing is null.
+    /// `(1,"a b",)`; an empty field is null.
     fn tuple(&mut self) -> Vec<SqlValue> {
         let mut values = Vec::new();
         self.rest.next();
@@ -336,7 +337,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The text up to one of `ends`, and whether a part of it stood in quotes.
+    /// Reads up to one of `ends`. Also returns whether any part was quoted.
     fn word(&mut self, ends: &[char]) -> (String, bool) {
         let (mut text, mut quoted, mut inside) = (String::new(), false, false);
         while let Some(c) = self.rest.peek().copied() {

@@ -4,7 +4,7 @@ fn text(oid: u32, value: &str) -> String {
     SqlValue::read(oid, Some(value)).unwrap().text()
 }
 
-// Types by their OIDs in pg_type; the texts are what psycopg 3 shows.
+// Types are given by OID. The expected strings are what psycopg 3 prints.
 #[test]
 fn values_are_shown_as_python_does() {
     for (oid, value, wanted) in [

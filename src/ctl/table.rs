@@ -1,17 +1,14 @@
-//! Tables with borders of `+`, `-` and `|`, the title in the upper one.
+//! ASCII tables with the title in the top border.
 
 use unicode_width::UnicodeWidthStr;
 
-/// How a column stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Align {
-    /// Text.
     Left,
-    /// Numbers.
     Right,
 }
 
-/// Draws a table. Cells may have several lines; then every row is underlined.
+/// Draws a table. If a cell has several lines, a rule follows every row.
 #[must_use]
 pub fn draw(title: &str, columns: &[(&str, Align)], rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| without_tabs(cell)).collect()).collect();
@@ -38,7 +35,7 @@ fn width(name: &str, rows: &[Vec<String>], column: usize) -> usize {
     cells.chain([name]).map(UnicodeWidthStr::width).max().unwrap_or(0)
 }
 
-/// Tabs as blanks up to the next column that is a multiple of eight.
+/// Expands tabs to multiples of eight columns.
 fn without_tabs(cell: &str) -> String {
     if !cell.contains('\t') {
         return cell.to_owned();
@@ -64,7 +61,7 @@ fn without_tabs(cell: &str) -> String {
     out
 }
 
-/// The upper border, its beginning replaced by the title; both corners stay.
+/// The top border with the title written over its start. Both corners are kept.
 fn with_title(rule: &str, title: &str) -> String {
     let title: String = title.chars().take(rule.len().saturating_sub(2)).collect();
     let rest: String = rule.chars().skip(1 + title.chars().count()).collect();
@@ -87,7 +84,7 @@ fn add_row(lines: &mut Vec<String>, row: &[String], columns: &[(&str, Align)], w
     }
 }
 
-/// Letters may be wider than one column of the terminal.
+/// A character may be wider than one terminal column.
 fn fill(text: &str, width: usize) -> String {
     " ".repeat(width.saturating_sub(text.width()))
 }

@@ -1,10 +1,10 @@
-//! Members as a tree of who streams from whom.
+//! Orders members as a replication tree.
 
 use crate::cluster::MemberView;
 use std::collections::HashSet;
 
-/// Members below the one they stream from, their names indented. A member whose upstream is unknown stands below the
-/// leader; members that stream from each other in a ring are left out.
+/// Puts each member below its upstream and indents its name. A member with an unknown upstream goes below the leader.
+/// Members in a replication cycle are omitted.
 #[must_use]
 pub fn sort(members: Vec<MemberView>) -> Vec<MemberView> {
     let leader = members.iter().find(|m| m.is_leader()).cloned();

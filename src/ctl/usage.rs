@@ -1,15 +1,15 @@
-//! Errors in the arguments, in the words and with the exit code (2) of the original's command line parser.
+//! Usage errors, with the messages and exit code (2) of Patroni's argument parser.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Error};
 
 /// Options that are named with their short form first.
 const SHORT_FIRST: [&str; 6] = ["config-file", "dcs-url", "insecure", "watch", "username", "dbname"];
-/// A line of the usage is no longer than this.
+/// The maximum width of a usage line.
 const WIDTH: usize = 78;
-/// So alike must words be for one to be suggested for the other.
+/// The minimum similarity for a suggestion.
 const ALIKE: f64 = 0.6;
-/// So many are suggested.
+/// The maximum number of suggestions.
 const SUGGESTIONS: usize = 3;
 
 /// The text for standard error.
@@ -22,7 +22,7 @@ pub fn text(error: &Error, root: &Command, arguments: &[String]) -> String {
     };
     let (argument, value) = (context(ContextKind::InvalidArg), context(ContextKind::InvalidValue));
     let argument = argument.split([' ', '=']).next().unwrap_or_default();
-    // An unknown option in front of the command is none of the command's.
+    // An unknown option before the command is reported against the top-level usage.
     let unknown = arguments.iter().position(|a| error.kind() == ErrorKind::UnknownArgument && a.starts_with(argument));
     let command = command_of(root, arguments.get(..unknown.unwrap_or(arguments.len())).unwrap_or(arguments));
     let message = match error.kind() {
@@ -35,7 +35,7 @@ pub fn text(error: &Error, root: &Command, arguments: &[String]) -> String {
         }
         ErrorKind::MissingSubcommand => "Missing command.".to_owned(),
         ErrorKind::MissingRequiredArgument => missing(command, &context(ContextKind::InvalidArg)),
-        // Options take whatever follows as their value: one that has none stands last.
+        // An option takes any following argument as its value, so one without a value must be last.
         ErrorKind::InvalidValue if value.is_empty() => {
             let last = arguments.last().map_or(argument, String::as_str);
             return format!("Error: Option '{last}' requires an argument.");
@@ -47,7 +47,7 @@ pub fn text(error: &Error, root: &Command, arguments: &[String]) -> String {
     framed(command, &message)
 }
 
-/// A complaint below the usage of the command that the arguments name.
+/// An error message below the usage of the invoked command.
 #[must_use]
 pub fn complaint(root: &Command, arguments: &[String], message: &str) -> String {
     framed(command_of(root, arguments), message)
@@ -83,7 +83,7 @@ fn usage(command: &Command) -> String {
     format!("Usage: {}", words(command))
 }
 
-/// Name, options and arguments of a command, in lines that fit a terminal behind "Usage: ".
+/// The name, options and arguments of a command, wrapped to fit after "Usage: ".
 #[must_use]
 pub fn words(command: &Command) -> String {
     const BEFORE: usize = "Usage: ".len();
@@ -117,7 +117,7 @@ fn value_name(argument: &Arg) -> String {
     named.unwrap_or_else(|| argument.get_id().as_str().to_uppercase())
 }
 
-/// As it stands in the usage.
+/// A positional argument as shown in the usage.
 fn positional(argument: &Arg) -> String {
     let choices: Vec<String> = argument.get_possible_values().iter().map(|v| v.get_name().to_owned()).collect();
     let name = value_name(argument);
@@ -211,14 +211,14 @@ fn suggestions(word: &str, known: &[String]) -> String {
     }
 }
 
-/// How alike two words are (Ratcliff and Obershelp): twice the letters in common blocks, by all letters.
+/// Ratcliff/Obershelp similarity: twice the number of matching characters, divided by the total length.
 fn ratio(a: &str, b: &str) -> f64 {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let count = |n: usize| f64::from(u32::try_from(n).unwrap_or(u32::MAX));
     2.0 * count(common(&a, &b)) / count((a.len() + b.len()).max(1))
 }
 
-/// Letters in the longest common block, and in those before and behind it.
+/// The length of the longest common block, plus the matches before and after it.
 fn common(a: &[char], b: &[char]) -> usize {
     let (mut best, mut at) = (0, (0, 0));
     for i in 0..a.len() {

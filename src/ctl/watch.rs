@@ -1,4 +1,4 @@
-//! `-W` and `-w`: the same again and again.
+//! `-W` and `-w`: repeats a command.
 
 use super::CtlError;
 use super::context::Context;
@@ -6,34 +6,33 @@ use super::query_args::Watch;
 use crate::types::Mono;
 use std::time::Duration;
 
-/// `-W` alone.
+/// The period of `-W`, in seconds.
 const USUAL_PERIOD: f64 = 2.0;
 
-/// Rounds of a command; without a period there is one.
+/// The iterations of a command. Without a period there is one.
 pub struct Repeat {
     period: Option<Duration>,
     started: Option<Mono>,
 }
 
 impl Repeat {
-    /// Nothing has been done yet.
+    /// Validates the watch options.
     ///
     /// # Errors
-    /// The period is no time.
+    /// The period is not a valid duration.
     pub fn new(watch: Watch) -> Result<Self, CtlError> {
         let seconds = watch.watch.filter(|s| *s != 0.0).or(watch.every_two_seconds.then_some(USUAL_PERIOD));
-        let wrong = |s| CtlError::Usage(format!("Invalid value for '-w' / '--watch': {s} is no period."));
+        let wrong = |s| CtlError::Usage(format!("Invalid value for '-w' / '--watch': {s} is not a valid interval."));
         let period = seconds.map(|s| Duration::try_from_secs_f64(s).map_err(|_| wrong(s))).transpose()?;
         Ok(Self { period, started: None })
     }
 
-    /// Whether it is to be repeated at all.
     #[must_use]
     pub fn is_endless(&self) -> bool {
         self.period.is_some()
     }
 
-    /// Waits until the next round, which begins a period after the last one began. False: there is none.
+    /// Waits until one period after the start of the previous iteration. Returns false if there is no next iteration.
     pub async fn again(&mut self, context: &Context<'_>) -> bool {
         if let Some(started) = self.started {
             let Some(period) = self.period else { return false };

@@ -1,65 +1,60 @@
-//! Which endpoint is asked, for how long, and when it is time to give up. Pure: the caller brings the time.
+//! Endpoint failover: which endpoint to try, with what timeout, and when to give up. The caller supplies the time.
 
 use crate::types::Mono;
 use std::time::Duration;
 
-/// No try gets less than this, as long as the budget allows (DCS-40).
+/// The minimum timeout of an attempt, as long as the budget allows it.
 const MIN_TRY: Duration = Duration::from_secs(1);
-/// With less than this left there is no sense in another try.
+/// No attempt is started with less time left than this.
 const TOO_LITTLE: Duration = Duration::from_millis(5);
-/// The first pause between rounds; it doubles up to [`MAX_PAUSE`].
+/// The first pause between rounds. It doubles up to [`MAX_PAUSE`].
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long an operation is tried again (DCS-09).
+/// The retry policy of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
-    /// Every endpoint once (few endpoints: two or three times), then give up.
+pub enum Retries {
+    /// Try every endpoint once (two or three times if there are few), then give up.
     OneRound,
-    /// Round after round until the budget is spent.
+    /// Repeat rounds until the budget is spent.
     Budget,
 }
 
-/// Whether a request that got no answer may have changed something.
+/// Whether a request that got no response may have changed something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It only reads.
     Read,
-    /// It may have.
     Write,
 }
 
-/// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Ask the current endpoint, no longer than this.
+    /// Try the current endpoint with this timeout.
     Try(Duration),
-    /// All have failed: wait this long, then ask again.
+    /// All endpoints have failed: wait this long before the next round.
     Pause(Duration),
-    /// The operation has failed.
     GiveUp,
 }
 
-/// The tries of one operation.
+/// The attempts of one operation.
 #[derive(Clone, Debug)]
 pub struct Attempts {
     deadline: Mono,
     endpoints: usize,
-    patience: Patience,
+    retries: Retries,
     left_in_round: usize,
     pause: Duration,
 }
 
 impl Attempts {
-    /// An operation that starts now.
     #[must_use]
-    pub fn new(now: Mono, budget: Duration, endpoints: usize, patience: Patience) -> Self {
+    pub fn new(now: Mono, budget: Duration, endpoints: usize, retries: Retries) -> Self {
         let endpoints = endpoints.max(1);
         let left_in_round = tries_in_round(endpoints, budget);
-        Self { deadline: now + budget, endpoints, patience, left_in_round, pause: MIN_PAUSE }
+        Self { deadline: now + budget, endpoints, retries, left_in_round, pause: MIN_PAUSE }
     }
 
-    /// What to do now: at the start, and after each try that failed or pause that ended.
+    /// Returns the next step. Call it at the start, and after each failed attempt or pause.
     pub fn next(&mut self, now: Mono) -> Next {
         let remaining = self.deadline.since(now);
         if remaining < TOO_LITTLE {
@@ -70,7 +65,7 @@ impl Attempts {
             self.left_in_round = after;
             return Next::Try(share.max(MIN_TRY).min(remaining));
         }
-        if self.patience == Patience::OneRound {
+        if self.retries == Retries::OneRound {
             return Next::GiveUp;
         }
         let pause = self.pause.min(remaining);
@@ -79,84 +74,79 @@ impl Attempts {
         Next::Pause(pause)
     }
 
-    /// The last try does not count.
+    /// Does not count the last attempt.
     pub fn once_more(&mut self) {
         self.left_in_round += 1;
     }
 
-    /// What is left of the budget.
     #[must_use]
     pub fn remaining(&self, now: Mono) -> Duration {
         self.deadline.since(now)
     }
 }
 
-/// A single endpoint is asked up to three times, each of two twice, more of them once; less often when the tries would
-/// become too short.
+/// A round tries a single endpoint three times, two endpoints twice each, and more endpoints once each. It has fewer
+/// attempts if they would otherwise be too short.
 fn tries_in_round(endpoints: usize, budget: Duration) -> usize {
     let per_endpoint = 4 - endpoints.min(3);
     let affordable = usize::try_from(budget.as_millis() / MIN_TRY.as_millis()).unwrap_or(usize::MAX);
     (per_endpoint * endpoints).min(affordable).max(1)
 }
 
-/// The endpoints, and the one that is asked.
+/// The known endpoints, and the one in use.
 #[derive(Clone, Debug)]
 pub struct Rotation {
     configured: Vec<String>,
-    /// By the name service.
+    /// Endpoints from DNS SRV records.
     named: Vec<String>,
     endpoints: Vec<String>,
     current: usize,
 }
 
 impl Rotation {
-    /// Begins with the endpoint at `start` (any number), so that not all members ask the same one.
+    /// Starts at index `start` (modulo the length), so that members spread over the endpoints.
     #[must_use]
     pub fn new(configured: Vec<String>, start: usize) -> Self {
         let current = start.checked_rem(configured.len()).unwrap_or(0);
         Self { endpoints: configured.clone(), configured, named: Vec::new(), current }
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.endpoints.len()
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.endpoints.is_empty()
     }
 
-    /// The one to ask.
     #[must_use]
     pub fn current(&self) -> Option<&str> {
         self.endpoints.get(self.current).map(String::as_str)
     }
 
-    /// `endpoint` did not answer: the next one is asked from now on, unless another operation moved on already.
+    /// Moves on from `endpoint`, unless another operation has already done so.
     pub fn failed(&mut self, endpoint: &str) {
         if self.current() == Some(endpoint) {
             self.current = (self.current + 1).checked_rem(self.endpoints.len()).unwrap_or(0);
         }
     }
 
-    /// Whether the configuration or the name service names this endpoint, rather than the store itself.
+    /// Whether this endpoint comes from the configuration or from DNS, rather than from the DCS's member list.
     #[must_use]
     pub fn is_configured(&self, endpoint: &str) -> bool {
         self.configured.iter().chain(&self.named).any(|e| e == endpoint)
     }
 
-    /// The name service named these, the most wanted first, as the configuration asks for: they are asked from now on; those
-    /// of the configuration itself stay as a last resort.
+    /// Sets the endpoints from DNS SRV records, in order of priority. The configured endpoints remain as a last resort.
     pub fn named(&mut self, endpoints: Vec<String>) {
         self.current = 0;
         self.named = endpoints;
         self.endpoints = self.known_besides(Vec::new());
     }
 
-    /// These, then what the name service and the configuration name.
+    /// Appends the endpoints from DNS and from the configuration.
     fn known_besides(&self, mut endpoints: Vec<String>) -> Vec<String> {
         for endpoint in self.named.iter().chain(&self.configured) {
             if !endpoints.contains(endpoint) {
@@ -166,9 +156,9 @@ impl Rotation {
         endpoints
     }
 
-    /// The store named its members: they are asked first; those of the configuration stay as a last resort, since the
-    /// members' own idea of their addresses may be wrong. Those that the name service has named keep its order. The present
-    /// endpoint stays the present one.
+    /// Sets the endpoints from the DCS's member list. The order is: DNS, member list, configuration. The configured
+    /// endpoints remain as a last resort, because advertised addresses may be wrong. The current endpoint does not
+    /// change.
     pub fn discovered(&mut self, members: Vec<String>) {
         let present = self.current().map(str::to_owned);
         let mut unique: Vec<String> = self.named.clone();
@@ -183,38 +173,39 @@ impl Rotation {
     }
 }
 
-/// When no member of the store has known the highest term for so long, it has been made anew, or restored, with its old name.
+/// If no server reports the highest known term for this long, the etcd cluster was recreated or restored under the same
+/// ID.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
 
-/// Finds out members of the store that were left behind by the others (DCS-16).
+/// Detects stale etcd servers by their Raft term.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TermGuard {
     cluster: u64,
     term: u64,
-    /// Since when all replies have been refused.
+    /// The start of the current series of rejected replies.
     refusing_since: Option<Mono>,
 }
 
 impl TermGuard {
-    /// The term of the last reply that was accepted; 0: there was none.
+    /// The term of the last accepted reply, or 0.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Whether replies from another cluster than this one have been accepted.
+    /// Whether the accepted replies came from a different cluster.
     #[must_use]
     pub fn is_other_cluster(&self, cluster: u64) -> bool {
         self.cluster != 0 && self.cluster != cluster
     }
 
-    /// Takes note of a reply. `false`: it comes from a member that missed an election.
+    /// Records a reply. Returns `false` if it comes from a server that missed an election.
     pub fn accept(&mut self, cluster: u64, term: u64, now: Mono) -> bool {
         if cluster == self.cluster && term < self.term {
             if now.since(*self.refusing_since.get_or_insert(now)) < REPLACED_AFTER {
                 return false;
             }
-            tracing::warn!("Etcd was made anew or restored: raft term {term} instead of {}", self.term);
+            tracing::warn!("Etcd was recreated or restored: raft term {term} instead of {}", self.term);
         }
         if self.is_other_cluster(cluster) {
             tracing::warn!("Connected to another Etcd cluster: {:x} instead of {:x}", cluster, self.cluster);
@@ -232,10 +223,10 @@ mod tests {
         Duration::from_secs_f64(n)
     }
 
-    /// The tries and pauses of an operation whose every try takes its whole time, or none at all.
-    fn course(budget: f64, endpoints: usize, patience: Patience, mute: bool) -> Vec<Next> {
+    /// The steps of an operation whose attempts all time out (`mute`) or all fail immediately.
+    fn course(budget: f64, endpoints: usize, retries: Retries, mute: bool) -> Vec<Next> {
         let mut now = Mono(seconds(100.0));
-        let mut attempts = Attempts::new(now, seconds(budget), endpoints, patience);
+        let mut attempts = Attempts::new(now, seconds(budget), endpoints, retries);
         let mut course = Vec::new();
         loop {
             let next = attempts.next(now);
@@ -250,11 +241,10 @@ mod tests {
         }
     }
 
-    // rows: DCS-40
     #[test]
-    fn mute_endpoints_share_the_budget() {
+    fn silent_endpoints_share_the_budget() {
         let tries = |budget, endpoints| {
-            let all = course(budget, endpoints, Patience::OneRound, true);
+            let all = course(budget, endpoints, Retries::OneRound, true);
             all.iter()
                 .filter_map(|n| if let Next::Try(t) = n { Some(t.as_secs_f64()) } else { None })
                 .collect::<Vec<_>>()
@@ -262,20 +252,19 @@ mod tests {
         assert_eq!(tries(10.0, 5), [2.0; 5]);
         assert_eq!(tries(10.0, 2), [2.5; 4]);
         assert_eq!(tries(9.0, 1), [3.0; 3]);
-        // Too short for all: the first ones get a second each.
+        // The budget is too short for all endpoints: the first ones get a second each.
         assert_eq!(tries(3.0, 5), [1.0; 3]);
         assert_eq!(tries(2.0, 1), [1.0; 2]);
         assert_eq!(tries(0.5, 3), [0.5]);
         assert_eq!(tries(0.0, 3), [0.0; 0]);
     }
 
-    // rows: DCS-09
     #[test]
     fn the_budget_is_never_overrun() {
         for endpoints in 1..7 {
             for budget in [0.2, 1.0, 3.0, 7.7, 10.0] {
-                for patience in [Patience::OneRound, Patience::Budget] {
-                    let total: Duration = course(budget, endpoints, patience, true)
+                for retries in [Retries::OneRound, Retries::Budget] {
+                    let total: Duration = course(budget, endpoints, retries, true)
                         .iter()
                         .map(|n| match n {
                             Next::Try(t) | Next::Pause(t) => *t,
@@ -288,20 +277,18 @@ mod tests {
         }
     }
 
-    // rows: DCS-09
     #[test]
     fn dead_endpoints_are_asked_again_with_growing_pauses() {
-        let all = course(3.0, 2, Patience::Budget, false);
+        let all = course(3.0, 2, Retries::Budget, false);
         let pauses: Vec<f64> =
             all.iter().filter_map(|n| if let Next::Pause(t) = n { Some(t.as_secs_f64()) } else { None }).collect();
         assert_eq!(pauses[..4], [0.1, 0.2, 0.4, 0.8]);
         assert!(matches!(
-            course(3.0, 2, Patience::OneRound, false)[..],
+            course(3.0, 2, Retries::OneRound, false)[..],
             [Next::Try(_), Next::Try(_), Next::Try(_), Next::GiveUp]
         ));
     }
 
-    // rows: DCS-12
     #[test]
     fn a_failed_endpoint_is_left_once() {
         let mut r = Rotation::new(vec!["a".into(), "b".into(), "c".into()], 4);
@@ -317,30 +304,29 @@ mod tests {
         assert_eq!(r.current(), Some("x"));
         assert!(r.is_configured("c") && !r.is_configured("x"));
         assert_eq!(Rotation::new(Vec::new(), 3).current(), None);
-        // Records of the name service take the place of what was asked before.
+        // SRV records replace the current endpoint.
         r.named(vec!["s".into(), "t".into()]);
         assert_eq!((r.current(), r.len()), (Some("s"), 5));
         r.discovered(vec!["u".into(), "t".into(), "u".into()]);
         assert_eq!((r.current(), r.len()), (Some("s"), 6));
-        // The name service has an order, the members have none.
+        // SRV records are ordered; the member list is not.
         r.failed("s");
         assert_eq!(r.current(), Some("t"));
         assert!(r.is_configured("s") && r.is_configured("a") && !r.is_configured("u"));
     }
 
-    // rows: DCS-16
     #[test]
-    fn members_that_missed_an_election_are_found_out() {
+    fn servers_that_missed_an_election_are_detected() {
         let mut guard = TermGuard::default();
         let mut accept = |cluster, term, at| guard.accept(cluster, term, Mono(seconds(at)));
         assert!(accept(1, 5, 0.0) && accept(1, 5, 0.0) && accept(1, 6, 0.0));
-        // One of several is behind.
+        // One of several servers is stale.
         for at in [1.0, 3.0, 5.0] {
             assert!(!accept(1, 5, at) && accept(1, 6, at + 1.0));
         }
-        // All are: the store has lost its memory.
+        // All servers are behind: the cluster was recreated.
         assert!(!accept(1, 2, 20.0) && !accept(1, 2, 22.9) && accept(1, 2, 23.0) && accept(1, 2, 23.0));
-        // Another cluster counts on its own.
+        // Another cluster has its own terms.
         assert!(accept(2, 1, 24.0) && accept(2, 2, 24.0));
         assert!(guard.is_other_cluster(1) && !guard.is_other_cluster(2));
     }

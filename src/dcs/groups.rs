@@ -1,4 +1,4 @@
-//! The clusters of all groups of a Citus cluster at once: the coordinator's and the workers'.
+//! Reads the coordinator group and all worker groups of a Citus cluster at once.
 
 use super::DcsError;
 use super::key_value::KeyValueStore;
@@ -6,10 +6,10 @@ use crate::cluster::{Groups, Keys, RawKey, groups_from_keys};
 use crate::config::Store;
 use std::time::Duration;
 
-/// Reads all groups. It is a client of its own, so that nobody's lease waits for the keys of others.
+/// A separate client, so that reading other groups' keys never delays a lease renewal.
 pub struct AllGroups {
     store: Box<dyn KeyValueStore>,
-    /// Those of the folder that the groups lie in.
+    /// The keys of the directory that contains the groups.
     keys: Keys,
 }
 
@@ -28,7 +28,7 @@ impl AllGroups {
         Ok(groups_from_keys(&self.keys, raw))
     }
 
-    /// As [`super::Dcs::adopt`].
+    /// See [`super::Dcs::adopt`].
     pub fn adopt(&self, store: &Store) {
         self.store.adopt(store);
     }

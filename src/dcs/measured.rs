@@ -1,8 +1,8 @@
-//! A store whose verbs are counted and timed: `patroni_dcs_requests_total` and `patroni_dcs_request_duration_seconds`.
+//! Counts and times DCS operations: `patroni_dcs_requests_total` and `patroni_dcs_request_duration_seconds`.
 
 use super::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
+use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::Store;
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
@@ -12,13 +12,13 @@ use std::time::Duration;
 
 /// Requests by `operation` and `result`: `ok`, `conflict`, `unreachable`, `unknown`, `refused`, `abandoned`.
 pub const REQUESTS: &str = "patroni_dcs_requests_total";
-/// Seconds that a request took, by `operation`, however it ended.
+/// Request duration in seconds by `operation`, regardless of the result.
 pub const DURATION: &str = "patroni_dcs_request_duration_seconds";
 
-/// Like the metrics it belongs to the process, and outlives a client that is made anew.
+/// Process-wide like the metrics, so that it survives when the client is recreated.
 static SLOWEST: Mutex<Slowest> = Mutex::new(Slowest([(0, 0.0); 2]));
 
-/// For two successive hours: the hour's number, and the seconds of its slowest request.
+/// For two successive hours: the hour's number and the duration of its slowest request in seconds.
 struct Slowest([(u64, f64); 2]);
 
 impl Slowest {
@@ -33,20 +33,19 @@ impl Slowest {
     }
 }
 
-/// Seconds of the slowest request to the store in this hour and the one before, however it ended.
+/// The duration in seconds of the slowest DCS request in this hour and the previous one, regardless of the result.
 #[must_use]
 pub fn slowest_recent(now: Mono) -> Option<f64> {
     super::locked(&SLOWEST).recent(now)
 }
 
-/// The same store, measured.
+/// A [`Dcs`] that records metrics.
 pub struct Measured {
     inner: Arc<dyn Dcs>,
     clock: Clock,
 }
 
 impl Measured {
-    /// Measures whatever is asked of this store from now on.
     #[must_use]
     pub fn new(inner: Arc<dyn Dcs>, clock: Clock) -> Self {
         Self { inner, clock }
@@ -70,7 +69,7 @@ impl Measured {
     }
 }
 
-/// Measures also what is dropped: a caller whose patience was over.
+/// Records on drop, so that requests abandoned by the caller are measured too.
 struct Stopwatch<'a> {
     clock: &'a Clock,
     started: Mono,
@@ -160,6 +159,10 @@ impl Dcs for Measured {
         self.time("write_sync", self.inner.write_sync(state, budget)).await
     }
 
+    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
+        self.time("write_operation", self.inner.write_operation(operation, budget)).await
+    }
+
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
         self.time("write_timeline", self.inner.write_timeline(state, budget)).await
     }
@@ -198,6 +201,10 @@ impl Dcs for Measured {
 
     fn last_seen(&self) -> Option<Wall> {
         self.inner.last_seen()
+    }
+
+    async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
+        self.inner.check_write(budget).await
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

@@ -1,7 +1,7 @@
-//! The store: the trait [`Dcs`] has the verbs that Patroni needs of it. For stores that are a tree of keys they are written
-//! once, in `key_value`; such a store has a folder with an implementation of `key_value::KeyValueStore`.
+//! The distributed configuration store (DCS). The trait [`Dcs`] defines the operations that the agent needs. They are
+//! implemented once, in `key_value`. Each back end has a directory that implements `key_value::KeyValueStore`.
 //!
-//! Implementations do I/O only: key layout and JSON come from [`crate::cluster`], decisions from the rules.
+//! Back ends only do I/O: the key layout and JSON come from [`crate::cluster`], and decisions from the rules.
 
 pub mod consul;
 mod etcd2;
@@ -20,7 +20,7 @@ pub use groups::AllGroups;
 pub(crate) use wake::is_news;
 
 use crate::clock::Clock;
-use crate::cluster::{Cluster, History, Keys, MemberData, Revision, Status, SyncState, TimelineState};
+use crate::cluster::{Cluster, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::{Settings, Store, StoreKind};
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
@@ -29,64 +29,65 @@ use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The stores that can be configured.
+/// The back ends that can be configured.
 pub const STORES: &[StoreKind] =
     &[consul::KIND, etcd2::KIND, etcd3::KIND, kubernetes::KIND, raft::KIND, zookeeper::ZOOKEEPER, zookeeper::EXHIBITOR];
 
-/// How a request to the store ended badly. The cases are those that callers tell apart.
+/// Why a DCS request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DcsError {
-    /// The store was not reached or said that it cannot serve: surely not done.
+    /// The DCS was not reached or reported that it is unavailable. The request was certainly not applied.
     #[error("{0}")]
     Unreachable(String),
-    /// No (clear) answer within the budget: perhaps done.
+    /// There was no conclusive response within the budget. The request may have been applied.
     #[error("{0}")]
     Unknown(String),
-    /// A condition did not hold: somebody else was first, or holds it.
+    /// A condition failed: another client wrote first or holds the lock.
     #[error("{0}")]
     Conflict(String),
-    /// The store refuses us (login, permission) or is unfit (too old): trying again does not help.
+    /// The DCS rejects this client (login, permissions) or is unsupported (too old). Retrying does not help.
     #[error("{0}")]
     Refused(String),
 }
 
-/// A lease that was got or renewed.
+/// An acquired or renewed lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// It holds until this moment: the moment *before* the request was sent, plus the time to live that the store granted.
+    /// The time *before* the request was sent, plus the TTL that the DCS granted.
     pub until: Mono,
 }
 
-/// The program that keeps the store.
+/// The DCS server software.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreServer {
-    /// With its version.
+    /// Includes the version.
     pub name: String,
-    /// What is known to be wrong with this version, if it can harm a cluster.
+    /// A known bug of this version that can harm a cluster.
     pub fault: Option<&'static str>,
 }
 
-/// What a manual failover asks for.
+/// A manual failover or switchover request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailoverRequest {
-    /// `leader`: who steps down.
+    /// `leader`: the member that steps down.
     pub leader: Option<String>,
-    /// `member`: who takes over.
+    /// `member`: the member that takes over.
     pub candidate: Option<String>,
-    /// `scheduled_at`, as text with zone (ISO 8601).
+    /// `scheduled_at`: ISO 8601 with time zone.
     pub scheduled_at: Option<String>,
 }
 
-/// The store of one cluster, with this member's session in it. Every verb ends within its `budget`.
+/// One cluster's keys in the DCS, and this member's session. Every operation returns within its `budget`.
 ///
-/// One instance serves one member, or `patronictl` (which has no session and uses none of the session's verbs).
-/// Verbs may run side by side. All writes are bound to the keys of [`crate::cluster::Keys`].
+/// An instance serves one member, or `patronictl`, which has no session and calls no operation that needs one.
+/// Operations may run concurrently. Writes are limited to the keys of [`crate::cluster::Keys`].
 #[async_trait]
 pub trait Dcs: Send + Sync {
     /// Reads all keys of the cluster at once.
     async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError>;
 
-    /// As [`Dcs::load`], and surely as new as this call: a store that keeps itself informed may answer that one by what it has heard.
+    /// Like [`Dcs::load`], but the result is at least as recent as this call. `load` may use a cache that a watch
+    /// maintains.
     async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError>;
 
     /// Writes the member key, bound to the session. Skipped when neither value nor session changed.
@@ -95,18 +96,18 @@ pub trait Dcs: Send + Sync {
     /// Creates the leader key, bound to the session, only if it does not exist.
     async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError>;
 
-    /// Renews the session and makes sure that the leader key is ours and bound to it: re-binds it when the value is our
-    /// name under another session, creates it when it is gone. `Conflict` when somebody else holds it.
+    /// Renews the session and ensures that the leader key has our name and is bound to the session. Rebinds the key if
+    /// it has our name under another session, and creates it if it is missing. `Conflict` if another member holds it.
     async fn renew_leader(&self, budget: Duration) -> Result<Lease, DcsError>;
 
     /// Deletes the leader key if its value is our name.
     async fn release_leader(&self, budget: Duration) -> Result<(), DcsError>;
 
-    /// Deletes this version of the leader key if its value is our name, for a member whose agent is gone. `Conflict`: there is
-    /// another version, so somebody leads.
+    /// Deletes this version of the leader key if its value is our name, on behalf of a member whose agent has exited.
+    /// `Conflict` if the key has another version, which means that there is a leader.
     async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError>;
 
-    /// Writes `initialize`: empty for `None`. With `create_only`, `Conflict` when it exists.
+    /// Writes `initialize`, with an empty value for `None`. With `create_only`, `Conflict` if it exists.
     async fn initialize(
         &self,
         system_id: Option<SystemId>,
@@ -114,10 +115,10 @@ pub trait Dcs: Send + Sync {
         budget: Duration,
     ) -> Result<(), DcsError>;
 
-    /// Deletes `initialize`.
+    /// Deletes the `initialize` key.
     async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError>;
 
-    /// Writes `config`; with `expect`, only over that version.
+    /// Writes `config`. With `expect`, only if it has that version.
     async fn write_config(
         &self,
         data: &Map<String, Value>,
@@ -125,7 +126,7 @@ pub trait Dcs: Send + Sync {
         budget: Duration,
     ) -> Result<(), DcsError>;
 
-    /// Writes `failover`; with `expect`, only over that version.
+    /// Writes `failover`. With `expect`, only if it has that version.
     async fn write_failover(
         &self,
         request: &FailoverRequest,
@@ -133,80 +134,86 @@ pub trait Dcs: Send + Sync {
         budget: Duration,
     ) -> Result<(), DcsError>;
 
-    /// Writes `status`. Skipped when nothing changed. Parts that are `None` keep their last known value, empty ones are
-    /// taken away.
+    /// Writes `status` if it changed. Fields that are `None` keep their last known value; empty fields are removed.
     async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError>;
 
-    /// Writes `history`.
     async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError>;
 
-    /// Writes `sync` over the version in `state` (`None`: only if absent); returns its new version.
+    /// Writes `sync` if it has the version in `state` (`None`: if it is absent). Returns the new version.
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError>;
 
-    /// Writes `timeline` over the version that `state` names, or creates it. Returns the new version.
+    /// Writes `timeline` if it has the version in `state` (`None`: if it is absent). Returns the new version.
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError>;
+
+    /// Writes `operation` if it has the version in `operation` (`None`: if it is absent). Returns the new version.
+    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError>;
 
     /// Deletes `sync` if it has this version.
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError>;
 
-    /// Writes `failsafe`. Skipped when nothing changed.
+    /// Writes `failsafe` if it changed.
     async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError>;
 
     /// Deletes every key of the cluster (`patronictl remove`).
     async fn delete_cluster(&self, budget: Duration) -> Result<(), DcsError>;
 
-    /// The time to live from now on (after a change of configuration); takes effect with the next renewal.
+    /// Sets the TTL after a configuration change. It takes effect with the next renewal.
     fn set_ttl(&self, ttl: Duration);
 
-    /// Takes up login and certificates of these settings, and the present content of the files that they name, beside
-    /// everything else and as soon as the store accepts them; until then the former ones are used. The session goes on.
+    /// Switches in the background to the credentials and certificates of these settings, rereading their files. The old
+    /// ones are used until the DCS accepts the new ones. The session continues.
     fn adopt(&self, store: &Store);
 
-    /// Waits until something changed that a cycle should see (leader, config, failover, members as the store allows).
-    /// Never returns when nothing does; reconnects by itself, and counts a reconnection as a change.
+    /// Waits for a change that should start a cycle (leader, config, failover and, where the back end can watch them,
+    /// members). Reconnects automatically, and treats a reconnection as a change. Also returns when the session needs a
+    /// renewal sooner than `loop_wait` would provide (ZooKeeper).
     async fn changed(&self);
 
-    /// Waits until the store is found out of reach without a request that says so; returns once for each time.
+    /// Waits until the client notices between requests that the DCS is unreachable. Returns once per occurrence.
     async fn lost(&self);
 
-    /// Ends the session: member key and lease vanish. The leader key must have been released before; while it is still
-    /// bound to the session (a shutdown in pause), the session is left to expire by itself.
+    /// Ends the session, which removes the member key and the lease. Release the leader key first: if it is still bound
+    /// to the session (a shutdown in maintenance mode), the session is left to expire.
     async fn close(&self, budget: Duration);
 
-    /// The wall-clock moment of the last successful [`Dcs::load`] (`dcs_last_seen`).
+    /// The wall-clock time of the last successful [`Dcs::load`] (`dcs_last_seen`).
     fn last_seen(&self) -> Option<Wall>;
 
-    /// The program that keeps the store. `None`: it is a part of this one, or does not tell.
+    /// Tests that the DCS accepts a write, with a key that no member reads. `None`: this client cannot test it.
+    async fn check_write(&self, _budget: Duration) -> Option<Result<(), DcsError>> {
+        None
+    }
+
+    /// `None` for the embedded store, and if the server does not report its version.
     async fn server(&self, _budget: Duration) -> Option<StoreServer> {
         None
     }
 }
 
-/// Why there can be no store at all.
+/// Why a DCS client cannot be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// The configuration makes no sense.
+    /// The configuration is invalid.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// Where in the store a cluster lies, and for how long its leases are.
-pub struct Place<'a> {
+/// The location of a cluster in the DCS, and the TTL of its leases.
+pub struct Scope<'a> {
     namespace: &'a str,
     scope: &'a str,
-    /// Of a Citus cluster.
+    /// The Citus group.
     group: Option<u32>,
     ttl: Duration,
 }
 
-/// Who asks the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientRole<'a> {
-    /// The agent of this member, with a session. Where the members keep the store themselves, it runs its node.
+    /// The agent of this member. It has a session and, with the embedded store, runs a Raft node.
     Member(&'a str),
-    /// A program in the name of a member whose agent is gone.
+    /// A process that acts on behalf of a member whose agent has exited.
     OnBehalfOf(&'a str),
-    /// Somebody without session.
+    /// A client without a session.
     Guest,
 }
 
@@ -219,35 +226,35 @@ impl<'a> ClientRole<'a> {
     }
 }
 
-/// The store of an agent, with a session for its member. Nothing is connected yet: that the store is down shows with the
-/// first verb. A node that the agent keeps lives until [`end`].
+/// Creates the agent's client, with a session for its member. It connects lazily, so an outage shows in the first
+/// operation. A Raft node started here runs until [`end`].
 ///
 /// # Errors
-/// When the configuration is unfit.
+/// The configuration is invalid.
 pub fn connect(settings: &Settings, clock: Clock) -> Result<Arc<dyn Dcs>, ConnectError> {
-    open(&settings.store, &Place::of(settings), ClientRole::Member(&settings.name), clock)
+    open(&settings.store, &Scope::of(settings), ClientRole::Member(&settings.name), clock)
 }
 
-/// The store for a program that does something in the place of a member's agent, which is gone or perhaps runs again.
+/// Creates a client that acts on behalf of a member's agent. That agent has exited, but may have been restarted.
 ///
 /// # Errors
-/// When the configuration is unfit.
+/// The configuration is invalid.
 pub fn connect_as_deputy(settings: &Settings, clock: Clock) -> Result<Arc<dyn Dcs>, ConnectError> {
-    open(&settings.store, &Place::of(settings), ClientRole::OnBehalfOf(&settings.name), clock)
+    open(&settings.store, &Scope::of(settings), ClientRole::OnBehalfOf(&settings.name), clock)
 }
 
-/// A store without session: the verbs for member and leader keys are refused.
+/// Creates a client without a session. It refuses operations on member and leader keys.
 ///
 /// # Errors
-/// When the configuration is unfit.
+/// The configuration is invalid.
 pub fn connect_without_session(settings: &Settings, clock: Clock) -> Result<Arc<dyn Dcs>, ConnectError> {
-    open(&settings.store, &Place::of(settings), ClientRole::Guest, clock)
+    open(&settings.store, &Scope::of(settings), ClientRole::Guest, clock)
 }
 
-/// The store for `patronictl`, which knows no more than this: without session.
+/// Creates a client without a session for `patronictl`, which has no full [`Settings`].
 ///
 /// # Errors
-/// When the configuration is unfit.
+/// The configuration is invalid.
 pub fn connect_for_ctl(
     store: &Store,
     namespace: &str,
@@ -255,35 +262,41 @@ pub fn connect_for_ctl(
     group: Option<u32>,
     clock: Clock,
 ) -> Result<Arc<dyn Dcs>, ConnectError> {
-    open(store, &Place::for_reading(namespace, scope, group), ClientRole::Guest, clock)
+    open(store, &Scope::for_reading(namespace, scope, group), ClientRole::Guest, clock)
 }
 
-/// All groups of a Citus cluster.
+/// Creates a client for all groups of a Citus cluster.
 ///
 /// # Errors
-/// When the configuration is unfit.
+/// The configuration is invalid.
 pub fn connect_to_groups(
     store: &Store,
     namespace: &str,
     scope: &str,
     clock: &Clock,
 ) -> Result<AllGroups, ConnectError> {
-    let place = Place::for_reading(namespace, scope, None);
+    let place = Scope::for_reading(namespace, scope, None);
     Ok(AllGroups::new(connect_store(store, &place, ClientRole::Guest, clock)?, place.keys()))
 }
 
-/// Ends what this process keeps of a store, in order. To be called last, with no more than this patience.
-pub fn end(patience: Duration) {
-    raft::end_all(patience);
+/// Whether an agent with these settings runs a node of the embedded store.
+#[must_use]
+pub fn runs_raft_node(store: &Store) -> bool {
+    store.name() == raft::KIND.section && raft::RaftSettings::of(store).self_addr.is_some()
 }
 
-impl<'a> Place<'a> {
+/// Shuts down this process's Raft nodes cleanly within `time_limit`. Call it last.
+pub fn end(time_limit: Duration) {
+    raft::end_all(time_limit);
+}
+
+impl<'a> Scope<'a> {
     fn of(settings: &'a Settings) -> Self {
         let group = settings.citus.as_ref().map(|citus| citus.group);
         Self { namespace: &settings.namespace, scope: &settings.scope, group, ttl: settings.global.ttl }
     }
 
-    /// For a client that never asks for a lease.
+    /// For a client that never requests a lease.
     fn for_reading(namespace: &'a str, scope: &'a str, group: Option<u32>) -> Self {
         Self { namespace, scope, group, ttl: crate::config::Global::default().ttl }
     }
@@ -294,14 +307,14 @@ impl<'a> Place<'a> {
     }
 }
 
-fn open(store: &Store, place: &Place<'_>, role: ClientRole<'_>, clock: Clock) -> Result<Arc<dyn Dcs>, ConnectError> {
+fn open(store: &Store, place: &Scope<'_>, role: ClientRole<'_>, clock: Clock) -> Result<Arc<dyn Dcs>, ConnectError> {
     let opened = connect_store(store, place, role, &clock)?;
     Ok(Arc::new(KeyValueDcs::new(opened, place.keys(), role.name(), clock)))
 }
 
 fn connect_store(
     store: &Store,
-    place: &Place<'_>,
+    place: &Scope<'_>,
     role: ClientRole<'_>,
     clock: &Clock,
 ) -> Result<Box<dyn KeyValueStore>, ConnectError> {
@@ -312,18 +325,18 @@ fn connect_store(
         "kubernetes" => kubernetes::connect(place, store, role, clock),
         "raft" => raft::connect(place, store, role, clock),
         "zookeeper" | "exhibitor" => zookeeper::connect(place, store, role, clock),
-        other => Err(ConnectError::Invalid(format!("{other} is no store"))),
+        other => Err(ConnectError::Invalid(format!("{other} is not a supported DCS"))),
     }
 }
 
-/// Tells what is left of a budget that begins now.
+/// Returns a function that gives the remainder of a budget that starts now.
 fn countdown(clock: &Clock, budget: Duration) -> impl Fn() -> Duration + Send + Sync + use<> {
     let clock = clock.clone();
     let started = clock.mono();
     move || budget.saturating_sub(clock.mono().since(started))
 }
 
-/// The lock of a mutex whose holders cannot leave it half changed.
+/// Locks a mutex and ignores poisoning. Only for data that a panic cannot leave half updated.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

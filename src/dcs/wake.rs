@@ -1,19 +1,15 @@
-//! Which changes of the store a cycle should see at once (DCS-10).
+//! Which DCS changes start a cycle immediately.
 
 use crate::cluster::{Cluster, Keys};
 
-/// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It is new.
     Created,
-    /// It has another value.
     Modified,
-    /// It is gone: deleted or expired.
+    /// Deleted or expired.
     Deleted,
 }
 
-/// Decides for one member.
 #[derive(Clone, Debug)]
 pub struct Wakes {
     prefix: String,
@@ -21,26 +17,25 @@ pub struct Wakes {
 }
 
 impl Wakes {
-    /// For the member `name`.
     #[must_use]
     pub fn new(keys: &Keys, name: &str) -> Self {
         Self { prefix: keys.prefix(), own_member: format!("members/{name}") }
     }
 
-    /// Whether this change of somebody else's hand should wake a member that leads or does not.
+    /// Whether this change by another client should wake this member.
     ///
-    /// Members publish their positions all the time, so only their coming and going counts: the leader has slots to make
-    /// and to keep. `status` is written by the leader alone; replicas move their slots by it.
+    /// Members publish their WAL positions constantly, so only joining and leaving count: the leader has to create and
+    /// retain slots. Only the leader writes `status`; standbys use it to advance their slots.
     #[must_use]
     pub fn wakes(&self, key: &str, change: Change, leading: bool) -> bool {
         let Some(name) = key.strip_prefix(&self.prefix) else { return false };
         match name {
-            "leader" | "config" | "failover" | "sync" | "initialize" | "history" | "timeline" => true,
+            "leader" | "config" | "failover" | "sync" | "initialize" | "history" | "timeline" | "operation" => true,
             "status" => !leading,
             member if member.starts_with("members/") => match change {
                 Change::Created => member != self.own_member,
                 Change::Modified => false,
-                // Our own key expired: it must be written anew.
+                // If our own key expired, it must be written again.
                 Change::Deleted => true,
             },
             _ => false,
@@ -48,16 +43,17 @@ impl Wakes {
     }
 }
 
-/// Whether a cycle should see the later of two readings of all keys at once.
+/// Whether the difference between two reads of all keys should start a cycle.
 ///
-/// The same changes count as in [`Wakes::wakes`], but for the keys that only a leader writes in passing: `status` and
-/// `history` can wait for the next cycle.
+/// The same changes count as in [`Wakes::wakes`], except that `status`, `history` and `timeline` wait for the next
+/// cycle.
 #[must_use]
 pub fn is_news(before: &Cluster, after: &Cluster) -> bool {
     let keys = |cluster: &Cluster| {
         let config = cluster.config.as_ref().map(|config| config.revision);
         let failover = cluster.failover.as_ref().map(|key| key.revision);
-        (config, failover, cluster.sync.revision)
+        let operation = cluster.operation.as_ref().map(|operation| operation.revision);
+        (config, failover, cluster.sync.revision, operation)
     };
     let names = |cluster: &Cluster| cluster.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>();
     before.leader_name() != after.leader_name()
@@ -71,7 +67,6 @@ mod tests {
     use super::*;
     use crate::cluster::{RawKey, Revision};
 
-    // rows: DCS-10
     #[test]
     fn what_wakes_and_what_does_not() {
         let wakes = Wakes::new(&Keys::new("service", "demo"), "me");
@@ -100,9 +95,8 @@ mod tests {
         assert!(!wakes.wakes("/service/other/leader", Created, false));
     }
 
-    // rows: DCS-10
     #[test]
-    fn what_is_news_between_two_readings() {
+    fn relevant_differences_between_two_reads() {
         let keys = Keys::new("service", "demo");
         let read = |entries: &[(&str, &str, u64)]| {
             let entries: Vec<_> =

@@ -1,4 +1,4 @@
-//! The end of a demonstration: all that is needed for it is the folder.
+//! Stops a demo. Only its directory is needed for that.
 
 use super::scene;
 use crate::clock::Clock;
@@ -10,24 +10,25 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// For the servers to shut down.
+/// Maximum wait for the servers to shut down.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// For killed processes to be gone.
+/// Maximum wait for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
-/// The guard's program, beside the agent's.
+/// The guard's binary, in the same directory as the agent's.
 pub(super) const GUARD: &str = "patroni-guard";
-/// The program of a store's node without PostgreSQL.
+/// The binary of an embedded store node without PostgreSQL.
 pub(super) const CONTROLLER: &str = "patroni_raft_controller";
 const ETCD: &str = "etcd";
-/// First argument of the program that makes it a keeper.
-pub const KEEPER_COMMAND: &str = "demo-keeper";
+/// The first argument that makes the binary run as the cleaner.
+pub const CLEANER_COMMAND: &str = "demo-cleaner";
 
-/// Stops everything that runs in a folder, whoever has started it: the servers shut down in good order, standbys first, then the
-/// store ends. What is left after a minute, or when `hurry` is over, is killed. Returns the pids of what cannot be killed either.
+/// Stops all processes of a directory, regardless of how they were started. The servers shut down cleanly, standbys
+/// first, and then the DCS. Whatever remains after a minute, or when `hurry` completes, is killed. Returns the pids of
+/// the processes that survive even that.
 ///
-/// The agents are not asked. They would hand over to each other, and the last ones wait for a store that has no majority
-/// any more.
+/// The agents are killed, not stopped. They would otherwise fail over to each other, and the last ones would wait for a
+/// DCS that has lost its majority.
 pub async fn stop(dir: &Path, hurry: impl Future<Output = ()>) -> Vec<i32> {
     kill_agents(dir);
     tokio::select! {
@@ -38,10 +39,10 @@ pub async fn stop(dir: &Path, hurry: impl Future<Output = ()>) -> Vec<i32> {
     kill_all(dir).await
 }
 
-/// Kills agents and guards with what they have started, but for the servers, which are no children of theirs.
+/// Kills agents and guards with their descendants. The servers are not their children and keep running.
 fn kill_agents(dir: &Path) {
     let agents = agents(dir);
-    // So that they start nothing more.
+    // Prevents them from starting new processes.
     signal(&agents, Signal::STOP);
     let roots = agents.iter().map(|process| process.pid).collect();
     signal(&sys::descendants_of(&roots, &sys::process_stats()), Signal::KILL);
@@ -52,7 +53,7 @@ async fn shut_down(dir: &Path) {
     let (standbys, others): (Vec<_>, Vec<_>) =
         data_dirs(dir).into_iter().partition(|data_dir| data_dir.join("standby.signal").exists());
     for group in [standbys, others] {
-        // Somebody may have suspended them.
+        // The user may have suspended them.
         signal(&servers(&group), Signal::CONT);
         let postmasters = group.iter().filter_map(|data_dir| sys::stat(scene::postmaster(data_dir)?));
         signal(&postmasters.collect::<Vec<_>>(), Signal::INT);
@@ -98,7 +99,8 @@ fn agents(dir: &Path) -> Vec<ProcessStat> {
     programs(dir, &[us.as_deref().unwrap_or("patroni"), GUARD])
 }
 
-/// Living processes of these programs that name a file in the folder, but for the demonstration itself and its keeper.
+/// The live processes of these binaries that have a path in the directory as an argument, except the demo itself and
+/// its cleaner.
 fn programs(dir: &Path, names: &[&str]) -> Vec<ProcessStat> {
     let mut all = sys::process_stats();
     all.retain(|process| {
@@ -108,7 +110,7 @@ fn programs(dir: &Path, names: &[&str]) -> Vec<ProcessStat> {
             let is_below = |word: &OsStr| Path::new(word).starts_with(dir);
             words.iter().any(|word| is_below(OsStr::from_bytes(word)) || is_below(&unescape_argument(word)))
                 && first != Some(b"demo")
-                && first != Some(KEEPER_COMMAND.as_bytes())
+                && first != Some(CLEANER_COMMAND.as_bytes())
         }
     });
     all
@@ -118,7 +120,7 @@ fn signal(processes: &[ProcessStat], signal: Signal) {
     for process in processes {
         let found = sys::Process::open(process.pid, process.start_ticks);
         let sent = found.and_then(|found| found.map_or(Ok(false), |process| process.signal(signal)));
-        // What cannot be ended is named in the end.
+        // Processes that cannot be killed are reported at the end.
         if let Err(error) = sent {
             tracing::debug!("signal {signal:?} to process {}: {error}", process.pid);
         }

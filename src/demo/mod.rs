@@ -1,11 +1,10 @@
-//! `patroni demo`: a whole cluster on this machine, of this program's own agents, to look at and to break.
+//! `patroni demo`: runs a complete cluster of this binary's agents on one machine, to watch and to test failures on.
 
-mod crew;
+mod cleaner;
 mod ending;
 mod error;
-mod keeper;
+mod members;
 mod options;
-mod place;
 mod plan;
 mod ports;
 mod process;
@@ -13,9 +12,10 @@ mod programs;
 mod scene;
 mod screen;
 mod signals;
+mod workspace;
 
-pub use ending::KEEPER_COMMAND;
-pub use keeper::run as keep;
+pub use cleaner::run as keep;
+pub use ending::CLEANER_COMMAND;
 pub use options::Options;
 
 use crate::clock::Clock;
@@ -23,10 +23,9 @@ use crate::cluster::{Cluster, ClusterView};
 use crate::config::CtlConfig;
 use crate::ctl;
 use crate::dcs::{self, Dcs};
-use crew::Crew;
+use cleaner::Cleaner;
 use error::DemoError;
-use keeper::Keeper;
-use place::Place;
+use members::Members;
 use plan::{Plan, SCOPE};
 use ports::Ports;
 use process::Standing;
@@ -38,17 +37,18 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use workspace::Workspace;
 
-/// It could not be started, or a member ended by itself.
+/// The demo could not be started, or a member exited unexpectedly.
 const FAILED: u8 = 1;
-/// Options that do not go together.
+/// The options conflict.
 const WRONG_OPTIONS: u8 = 2;
-/// Between two looks at the cluster.
+/// Refresh interval.
 const PERIOD: Duration = Duration::from_millis(500);
-/// For the store, each time.
+/// Timeout of each DCS read.
 const STORE_BUDGET: Duration = Duration::from_secs(2);
 
-/// Runs the demonstration until it is asked to end. The exit code.
+/// Runs the demo until it is stopped, and returns the exit code.
 #[must_use]
 pub fn main(options: &Options) -> u8 {
     if let Err(reason) = options.check() {
@@ -71,24 +71,24 @@ async fn run(options: &Options) -> Result<(), DemoError> {
     let bin_dir = programs::postgres()?;
     let etcd = (options.dcs == options::StoreKind::Etcd3).then(programs::etcd).transpose()?;
     programs::try_account(account)?;
-    let place = Place::make(options.dir.as_deref(), account)?;
+    let workspace = Workspace::make(options.dir.as_deref(), account)?;
     let mut ports = Ports::default();
     let program = std::env::current_exe()?;
-    let keeper = Keeper::start(&program, &place)?;
+    let cleaner = Cleaner::start(&program, &workspace)?;
     let mut screen = Screen::new(options.json);
-    let result = match Plan::new(options, place.data(), bin_dir, &mut ports) {
+    let result = match Plan::new(options, workspace.data(), bin_dir, &mut ports) {
         Err(error) => Err(error),
         Ok(plan) => tokio::select! {
-            result = show(options.json, &program, &plan, &place, etcd.as_deref(), &mut screen) => result,
+            result = show(options.json, &program, &plan, &workspace, etcd.as_deref(), &mut screen) => result,
             () = signals.next() => Ok(()),
             () = time_out(options.seconds) => Ok(()),
         },
     };
     screen.close();
-    // Who has gone away need not be told.
-    screen.say("Stopping everything; Ctrl-C hurries").ok();
-    let finished = keeper::finish(&place, signals.next()).await;
-    keeper.dismiss()?;
+    // A write error is ignored, because the reader may have exited.
+    screen.say("Stopping everything; press Ctrl-C to force").ok();
+    let finished = cleaner::finish(&workspace, signals.next()).await;
+    cleaner.dismiss()?;
     match result {
         Err(DemoError::System(error)) if error.kind() == io::ErrorKind::BrokenPipe => finished,
         result => result.and(finished),
@@ -102,31 +102,31 @@ async fn time_out(seconds: Option<u32>) {
     }
 }
 
-/// Starts everything and shows it, for ever.
+/// Starts the cluster and displays it forever.
 async fn show(
     json: bool,
     program: &Path,
     plan: &Plan,
-    place: &Place,
+    workspace: &Workspace,
     etcd: Option<&Path>,
     screen: &mut Screen,
 ) -> Result<(), DemoError> {
     screen.say(&format!("Watch it at {}/ui", first_api(plan)))?;
-    screen.say(&format!("Starting a cluster of {} in {}", plan.members.len(), place.dir.display()))?;
-    let mut crew = Crew::new(place, plan, program)?;
-    crew.start(etcd)?;
-    let store = open_store(&place.dir.join(format!("{}.yml", first(plan))))?;
-    let ctl = patronictl(program, place, plan)?;
+    screen.say(&format!("Starting a cluster of {} in {}", plan.members.len(), workspace.dir.display()))?;
+    let mut members = Members::new(workspace, plan, program)?;
+    members.start(etcd)?;
+    let store = open_store(&workspace.dir.join(format!("{}.yml", first(plan))))?;
+    let ctl = patronictl(program, workspace, plan)?;
     let mut was_whole = false;
     loop {
-        for news in crew.check()? {
+        for news in members.check()? {
             screen.say(&news)?;
         }
         let cluster: Option<Cluster> = store.load(STORE_BUDGET).await.ok().map(std::sync::Arc::unwrap_or_clone);
         let view = cluster.as_ref().map(ClusterView::of);
         let postmasters: Vec<_> = plan.members.iter().map(|member| scene::postmaster(&member.data_dir)).collect();
-        let agents = crew.agents();
-        let store_process = crew.store();
+        let agents = members.agents();
+        let store_process = members.store();
         let scene = Scene {
             plan,
             ctl: &ctl,
@@ -140,12 +140,12 @@ async fn show(
             if json {
                 print_members(plan, &agents, &postmasters)?;
             }
-            screen.say(&connections(plan, place, &ctl))?;
+            screen.say(&connections(plan, workspace, &ctl))?;
         }
         let stage = if was_whole { None } else { scene.stage() };
         let table = match &cluster {
             Some(cluster) if was_whole || !cluster.members.is_empty() => ctl::member_table(cluster, SCOPE),
-            None if was_whole => "The store does not answer.\n".to_owned(),
+            None if was_whole => "The DCS does not respond.\n".to_owned(),
             _ => String::new(),
         };
         let hints = if was_whole { scene.hints() } else { Vec::new() };
@@ -169,29 +169,29 @@ fn open_store(config: &Path) -> Result<Arc<dyn Dcs>, DemoError> {
     dcs::connect_for_ctl(store, &config.namespace, SCOPE, None, Clock::system()).map_err(|error| failed(&error))
 }
 
-/// A short way to call patronictl on this cluster: a script in the folder.
-fn patronictl(program: &Path, place: &Place, plan: &Plan) -> Result<String, DemoError> {
+/// Writes a wrapper script that runs patronictl on this cluster.
+fn patronictl(program: &Path, workspace: &Workspace, plan: &Plan) -> Result<String, DemoError> {
     let name = "patronictl";
-    let config = place.dir.join(format!("{}.yml", first(plan)));
+    let config = workspace.dir.join(format!("{}.yml", first(plan)));
     let sibling = program.with_file_name(name);
     let tool = if sibling.exists() { sibling } else { name.into() };
     let words = [tool.to_string_lossy(), "-c".into(), config.to_string_lossy()];
     let words = words.iter().map(|word| shlex::try_quote(word)).collect::<Result<Vec<_>, _>>();
     let words = words.map_err(|error| DemoError::File(config.clone(), io::Error::other(error)))?;
-    let script = place.write_script(name, &format!("#!/bin/sh\nexec {} \"$@\"\n", words.join(" ")))?;
+    let script = workspace.write_script(name, &format!("#!/bin/sh\nexec {} \"$@\"\n", words.join(" ")))?;
     Ok(script.display().to_string())
 }
 
-fn connections(plan: &Plan, place: &Place, ctl: &str) -> String {
+fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
     let api = first_api(plan);
     format!(
         "\nConnect:\n  {api}/ui\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\nLogs: {}/*.log. Ctrl-C stops everything.\n",
         plan.primary_url(),
-        place.dir.display()
+        workspace.dir.display()
     )
 }
 
-/// The line for scripts.
+/// Prints the JSON line for `--json`.
 fn print_members(plan: &Plan, agents: &[Standing], postmasters: &[Option<i32>]) -> Result<(), DemoError> {
     let members = plan.members.iter().zip(agents).zip(postmasters).map(|((member, agent), postmaster)| {
         json!({

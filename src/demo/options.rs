@@ -5,48 +5,48 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Starts a whole cluster on this machine, shows it, and stops it at the end.
+/// Starts a complete cluster on this machine, displays it, and stops it on exit.
 ///
-/// Nothing but PostgreSQL has to be installed. As root everything runs as the user `postgres`, else as the caller.
-/// Everything listens on 127.0.0.1 only, and lets everybody in who is on this machine: no place for secrets.
+/// Only PostgreSQL has to be installed. All processes run as the caller, or as the user `postgres` if the caller is
+/// root. They listen on 127.0.0.1 only and trust every local user, so do not store secrets in the demo.
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "patroni demo",
-    after_help = "Ctrl-C or SIGTERM stops everything in order; a second one hurries.\n\
-    The exit code is 0 then, and 1 when the cluster could not be started or a member ended by itself."
+    after_help = "Ctrl-C or SIGTERM stops everything cleanly; a second signal kills it.\n\
+    The exit code is 0, or 1 if the cluster could not be started or a member exited unexpectedly."
 )]
 pub struct Options {
     /// Number of members, 1 to 9
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: u8,
-    /// Where everything goes: an empty folder, or one that is made. It is kept afterwards. By default a new one below the
-    /// temporary folder, which is removed at the end
+    /// Directory for all files, which must be empty or not exist; it is kept afterwards. Default: a temporary directory
+    /// that is removed on exit
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// First port of PostgreSQL, of the REST API and of the store; one number alone is for all three. Ports in use are
-    /// passed over
+    /// First ports for PostgreSQL, the REST API and the DCS; a single number applies to all three. Ports in use are
+    /// skipped
     #[arg(long, value_name = "PORT[,PORT,PORT]", default_value_t = FirstPorts::default())]
     pub ports: FirstPorts,
-    /// The store: within the agents, or an etcd, which has to be in PATH
+    /// The DCS: the embedded store, or an etcd, which must be in PATH
     #[arg(long, value_enum, default_value_t = StoreKind::Raft)]
     pub dcs: StoreKind,
-    /// Replication: whether commits wait for a standby, and which may take over
+    /// Replication mode: whether commits wait for a standby, and which standbys may take over
     #[arg(long, value_enum, default_value_t = Mode::Async)]
     pub mode: Mode,
-    /// Print one line of JSON on standard output when all members are there, and nothing else: name, api_url, conn_url,
-    /// agent_pid and postmaster_pid of each of the `members`
+    /// Print only one line of JSON on standard output, once all members are up: name, api_url, conn_url, agent_pid and
+    /// postmaster_pid for each of the `members`
     #[arg(long)]
     pub json: bool,
-    /// Stop after so many seconds
+    /// Stop after this many seconds
     #[arg(long, value_name = "N")]
     pub seconds: Option<u32>,
 }
 
 impl Options {
-    /// What the options ask for together and cannot have.
+    /// Checks for conflicting options.
     ///
     /// # Errors
-    /// The sentence for the user.
+    /// The message for the user.
     pub fn check(&self) -> Result<(), String> {
         if self.mode != Mode::Async && self.nodes < 2 {
             return Err("--mode sync and --mode quorum need a standby: --nodes 2 or more".to_owned());
@@ -72,14 +72,11 @@ pub enum Mode {
     Quorum,
 }
 
-/// `--ports`: where the search for idle ports begins.
+/// `--ports`: where the search for free ports begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FirstPorts {
-    /// PostgreSQL.
     pub postgres: u16,
-    /// REST API.
     pub api: u16,
-    /// Store.
     pub store: u16,
 }
 
@@ -100,13 +97,13 @@ impl FromStr for FirstPorts {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let port = |word: &str| match word.trim().parse() {
-            Ok(0) | Err(_) => Err(format!("'{word}' is no port (1 to 65535)")),
+            Ok(0) | Err(_) => Err(format!("'{word}' is not a valid port (1 to 65535)")),
             Ok(port) => Ok(port),
         };
         match text.split(',').map(port).collect::<Result<Vec<u16>, _>>()?.as_slice() {
             [all] => Ok(Self { postgres: *all, api: *all, store: *all }),
             [postgres, api, store] => Ok(Self { postgres: *postgres, api: *api, store: *store }),
-            _ => Err("one port or three are wanted".to_owned()),
+            _ => Err("specify one port or three".to_owned()),
         }
     }
 }
@@ -132,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name() {
+    fn invalid_options_are_named_in_the_error() {
         for (words, part) in [
             (&["--nodes", "0"][..], "0 is not in 1..=9"),
             (&["--nodes", "10"], "10 is not in 1..=9"),
             (&["--nodes", "1", "--mode", "sync"], "--nodes 2"),
-            (&["--ports", "0"], "'0' is no port"),
+            (&["--ports", "0"], "'0' is not a valid port"),
             (&["--ports", "1,2"], "one port or three"),
-            (&["--ports", "70000"], "'70000' is no port"),
+            (&["--ports", "70000"], "'70000' is not a valid port"),
             (&["--dcs", "consul"], "'consul'"),
             (&["--mode", "perhaps"], "'perhaps'"),
             (&["--seconds", "-1"], "-1"),

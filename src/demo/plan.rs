@@ -1,4 +1,4 @@
-//! Who is there, at which ports, with which configuration.
+//! The members of the demo, their ports and their configuration.
 
 use super::error::DemoError;
 use super::options::{Mode, Options, StoreKind};
@@ -8,51 +8,46 @@ use std::path::PathBuf;
 
 /// Name of the cluster.
 pub const SCOPE: &str = "demo";
-/// Seconds after which a leader that gives no sign of life is no leader any more.
+/// The leader lease in seconds.
 pub const TTL: u64 = 20;
 
-/// A member.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its name.
     pub name: String,
     /// Port of PostgreSQL.
     pub postgres: u16,
     /// Port of the REST API.
     pub api: u16,
-    /// The data directory.
     pub data_dir: PathBuf,
 }
 
-/// Where the store is.
+/// The addresses of the DCS.
 #[derive(Clone, Debug)]
 pub enum Store {
-    /// The nodes' addresses: one in each agent and, beside two agents, one without PostgreSQL, so that there is a majority
-    /// when one of them is gone.
+    /// The addresses of the Raft nodes, one per agent. With two agents there is a third node without PostgreSQL, so
+    /// that a majority survives the loss of one agent.
     Raft(Vec<String>),
-    /// Ports of an etcd: for clients, for peers.
+    /// The client and peer ports of an etcd.
     Etcd(u16, u16),
 }
 
-/// A cluster that is to be.
+/// The layout of the cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Folder for what the programs write.
+    /// The directory that the processes write to.
     pub data: PathBuf,
-    /// PostgreSQL's programs.
+    /// The directory of the PostgreSQL binaries.
     pub bin_dir: PathBuf,
-    /// Members.
     pub members: Vec<Member>,
-    /// Store.
     pub store: Store,
     mode: Mode,
 }
 
 impl Plan {
-    /// Lays out what the options ask for.
+    /// Builds the layout from the options.
     ///
     /// # Errors
-    /// There are not enough idle ports.
+    /// There are not enough free ports.
     pub fn new(options: &Options, data: PathBuf, bin_dir: PathBuf, ports: &mut Ports) -> Result<Self, DemoError> {
         let mut port = |first| ports.next(first).ok_or(DemoError::NoPort(first));
         let mut members = Vec::new();
@@ -101,7 +96,7 @@ impl Plan {
             },
             "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums", {"auth": "trust"}],
         });
-        // Not the device: it resets the machine.
+        // Never the watchdog device, which would reset the machine.
         config["watchdog"] = json!({"driver": "guard"});
         config["postgresql"] = json!({
             "listen": format!("127.0.0.1:{postgres}"),
@@ -114,7 +109,7 @@ impl Plan {
                 "replication": {"username": "replicator", "password": "demo"},
                 "rewind": {"username": "rewind_user", "password": "demo"},
             },
-            // Without a socket: its path may be no longer than 107 bytes.
+            // No Unix socket, because its path is limited to 107 bytes.
             "parameters": {
                 "unix_socket_directories": "",
                 "shared_buffers": "16MB",
@@ -125,7 +120,7 @@ impl Plan {
         config
     }
 
-    /// The configuration of the store's node without PostgreSQL, where there is one.
+    /// The configuration of the Raft node without PostgreSQL, if any.
     #[must_use]
     pub fn witness(&self) -> Option<Value> {
         let Store::Raft(nodes) = &self.store else { return None };
@@ -147,7 +142,7 @@ impl Plan {
         }
     }
 
-    /// How many standbys commits may wait for when all members are there.
+    /// The number of synchronous or quorum standbys when all members are up.
     #[must_use]
     pub fn synchronous_standbys(&self) -> usize {
         match self.mode {
@@ -157,7 +152,7 @@ impl Plan {
         }
     }
 
-    /// For psql: whoever accepts writes.
+    /// A libpq URL that connects to the writable member.
     #[must_use]
     pub fn primary_url(&self) -> String {
         let hosts: Vec<String> = self.members.iter().map(|m| format!("127.0.0.1:{}", m.postgres)).collect();
@@ -166,13 +161,12 @@ impl Plan {
 }
 
 impl Member {
-    /// For psql: this member.
+    /// A libpq URL for this member.
     #[must_use]
     pub fn conn_url(&self) -> String {
         format!("postgresql://postgres@127.0.0.1:{}/postgres", self.postgres)
     }
 
-    /// Its REST API.
     #[must_use]
     pub fn api_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.api)

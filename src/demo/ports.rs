@@ -1,18 +1,18 @@
-//! Ports that nobody uses.
+//! Allocates free ports.
 
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-/// Idle ports of 127.0.0.1. Each is ours as long as this value lives, also before somebody listens on it: a socket with its
-/// number in its name, without a place in the file system, tells other demonstrations.
+/// Free ports on 127.0.0.1. Each stays reserved while this value lives, even before a process listens on it: an
+/// abstract Unix socket named after the port marks it for other demos.
 #[derive(Debug, Default)]
 pub struct Ports {
     claims: Vec<UnixListener>,
 }
 
 impl Ports {
-    /// The next idle port from `first` on; `None`: there is none up to the last.
+    /// The next free port at or above `first`; `None` if there is none.
     pub fn next(&mut self, first: u16) -> Option<u16> {
         (first..=u16::MAX).find(|port| {
             let claim = SocketAddr::from_abstract_name(format!("patroni-demo-port-{port}"))

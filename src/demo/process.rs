@@ -1,7 +1,7 @@
-//! One program that is kept running.
+//! One supervised process.
 
 use super::error::DemoError;
-use super::place::Place;
+use super::workspace::Workspace;
 use crate::clock::Clock;
 use crate::sys;
 use crate::types::Mono;
@@ -12,17 +12,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// Until a program that somebody has killed is started again: another member has taken over by then.
+/// Delay before a killed process is restarted. Another member has taken over by then.
 pub const RESTART_AFTER: Duration = Duration::from_secs(30);
-/// Lines of a log that tell why its program has ended.
+/// Number of log lines shown when a process fails.
 const TAIL: usize = 20;
 
-/// Signals by which people end programs; others tell that it broke down.
+/// The signals that a user sends to stop a process. Any other signal indicates a crash.
 const ENDED_BY_HAND: [i32; 5] = [libc::SIGKILL, libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGHUP];
 
-/// A program with its log.
 pub struct Process {
-    /// What people call it.
+    /// The display name.
     pub name: String,
     program: PathBuf,
     arguments: Vec<String>,
@@ -32,25 +31,24 @@ pub struct Process {
 
 enum State {
     Runs(Child),
-    /// Somebody has ended it.
+    /// Stopped by the user.
     Gone {
         since: Mono,
     },
 }
 
-/// What has become of a program.
+/// The state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It runs under this pid.
+    /// Running with this pid.
     Runs(i32),
-    /// It is suspended (SIGSTOP).
+    /// Suspended by SIGSTOP.
     Suspended(i32),
-    /// Somebody has ended it; it is started again after this time.
+    /// Stopped by the user; it will be restarted after this time.
     Gone(Duration),
 }
 
 impl Standing {
-    /// Its pid.
     #[must_use]
     pub fn pid(self) -> Option<i32> {
         match self {
@@ -61,20 +59,20 @@ impl Standing {
 }
 
 impl Process {
-    /// Starts it in the folder of the demonstration.
+    /// Starts the process in the demo's data directory.
     ///
     /// # Errors
-    /// It cannot be executed there.
-    pub fn start(name: &str, program: &Path, arguments: Vec<String>, place: &Place) -> Result<Self, DemoError> {
-        let log = place.dir.join(format!("{name}.log"));
-        let child = spawn(program, &arguments, &log, place)?;
+    /// The binary cannot be executed there.
+    pub fn start(name: &str, program: &Path, arguments: Vec<String>, workspace: &Workspace) -> Result<Self, DemoError> {
+        let log = workspace.dir.join(format!("{name}.log"));
+        let child = spawn(program, &arguments, &log, workspace)?;
         Ok(Self { name: name.to_owned(), program: program.to_owned(), arguments, log, state: State::Runs(child) })
     }
 
-    /// Looks after it. Returns whether it has just been found ended by somebody's hand.
+    /// Returns whether the user has stopped the process since the last check.
     ///
     /// # Errors
-    /// It has ended by itself.
+    /// The process has exited unexpectedly.
     pub fn check(&mut self, clock: &Clock) -> Result<bool, DemoError> {
         let State::Runs(child) = &mut self.state else { return Ok(false) };
         let Some(status) = child.try_wait()? else { return Ok(false) };
@@ -85,11 +83,11 @@ impl Process {
         Err(DemoError::Ended { name: self.name.clone(), how: ending(status), tail: tail(&self.log) })
     }
 
-    /// Starts it again when it has been gone for long enough, and nobody else has done so.
+    /// Restarts the process after [`RESTART_AFTER`], unless the user has already restarted it.
     ///
     /// # Errors
-    /// It cannot be executed.
-    pub fn revive(&mut self, clock: &Clock, place: &Place) -> Result<bool, DemoError> {
+    /// The binary cannot be executed.
+    pub fn revive(&mut self, clock: &Clock, workspace: &Workspace) -> Result<bool, DemoError> {
         let State::Gone { since } = self.state else { return Ok(false) };
         if clock.mono().since(since) < RESTART_AFTER {
             return Ok(false);
@@ -98,7 +96,7 @@ impl Process {
             self.state = State::Gone { since: clock.mono() };
             return Ok(false);
         }
-        self.state = State::Runs(spawn(&self.program, &self.arguments, &self.log, place)?);
+        self.state = State::Runs(spawn(&self.program, &self.arguments, &self.log, workspace)?);
         Ok(true)
     }
 
@@ -108,7 +106,6 @@ impl Process {
         sys::process_stats().iter().any(|process| !process.ended && same(process.pid))
     }
 
-    /// What has become of it.
     #[must_use]
     pub fn standing(&self, clock: &Clock) -> Standing {
         match &self.state {
@@ -121,21 +118,21 @@ impl Process {
     }
 }
 
-fn spawn(program: &Path, arguments: &[String], log: &Path, place: &Place) -> Result<Child, DemoError> {
+fn spawn(program: &Path, arguments: &[String], log: &Path, workspace: &Workspace) -> Result<Child, DemoError> {
     let failed = |error| DemoError::File(log.to_owned(), error);
     let output = File::options().create(true).append(true).open(log).map_err(failed)?;
     let errors = output.try_clone().map_err(failed)?;
     let mut command = Command::new(program);
-    command.args(arguments).current_dir(place.data()).stdin(Stdio::null()).stdout(output).stderr(errors);
-    // Variables of Patroni and PostgreSQL would change what is shown.
-    command.env_clear().env("HOME", place.data()).env("LC_ALL", "C");
+    command.args(arguments).current_dir(workspace.data()).stdin(Stdio::null()).stdout(output).stderr(errors);
+    // Patroni's and PostgreSQL's environment variables would change the demo's behaviour.
+    command.env_clear().env("HOME", workspace.data()).env("LC_ALL", "C");
     command.envs(["PATH", "TZ"].into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-    if let Some(account) = place.account {
+    if let Some(account) = workspace.account {
         command.uid(account.uid).gid(account.gid);
     }
-    // Out of reach for the keys of our terminal.
+    // A separate process group, so that terminal signals do not reach it.
     let started = command.process_group(0).spawn();
-    started.map_err(|error: io::Error| DemoError::Start { program: program.to_owned(), dir: place.data(), error })
+    started.map_err(|error: io::Error| DemoError::Start { program: program.to_owned(), dir: workspace.data(), error })
 }
 
 fn ending(status: ExitStatus) -> String {
@@ -156,8 +153,9 @@ fn tail(log: &Path) -> String {
 mod tests {
     use super::*;
 
-    fn ended(place: &Place, script: &str) -> (Process, Result<bool, DemoError>) {
-        let mut process = Process::start("x", Path::new("/bin/sh"), vec!["-c".into(), script.into()], place).unwrap();
+    fn ended(workspace: &Workspace, script: &str) -> (Process, Result<bool, DemoError>) {
+        let mut process =
+            Process::start("x", Path::new("/bin/sh"), vec!["-c".into(), script.into()], workspace).unwrap();
         let clock = Clock::system();
         loop {
             match process.check(&clock) {
@@ -168,20 +166,20 @@ mod tests {
     }
 
     #[test]
-    fn an_end_by_itself_is_told_from_one_by_hand() {
+    fn a_crash_is_distinguished_from_a_manual_stop() {
         let folder = tempfile::tempdir().unwrap();
-        let place = Place::make(Some(folder.path()), None).unwrap();
+        let workspace = Workspace::make(Some(folder.path()), None).unwrap();
         for script in ["kill -9 $$", "kill -TERM $$", "exit 0"] {
-            let (process, end) = ended(&place, script);
+            let (process, end) = ended(&workspace, script);
             assert!(end.unwrap());
             assert!(
                 matches!(process.standing(&Clock::system()), Standing::Gone(left) if left > Duration::from_secs(9))
             );
         }
-        let error = ended(&place, "echo first; echo last >&2; exit 3").1.unwrap_err().to_string();
-        assert!(error.starts_with("x has ended by itself (exit code 3); the end of its log:"), "{error}");
+        let error = ended(&workspace, "echo first; echo last >&2; exit 3").1.unwrap_err().to_string();
+        assert!(error.starts_with("x exited unexpectedly (exit code 3); the end of its log:"), "{error}");
         assert!(error.ends_with("first\nlast"), "{error}");
-        let error = ended(&place, "kill -ABRT $$").1.unwrap_err().to_string();
+        let error = ended(&workspace, "kill -ABRT $$").1.unwrap_err().to_string();
         assert!(error.contains("(signal 6)"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! The programs that a demonstration is made of, and who runs them.
+//! Finds the binaries that a demo needs, and the account that runs them.
 
 use super::error::DemoError;
 use crate::sys::{self, Account};
@@ -7,15 +7,15 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Where Debian's packages put the programs of each major version.
+/// Where Debian's packages install the binaries of each major version.
 const PACKAGES: &str = "/usr/lib/postgresql";
-/// What an agent calls.
+/// The binaries that an agent runs.
 const NEEDED: [&str; 5] = ["initdb", "postgres", "pg_ctl", "pg_basebackup", "pg_controldata"];
 
-/// Who runs everything: `None` for ourselves.
+/// The account that runs the processes; `None` for the current user.
 ///
 /// # Errors
-/// We are root, and there is no user `postgres`.
+/// The current user is root, and the user `postgres` does not exist.
 pub fn account() -> Result<Option<Account>, DemoError> {
     if rustix::process::geteuid().is_root() {
         sys::account("postgres").map(Some).ok_or(DemoError::NoUser)
@@ -24,13 +24,13 @@ pub fn account() -> Result<Option<Account>, DemoError> {
     }
 }
 
-/// Makes sure that processes of the account can be started and recognized: without that nothing could be stopped in the end.
+/// Checks that processes of the account can be started and identified, which is needed to stop them later.
 ///
 /// # Errors
-/// They cannot.
+/// The required privileges are missing.
 pub fn try_account(account: Option<Account>) -> Result<(), DemoError> {
     let Some(Account { uid, gid }) = account else { return Ok(()) };
-    // It waits for a line that never comes.
+    // The shell blocks on its input until it is killed.
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "read line"]).stdin(Stdio::piped()).current_dir("/").uid(uid).gid(gid);
     let mut process = command.spawn().map_err(|error| DemoError::NoRights(error.to_string()))?;
@@ -40,10 +40,10 @@ pub fn try_account(account: Option<Account>) -> Result<(), DemoError> {
     seen.map(drop).ok_or_else(|| DemoError::NoRights("its processes cannot be seen in /proc".to_owned()))
 }
 
-/// The folder with PostgreSQL's programs: of those in PATH, else the newest that packages have installed.
+/// The directory of the PostgreSQL binaries: those in PATH, else the newest packaged version.
 ///
 /// # Errors
-/// There is none.
+/// No complete installation was found.
 pub fn postgres() -> Result<PathBuf, DemoError> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     find_postgres(&path, Path::new(PACKAGES)).ok_or(DemoError::NoPostgres)
@@ -51,7 +51,7 @@ pub fn postgres() -> Result<PathBuf, DemoError> {
 
 fn find_postgres(path: &OsStr, packages: &Path) -> Option<PathBuf> {
     let whole = |dir: &PathBuf| NEEDED.iter().all(|name| dir.join(name).is_file());
-    // PATH may hold links to some of them.
+    // PATH may contain symbolic links to only some of the binaries.
     let in_path =
         sys::find_program_in(path, "initdb").and_then(|initdb| Some(initdb.canonicalize().ok()?.parent()?.to_owned()));
     in_path.filter(whole).or_else(|| {
@@ -64,10 +64,10 @@ fn find_postgres(path: &OsStr, packages: &Path) -> Option<PathBuf> {
     })
 }
 
-/// The etcd in PATH.
+/// The etcd binary in PATH.
 ///
 /// # Errors
-/// There is none.
+/// It was not found.
 pub fn etcd() -> Result<PathBuf, DemoError> {
     let found = sys::find_program("etcd");
     found.ok_or(DemoError::NoProgram("etcd", " (Debian, Ubuntu: apt-get install etcd-server), or use --dcs raft"))

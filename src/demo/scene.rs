@@ -1,4 +1,4 @@
-//! The cluster as it stands: how far it is, and what there is to try.
+//! The current state of the demo cluster: startup progress, and suggested experiments.
 
 use super::plan::{Plan, TTL};
 use super::process::{RESTART_AFTER, Standing};
@@ -6,28 +6,26 @@ use crate::cluster::{ClusterView, MemberView};
 use crate::sys;
 use std::path::Path;
 
-/// All that is known at one moment.
 pub struct Scene<'a> {
-    /// Who should be there.
     pub plan: &'a Plan,
-    /// How patronictl is called.
+    /// The command that runs patronictl.
     pub ctl: &'a str,
-    /// What the store says; `None`: it is silent.
+    /// The DCS view; `None` if the DCS does not respond.
     pub view: Option<&'a ClusterView>,
-    /// The agents, in the order of the members.
+    /// The agents, in member order.
     pub agents: &'a [Standing],
-    /// The store's own process, where there is one.
+    /// The separate DCS process, if any.
     pub store: Option<(&'a str, Standing)>,
-    /// The postmasters, in the order of the members.
+    /// The postmaster pids, in member order.
     pub postmasters: &'a [Option<i32>],
 }
 
-/// Something to try: a command, and what comes of it.
+/// A suggested command and its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hint {
-    /// To be copied; empty: there is nothing to do but to wait.
+    /// Empty if the user only has to wait.
     pub command: String,
-    /// What happens then.
+    /// The effect.
     pub then: String,
 }
 
@@ -36,7 +34,7 @@ fn hint(command: impl Into<String>, then: impl Into<String>) -> Hint {
 }
 
 impl Scene<'_> {
-    /// Number of the member that leads and accepts writes.
+    /// The index of the running leader.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         let leader = self.view?.members.iter().find(|member| member.is_leader() && member.state == "running")?;
@@ -47,7 +45,8 @@ impl Scene<'_> {
         self.plan.members.iter().position(|member| member.name == name)
     }
 
-    /// Whether all members are there: one leads, all others stream, and synchronous standbys are named if there are to be any.
+    /// Whether the cluster is healthy: one leader, all other members streaming, and the required synchronous standbys
+    /// chosen.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let Some(view) = self.view else { return false };
@@ -60,11 +59,11 @@ impl Scene<'_> {
             && self.postmasters.iter().all(Option::is_some)
     }
 
-    /// What is being done until all members are there.
+    /// The current startup stage; `None` once the cluster is healthy.
     #[must_use]
     pub fn stage(&self) -> Option<String> {
         let Some(view) = self.view.filter(|view| !view.members.is_empty()) else {
-            return Some("Starting the agents and their store".to_owned());
+            return Some("Starting the agents and the DCS".to_owned());
         };
         if self.is_whole() {
             return None;
@@ -76,7 +75,7 @@ impl Scene<'_> {
         if self.leader().is_none() {
             let creators = in_state("initializing new cluster");
             return Some(match creators.first() {
-                Some(name) => format!("{name} creates the database"),
+                Some(name) => format!("{name} is initializing the database"),
                 None => "Waiting for a leader".to_owned(),
             });
         }
@@ -84,19 +83,18 @@ impl Scene<'_> {
         Some(if copying.is_empty() {
             "Waiting for the standbys to stream".to_owned()
         } else {
-            format!("The leader's data is copied to {}", copying.join(" and "))
+            format!("Copying the leader's data to {}", copying.join(" and "))
         })
     }
 
-    /// What to try now.
     #[must_use]
     pub fn hints(&self) -> Vec<Hint> {
         let mut hints = self.aftermath();
         if self.view.is_some_and(|view| view.pause) {
-            hints.push(hint(format!("{} resume", self.ctl), "the maintenance mode ends; until then nobody takes over"));
+            hints.push(hint(format!("{} resume", self.ctl), "ends maintenance mode; until then there is no failover"));
         }
         let Some(leader) = self.leader() else {
-            let wait = format!("Nobody leads now. The lease of a leader that is gone ends after {TTL} s at most.");
+            let wait = format!("There is no leader. The lease of a failed leader expires within {TTL} s.");
             hints.push(hint("", wait));
             return hints;
         };
@@ -104,7 +102,7 @@ impl Scene<'_> {
         hints
     }
 
-    /// What follows from what was tried before.
+    /// Hints about the processes that the user has stopped or frozen.
     fn aftermath(&self) -> Vec<Hint> {
         let agents = self.plan.members.iter().map(|member| member.name.as_str()).zip(self.agents.iter().copied());
         let agents = agents.map(|(name, standing)| (format!("the agent of {name}"), standing));
@@ -112,14 +110,14 @@ impl Scene<'_> {
         let ended = agents.chain(store).filter_map(|(name, standing)| match standing {
             Standing::Runs(_) => None,
             Standing::Suspended(pid) => {
-                Some(hint(format!("kill -CONT {pid}"), format!("{name} is frozen and goes on")))
+                Some(hint(format!("kill -CONT {pid}"), format!("resumes {name}, which is frozen")))
             }
             Standing::Gone(left) => {
-                Some(hint("", format!("{name} is gone; it is started again in {} s.", left.as_secs() + 1)))
+                Some(hint("", format!("{name} is down; it will be restarted in {} s.", left.as_secs() + 1)))
             }
         });
         let frozen = self.postmasters.iter().flatten().filter(|pid| sys::is_suspended(**pid));
-        ended.chain(frozen.map(|pid| hint(format!("kill -CONT {pid}"), "PostgreSQL is frozen and goes on"))).collect()
+        ended.chain(frozen.map(|pid| hint(format!("kill -CONT {pid}"), "resumes the frozen PostgreSQL"))).collect()
     }
 
     fn tries(&self, leader: usize) -> Vec<Hint> {
@@ -134,27 +132,27 @@ impl Scene<'_> {
         let postmaster = self.postmasters.get(leader).copied().flatten();
         if let Some(next) = next {
             let command = format!("{} switchover --candidate {next} --force", self.ctl);
-            hints.push(hint(command, format!("{next} takes over in good order; {name} follows it")));
+            hints.push(hint(command, format!("{next} takes over cleanly; {name} follows it")));
         }
         if let Some(postmaster) = postmaster {
-            let then = format!("PostgreSQL of the leader, {name}, crashes; its agent starts it again at once");
+            let then = format!("PostgreSQL of the leader, {name}, crashes; its agent restarts it immediately");
             hints.push(hint(format!("kill -KILL {postmaster}"), then));
         }
         if let (Some(agent), Some(postmaster), Some(_)) = (agent, postmaster, next) {
             let back = RESTART_AFTER.as_secs();
             let then = format!(
-                "agent and PostgreSQL of {name} are gone: another leads at once; {name} is back after {back} s"
+                "agent and PostgreSQL of {name} crash: another member takes over at once; {name} restarts in {back} s"
             );
             hints.push(hint(format!("kill -KILL {agent} {postmaster}"), then));
             let then =
-                format!("the agent of {name} freezes: its PostgreSQL is stopped, and another leads after some {TTL} s");
+                format!("the agent of {name} freezes: its PostgreSQL is stopped, and failover takes about {TTL} s");
             hints.push(hint(format!("kill -STOP {agent}"), then));
         }
         hints
     }
 }
 
-/// The postmaster of a data directory, if it lives.
+/// The pid of the data directory's postmaster, if it is running.
 #[must_use]
 pub fn postmaster(data_dir: &Path) -> Option<i32> {
     let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
@@ -193,7 +191,7 @@ mod tests {
             positions: None,
         };
         let members = members.iter().enumerate().map(member).collect();
-        ClusterView { members, pause: false, scheduled_switchover: None }
+        ClusterView { members, pause: false, scheduled_switchover: None, operation: None }
     }
 
     fn scene<'a>(plan: &'a Plan, view: Option<&'a ClusterView>, agents: &'a [Standing]) -> Scene<'a> {
@@ -203,15 +201,15 @@ mod tests {
     const RUN: [Standing; 3] = [Standing::Runs(1), Standing::Runs(2), Standing::Runs(3)];
 
     #[test]
-    fn the_way_to_a_whole_cluster_is_told() {
+    fn the_startup_stages_are_reported() {
         let (asynchronous, synchronous, quorum) = (plan(&[]), plan(&["--mode", "sync"]), plan(&["--mode", "quorum"]));
         let stage = |plan, members: &[_]| scene(plan, Some(&view(members)), &RUN).stage();
         let told = |members: &[_]| stage(&asynchronous, members).unwrap();
-        assert_eq!(scene(&asynchronous, None, &RUN).stage().unwrap(), "Starting the agents and their store");
-        assert_eq!(told(&[]), "Starting the agents and their store");
-        assert_eq!(told(&[("replica", "initializing new cluster")]), "postgresql0 creates the database");
+        assert_eq!(scene(&asynchronous, None, &RUN).stage().unwrap(), "Starting the agents and the DCS");
+        assert_eq!(told(&[]), "Starting the agents and the DCS");
+        assert_eq!(told(&[("replica", "initializing new cluster")]), "postgresql0 is initializing the database");
         let copy = ("replica", "creating replica");
-        assert_eq!(told(&[("leader", "running"), copy]), "The leader's data is copied to postgresql1");
+        assert_eq!(told(&[("leader", "running"), copy]), "Copying the leader's data to postgresql1");
         let streams = ("replica", "streaming");
         assert_eq!(told(&[("leader", "running"), streams]), "Waiting for the standbys to stream");
         let all = [("leader", "running"), streams, streams];
@@ -238,12 +236,12 @@ mod tests {
         let agents = [Standing::Runs(1), Standing::Suspended(2), Standing::Runs(3)];
         let now = commands(&[("leader", "running"), ("replica", "stopped"), streams], &agents);
         assert_eq!(now[..2], ["kill -CONT 2", "ctl switchover --candidate postgresql2 --force"]);
-        // Killed, and nobody has taken over yet.
+        // Killed, and no member has taken over yet.
         let agents = [Standing::Runs(1), Standing::Gone(Duration::from_secs(5)), Standing::Runs(3)];
         let view = view(&[streams, streams]);
         let hints = scene(&plan, Some(&view), &agents).hints();
         assert!(hints.iter().all(|hint| hint.command.is_empty()) && hints.len() == 2, "{hints:?}");
-        assert_eq!(hints[0].then, "the agent of postgresql1 is gone; it is started again in 6 s.");
-        assert!(hints[1].then.starts_with("Nobody leads now."));
+        assert_eq!(hints[0].then, "the agent of postgresql1 is down; it will be restarted in 6 s.");
+        assert!(hints[1].then.starts_with("There is no leader."));
     }
 }

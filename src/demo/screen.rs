@@ -1,16 +1,15 @@
-//! What people see: lines that stay, and below them a part that changes in place.
+//! The demo's output: permanent lines, followed by a live area that is redrawn in place.
 
 use super::scene::Hint;
 use rustix::termios::tcgetwinsize;
 use std::io::{self, IsTerminal, Write};
 
-/// Where it is shown.
 pub struct Screen {
     out: Box<dyn Write>,
     kind: Kind,
-    /// What is shown now of the part that changes.
+    /// The current content of the live area.
     live: String,
-    /// What has been printed last of what does not change in place.
+    /// The last output, when it is not redrawn in place.
     table: String,
     hints: Vec<Hint>,
     stage: Option<String>,
@@ -18,19 +17,19 @@ pub struct Screen {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Changes in place.
+    /// Redraws in place.
     Terminal,
-    /// A new table for each change.
+    /// Prints a new table for each change.
     Log,
-    /// Messages only: standard output is for a program.
+    /// Prints only messages, because standard output is reserved for JSON.
     Messages,
 }
 
-/// Lines of a terminal that does not tell.
+/// The height of a terminal that does not report its size.
 const USUAL_HEIGHT: u16 = 24;
 
 impl Screen {
-    /// Standard output, or with `json` standard error for messages alone.
+    /// Writes to standard output, or with `json` only messages to standard error.
     #[must_use]
     pub fn new(json: bool) -> Self {
         let (out, kind): (Box<dyn Write>, _) = match json {
@@ -45,10 +44,10 @@ impl Screen {
         Self { out, kind, live: String::new(), table: String::new(), hints: Vec::new(), stage: None }
     }
 
-    /// Prints lines that stay, above what changes.
+    /// Prints permanent lines above the live area.
     ///
     /// # Errors
-    /// Nobody reads any more.
+    /// The output is closed.
     pub fn say(&mut self, text: &str) -> io::Result<()> {
         let live = std::mem::take(&mut self.live);
         self.erase(&live)?;
@@ -56,10 +55,10 @@ impl Screen {
         self.draw(live)
     }
 
-    /// Shows how the cluster stands: what is being done, the members, what to try.
+    /// Shows the startup stage, the member table and the hints.
     ///
     /// # Errors
-    /// Nobody reads any more.
+    /// The output is closed.
     pub fn show(&mut self, stage: Option<String>, table: &str, hints: &[Hint]) -> io::Result<()> {
         if self.kind != Kind::Terminal {
             if let Some(text) = stage.as_ref().filter(|_| stage != self.stage) {
@@ -78,7 +77,7 @@ impl Screen {
         }
         let stage = stage.map(|text| format!("{text} ...\n")).unwrap_or_default();
         let whole = format!("{table}{stage}{}", listed(hints));
-        // One line is left for the cursor: what is beyond the upper border cannot be drawn over.
+        // Leave one line for the cursor: lines that scroll off the top cannot be redrawn.
         let height = tcgetwinsize(io::stdout()).map_or(USUAL_HEIGHT, |size| size.ws_row);
         let height = usize::from(if height == 0 { USUAL_HEIGHT } else { height }).saturating_sub(1);
         let live = whole.split_inclusive('\n').take(height).collect();
@@ -90,7 +89,7 @@ impl Screen {
         self.draw(live)
     }
 
-    /// Takes away what changes: the cursor stands below it.
+    /// Erases the live area. The cursor is below it.
     fn erase(&mut self, live: &str) -> io::Result<()> {
         match live.lines().count() {
             0 => Ok(()),
@@ -98,7 +97,7 @@ impl Screen {
         }
     }
 
-    /// Long lines are cut, not broken: their number must be known.
+    /// Long lines are truncated instead of wrapped, so that the line count is known.
     fn draw(&mut self, live: String) -> io::Result<()> {
         if !live.is_empty() {
             write!(self.out, "\x1b[?7l{live}\x1b[?7h")?;
@@ -107,7 +106,7 @@ impl Screen {
         self.out.flush()
     }
 
-    /// Lets what is shown stand, and goes on below it.
+    /// Makes the live area permanent. Further output follows it.
     pub fn close(&mut self) {
         self.live.clear();
     }
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_is_drawn_over_and_news_stand_above() {
+    fn a_terminal_is_redrawn_below_the_messages() {
         let paper = Paper::default();
         let mut screen = Screen::on(Box::new(paper.clone()), Kind::Terminal);
         let drawn = |lines: &str| format!("\x1b[?7l{lines}\x1b[?7h");

@@ -1,9 +1,9 @@
-//! Being asked to end.
+//! The signals that stop the demo.
 
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Ctrl-C, SIGTERM, and a terminal that is gone. From the beginning of this value on they do not end the process.
+/// SIGINT, SIGTERM and SIGHUP. Once this value is created, they no longer terminate the process.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -14,7 +14,7 @@ impl Signals {
     /// Must be called within a runtime.
     ///
     /// # Errors
-    /// Those of the system.
+    /// A signal handler cannot be installed.
     pub fn listen() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -23,7 +23,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next of them.
+    /// Waits for the next signal.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,4 +1,4 @@
-//! The answer of a member's REST API.
+//! A response from a member's REST API.
 
 use crate::cluster::PeerStatus;
 use crate::net::http::HttpResponse;
@@ -7,19 +7,19 @@ use jiff::SignedDuration;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// What came of a question.
+/// The result and timing of one request.
 #[derive(Clone)]
 pub struct Answer {
-    /// The answer, or why there is none.
+    /// The response, or the error message.
     pub result: Result<HttpResponse, String>,
-    /// The wall clock when the question was sent and when the answer was there.
+    /// The wall-clock time when the request was sent.
     pub asked: Wall,
-    /// See [`Answer::asked`].
+    /// The wall-clock time when the response arrived.
     pub answered: Wall,
 }
 
 impl Answer {
-    /// The body, when it has this form; `None` too of members that do not know the question.
+    /// The body parsed as `T`. Also `None` if the member does not support the endpoint.
     #[must_use]
     pub fn read<T: DeserializeOwned>(&self) -> Option<T> {
         serde_json::from_slice(&self.result.as_ref().ok()?.body).ok()
@@ -33,13 +33,13 @@ impl Answer {
         parsed.unwrap_or_else(|| PeerStatus::unreachable(name))
     }
 
-    /// Whether an agent has answered, whatever it said.
+    /// Whether the agent responded, with any status code.
     #[must_use]
     pub fn is_there(&self) -> bool {
         self.result.is_ok()
     }
 
-    /// Where a primary writes, by its status.
+    /// A primary's current WAL position.
     #[must_use]
     pub fn location(&self) -> Option<crate::types::Lsn> {
         let status: Value = self.read()?;
@@ -47,13 +47,14 @@ impl Answer {
     }
 }
 
-/// A clock that showed `time` between question and answer, less ours: at least and at most so many seconds.
+/// The lower and upper bound, in seconds, of a member's clock offset from ours. Its clock showed `time` between the
+/// request and the response.
 pub(super) fn exact(answer: &Answer, time: Wall) -> (f64, f64) {
     let apart = |ours: Wall| time.duration_since(ours).as_secs_f64();
     (apart(answer.answered), apart(answer.asked))
 }
 
-/// The same by the header `Date`, which has whole seconds.
+/// The same from the `Date` header, which has a resolution of one second.
 pub(super) fn by_date(answer: &Answer) -> Option<(f64, f64)> {
     let date = answer.result.as_ref().ok()?.header("date")?;
     let time = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_are_known_within_the_time_of_a_question() {
+    fn clock_offsets_are_bounded_by_the_request_time() {
         let close = |(least, most): (f64, f64), wanted: (f64, f64)| {
             assert!((least - wanted.0).abs() < 1e-6 && (most - wanted.1).abs() < 1e-6, "{least} {most}");
         };

@@ -1,7 +1,7 @@
 use super::*;
 use crate::cluster::{CertificateFile, Disk, Leader, MemberData, PgState, Revision, ServerCheckup, SlotUse, Status};
 use crate::config::settings::SynchronousMode;
-use crate::dcs::StoreServer;
+use crate::dcs::{DcsError, StoreServer};
 use crate::ha::election::Obstacle;
 use crate::ha::forecast::{Candidate, Standstill};
 use crate::types::Lsn;
@@ -56,7 +56,7 @@ fn checkup() -> Checkup {
     }
 }
 
-/// A cluster of two in which all is well, changed by `change`; what is found that is not well.
+/// The problems found in a healthy two-member cluster after `change`.
 fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
     let cluster = cluster();
     let mut report = ClusterReport {
@@ -84,14 +84,14 @@ fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
             commits_are_safe: false,
         },
         store: Duration::from_millis(10),
-        store_server: Some(StoreServer { name: "etcd 3.5.13".into(), fault: None }),
+        dcs: DcsReport { write: Some(Ok(())), ..DcsReport::default() },
         own_certificates: Vec::new(),
         now: wall(),
     };
     change(&mut report);
     let findings = examine(&report);
     for finding in &findings {
-        assert_eq!(finding.grade == Grade::Ok, finding.advice.is_empty(), "what is wrong has advice: {finding:?}");
+        assert_eq!(finding.grade == Grade::Ok, finding.advice.is_empty(), "every problem has advice: {finding:?}");
     }
     let wrong = findings.iter().filter(|f| f.grade != Grade::Ok);
     wrong
@@ -123,7 +123,9 @@ fn a_healthy_cluster_has_nothing() {
 
 #[test]
 fn members_are_examined() {
-    for (fault, text) in [("diverged", "it has diverged"), ("missing_wal", "the WAL that it needs has been removed")] {
+    for (fault, text) in
+        [("diverged", "the standby has diverged"), ("missing_wal", "the WAL that it needs has been removed")]
+    {
         one(&format!("CRITICAL replication b: {text}"), |w| {
             w.members[1].status.as_mut().unwrap().insert("replication_fault".into(), json!(fault));
         });
@@ -132,23 +134,25 @@ fn members_are_examined() {
         w.members[0].status.as_mut().unwrap().insert("foreign_standby_names".into(), json!(["b"]));
     });
     one("WARNING pause: the cluster is paused", |w| w.global.pause = true);
-    one("WARNING member b: its REST API does not answer: refused", |w| w.members[1].status = Err("refused".into()));
-    one("CRITICAL member a: its REST API does not answer: refused", |w| w.members[0].status = Err("refused".into()));
-    one("CRITICAL replication b: it runs but receives no WAL", |w| {
+    one("WARNING member b: its REST API does not respond: refused", |w| w.members[1].status = Err("refused".into()));
+    one("CRITICAL member a: its REST API does not respond: refused", |w| w.members[0].status = Err("refused".into()));
+    one("CRITICAL replication b: the standby is running but receives no WAL", |w| {
         w.members[1].status.as_mut().unwrap().remove("replication_state");
     });
-    one("WARNING replication b: it has not replayed the last 4.8 MB", |w| {
+    one("WARNING replication b: the standby has not replayed the last 4.8 MB", |w| {
         w.members[1].status.as_mut().unwrap()["xlog"]["replayed_location"] = json!(5_000_000);
     });
-    one("WARNING replication b: replay is paused", |w| {
+    one("WARNING replication b: WAL replay is paused", |w| {
         w.members[1].status.as_mut().unwrap()["xlog"]["paused"] = json!(true);
     });
-    one("WARNING pending restart a: parameters wait for a restart: max_connections", |w| {
+    one("WARNING pending restart a: changed parameters require a restart: max_connections", |w| {
         let more = json!({"pending_restart": true, "pending_restart_reason": {"max_connections": {}}});
         w.members[0].status.as_mut().unwrap().extend(object(more));
     });
-    one("WARNING agent versions: agents differ: 4.1.4 on b; 4.1.5 on a", |w| w.members[1].status = Ok(status("4.1.4")));
-    one("WARNING PostgreSQL versions: PostgreSQL differ: 15.18 on a; 16.1 on b", |w| {
+    one("WARNING agent versions: agent versions differ: 4.1.4 on b; 4.1.5 on a", |w| {
+        w.members[1].status = Ok(status("4.1.4"))
+    });
+    one("WARNING PostgreSQL versions: PostgreSQL versions differ: 15.18 on a; 16.1 on b", |w| {
         w.members[1].status.as_mut().unwrap()["server_version"] = json!(160_001);
     });
     for (state, grade, member) in
@@ -159,7 +163,7 @@ fn members_are_examined() {
     }
 }
 
-/// What is found of members whose keys have expired in a cluster of `a` and `b`.
+/// The findings about members with expired keys, in a cluster of `a` and `b`.
 fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
     let mut cluster = cluster();
     change(&mut cluster);
@@ -173,7 +177,7 @@ fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
             global: Global::default(),
             complaints: Vec::new(),
             store: Duration::ZERO,
-            store_server: None,
+            dcs: DcsReport::default(),
             own_certificates: Vec::new(),
             now: wall(),
         };
@@ -191,9 +195,9 @@ fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
 fn members_whose_keys_have_expired_are_missed() {
     let slots = |names: &[&str]| Some(names.iter().map(|name| (*name).to_owned()).collect());
     assert_eq!(absent(|c| c.status.retain_slots = slots(&["a", "b"])), [""; 0]);
-    let kept = |name: &str| format!("{name} its key has expired, but its replication slot is kept");
+    let kept = |name: &str| format!("{name} its key has expired, but its replication slot is retained");
     assert_eq!(absent(|c| c.status.retain_slots = slots(&["a", "b", "c_1"])), [kept("c_1")]);
-    // Its name is known from elsewhere.
+    // The member's name is known from the history.
     let named = absent(|c| {
         c.status.retain_slots = slots(&["a", "c_1"]);
         let line =
@@ -212,7 +216,7 @@ fn members_whose_keys_have_expired_are_missed() {
         named,
         ["c its key has expired, but the sync key names it", "d its key has expired, but the failsafe key names it"]
     );
-    // That is a finding of its own.
+    // A leader without a member key is a separate finding.
     let leads = |c: &mut Cluster| {
         c.leader.as_mut().unwrap().name = "z".into();
         c.status.retain_slots = slots(&["z"]);
@@ -222,7 +226,7 @@ fn members_whose_keys_have_expired_are_missed() {
 
 #[test]
 fn members_are_counted_when_their_number_is_known() {
-    one("WARNING members: 2 where 3 are expected", |w| w.expected = Some(3));
+    one("WARNING members: found 2, expected 3", |w| w.expected = Some(3));
     assert!(sick(|w| w.expected = Some(2)).is_empty());
     assert!(sick(|w| w.expected = Some(1)).is_empty());
 }
@@ -230,21 +234,20 @@ fn members_are_counted_when_their_number_is_known() {
 #[test]
 fn the_succession_is_examined() {
     one("WARNING failover: there is no other member", |w| w.succession.standstill = Some(Standstill::Alone));
-    one("CRITICAL failover: nobody can take over (b: its tags forbid it", |w| {
+    one("CRITICAL failover: no member can take over (b: its tags exclude it from failover", |w| {
         w.succession.standstill = Some(Standstill::NobodyFit);
         w.succession.candidates[0].obstacle = Some(Obstacle::NoFailover);
     });
-    one("CRITICAL failover: nobody can take over: 1 synchronous members could vote, 2 are needed", |w| {
+    one("CRITICAL failover: no member can take over: the best candidate has 1 of the 2 required quorum votes", |w| {
         w.succession.standstill = Some(Standstill::NoQuorum { votes: 1, quorum: 1 });
     });
     let (mut nobody, mut gone) = (cluster(), cluster());
     nobody.leader = None;
     gone.leader.as_mut().unwrap().name = "z".into();
     for (cluster, wanted) in
-        [(&nobody, "nobody holds the leader key"), (&gone, "z holds the leader key but has no key")]
+        [(&nobody, "no member holds the leader lock"), (&gone, "z holds the leader lock but has no member key")]
     {
         let found = sick(|w| {
-            // The members' own findings are those of the healthy cluster.
             let mut findings = Findings::default();
             let report = ClusterReport {
                 cluster,
@@ -254,7 +257,7 @@ fn the_succession_is_examined() {
                 global: Global::default(),
                 complaints: Vec::new(),
                 store: Duration::ZERO,
-                store_server: None,
+                dcs: DcsReport::default(),
                 own_certificates: Vec::new(),
                 now: wall(),
             };
@@ -271,7 +274,7 @@ fn the_succession_is_examined() {
 #[test]
 fn the_version_of_the_store_is_named() {
     let found = sick(|w| {
-        w.store_server = Some(StoreServer { name: "etcd 3.4.23".into(), fault: Some("it forgets") });
+        w.dcs.server = Some(StoreServer { name: "etcd 3.4.23".into(), fault: Some("it forgets") });
         let findings = examine(w);
         let version = findings.iter().find(|f| f.check == "store version").unwrap();
         assert_eq!((version.grade, version.text.as_str()), (Grade::Ok, "etcd 3.4.23: it forgets"));
@@ -283,15 +286,22 @@ fn the_version_of_the_store_is_named() {
 fn clocks_are_compared_with_each_other() {
     one("WARNING clocks: a and b differ by 2.9 s", |w| w.members[0].clock = Some((3.0, 3.2)));
     one("CRITICAL clocks: a and b differ by 59.9 s", |w| w.members[1].clock = Some((-60.2, -60.0)));
-    assert!(sick(|w| w.members[0].clock = Some((-0.5, 60.0))).is_empty(), "a slow answer says little");
-    assert!(sick(|w| w.members.iter_mut().for_each(|m| m.clock = Some((99.9, 100.1)))).is_empty(), "ours is wrong");
+    assert!(sick(|w| w.members[0].clock = Some((-0.5, 60.0))).is_empty(), "a slow response proves nothing");
+    assert!(
+        sick(|w| w.members.iter_mut().for_each(|m| m.clock = Some((99.9, 100.1)))).is_empty(),
+        "the local clock is wrong"
+    );
 }
 
 #[test]
 fn stores_disks_and_wal_are_examined() {
-    one("WARNING store a: a read takes 1.500 s", |w| w.members[0].checkup.as_mut().unwrap().store_seconds = Some(1.5));
-    one("CRITICAL store: a read takes 6.000 s", |w| w.store = Duration::from_secs(6));
-    one("CRITICAL store b: it does not answer", |w| w.members[1].checkup.as_mut().unwrap().store_seconds = None);
+    one("WARNING store a: a DCS read takes 1.500 s", |w| {
+        w.members[0].checkup.as_mut().unwrap().store_seconds = Some(1.5)
+    });
+    one("CRITICAL store writes: a write failed: full", |w| w.dcs.write = Some(Err(DcsError::Unknown("full".into()))));
+    assert!(sick(|w| w.dcs.write = Some(Err(DcsError::Refused("read-only".into())))).is_empty());
+    one("CRITICAL store: a DCS read takes 6.000 s", |w| w.store = Duration::from_secs(6));
+    one("CRITICAL store b: the DCS does not respond", |w| w.members[1].checkup.as_mut().unwrap().store_seconds = None);
     one("WARNING disk a: /d (data and WAL): 9.0 GB free of 100 GB, 9 %", |w| server(w, 0).disks[0].free = 9 * GB);
     one("CRITICAL disk a: /d (data and WAL): 4.0 GB free", |w| server(w, 0).disks[0].free = 4 * GB);
     one("WARNING disk a: /d (data and WAL): 50 GB free of 100 GB, 50 %; WAL may grow by 60 GB", |w| {
@@ -300,11 +310,11 @@ fn stores_disks_and_wal_are_examined() {
     one("WARNING archiving a: 000000010000000000000007 cannot be archived", |w| {
         server(w, 0).archiver_fails_at = Some("000000010000000000000007".into());
     });
-    one("UNKNOWN machine b: not looked at: disks: hung", |w| server(w, 1).missing.push("disks: hung".into()));
+    one("UNKNOWN machine b: not checked: disks: hung", |w| server(w, 1).missing.push("disks: hung".into()));
     one("CRITICAL watchdog b: a watchdog is required", |w| {
         w.members[1].checkup.as_mut().unwrap().watchdog_failed = true
     });
-    assert!(sick(|w| w.members[1].checkup = None).is_empty(), "an older agent is not sick");
+    assert!(sick(|w| w.members[1].checkup = None).is_empty(), "an older agent is not a problem");
 }
 
 #[test]
@@ -317,13 +327,16 @@ fn slots_that_hold_wal_are_found() {
     for (slot, wanted) in [
         (
             with(Some(2 * GB), false, Some("extended")),
-            "WARNING slot a: physical slot s holds 2.0 GB, and nobody reads it",
+            "WARNING slot a: physical slot s retains 2.0 GB of WAL, and is inactive",
         ),
-        (with(Some(2 * GB), true, None), "WARNING slot a: physical slot s holds 2.0 GB"),
-        (with(Some(60 * GB), false, None), "CRITICAL slot a: physical slot s holds 60 GB, more than what is left"),
+        (with(Some(2 * GB), true, None), "WARNING slot a: physical slot s retains 2.0 GB of WAL"),
+        (
+            with(Some(60 * GB), false, None),
+            "CRITICAL slot a: physical slot s retains 60 GB of WAL, more than the free disk space",
+        ),
         (
             with(Some(GB), false, Some("unreserved")),
-            "CRITICAL slot a: physical slot s holds 1.0 GB, more than max_slot",
+            "CRITICAL slot a: physical slot s retains 1.0 GB of WAL, more than max_slot",
         ),
         (with(None, false, Some("lost")), "CRITICAL slot a: physical slot s has lost WAL"),
         (doubtful, "WARNING slot a: physical slot s may be unsafe to use after a failover to this member: no WAL"),
@@ -342,16 +355,16 @@ fn certificates_are_renewed_in_time() {
         error: None,
     };
     for (days, wanted) in [
-        (20, "WARNING certificate a: restapi.certfile (/c.pem) ends in 20 d 1 h"),
-        (6, "CRITICAL certificate a: restapi.certfile (/c.pem) ends in 6 d 1 h"),
-        (-1, "CRITICAL certificate a: restapi.certfile (/c.pem) has run out"),
+        (20, "WARNING certificate a: restapi.certfile (/c.pem) expires in 20 d 1 h"),
+        (6, "CRITICAL certificate a: restapi.certfile (/c.pem) expires in 6 d 1 h"),
+        (-1, "CRITICAL certificate a: restapi.certfile (/c.pem) has expired"),
     ] {
         one(wanted, |w| server(w, 0).certificates.push(ends(days)));
     }
     one("CRITICAL certificate: restapi.certfile: cannot read it", |w| {
         w.own_certificates.push(CertificateFile { expires: None, error: Some("cannot read it".into()), ..ends(0) });
     });
-    one("WARNING certificate b: restapi.certfile (/c.pem) ends in 9 d", |w| w.members[1].shown = Some(ends(9)));
+    one("WARNING certificate b: restapi.certfile (/c.pem) expires in 9 d", |w| w.members[1].shown = Some(ends(9)));
     assert!(sick(|w| w.own_certificates.push(ends(40))).is_empty());
 }
 
@@ -368,7 +381,7 @@ fn settings_must_not_contradict_each_other() {
         sync(w);
         w.global.synchronous_node_count = 2;
     });
-    one("WARNING settings: synchronous_mode_strict with 1 standby(s) for 1", |w| {
+    one("WARNING settings: synchronous_mode_strict with 1 standby(s) for synchronous_node_count 1", |w| {
         sync(w);
         w.global.synchronous_mode_strict = true;
     });
@@ -381,7 +394,7 @@ fn settings_must_not_contradict_each_other() {
         w.global.use_pg_rewind = true;
         set(w, "data_checksums", "off");
     });
-    assert!(sick(|w| w.global.use_pg_rewind = true).is_empty(), "checksums will do");
+    assert!(sick(|w| w.global.use_pg_rewind = true).is_empty(), "checksums are sufficient");
     one("CRITICAL settings a: fsync is off", |w| set(w, "fsync", "off"));
     one("WARNING settings a: max_wal_senders is 0, too few for 1", |w| set(w, "max_wal_senders", "0"));
     one("WARNING settings a: max_replication_slots is 0", |w| set(w, "max_replication_slots", "0"));
@@ -437,7 +450,7 @@ fn short_leases_are_checked_against_members_and_store() {
             w.global = crate::config::Global::of_dynamic(dynamic.as_object().unwrap()).0;
         });
         let has = |text: &str| found.iter().any(|line| line.contains(text));
-        assert!(has("WARNING ttl a: it does not support short_leases, so ttl is 20"), "{found:?}");
+        assert!(has("WARNING ttl a: the member does not support short_leases, so ttl is 20"), "{found:?}");
         assert_eq!(has("took 1.200 s, which allows a ttl of 5 or more"), is_too_short, "{found:?}");
     }
 }

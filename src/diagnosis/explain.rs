@@ -1,7 +1,7 @@
-//! The report of `patronictl explain`, from what the store and the members have told.
+//! The report of `patronictl explain`, built from the DCS and the members' responses.
 
 use super::units::{bytes, span};
-use crate::cluster::{Cluster, ClusterView, Member};
+use crate::cluster::{Cluster, ClusterView, Member, Operation};
 use crate::ha::election::Obstacle;
 use crate::ha::explanation::Explanation;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
@@ -10,57 +10,50 @@ use jiff::Zoned;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// Earlier decisions that are shown.
+/// How many earlier decisions are shown.
 const BEFORE: usize = 5;
 
-/// What is told of one member.
 pub struct MemberExplanation<'a> {
-    /// As the store has it.
     pub member: &'a Member,
-    /// Its own explanation; an older agent, or one of another implementation, has none.
+    /// `None` for Python Patroni and older agents.
     pub explanation: Option<Explanation>,
-    /// Its status.
+    /// The response to GET /patroni.
     pub status: Option<Map<String, Value>>,
-    /// Why its REST API gave no answer.
+    /// Why its REST API did not respond.
     pub silence: Option<String>,
 }
 
-/// All that is told.
 pub struct ClusterExplanation<'a> {
-    /// The cluster's name.
     pub name: &'a str,
-    /// The store.
     pub cluster: &'a Cluster,
-    /// The members to tell of.
     pub members: Vec<MemberExplanation<'a>>,
-    /// What the loss of the leader would bring.
+    /// What would happen if the leader failed.
     pub succession: Succession,
-    /// The present moment.
     pub now: Zoned,
 }
 
 impl ClusterExplanation<'_> {
-    /// For people.
     #[must_use]
     pub fn text(&self) -> String {
         let leader = self.cluster.leader_name();
-        let leads = leader.map_or("nobody leads".to_owned(), |name| format!("{name} leads"));
+        let leads = leader.map_or("no leader".to_owned(), |name| format!("{name} is the leader"));
         let paused = if ClusterView::of(self.cluster).pause { ", paused (maintenance mode)" } else { "" };
-        let mut lines = vec![format!("Cluster {}: {leads}{paused}", self.name), String::new()];
+        let mut lines = vec![format!("Cluster {}: {leads}{paused}", self.name)];
+        lines.extend(self.cluster.running_operation().map(|operation| format!("Operation: {}", operation.summary())));
+        lines.push(String::new());
         for explained in &self.members {
             lines.push(self.heading(explained));
             lines.extend(self.member(explained).into_iter().map(|line| format!("  {line}")));
             lines.push(String::new());
         }
         lines.push(match leader {
-            Some(name) => format!("If {name} were lost now:"),
-            None => "The next leader:".to_owned(),
+            Some(name) => format!("If {name} failed now:"),
+            None => "Next leader:".to_owned(),
         });
         lines.extend(self.prospects().into_iter().map(|line| format!("  {line}")));
         lines.join("\n") + "\n"
     }
 
-    /// For programs.
     #[must_use]
     pub fn json(&self) -> Value {
         let member = |explained: &MemberExplanation<'_>| {
@@ -77,6 +70,7 @@ impl ClusterExplanation<'_> {
         json!({
             "cluster": self.name,
             "leader": self.cluster.leader_name(),
+            "operation": self.cluster.running_operation().map(Operation::summary),
             "members": self.members.iter().map(member).collect::<Vec<_>>(),
             "failover": self.succession,
             "text": self.prospects(),
@@ -90,58 +84,57 @@ impl ClusterExplanation<'_> {
 
     fn heading(&self, explained: &MemberExplanation<'_>) -> String {
         let told = explained.status.as_ref().and_then(|s| s.get("state")?.as_str());
-        let stored = explained.member.data.state.map_or("state not known", |s| s.as_str());
+        let stored = explained.member.data.state.map_or("state unknown", |s| s.as_str());
         format!("{} ({}, {})", explained.member.name, self.role(explained).replace('_', " "), told.unwrap_or(stored))
     }
 
     fn member(&self, explained: &MemberExplanation<'_>) -> Vec<String> {
+        let name = &explained.member.name;
         let mut lines = Vec::new();
         match (&explained.explanation, &explained.silence) {
             (Some(told), _) => {
-                lines.push(format!("It {}: {}.", told.doing, told.why));
+                lines.push(format!("{name} {}: {}.", told.doing, told.why));
                 let known = if told.since_is_known { "" } else { "at least " };
                 let ago = span(self.ago(told.since));
-                lines.push(format!("So for {known}{ago}, since {}.", self.moment(told.since)));
-                let cycle = if told.sentence.is_empty() { "no line in the log" } else { told.sentence.as_str() };
+                lines.push(format!("Unchanged for {known}{ago}, since {}.", self.moment(told.since)));
+                let cycle = if told.sentence.is_empty() { "nothing was logged" } else { told.sentence.as_str() };
                 lines.push(format!("Last cycle {} ago: {cycle}", span(self.ago(told.at))));
                 lines.extend(told.lines.iter().map(|line| format!("  {line}")));
                 lines.extend(facts(&told.facts));
                 let earlier = told.before.iter().rev().filter(|past| !past.sentence.is_empty()).take(BEFORE);
                 let earlier: Vec<_> = earlier.map(|p| format!("  {} {}", self.moment(p.at), p.sentence)).collect();
                 if !earlier.is_empty() {
-                    lines.push("Before that:".to_owned());
+                    lines.push("Earlier decisions:".to_owned());
                     lines.extend(earlier.into_iter().rev());
                 }
             }
             (None, Some(reason)) => {
-                lines.push(format!("Its REST API does not answer: {reason}."));
-                let stored = explained.member.data.role.map_or("nothing", |r| r.as_str());
-                lines.push(format!("All that is known is from the store, where it says to be: {stored}."));
+                lines.push(format!("The REST API does not respond: {reason}."));
+                let stored = explained.member.data.role.map_or("unknown", |r| r.as_str());
+                lines.push(format!("Last role published in the DCS: {stored}."));
             }
             (None, None) => {
                 let leads = self.cluster.leader_name() == Some(&explained.member.name);
                 lines.push(match (leads, self.cluster.leader_name()) {
-                    (true, _) => "It leads the cluster: it holds the leader key.".to_owned(),
-                    (false, Some(leader)) => format!("It follows {leader}, who holds the leader key."),
-                    (false, None) => "Nobody holds the leader key.".to_owned(),
+                    (true, _) => format!("{name} is the leader: it holds the leader lock."),
+                    (false, Some(leader)) => format!("{name} is following the leader: {leader} holds the leader lock."),
+                    (false, None) => "No member holds the leader lock.".to_owned(),
                 });
-                lines.push(
-                    "Its agent does not explain itself (an older one, or Patroni in Python): less is known.".to_owned(),
-                );
+                lines.push("No details are available: the agent is Python Patroni or an older version.".to_owned());
             }
         }
         lines
     }
 
-    /// What the loss of the leader would bring.
+    /// What would happen if the leader failed.
     fn prospects(&self) -> Vec<String> {
         let succession = &self.succession;
         let mut lines = vec![successor(succession)];
         for Candidate { name, obstacle, position } in &succession.candidates {
-            let place = position.filter(|p| p.0 > 0).map_or(String::new(), |p| format!(" (has WAL up to {p})"));
+            let place = position.filter(|p| p.0 > 0).map_or(String::new(), |p| format!(" (WAL position {p})"));
             lines.push(match obstacle {
-                None => format!("{name} could{place}."),
-                Some(obstacle) => format!("{name} could not{place}: {}.", reason(*obstacle)),
+                None => format!("{name} is eligible{place}."),
+                Some(obstacle) => format!("{name} is not eligible{place}: {}.", reason(*obstacle)),
             });
         }
         lines.extend(loss(succession));
@@ -149,8 +142,7 @@ impl ClusterExplanation<'_> {
             !matches!(succession.standstill, None | Some(Standstill::Alone | Standstill::PrimaryAlive { .. }));
         if self.cluster.is_unlocked() && can_be_forced {
             lines.push(
-                "`patronictl failover --candidate NAME` promotes a member and accepts the loss of what it lacks."
-                    .to_owned(),
+                "`patronictl failover --candidate NAME` promotes a member anyway, which may lose data.".to_owned(),
             );
         }
         lines
@@ -165,7 +157,7 @@ impl ClusterExplanation<'_> {
     }
 }
 
-/// Who would take over, or why nobody would.
+/// Which member would take over, or why none would.
 #[must_use]
 pub fn successor(succession: &Succession) -> String {
     let tied = Some(succession.tied.join(" or ")).filter(|names| !names.is_empty());
@@ -175,64 +167,70 @@ pub fn successor(succession: &Succession) -> String {
         }
         (None, Some(next)) => format!("{next} would take over."),
         (Some(Standstill::Paused), Some(next)) => {
-            format!("Nobody would take over, since the cluster is paused; by hand {next} could.")
+            format!("No member would take over: the cluster is paused. A manual failover to {next} is possible.")
         }
-        (Some(Standstill::Alone), _) => "Nobody would take over: there is no other member.".to_owned(),
+        (Some(Standstill::Alone), _) => "No member would take over: the cluster has no other member.".to_owned(),
         (Some(Standstill::NoQuorum { votes, quorum }), _) => format!(
-            "Nobody would take over: {votes} of the synchronous members could vote, {} are needed.",
+            "No member would take over: the best candidate has {votes} of the {} required quorum votes.",
             u64::from(*quorum) + 1
         ),
         (Some(Standstill::PrimaryAlive { member }), _) => format!(
-            "Nobody would take over while PostgreSQL of {member} accepts writes. Start its agent, or stop that server."
+            "No member would take over while PostgreSQL on {member} accepts writes. \
+             Start its agent, or stop that server."
         ),
         (Some(Standstill::MemberStarting { member }), _) => format!(
-            "Nobody would take over for up to primary_start_timeout: {member} has a newer timeline and is starting."
+            "No member would take over for up to primary_start_timeout: {member} has a newer timeline and is starting."
         ),
-        _ => "Nobody would take over: no member is fit to.".to_owned(),
+        _ => "No member would take over: none is eligible.".to_owned(),
     }
 }
 
-/// What a failover would lose.
+/// The data that a failover would lose.
 #[must_use]
 pub fn loss(succession: &Succession) -> Vec<String> {
     let mut lines = Vec::new();
     if succession.commits_are_safe {
         lines.push("No acknowledged commit would be lost: commits wait for a synchronous standby.".to_owned());
         if let Some(missing) = succession.missing {
-            lines.push(format!("WAL that nobody was told to be committed would be lost: {}.", bytes(missing)));
+            lines.push(format!("Unacknowledged WAL that would be lost: {}.", bytes(missing)));
         }
+    } else if succession.missing == Some(0) {
+        lines.push("No data would be lost. Replication is asynchronous, so this can change at any time.".to_owned());
     } else if let Some(missing) = succession.missing {
-        lines.push(format!(
-            "Lost would be {} of WAL by what is known now (replication is asynchronous).",
-            bytes(missing)
-        ));
+        lines.push(format!("About {} of WAL would be lost (replication is asynchronous).", bytes(missing)));
     }
     lines
 }
 
-/// Facts that are worth a line of their own.
+/// One line for each notable fact.
 fn facts(facts: &Map<String, Value>) -> Vec<String> {
     let mut lines = Vec::new();
     let flag = |key: &str| facts.get(key).and_then(Value::as_bool);
     if let Some(reason) = facts.get("store").and_then(Value::as_str).filter(|text| *text != "reached") {
-        lines.push(format!("The store did not answer it: {reason}."));
+        lines.push(format!("The DCS was unreachable from this member: {reason}."));
     }
     if let Some(seconds) = facts.get("lease_seconds").and_then(Value::as_f64) {
-        lines.push(format!("Its right to lead lasted {seconds:.0} s more at the end of that cycle."));
+        lines.push(format!("The leader lease had {seconds:.0} s left in that cycle."));
     }
     if let Some(seconds) = facts.get("failsafe_seconds").and_then(Value::as_f64) {
-        lines.push(format!("The members leave it the lead for {seconds:.0} s without the store."));
+        lines.push(format!("Failsafe mode allowed it to remain the leader for another {seconds:.0} s."));
     }
     if flag("running") == Some(false) {
-        lines.push("Its PostgreSQL does not run.".to_owned());
+        lines.push("PostgreSQL is not running.".to_owned());
     } else if flag("answers") == Some(false) {
-        lines.push("Its PostgreSQL runs but does not answer queries.".to_owned());
+        lines.push("PostgreSQL is running but does not respond to queries.".to_owned());
+    }
+    if let Some(failure) = facts.get("start_failure").and_then(Value::as_str) {
+        lines.push(format!("The last start of PostgreSQL failed: {failure}"));
+    }
+    if flag("replay_paused") == Some(true) {
+        lines.push("WAL replay is paused; `SELECT pg_wal_replay_resume()` resumes it.".to_owned());
     }
     if let Some(work) = facts.get("work") {
         let text = |key: &str| work.get(key).and_then(Value::as_str).unwrap_or_default();
         let seconds = work.get("seconds").and_then(Value::as_u64).unwrap_or_default();
         lines.push(format!(
-            "Work under way for {}: {} ({}).",
+            "Operation in progress for {}: {} ({}).",
             span(Duration::from_secs(seconds)),
             text("job"),
             text("phase")
@@ -243,36 +241,39 @@ fn facts(facts: &Map<String, Value>) -> Vec<String> {
     if !names.is_empty() {
         let names = names.join(", ");
         lines.push(format!(
-            "Logical slots that may be unsafe to use after a failover to it: {names} (see `patronictl doctor`)."
+            "Logical slots that may be unsafe to use after a failover to this member: {names} \
+             (see `patronictl doctor`)."
         ));
     }
     if let Some(watchdog) = facts.get("watchdog")
         && watchdog.get("healthy") == Some(&Value::Bool(false))
     {
-        lines.push("Its watchdog cannot be used.".to_owned());
+        lines.push("The watchdog cannot be used.".to_owned());
     }
     lines
 }
 
-/// Why a member cannot take over, for people.
+/// Why a member cannot take over.
 #[must_use]
 pub fn reason(obstacle: Obstacle) -> String {
     match obstacle {
-        Obstacle::NotReachable => "its REST API does not answer from here".to_owned(),
-        Obstacle::NoServer => "its PostgreSQL does not run or does not answer".to_owned(),
-        Obstacle::NoFailover => "its tags forbid it (nofailover, or failover_priority 0)".to_owned(),
-        Obstacle::NoWatchdog => "it requires a watchdog and has none that works".to_owned(),
+        Obstacle::NotReachable => "its REST API is unreachable from here".to_owned(),
+        Obstacle::NoServer => "its PostgreSQL is not running or does not respond".to_owned(),
+        Obstacle::NoFailover => "its tags exclude it from failover (nofailover, or failover_priority 0)".to_owned(),
+        Obstacle::NoWatchdog => "its required watchdog is not usable".to_owned(),
         Obstacle::DiskFull => "its disk is full".to_owned(),
         Obstacle::Lagging { behind, allowed } => {
             format!("it is {} behind, and maximum_lag_on_failover allows {}", bytes(behind), bytes(allowed))
         }
-        Obstacle::NotCaughtUp => "it has not received all that the leader has written".to_owned(),
+        Obstacle::NotCaughtUp => "it has not received all of the leader's WAL".to_owned(),
         Obstacle::OldTimeline { own, cluster } if own.0 == 0 => {
-            format!("it does not say its timeline, and check_timeline asks for {cluster}")
+            format!("its timeline is unknown, and check_timeline requires timeline {cluster}")
         }
-        Obstacle::OldTimeline { own, cluster } => format!("it is on timeline {own}, the cluster on {cluster}"),
+        Obstacle::OldTimeline { own, cluster } => {
+            format!("it is on timeline {own}, but the cluster is on timeline {cluster}")
+        }
         Obstacle::NotSynchronous => {
-            "the sync key does not name it: it may lack acknowledged commits (synchronous_mode)".to_owned()
+            "it is not in the sync key and may lack acknowledged commits (synchronous_mode)".to_owned()
         }
         Obstacle::NotStandby => "it runs as a primary without the leader lock".to_owned(),
         Obstacle::NotInFailsafeMap => "it is not in the failsafe key (failsafe_mode)".to_owned(),

@@ -28,8 +28,8 @@ fn told() -> Explanation {
         since: wall(10),
         since_is_known: true,
         sentence: "no action. I am (a), the leader with the lock".into(),
-        doing: "leads the cluster".into(),
-        why: "it holds the leader key".into(),
+        doing: "is the leader".into(),
+        why: "it holds the leader lock".into(),
         facts: serde_json::from_value(json!({"store": "timed out", "lease_seconds": 18.0, "running": true,
             "work": {"job": "Clone", "phase": "Copying", "seconds": 65}}))
         .unwrap(),
@@ -73,36 +73,36 @@ fn explained(cluster: &Cluster, succession: Succession) -> ClusterExplanation<'_
 }
 
 #[test]
-fn each_member_is_told_of_in_plain_words() {
+fn each_member_is_described_in_plain_words() {
     let cluster = cluster();
     let text = explained(&cluster, succession()).text();
-    let wanted = "Cluster batman: a leads
+    let wanted = "Cluster batman: a is the leader
 
 a (leader, starting)
-  It leads the cluster: it holds the leader key.
-  So for 50 min, since 2026-05-01 12:10:00.
+  a is the leader: it holds the leader lock.
+  Unchanged for 50 min, since 2026-05-01 12:10:00.
   Last cycle 1 min ago: no action. I am (a), the leader with the lock
     Lock owner: a
-  The store did not answer it: timed out.
-  Its right to lead lasted 18 s more at the end of that cycle.
-  Work under way for 1 min 5 s: Clone (Copying).
-  Before that:
+  The DCS was unreachable from this member: timed out.
+  The leader lease had 18 s left in that cycle.
+  Operation in progress for 1 min 5 s: Clone (Copying).
+  Earlier decisions:
     2026-05-01 12:08:00 starting as a secondary
     2026-05-01 12:09:00 promoted self
 
 b (replica, starting)
-  It follows a, who holds the leader key.
-  Its agent does not explain itself (an older one, or Patroni in Python): less is known.
+  b is following the leader: a holds the leader lock.
+  No details are available: the agent is Python Patroni or an older version.
 
 c (replica, running)
-  Its REST API does not answer: connection refused.
-  All that is known is from the store, where it says to be: replica.
+  The REST API does not respond: connection refused.
+  Last role published in the DCS: replica.
 
-If a were lost now:
+If a failed now:
   b would take over.
-  b could (has WAL up to 0/3000).
-  c could not (has WAL up to 0/3000): its tags forbid it (nofailover, or failover_priority 0).
-  Lost would be 2.0 kB of WAL by what is known now (replication is asynchronous).
+  b is eligible (WAL position 0/3000).
+  c is not eligible (WAL position 0/3000): its tags exclude it from failover (nofailover, or failover_priority 0).
+  About 2.0 kB of WAL would be lost (replication is asynchronous).
 ";
     assert_eq!(text, wanted, "{text}");
 }
@@ -132,18 +132,23 @@ fn prospects_name_the_reason_why_nobody_takes_over() {
         ..succession()
     };
     for (succession, wanted) in [
-        (with(Standstill::Paused, Some("b")), "Nobody would take over, since the cluster is paused; by hand b could."),
-        (with(Standstill::Alone, None), "Nobody would take over: there is no other member."),
-        (with(Standstill::NobodyFit, None), "Nobody would take over: no member is fit to."),
+        (
+            with(Standstill::Paused, Some("b")),
+            "No member would take over: the cluster is paused. A manual failover to b is possible.",
+        ),
+        (with(Standstill::Alone, None), "No member would take over: the cluster has no other member."),
+        (with(Standstill::NobodyFit, None), "No member would take over: none is eligible."),
         (
             with(Standstill::NoQuorum { votes: 1, quorum: 1 }, None),
-            "Nobody would take over: 1 of the synchronous members could vote, 2 are needed.",
+            "No member would take over: the best candidate has 1 of the 2 required quorum votes.",
         ),
     ] {
         let lines = prospects(succession);
         assert_eq!(lines[0], wanted);
-        assert_eq!(lines.len(), 3, "what is lost is not known: {lines:?}");
+        assert_eq!(lines.len(), 3, "the loss is unknown: {lines:?}");
     }
+    let caught_up = prospects(Succession { missing: Some(0), ..succession() });
+    assert!(caught_up[3].starts_with("No data would be lost."), "{caught_up:?}");
     let safe = prospects(Succession { commits_are_safe: true, ..succession() });
     assert!(
         safe[3].starts_with("No acknowledged commit would be lost") && safe[4].ends_with("lost: 2.0 kB."),
@@ -159,8 +164,8 @@ fn obstacles_have_words() {
             Obstacle::Lagging { behind: 2 << 20, allowed: 1 << 20 },
             "2.0 MB behind, and maximum_lag_on_failover allows 1.0 MB",
         ),
-        (old(3), "on timeline 3, the cluster on 4"),
-        (old(0), "check_timeline asks for 4"),
+        (old(3), "on timeline 3, but the cluster is on timeline 4"),
+        (old(0), "check_timeline requires timeline 4"),
         (Obstacle::NotSynchronous, "sync key"),
         (Obstacle::NoWatchdog, "watchdog"),
         (Obstacle::NotReachable, "REST API"),
@@ -170,4 +175,11 @@ fn obstacles_have_words() {
     ] {
         assert!(reason(obstacle).contains(part), "{}", reason(obstacle));
     }
+}
+
+#[test]
+fn the_reason_of_a_failed_start_is_shown() {
+    let told = json!({"running": false, "start_failure": "FATAL:  could not load pg_hba.conf"});
+    let lines = facts(told.as_object().unwrap());
+    assert_eq!(lines[1], "The last start of PostgreSQL failed: FATAL:  could not load pg_hba.conf");
 }

@@ -1,4 +1,4 @@
-//! Conclusions from what the store and the members report, shared by `patronictl` and the page at `/ui`. No I/O.
+//! Diagnoses a cluster from the DCS and the members' reports, for `patronictl` and `/ui`. No I/O.
 
 pub mod answer;
 pub mod doctor;

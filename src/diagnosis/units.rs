@@ -1,4 +1,4 @@
-//! Amounts for people.
+//! Human-readable sizes, versions and durations.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub fn bytes(number: u64) -> String {
     if value < 9.95 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
-/// PostgreSQL's version by its number: 150018 is 15.18.
+/// Formats a `server_version_num`: 150018 is 15.18.
 #[must_use]
 pub fn server_version(number: u64) -> String {
     if number < 100_000 {
@@ -31,7 +31,7 @@ pub fn server_version(number: u64) -> String {
     }
 }
 
-/// A length of time in its two largest units.
+/// A duration in its two largest units.
 #[must_use]
 pub fn span(length: Duration) -> String {
     let seconds = length.as_secs();

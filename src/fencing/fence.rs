@@ -1,7 +1,7 @@
-//! The fence: a thread that stops PostgreSQL when the leader's lease is about to end and nobody has renewed it.
+//! The fence: a thread that stops PostgreSQL when the leader lease is about to expire and has not been renewed.
 //!
-//! It shares nothing with the rest of the agent but a few atomics, a timer and a bell, and allocates nothing once it runs,
-//! so that it works when the runtime hangs, memory is short or a lock is never given back.
+//! It shares only a few atomics, a timer and an eventfd (`bell`) with the rest of the agent, and it does not allocate
+//! once it runs. It therefore works when the runtime hangs, memory is low or a lock is never released.
 
 use super::kill::Target;
 use super::{Fencing, margin, say};
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What PostgreSQL gets between SIGQUIT and SIGKILL at least. It is half of the margin that is kept of the lease, so that
-/// the last process is gone before the lease ends.
+/// Minimum time between SIGQUIT and SIGKILL. The grace period is half of the lease's safety margin, so that the last
+/// process has exited before the lease expires.
 const LEAST_GRACE: Duration = Duration::from_millis(300);
 
-/// Between two tries to take hold of a postmaster that has to be stopped.
+/// Interval between attempts to open or stop the postmaster.
 const RETRY: Duration = Duration::from_millis(100);
 
 const FIRING: &[u8] =
@@ -30,12 +30,11 @@ const FIRED: &[u8] = b"CRITICAL: fence: PostgreSQL is stopped\n";
 const RENEWED: &[u8] = b"WARNING: fence: the leader lease was renewed while PostgreSQL was being stopped\n";
 const FAILED: &[u8] = b"CRITICAL: fence: PostgreSQL could not be stopped\n";
 
-/// The fence could not be set up.
 #[derive(Debug, thiserror::Error)]
 #[error("the fence could not be set up: {0}")]
 pub struct FenceError(#[from] std::io::Error);
 
-/// The handle: told by the coordinator, read by the thread.
+/// The coordinator's handle to the fence thread.
 #[derive(Clone, Debug)]
 pub struct Fence {
     state: Arc<State>,
@@ -44,25 +43,27 @@ pub struct Fence {
 #[derive(Debug)]
 struct State {
     clock: Clock,
-    /// PostgreSQL may accept writes and must not without a lease.
+    /// PostgreSQL may be accepting writes, so it must be stopped when the lease expires.
     armed: AtomicBool,
-    /// When to fire: nanoseconds since boot; 0: no lease was ever told since the fence was armed last.
+    /// When to fire, in nanoseconds since boot. 0 if none was set since the fence was last armed.
     deadline: AtomicU64,
-    /// Patience after SIGQUIT, in nanoseconds.
+    /// `deadline` was set by `unleased`.
+    provisional: AtomicBool,
+    /// Time between SIGQUIT and SIGKILL, in nanoseconds.
     grace: AtomicU64,
-    /// Process id in the upper half, the low 32 bits of its start tick in the lower one; 0: not known.
+    /// The PID in the upper half, the low 32 bits of the start time in the lower half; 0 if unknown.
     postmaster: AtomicU64,
     fired: AtomicU64,
     bell: OwnedFd,
-    /// Set by the thread, and by whoever tells a new deadline: a renewal wakes nobody.
+    /// Set by the thread and by callers that report a new deadline, so a renewal does not wake the thread.
     timer: OwnedFd,
 }
 
 impl Fence {
-    /// Starts the thread. It ends with the process.
+    /// Starts the thread, which runs until the process exits.
     ///
     /// # Errors
-    /// The system gives no timer, event or thread.
+    /// The timer, the eventfd or the thread cannot be created.
     pub fn start() -> Result<Self, FenceError> {
         let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(std::io::Error::from)?;
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
@@ -71,6 +72,7 @@ impl Fence {
             clock: Clock::system(),
             armed: AtomicBool::new(false),
             deadline: AtomicU64::new(0),
+            provisional: AtomicBool::new(false),
             grace: AtomicU64::new(0),
             postmaster: AtomicU64::new(0),
             fired: AtomicU64::new(0),
@@ -87,11 +89,15 @@ impl Fence {
 
 impl Fencing for Fence {
     fn lease(&self, until: Mono, ttl: Duration) {
-        let deadline = nanos(until - margin(ttl)).max(1);
-        self.state.grace.store(nanos(Mono(margin(ttl) / 2)), Ordering::SeqCst);
-        self.state.deadline.store(deadline, Ordering::SeqCst);
-        if !self.state.set_timer(deadline) {
-            self.state.ring();
+        self.state.provisional.store(false, Ordering::SeqCst);
+        self.state.set_deadline(until, ttl);
+    }
+
+    fn unleased(&self, until: Mono, ttl: Duration) {
+        let state = &self.state;
+        if state.provisional.load(Ordering::SeqCst) || state.deadline.load(Ordering::SeqCst) == 0 {
+            state.provisional.store(true, Ordering::SeqCst);
+            state.set_deadline(until, ttl);
         }
     }
 
@@ -99,7 +105,7 @@ impl Fencing for Fence {
         let state = &self.state;
         let changed = state.postmaster.swap(postmaster.map_or(0, pack), Ordering::SeqCst) != postmaster.map_or(0, pack);
         if may_write && !state.armed.load(Ordering::SeqCst) {
-            // A lease of former times says nothing about this server: without one the rules decide what becomes of it.
+            // An expired lease from earlier does not apply to this server.
             let now = nanos(state.clock.mono());
             let deadline = state.deadline.load(Ordering::SeqCst);
             if deadline <= now {
@@ -118,12 +124,21 @@ impl Fencing for Fence {
 }
 
 impl State {
-    /// When the fence is to fire as things stand; 0: it has nothing to wait for.
+    fn set_deadline(&self, until: Mono, ttl: Duration) {
+        let deadline = nanos(until - margin(ttl)).max(1);
+        self.grace.store(nanos(Mono(margin(ttl) / 2)), Ordering::SeqCst);
+        self.deadline.store(deadline, Ordering::SeqCst);
+        if !self.set_timer(deadline) {
+            self.ring();
+        }
+    }
+
+    /// The current deadline; 0 if there is none.
     fn due(&self) -> u64 {
         if self.armed.load(Ordering::SeqCst) { self.deadline.load(Ordering::SeqCst) } else { 0 }
     }
 
-    /// Sets the timer, for 0 to never. Whether that worked.
+    /// Sets the timer, or disables it for 0. Returns whether that succeeded.
     fn set_timer(&self, deadline: u64) -> bool {
         let due = Duration::from_nanos(deadline);
         let it_value =
@@ -133,9 +148,9 @@ impl State {
     }
 
     fn ring(&self) {
-        // The only failure of this write is a counter that is full, and then the thread is awake anyway.
+        // This write fails only if the counter is full, and then the thread is already awake.
         if rustix::io::write(&self.bell, &1_u64.to_ne_bytes()).is_err() {
-            tracing::trace!("the fence is awake already");
+            tracing::trace!("the fence is already awake");
         }
     }
 }
@@ -163,7 +178,7 @@ impl Watch {
             if deadline != 0 && deadline <= nanos(self.state.clock.mono()) {
                 if let Some((_, target)) = &self.target {
                     if target.is_gone() {
-                        // Nothing to stop: the bell rings when another server is known.
+                        // Nothing to stop. The thread is woken when another server is reported.
                         self.sleep(0, deadline);
                     } else {
                         self.fire(target, deadline);
@@ -171,10 +186,10 @@ impl Watch {
                     continue;
                 }
                 if self.state.postmaster.load(Ordering::SeqCst) == 0 {
-                    // Due, but no postmaster is known: the bell rings when there is one.
+                    // The deadline has passed, but no postmaster is known. The thread is woken when one is.
                     self.sleep(0, deadline);
                 } else {
-                    // It was gone before it could be taken hold of: try again until another is known.
+                    // The postmaster exited before it could be opened. Retry until another one is reported.
                     std::thread::sleep(RETRY);
                 }
             } else {
@@ -183,7 +198,7 @@ impl Watch {
         }
     }
 
-    /// Keeps hold of the postmaster, so that a process id that is used again is never hit.
+    /// Keeps a handle to the postmaster, so that a reused PID is never signalled.
     fn follow_postmaster(&mut self) {
         let packed = self.state.postmaster.load(Ordering::SeqCst);
         if self.target.as_ref().map_or(0, |(known, _)| *known) == packed {
@@ -194,10 +209,10 @@ impl Watch {
         self.target = Target::open(pid, packed & 0xFFFF_FFFF).map(|target| (packed, target));
     }
 
-    /// Stops the server for the lease that ended at `deadline`. When that fails it will be tried again.
+    /// Stops the server because `deadline` has passed. A failed attempt is retried.
     fn fire(&self, target: &Target, deadline: u64) {
         let grace = Duration::from_nanos(self.state.grace.load(Ordering::SeqCst)).max(LEAST_GRACE);
-        // Not a word before, since that may hang.
+        // Do not log before this: the write could block.
         if !target.stop(grace) {
             say(FIRING);
             say(FAILED);
@@ -205,7 +220,7 @@ impl Watch {
             return;
         }
         self.state.fired.fetch_add(1, Ordering::SeqCst);
-        // Once for each lease; one that came meanwhile stays.
+        // Fire once per lease. A deadline that arrived in the meantime is kept.
         let renewed = self.state.deadline.compare_exchange(deadline, 0, Ordering::SeqCst, Ordering::SeqCst).is_err();
         say(FIRING);
         say(FIRED);
@@ -214,10 +229,11 @@ impl Watch {
         }
     }
 
-    /// Waits for the bell or until `until` (0: for the bell alone), unless what was `seen` to be due has changed.
+    /// Waits for a wake-up or until `until` (0: no timeout). Returns immediately if the deadline is no longer `seen`.
     fn sleep(&self, until: u64, seen: u64) {
         let timer_works = self.state.set_timer(until);
-        // Whoever tells a deadline sets the timer afterwards: what came before ours was lost, what comes now is not.
+        // Callers store a deadline and then set the timer. The call above may have overwritten their timer, so check
+        // the deadline again. Later changes are not lost.
         if self.state.due() != seen {
             return;
         }
@@ -225,7 +241,7 @@ impl Watch {
             PollFd::from_borrowed_fd(self.state.bell.as_fd(), PollFlags::IN),
             PollFd::from_borrowed_fd(self.state.timer.as_fd(), PollFlags::IN),
         ];
-        // Without its timer the fence falls back to looking ten times a second.
+        // Without a working timer, poll ten times a second.
         let fallback = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
         let woken = poll(&mut events, if timer_works { None } else { Some(&fallback) });
         if woken.is_err() {
@@ -233,7 +249,7 @@ impl Watch {
         }
         let mut buffer = [0_u8; 8];
         for fd in [&self.state.bell, &self.state.timer] {
-            // Nothing to read is the usual case for one of the two.
+            // Usually only one of the two is readable.
             if rustix::io::read(fd, &mut buffer).is_err() {}
         }
     }

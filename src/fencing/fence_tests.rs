@@ -3,13 +3,13 @@ use crate::fencing::testing::{self, postmaster};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
 
-/// A process that would run for longer than any test.
+/// A process that outlives any test.
 fn sleeper(command: &str) -> Child {
     Command::new("sh").args(["-c", command]).spawn().unwrap()
 }
 
 fn lease(fence: &Fence, length: Duration) {
-    // It fires this long before the end; the server has the rest to heed the signal.
+    // The fence fires one margin before expiry, which leaves the server that long to exit.
     let ttl = Duration::from_secs(20);
     fence.lease(Clock::system().mono() + length + super::super::margin(ttl), ttl);
 }
@@ -46,7 +46,7 @@ fn it_kills_a_server_that_does_not_heed_the_signal_with_its_children() {
     fence.server(true, Some(postmaster(&child)));
     lease(&fence, Duration::from_millis(100));
     assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGKILL));
-    // Killed as well; it ends as soon as it gets its turn.
+    // The backend was killed too, and exits as soon as it is scheduled.
     let runs = || std::fs::read_to_string(format!("/proc/{backend}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
     while runs() {
         std::thread::sleep(Duration::from_millis(5));
@@ -54,15 +54,15 @@ fn it_kills_a_server_that_does_not_heed_the_signal_with_its_children() {
 }
 
 #[test]
-fn it_speaks_after_the_server_is_stopped() {
+fn it_logs_after_the_server_is_stopped() {
     if let Some(server) = testing::server_to_stop() {
         let fence = Fence::start().unwrap();
         fence.server(true, Some(server));
         lease(&fence, Duration::from_millis(100));
-        // Whoever listens ends this process.
+        // The parent test kills this process.
         return std::thread::sleep(Duration::from_secs(60));
     }
-    let test = "fencing::fence::tests::it_speaks_after_the_server_is_stopped";
+    let test = "fencing::fence::tests::it_logs_after_the_server_is_stopped";
     testing::speaks_afterwards(test, Stdio::null(), testing::stubborn_server());
 }
 
@@ -77,7 +77,7 @@ fn it_waits_for_a_lease_that_is_renewed_and_leaves_alone_what_may_not_write() {
     lease(&fences[1], Duration::from_secs(2));
     fences[1].server(false, Some(postmaster(&standby)));
     fences[2].server(true, Some(postmaster(&without)));
-    // The fourth fires after the others would have.
+    // The fourth fence fires after the deadlines of the others.
     let mut last = sleeper("exec sleep 1000");
     lease(&fences[3], Duration::from_millis(2500));
     fences[3].server(true, Some(postmaster(&last)));
@@ -86,6 +86,23 @@ fn it_waits_for_a_lease_that_is_renewed_and_leaves_alone_what_may_not_write() {
     for mut child in [renewed, standby, without] {
         child.kill().unwrap();
         child.wait().unwrap();
+    }
+}
+
+#[test]
+fn a_provisional_deadline_fires_and_never_extends_a_lease() {
+    let ttl = Duration::from_secs(20);
+    let after = |length: Duration| Clock::system().mono() + length + super::super::margin(ttl);
+    for has_lease in [false, true] {
+        let mut child = sleeper("exec sleep 1000");
+        let fence = Fence::start().unwrap();
+        fence.server(true, Some(postmaster(&child)));
+        fence.unleased(after(Duration::from_secs(3600)), ttl);
+        if has_lease {
+            lease(&fence, Duration::from_millis(200));
+        }
+        fence.unleased(after(Duration::from_millis(if has_lease { 3_600_000 } else { 200 })), ttl);
+        assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGQUIT));
     }
 }
 
@@ -100,7 +117,7 @@ fn a_shorter_lease_counts_at_once() {
     assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGQUIT));
 }
 
-/// How often the fence's thread of this process has gone to sleep.
+/// How often this process's fence thread has gone to sleep.
 fn sleeps_of_the_thread() -> u64 {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let statuses = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("status")).ok());
@@ -113,11 +130,11 @@ fn sleeps_of_the_thread() -> u64 {
 }
 
 #[test]
-fn a_renewal_wakes_nobody_and_counts() {
-    // In a process of its own: the threads of other tests have the same name.
+fn a_renewal_takes_effect_without_waking_the_thread() {
+    // Use a separate process, because the threads of other tests have the same name.
     const OWN: &str = "FENCE_TEST_IN_ITS_OWN_PROCESS";
     if std::env::var_os(OWN).is_none() {
-        let test = "fencing::fence::tests::a_renewal_wakes_nobody_and_counts";
+        let test = "fencing::fence::tests::a_renewal_takes_effect_without_waking_the_thread";
         let own =
             Command::new(std::env::current_exe().unwrap()).args(["--exact", test]).env(OWN, "1").output().unwrap();
         let said = String::from_utf8_lossy(&own.stdout);
@@ -131,7 +148,7 @@ fn a_renewal_wakes_nobody_and_counts() {
     std::thread::sleep(Duration::from_secs(2));
     let before = sleeps_of_the_thread();
     for _ in 0..25 {
-        // Seven seconds and a half in all: without the renewals it would have fired.
+        // 7.5 seconds in total, so the fence would have fired without the renewals.
         std::thread::sleep(Duration::from_millis(300));
         lease(&fence, Duration::from_secs(6));
     }
@@ -141,7 +158,7 @@ fn a_renewal_wakes_nobody_and_counts() {
 }
 
 #[test]
-fn a_lease_of_former_times_does_not_fire_on_a_server_that_is_found_later() {
+fn an_expired_lease_does_not_fire_on_a_server_that_is_found_later() {
     let mut child = sleeper("exec sleep 1000");
     let fence = Fence::start().unwrap();
     lease(&fence, Duration::ZERO);
@@ -166,7 +183,7 @@ fn a_postmaster_that_becomes_known_after_the_deadline_is_stopped_at_once() {
 }
 
 #[test]
-fn a_server_that_has_ended_by_itself_is_no_case_for_the_fence() {
+fn a_server_that_has_already_exited_is_not_fenced() {
     let mut ended = sleeper("exec sleep 1000");
     let fence = Fence::start().unwrap();
     lease(&fence, Duration::from_secs(2));
@@ -180,5 +197,5 @@ fn a_server_that_has_ended_by_itself_is_no_case_for_the_fence() {
     }
     assert_eq!(fence.fired(), 0);
     fence.server(true, Some(postmaster(&other)));
-    assert_eq!(other.wait().unwrap().signal(), Some(libc::SIGQUIT), "the lease has run out for the next one too");
+    assert_eq!(other.wait().unwrap().signal(), Some(libc::SIGQUIT), "the lease has expired for the next server too");
 }

@@ -1,4 +1,4 @@
-//! Ends a postmaster and every process of its server, without allocating.
+//! Stops a postmaster and all its children without allocating.
 
 use crate::clock::Clock;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -11,26 +11,27 @@ use std::ffi::CStr;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-/// Rounds in which children are looked for while their parent is stopped.
+/// Maximum number of scans for children while their parent is suspended.
 const SWEEPS: usize = 5;
-/// Between SIGKILL and a last look.
+/// How long to wait for the exit after SIGKILL.
 const AFTER_KILL: Duration = Duration::from_millis(500);
-/// How often a process is looked at that is held by no descriptor.
+/// Polling interval for a process without a pidfd.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A process that is held so that no other is hit in its place.
+/// A handle to a process that is safe against PID reuse.
 #[derive(Debug)]
 pub(super) struct Target {
     pid: Pid,
-    /// The low 32 bits of its start tick.
+    /// The low 32 bits of the start time.
     start_ticks: u64,
-    /// `None`: the system gives none (before Linux 5.3, in some containers); pid and start are compared before each use.
+    /// `None` if pidfds are unavailable (before Linux 5.3, in some containers). PID and start time are then compared
+    /// before each use.
     pidfd: Option<OwnedFd>,
 }
 
 impl Target {
-    /// Takes hold of this process; of its start the low 32 bits count. `None`: it is gone, or another one has its number
-    /// by now.
+    /// Opens the process; `start_ticks` is the low 32 bits of its start time. `None` if it has exited or its PID was
+    /// reused.
     pub(super) fn open(pid: i32, start_ticks: u64) -> Option<Self> {
         let pid = Pid::from_raw(pid).filter(|p| p.as_raw_nonzero().get() > 1)?;
         let pidfd = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -38,41 +39,40 @@ impl Target {
             Err(Errno::SRCH) => return None,
             Err(_) => None,
         };
-        // Looked at after opening: if the start fits now, the descriptor means this very process.
+        // Checked after opening: if the start time matches now, the pidfd refers to the right process.
         match Stat::read(pid) {
             Ok(stat) => stat.filter(|s| s.began_at(start_ticks)).map(|_| Self { pid, start_ticks, pidfd }),
-            // Too many files are open, say. Whom the descriptor means is not known, so it is not kept.
+            // For example, too many open files. The pidfd cannot be verified, so it is dropped.
             Err(_) => Some(Self { pid, start_ticks, pidfd: None }),
         }
     }
 
-    /// The descriptor, which is readable when the process has ended. `None`: its end has to be looked for.
+    /// The pidfd, which becomes readable when the process exits. If `None`, the caller must poll.
     pub(super) fn fd(&self) -> Option<BorrowedFd<'_>> {
         self.pidfd.as_ref().map(AsFd::as_fd)
     }
 
-    /// SIGKILL; one that has ended is left alone.
+    /// Sends SIGKILL, unless the process has exited.
     pub(super) fn kill(&self) {
         self.signal(Signal::KILL);
     }
 
-    /// Whether the process has ended.
     pub(super) fn is_gone(&self) -> bool {
         self.ended(Duration::ZERO)
     }
 
-    /// SIGQUIT, and after `grace` SIGKILL to the process and its children. Whether it is gone.
+    /// Sends SIGQUIT, then after `grace` SIGKILL to the process and its children. Returns whether it has exited.
     pub(super) fn stop(&self, grace: Duration) -> bool {
-        // A stopped process takes no signal but SIGKILL and SIGCONT.
+        // A suspended process handles only SIGKILL and SIGCONT.
         if !self.signal(Signal::QUIT) || !self.signal(Signal::CONT) {
             return self.ended(Duration::ZERO);
         }
-        // On SIGQUIT a postmaster ends after its children.
+        // On SIGQUIT, a postmaster exits after its children.
         if self.ended(grace) {
             return true;
         }
-        // Backends outlive a killed postmaster and may still commit, so they go first. While their parent stands still it
-        // starts no new ones, and their numbers are not used again because nobody collects them.
+        // Backends outlive a killed postmaster and may still commit, so they are killed first. A suspended postmaster
+        // starts no new backends and reaps none, so their PIDs are not reused.
         self.signal(Signal::STOP);
         for _ in 0..SWEEPS {
             if self.kill_children() == 0 {
@@ -84,7 +84,7 @@ impl Target {
         self.ended(AFTER_KILL)
     }
 
-    /// Whether the signal was sent.
+    /// Returns whether the signal was sent.
     fn signal(&self, signal: Signal) -> bool {
         match &self.pidfd {
             Some(pidfd) => pidfd_send_signal(pidfd, signal).is_ok(),
@@ -92,21 +92,21 @@ impl Target {
         }
     }
 
-    /// Waits until the process has ended. Whether it has.
-    fn ended(&self, patience: Duration) -> bool {
-        let Some(pidfd) = self.fd() else { return self.seen_to_end(patience) };
+    /// Waits for the process to exit and returns whether it did.
+    fn ended(&self, time_limit: Duration) -> bool {
+        let Some(pidfd) = self.fd() else { return self.seen_to_end(time_limit) };
         let mut events = [PollFd::from_borrowed_fd(pidfd, PollFlags::IN)];
         let timeout = Timespec {
-            tv_sec: i64::try_from(patience.as_secs()).unwrap_or(i64::MAX),
-            tv_nsec: patience.subsec_nanos().into(),
+            tv_sec: i64::try_from(time_limit.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: time_limit.subsec_nanos().into(),
         };
         matches!(poll(&mut events, Some(&timeout)), Ok(1..))
     }
 
-    /// The same without a descriptor: looks again and again.
-    fn seen_to_end(&self, patience: Duration) -> bool {
+    /// Like `ended`, but by polling.
+    fn seen_to_end(&self, time_limit: Duration) -> bool {
         let clock = Clock::system();
-        let end = clock.mono() + patience;
+        let end = clock.mono() + time_limit;
         loop {
             if self.runs() == Some(false) {
                 return true;
@@ -119,13 +119,13 @@ impl Target {
         }
     }
 
-    /// Whether a process with this number and start runs. `None`: that cannot be seen at the moment.
+    /// Whether a process with this PID and start time is running. `None` if that cannot be determined now.
     fn runs(&self) -> Option<bool> {
         let stat = Stat::read(self.pid).ok()?;
         Some(stat.is_some_and(|s| s.began_at(self.start_ticks) && !s.dead))
     }
 
-    /// Sends SIGKILL to all living children; how many there were.
+    /// Sends SIGKILL to all running children and returns their number.
     fn kill_children(&self) -> usize {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let Ok(proc_dir) = rustix::fs::openat(CWD, c"/proc", flags, Mode::empty()) else { return 0 };
@@ -146,7 +146,7 @@ impl Target {
     }
 }
 
-/// What is needed of `/proc/PID/stat`.
+/// The required fields of `/proc/PID/stat`.
 struct Stat {
     parent: i32,
     start_ticks: u64,
@@ -154,7 +154,7 @@ struct Stat {
 }
 
 impl Stat {
-    /// `Ok(None)`: there is no process with this number.
+    /// `Ok(None)` if there is no process with this PID.
     fn read(pid: Pid) -> Result<Option<Self>, Errno> {
         let mut text = [0_u8; 1024];
         match read_text(pid, &mut text) {
@@ -164,12 +164,12 @@ impl Stat {
         }
     }
 
-    /// Whether these are the low 32 bits of its start.
+    /// Compares the low 32 bits of the start time.
     fn began_at(&self, start_ticks: u64) -> bool {
         self.start_ticks & 0xFFFF_FFFF == start_ticks
     }
 
-    /// `pid (name) state ppid ... starttime`: the name may hold anything, so fields count from the last bracket.
+    /// `pid (name) state ppid ... starttime`. The name may contain anything, so fields are counted from the last `)`.
     fn parse(text: &[u8]) -> Option<Self> {
         let bracket = text.iter().rposition(|b| *b == b')')?;
         let rest = std::str::from_utf8(text.get(bracket + 1..)?).ok()?;
@@ -181,7 +181,7 @@ impl Stat {
     }
 }
 
-/// Reads `/proc/PID/stat`; its length.
+/// Reads `/proc/PID/stat` and returns its length.
 fn read_text(pid: Pid, text: &mut [u8; 1024]) -> Result<usize, Errno> {
     let mut path = [0_u8; 32];
     let name = write_path(&mut path, pid.as_raw_nonzero().get()).ok_or(Errno::NAMETOOLONG)?;
@@ -189,7 +189,7 @@ fn read_text(pid: Pid, text: &mut [u8; 1024]) -> Result<usize, Errno> {
     rustix::io::read(&file, text)
 }
 
-/// Writes `/proc/PID/stat`.
+/// Formats the path `/proc/PID/stat` into the buffer.
 fn write_path(buffer: &mut [u8; 32], pid: i32) -> Option<&CStr> {
     use std::io::Write;
     let mut left: &mut [u8] = buffer.as_mut_slice();
@@ -199,7 +199,7 @@ fn write_path(buffer: &mut [u8; 32], pid: i32) -> Option<&CStr> {
 
 #[cfg(test)]
 impl Target {
-    /// As on a system that gives no descriptors of processes.
+    /// Simulates a system without pidfds.
     pub(super) fn without_pidfd(self) -> Self {
         Self { pidfd: None, ..self }
     }
@@ -241,7 +241,7 @@ mod tests {
         let target = held_without_pidfd(&server);
         assert!(target.fd().is_none() && !target.is_gone());
         assert!(target.stop(Duration::from_millis(50)));
-        // Not reaped yet, and gone all the same.
+        // A zombie counts as exited.
         assert!(target.is_gone());
         assert_eq!(server.wait().unwrap().signal(), Some(libc::SIGKILL));
         assert!(target.is_gone() && target.stop(Duration::ZERO));
@@ -254,7 +254,7 @@ mod tests {
         let former = Target { start_ticks: target.start_ticks ^ 1, pidfd: None, ..target };
         former.kill();
         assert!(former.is_gone() && former.stop(Duration::ZERO));
-        assert!(!target.ended(Duration::from_millis(100)), "another process was hit");
+        assert!(!target.ended(Duration::from_millis(100)), "another process was signalled");
         target.kill();
         assert!(target.ended(Duration::from_secs(10)));
         server.wait().unwrap();

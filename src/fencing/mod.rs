@@ -1,4 +1,5 @@
-//! Fencing: PostgreSQL must not accept writes once the leader's lease may have ended, whatever the rest of the agent does.
+//! Fencing: PostgreSQL must not accept writes once the leader lease may have expired, whatever the rest of the agent
+//! does.
 
 mod fence;
 pub mod guard;
@@ -14,23 +15,28 @@ use crate::cluster::{Postmaster, Revision};
 use crate::types::Mono;
 use std::time::Duration;
 
-/// What the fence is told by the coordinator. Calls never wait.
+/// The coordinator's interface to the fence. Calls never block.
 pub trait Fencing {
-    /// The leader key is ours until `until`; `ttl` is its length, of which a margin is kept.
+    /// This member holds the leader key until `until`. The safety margin is derived from `ttl`.
     fn lease(&self, until: Mono, ttl: Duration);
 
-    /// Whether PostgreSQL may accept writes from now on and must not without a lease (`false` as well in pause), and which
-    /// postmaster would have to be stopped, as far as it is known.
+    /// Sets whether PostgreSQL may be accepting writes and so needs a lease (always `false` in maintenance mode), and
+    /// which postmaster to stop, if known.
     fn server(&self, may_write: bool, postmaster: Option<Postmaster>);
 
-    /// The leader key, which is ours, has this version: whoever gives it up in our place gives up this one and no later one.
+    /// Sets a deadline for a server that may accept writes while no lease is known, as after a restart of the agent.
+    /// Each cycle moves it, so it passes only if the agent hangs. It never replaces the deadline of a lease.
+    fn unleased(&self, _until: Mono, _ttl: Duration) {}
+
+    /// Sets the version of the leader key that this member holds. A release on the agent's behalf applies only to this
+    /// version.
     fn leader_key(&self, _version: Revision) {}
 
-    /// How often it has fired.
+    /// How many times the fence has fired.
     fn fired(&self) -> u64;
 }
 
-/// No fence: for a coordinator whose PostgreSQL is a model.
+/// For a coordinator with a simulated PostgreSQL.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoFence;
 
@@ -44,8 +50,8 @@ impl Fencing for NoFence {
     }
 }
 
-/// One line on standard error, without the log's machinery. It is lost when nobody reads there: it must not hold up what
-/// it tells of. A file on a disk that hangs does hold it up, so whatever is urgent is done first.
+/// Writes one line to standard error, bypassing the logger. The line is dropped if standard error is not writable, so
+/// that it does not delay fencing. A file on a hung disk still blocks, so callers do the urgent work first.
 fn say(line: &[u8]) {
     use rustix::event::{PollFd, PollFlags, poll};
     use rustix::fd::AsFd;
@@ -53,6 +59,6 @@ fn say(line: &[u8]) {
     let at_once = rustix::time::Timespec { tv_sec: 0, tv_nsec: 0 };
     let mut events = [PollFd::from_borrowed_fd(stderr.as_fd(), PollFlags::OUT)];
     let writable = matches!(poll(&mut events, Some(&at_once)), Ok(1..));
-    // Nobody could be told that this failed.
+    // There is nowhere to report a failure.
     if writable && rustix::io::write(&stderr, line).is_err() {}
 }

@@ -1,23 +1,23 @@
-//! What the tests of all share who stop a server.
+//! Helpers for the tests that stop a server.
 
 use crate::cluster::Postmaster;
 use crate::sys;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
 
-/// Names the server in the process of a test that is to stop it.
+/// Passes the server's PID to the test process that must stop it.
 const SERVER: &str = "FENCING_TEST_SERVER";
 
-/// A process that does not heed SIGQUIT.
+/// A process that ignores SIGQUIT.
 pub(super) fn stubborn_server() -> Child {
     let script = "trap '' QUIT; echo; exec sleep 1000";
     let mut server = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
-    // A word from it: the signal is ignored by now.
+    // Once it has printed a line, the trap is installed.
     server.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     server
 }
 
-/// A process in the part of a postmaster.
+/// Treats a child process as a postmaster.
 pub(super) fn postmaster(child: &Child) -> Postmaster {
     with_pid(i32::try_from(child.id()).unwrap())
 }
@@ -26,13 +26,13 @@ fn with_pid(pid: i32) -> Postmaster {
     Postmaster { pid, start_ticks: sys::stat(pid).unwrap().start_ticks }
 }
 
-/// The server that this process was started to stop, by [`speaks_afterwards`].
+/// The server that [`speaks_afterwards`] started this process to stop.
 pub(super) fn server_to_stop() -> Option<Postmaster> {
     std::env::var(SERVER).ok().map(|pid| with_pid(pid.parse().unwrap()))
 }
 
-/// Runs a test again in a process of its own, which has to stop this server, and makes sure that it says so afterwards:
-/// standard error may be a file on a disk that hangs.
+/// Reruns a test in a separate process, which must stop this server. Asserts that it logs only afterwards, because
+/// standard error may be a file on a hung disk.
 pub(super) fn speaks_afterwards(test: &str, stdin: Stdio, mut server: Child) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test]).env(SERVER, server.id().to_string());
@@ -44,6 +44,6 @@ pub(super) fn speaks_afterwards(test: &str, stdin: Stdio, mut server: Child) {
         process.kill().ok();
         process.wait().unwrap();
     }
-    assert!(said, "nothing was said");
-    assert!(stopped, "it spoke while the server was running");
+    assert!(said, "nothing was logged");
+    assert!(stopped, "it logged before the server was stopped");
 }

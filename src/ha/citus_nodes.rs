@@ -1,25 +1,24 @@
-//! What the table of nodes of a Citus cluster (`pg_dist_node`) should have of a group, and the way there.
+//! Computes the rows that `pg_dist_node` should have for a Citus group, and the steps that produce them.
 //!
-//! What Citus demands:
-//! - The row of a primary stays: shards belong to its group. A new primary gets into it by another address.
-//! - No two rows have the same address, not even for a moment.
-//! - Rows are added and removed on all primaries at once. That fails after the address of a primary has changed, until Citus
-//!   has told the others of it. So it is left to a later round.
+//! Citus imposes these constraints:
+//! - The row of a primary is never removed, because shards belong to its group. A failover changes the row's address.
+//! - No two rows may have the same address, not even briefly.
+//! - Rows are added and removed on all primaries at once. After the address of a primary has changed, that fails until
+//!   Citus has synchronized its metadata, so it is deferred to a later round.
 
 use crate::cluster::{Cluster, Member, NodeAddress, NodeRow, NodeStep, Role, host_and_port};
 use std::collections::BTreeSet;
 
-/// The members of a group as clients of the coordinator should know them.
+/// The addresses that the coordinator should have for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupNodes {
-    /// The leader's server.
     pub primary: NodeAddress,
-    /// Running standbys that take queries.
+    /// Running standbys that accept read-only queries.
     pub secondaries: BTreeSet<NodeAddress>,
 }
 
 impl GroupNodes {
-    /// By the keys of the members. `None`: the leader has no usable address.
+    /// Reads the member keys. `None`: the leader has no usable address.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Option<Self> {
         let leader = cluster.leader_member()?;
@@ -31,16 +30,16 @@ impl GroupNodes {
     }
 }
 
-/// Clients of a group are held up within a transaction.
+/// An open transaction on the coordinator that blocks the clients of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hold {
-    /// For what the primary's row stands while it has an address at which there is nobody.
+    /// The real address of the primary, while its row has a placeholder address.
     pub suspended: Option<NodeAddress>,
-    /// The primary that will be shut down. Its key says for a while that it runs.
+    /// The primary that is about to shut down. Its member key still shows it as running for a while.
     pub leaving: Option<String>,
 }
 
-/// Whether the store shows a primary to which clients of the group can go.
+/// Whether the DCS shows a primary that the group's clients can use.
 #[must_use]
 pub fn has_primary(cluster: &Cluster, hold: Option<&Hold>) -> bool {
     let leaving = hold.and_then(|hold| hold.leaving.as_deref());
@@ -56,7 +55,7 @@ fn address(member: &Member) -> Option<NodeAddress> {
     Some(NodeAddress { host: host?, port: port? })
 }
 
-/// The steps from the rows of a group to what is wanted, in their order. `table`: the rows of all groups.
+/// The ordered steps that turn the rows of a group into `wanted`. `table` has the rows of all groups.
 #[must_use]
 pub fn steps(group: u32, table: &[NodeRow], hold: Option<&Hold>, wanted: &GroupNodes) -> Vec<NodeStep> {
     let rows = || table.iter().filter(|row| row.group == group);
@@ -73,7 +72,7 @@ pub fn steps(group: u32, table: &[NodeRow], hold: Option<&Hold>, wanted: &GroupN
         rows().filter(|row| !row.is_primary).partition(|row| wanted.secondaries.contains(&row.address));
     let has = |address: &&NodeAddress| !kept.iter().any(|row| row.address == **address);
     let mut missing: Vec<&NodeAddress> = wanted.secondaries.iter().filter(has).collect();
-    // The row of a promoted standby has to be given away first, if need be to the former primary for a while.
+    // The row of a promoted standby must be reassigned first, if necessary temporarily to the former primary.
     free.sort_by_key(|row| row.address != wanted.primary);
     let mut moves = Moves::default();
     if *former != wanted.primary || suspended.is_some() {
@@ -97,15 +96,15 @@ pub fn steps(group: u32, table: &[NodeRow], hold: Option<&Hold>, wanted: &GroupN
     steps
 }
 
-/// The step that holds up clients of a group, and for what the row stands then. `None`: the group has no primary yet, so nobody
-/// uses it.
+/// The primary's real address, and the step that blocks the group's clients. `None`: the group has no primary yet, so
+/// it has no clients.
 #[must_use]
 pub fn suspend(group: u32, table: &[NodeRow]) -> Option<(NodeAddress, NodeStep)> {
     let primary = table.iter().find(|row| row.group == group && row.is_primary)?;
     Some((primary.address.clone(), NodeStep::Update(primary.id, primary.address.suspended())))
 }
 
-/// New addresses of rows.
+/// Rows and their new addresses.
 #[derive(Default)]
 struct Moves<'a>(Vec<(&'a NodeRow, &'a NodeAddress)>);
 
@@ -114,8 +113,8 @@ impl<'a> Moves<'a> {
         self.0.push((row, to));
     }
 
-    /// An address is taken only after its row has given it up. Where primary and standby change places, the primary's row goes
-    /// aside first.
+    /// Orders the updates so that an address is free before it is reused. When a primary and a standby swap addresses,
+    /// the primary's row gets a placeholder address first.
     fn in_order(mut self, primary: &NodeRow, former: &NodeAddress) -> Vec<NodeStep> {
         let mut steps = Vec::new();
         let mut aside = false;

@@ -24,7 +24,6 @@ fn shown(steps: &[NodeStep]) -> String {
     steps.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
-// rows: CIT-05, CIT-06
 #[test]
 fn rows_follow_the_members() {
     for (rows, suspended, primary, secondaries, expected) in [
@@ -33,17 +32,17 @@ fn rows_follow_the_members() {
         (vec!["a"], None, "a", vec!["b", "c"], "+b +c"),
         (vec!["a", "b", "c"], None, "a", vec!["c"], "-b"),
         (vec!["a", "b"], None, "a", vec!["c"], "2=c"),
-        // A switchover, without and with clients that wait.
+        // A switchover, without and with blocked clients.
         (vec!["a", "b"], None, "b", vec!["a"], "1=a-demoted 2=a 1=b"),
         (vec!["a-demoted", "b"], Some("a"), "b", vec!["a"], "2=a 1=b"),
         (vec!["a-demoted", "b"], Some("a"), "a", vec!["b"], "1=a"),
-        // The former primary does not run yet: it keeps a row until the next round.
+        // The former primary is not running yet: it keeps a row until the next round.
         (vec!["a", "b"], None, "b", vec![], "1=a-demoted 2=a 1=b"),
         (vec!["a", "b", "c"], None, "b", vec!["c"], "1=a-demoted 2=a 1=b"),
         (vec!["b", "a", "c"], None, "b", vec!["c"], "-a"),
-        // The row of the promoted standby goes to a new one.
+        // The row of the promoted standby is reused for a new standby.
         (vec!["a", "b"], None, "b", vec!["c"], "2=c 1=b"),
-        // A leader that was never registered; what is added or removed has to wait.
+        // A leader that was never registered; additions and removals are deferred.
         (vec!["a"], None, "n", vec!["a", "m"], "1=n"),
         (vec!["a", "b"], None, "n", vec![], "1=n"),
     ] {
@@ -54,9 +53,8 @@ fn rows_follow_the_members() {
     }
 }
 
-// rows: CIT-05
 #[test]
-fn rows_are_added_when_all_nodes_can_hear_of_it() {
+fn rows_are_added_only_when_all_nodes_are_synced() {
     let synced = NodeRow { group: 2, ..row(9, "z") };
     let unsynced = NodeRow { is_synced: false, ..synced.clone() };
     let held = Hold::default();
@@ -73,9 +71,8 @@ fn rows_are_added_when_all_nodes_can_hear_of_it() {
     }
 }
 
-// rows: CIT-06
 #[test]
-fn the_key_of_a_primary_that_leaves_says_nothing() {
+fn the_key_of_a_primary_that_is_shutting_down_is_ignored() {
     let member = |role| Member {
         name: "a".into(),
         revision: Revision(1),
@@ -93,7 +90,7 @@ fn the_key_of_a_primary_that_leaves_says_nothing() {
     assert!(!has_primary(&cluster(Role::Replica), None) && !has_primary(&Cluster::default(), None));
 }
 
-/// Carries steps out as Citus does: no address twice.
+/// Applies the steps as Citus does: no address may occur twice.
 fn apply(rows: &mut Vec<NodeRow>, steps: &[NodeStep]) {
     for step in steps {
         let taken = |address: &NodeAddress, but: i32| rows.iter().any(|row| row.address == *address && row.id != but);
@@ -116,7 +113,6 @@ fn apply(rows: &mut Vec<NodeRow>, steps: &[NodeStep]) {
 }
 
 proptest! {
-    // rows: CIT-05
     #[test]
     fn two_rounds_bring_any_table_in_line(
         before in proptest::sample::subsequence(vec!["a", "b", "c", "d", "e"], 0..5).prop_shuffle(),
@@ -133,7 +129,7 @@ proptest! {
         let first = steps(1, &rows, hold.as_ref(), &wanted);
         apply(&mut rows, &first);
         let primary = |rows: &[NodeRow]| rows.iter().find(|row| row.is_primary).map(|row| row.address.clone());
-        prop_assert_eq!(primary(&rows), Some(wanted.primary.clone()), "clients can go on after the first round");
+        prop_assert_eq!(primary(&rows), Some(wanted.primary.clone()), "clients can continue after the first round");
         let second = steps(1, &rows, None, &wanted);
         apply(&mut rows, &second);
         let others: BTreeSet<_> = rows.iter().filter(|row| !row.is_primary).map(|row| row.address.clone()).collect();

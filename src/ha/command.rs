@@ -1,9 +1,10 @@
-//! What a decision may ask for, and what may come of it.
+//! The commands that the rules can issue, and their outcomes.
 
 use super::{Job, JobId};
+use crate::cluster::operation::{TaskState, UpgradeTask};
 use crate::cluster::{
-    CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, PeerStatus, Revision, Role,
-    SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineState, Upstream,
+    CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation, PeerStatus,
+    Revision, Role, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineState, Upstream,
 };
 use crate::types::{Lsn, Mono, SystemId, Timeline};
 use indexmap::IndexMap;
@@ -11,252 +12,244 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Something to do, carried out by an actor. Its outcome comes back as [`Outcome`].
+/// An action that an actor executes. The result is an [`Outcome`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    // --- store ---
+    // --- DCS ---
     /// Read the cluster again. [`Outcome::Cluster`].
     ReloadCluster,
-    /// Write my member key (bound to my session; the session skips it when nothing changed).
+    /// Write this member's key, bound to its session. The write is skipped when nothing has changed.
     TouchMember(Box<MemberData>),
-    /// Create the leader key, bound to my session. [`Outcome::Leased`] or [`Outcome::Conflict`].
+    /// Create the leader key, bound to this member's session. [`Outcome::Leased`] or [`Outcome::Conflict`].
     AcquireLeader,
-    /// Renew my leader key. [`Outcome::Leased`], or [`Outcome::Conflict`] when somebody else holds it or it is gone for good.
+    /// Renew the leader lock. [`Outcome::Leased`], or [`Outcome::Conflict`] if another member holds it or it has
+    /// expired.
     RenewLeader,
-    /// Write `status` when it changed.
+    /// Write `status` if it has changed.
     WriteStatus(Status),
-    /// Delete the leader key if it is mine, after writing this position to `status`.
+    /// Write the position to `status`, then delete the leader key if this member holds it.
     ReleaseLeader {
         /// Position for `status.optime`.
         optime: Option<Lsn>,
     },
-    /// Create `initialize` if absent: empty for the bootstrap race, or a system identifier. [`Outcome::Conflict`]: it exists.
+    /// Create `initialize` if absent: empty for the bootstrap race, or a system identifier. [`Outcome::Conflict`]: it
+    /// exists.
     Initialize {
-        /// `None` writes the empty text.
+        /// `None` writes an empty string.
         system_id: Option<SystemId>,
-        /// Only create; otherwise write whatever is there.
+        /// Do not overwrite an existing key.
         create_only: bool,
     },
     /// Delete `initialize` (a bootstrap failed).
     CancelInitialize,
     /// Write the dynamic configuration.
     WriteConfig {
-        /// The whole object.
         data: serde_json::Map<String, serde_json::Value>,
-        /// Only if the key has this version still.
+        /// Write only if the key still has this revision.
         expect: Option<Revision>,
     },
     /// Write `failover`; all `None` writes `{}`.
     WriteFailover {
-        /// `leader`.
         leader: Option<String>,
-        /// `member`.
+        /// Stored as `member`.
         candidate: Option<String>,
-        /// `scheduled_at` as it was written.
+        /// The original string.
         scheduled_at: Option<String>,
-        /// Only if the key has this version still.
+        /// Write only if the key still has this revision.
         expect: Option<Revision>,
     },
     /// Write `history`.
     WriteHistory(History),
-    /// Write `failsafe` (name to `api_url`) when it changed.
+    /// Write `failsafe` (name to `api_url`) if it has changed.
     WriteFailsafe(IndexMap<String, String>),
-    /// Write `sync` over the version that the value names (`None`: only if absent). [`Outcome::Written`].
+    /// Compare-and-swap `sync` against the value's revision (`None`: the key must be absent). [`Outcome::Written`].
     WriteSync(SyncState),
-    /// Write `timeline` over the version that the value names (`None`: only if absent). [`Outcome::Written`].
+    /// Compare-and-swap `timeline` against the value's revision (`None`: the key must be absent). [`Outcome::Written`].
     WriteTimeline(Box<TimelineState>),
-    /// Delete `sync` if it has this version still.
+    /// Compare-and-swap `operation` against the value's revision. [`Outcome::Written`].
+    WriteOperation(Box<Operation>),
+    /// Delete `sync` if it still has this revision.
     DeleteSync(Revision),
 
     // --- members ---
-    /// GET the `api_url` of these members (name, URL) at once, 2 s for all. [`Outcome::Peers`] in the same order.
+    /// GET the `api_url` of these members (name, URL) in parallel, with a total timeout of 2 s. [`Outcome::Peers`] in
+    /// the same order.
     PollPeers(Vec<(String, String)>),
-    /// The same, with one more whose member key has run out together with its leader key: its answer counts, but is not
-    /// waited for when all others have answered. It comes last in [`Outcome::Peers`].
+    /// Like `PollPeers`, plus a former leader whose member key expired together with the leader key. Its response
+    /// counts, but is not awaited once all others have responded. It is last in [`Outcome::Peers`].
     PollPeersAndLost {
-        /// Name and URL of members that are there.
+        /// Name and URL of the members that have a key.
         members: Vec<(String, String)>,
-        /// Who is not.
+        /// Name and URL of the former leader.
         lost: (String, String),
     },
-    /// POST /failsafe to these members (name, `api_url`) at once: 2 s for a try, two tries. [`Outcome::Failsafe`], with an
-    /// answer for each.
+    /// POST /failsafe to these members (name, `api_url`) in parallel, with two attempts of 2 s each.
+    /// [`Outcome::Failsafe`], with one response per member.
     CallFailsafe {
-        /// What they are told.
         call: Box<FailsafeCall>,
-        /// For how long I may go on when all agree, from the moment before the first is asked.
+        /// How long this member stays primary if all accept, counted from before the first request.
         ttl: Duration,
-        /// Who is asked.
         members: Vec<(String, String)>,
     },
 
-    // --- server, short ---
-    /// Start a long job. [`Outcome::JobStarted`], or [`Outcome::Conflict`] when another one runs. An immediate
-    /// [`Job::Stop`] never waits: it takes the place of whatever job runs, whose end is reported as
-    /// [`super::JobResult::Cancelled`]. (Where it is refused all the same, the rules cancel the job and ask again.)
+    // --- PostgreSQL ---
+    /// Start a job. [`Outcome::JobStarted`], or [`Outcome::Conflict`] if another job is running. An immediate
+    /// [`Job::Stop`] never waits: it replaces the running job, which ends with [`super::JobResult::Cancelled`]. If it
+    /// is refused anyway, the rules cancel the job and retry.
     StartJob(Job),
-    /// Cancel the running job if it still can be.
+    /// Cancel the running job if that is still possible.
     CancelJob,
+    /// Start this task unless it is running or has ended, and cancel any other. [`Outcome::Task`] is immediate, and the
+    /// end of the task triggers a cycle.
+    RunTask(Box<UpgradeTask>),
     /// Set the published role.
     SetRole(Role),
-    /// Compare wanted with actual recovery settings. [`Outcome::RecoveryCheck`].
+    /// Compare the desired recovery settings with the current ones. [`Outcome::RecoveryCheck`].
     CheckRecovery {
-        /// Whom to follow; `None`: nobody (archive only).
+        /// `None`: recover from the archive only.
         upstream: Option<Box<Upstream>>,
     },
-    /// Write recovery settings and reload (when [`Outcome::RecoveryCheck`] says that this is enough), and set the role.
+    /// Write the recovery settings, reload, and set the role. Used when [`Outcome::RecoveryCheck`] needs no restart.
     ReloadRecovery {
-        /// Whom to follow.
         upstream: Option<Box<Upstream>>,
-        /// Role from now on.
         role: Role,
     },
-    /// CHECKPOINT in the background, after a promotion. Does not count as a job. Outcome at once; it wakes a cycle when
-    /// done. Asked for in each cycle until control data shows the timeline: one at a time is run.
+    /// Run CHECKPOINT in the background after a promotion. It is not a job: the outcome is immediate, and completion
+    /// triggers a cycle. It is issued in every cycle until the control file shows the new timeline; only one runs at a
+    /// time.
     CheckpointAfterPromote,
-    /// Resume WAL replay that was paused by a parameter shortage (14+).
+    /// Resume WAL replay that PostgreSQL 14+ has paused because of insufficient parameter settings.
     ResumeReplay,
-    /// My own timeline by IDENTIFY_SYSTEM on a replication connection to my server. [`Outcome::Timeline`].
+    /// Terminates the sessions that block WAL replay.
+    EndRecoveryConflicts,
+    /// Run IDENTIFY_SYSTEM on a replication connection to the local server. [`Outcome::Timeline`].
     QueryOwnTimeline,
-    /// Ask a leader for its place in history: connect as rewind user (in_recovery, read-write) and by replication
-    /// (IDENTIFY_SYSTEM, TIMELINE_HISTORY when its timeline is above 1). [`Outcome::LeaderPoint`].
+    /// Query a leader's timeline history. Connects as the rewind user (recovery and read-write state) and by
+    /// replication (IDENTIFY_SYSTEM, and TIMELINE_HISTORY if its timeline is above 1). [`Outcome::LeaderPoint`].
     QueryLeader(Box<Upstream>),
-    /// Ask another member's server whether it accepts writes. [`Outcome::Writable`].
+    /// Check whether another member's server accepts writes. [`Outcome::Writable`].
     ProbeServer(Box<Upstream>),
-    /// Ask a server with the same history for the WAL that my standby is waiting for. [`Outcome::WalRemoved`].
+    /// Request the WAL that the local standby needs from a server with the same history. [`Outcome::WalRemoved`].
     ProbeWal {
-        /// The server.
         upstream: Box<Upstream>,
         /// The end of the standby's WAL.
         from: Lsn,
     },
-    /// End of the latest checkpoint record in my WAL by pg_waldump. [`Outcome::Lsn`].
+    /// Find the end of the latest local checkpoint record with pg_waldump. [`Outcome::Lsn`].
     QueryCheckpointEnd {
-        /// Timeline to read on.
         timeline: Timeline,
-        /// Where the record starts.
+        /// The start of the record.
         lsn: Lsn,
     },
-    /// My server's history file of this timeline, its last line completed with the file's modification time and my name.
-    /// [`Outcome::History`].
+    /// Read the local history file of this timeline. Its last line gets the file's modification time and this member's
+    /// name. [`Outcome::History`].
     ReadHistory(Timeline),
-    /// Whether my server archives its WAL. [`Outcome::Archiving`].
+    /// Check whether the local server archives WAL. [`Outcome::Archiving`].
     QueryArchiving,
-    /// Slots that should be here, and may be dropped otherwise. [`Outcome::Slots`].
+    /// Bring the local replication slots in line with the plan. [`Outcome::Slots`].
     SyncSlots(SlotPlan),
-    /// Set `synchronous_standby_names`. [`Outcome::Status`]: what the server says after it has taken the change in (or
-    /// did not in two seconds: the status shows it), in a moment at which what a primary has written since is long
-    /// enough after the change that its commits have waited for the new list. [`Outcome::Unknown`]: it may come still.
+    /// Set `synchronous_standby_names`. [`Outcome::Status`] is the status after the server has applied the change, or
+    /// after two seconds if it has not. It is taken late enough that commits beyond its WAL position have waited for
+    /// the new list. [`Outcome::Unknown`]: the change may still take effect.
     SetSyncNames(SyncNames),
     /// Write a little WAL, so that standbys have something to confirm.
     ProduceWal,
-    /// From now on `hot_standby_feedback` is on whatever the settings say, or no more so (PG-28). Outcome at once; files
-    /// are rewritten, and a server that runs reloads them, in the background.
+    /// Start or stop forcing `hot_standby_feedback` on, regardless of the configuration. The outcome is immediate; the
+    /// files are rewritten and reloaded in the background.
     EnforceFeedback(bool),
 
     // --- others ---
     /// Run a callback.
     Callback {
-        /// Which.
         event: CallbackEvent,
-        /// Role argument.
         role: Role,
     },
-    /// Activate the watchdog. Ok, or Failed when it is required and cannot be. (It is fed without a command, by every
-    /// renewal of the right to lead.)
+    /// Activate the watchdog. Fails if it is required and cannot be activated. Feeding needs no command: it follows
+    /// every renewal of the right to lead.
     WatchdogActivate,
-    /// Disable it.
     WatchdogDisable,
 }
 
-/// What came of a [`Command`].
+/// The result of a [`Command`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Done.
     Ok,
-    /// Refused by a condition: somebody else was first, or holds it.
+    /// A precondition failed: another member wrote the key first, or holds it.
     Conflict,
-    /// The store (or the other side) could not be reached: surely not done.
+    /// The DCS or the other server was unreachable. The command had no effect.
     Unreachable(String),
-    /// No answer in time: perhaps done.
+    /// The request timed out. The command may have taken effect.
     Unknown(String),
-    /// A local step failed: for the log.
+    /// A local step failed with this message.
     Failed(String),
-    /// The leader key is mine until this moment, counted from before the request was sent.
+    /// This member holds the leader lock.
     Leased {
-        /// End of the lease.
+        /// When the lease expires, counted from before the request was sent.
         until: Mono,
-        /// How long the store took to answer.
+        /// The response time of the DCS.
         #[serde(default)]
         took: Duration,
     },
-    /// The cluster.
     Cluster(Arc<Cluster>),
-    /// The members' answers, in the order asked.
+    /// The members' responses, in request order.
     Peers(Vec<PeerStatus>),
-    /// The members' answers to [`Command::CallFailsafe`].
+    /// The members' responses to [`Command::CallFailsafe`].
     Failsafe {
-        /// If all of them agree, they leave the lead to me until then.
+        /// If all accepted, no other member takes the lock before this time.
         until: Mono,
-        /// Their answers, in the order asked.
+        /// In request order.
         answers: Vec<FailsafeAnswer>,
     },
-    /// What [`Command::CheckRecovery`] found.
+    /// The result of [`Command::CheckRecovery`].
     RecoveryCheck {
-        /// Something differs.
+        /// The settings differ.
         change: bool,
         /// A reload is not enough.
         restart: bool,
     },
-    /// A job runs.
     JobStarted(JobId),
-    /// A history.
     History(History),
-    /// A timeline.
     Timeline(Timeline),
-    /// A position.
     Lsn(Lsn),
-    /// What a leader said of itself.
+    /// The result of [`Command::QueryLeader`].
     LeaderPoint {
-        /// It accepts writes.
         read_write: bool,
-        /// Its timeline.
         timeline: Timeline,
-        /// Its position by IDENTIFY_SYSTEM.
+        /// The position from IDENTIFY_SYSTEM.
         lsn: Lsn,
-        /// Its history file, lines of (timeline, switch point), empty on timeline 1.
+        /// The lines of the history file as (timeline, switch point). Empty on timeline 1.
         history: Vec<(Timeline, Lsn)>,
     },
-    /// The server could be reached and is not in recovery.
+    /// Whether the server is reachable and not in recovery.
     Writable(bool),
-    /// The server has my history and is ahead of my standby. `true`: it has removed the WAL that the standby needs next.
+    /// The server has the same history and is ahead of the local standby. `true`: it has removed the WAL that the
+    /// standby needs next.
     WalRemoved(bool),
-    /// WAL is archived.
     Archiving(bool),
-    /// A key was written and has this version now.
+    /// The new revision of the key.
     Written(Revision),
-    /// The server's answer to the status query.
+    /// The result of the status query.
     Status(Box<NodeStatus>),
-    /// Slots now on my server.
     Slots(SlotReport),
+    Task(TaskState),
 }
 
 impl Outcome {
-    /// The leader key until this moment, got at once.
+    /// A lease that was granted without delay.
     #[cfg(test)]
     #[must_use]
     pub fn leased(until: Mono) -> Self {
         Self::Leased { until, took: Duration::ZERO }
     }
 
-    /// Whether the store gave no clear answer: neither done nor refused.
+    /// Whether the DCS neither confirmed nor refused the command.
     #[must_use]
     pub fn is_silence(&self) -> bool {
         matches!(self, Self::Unreachable(_) | Self::Unknown(_))
     }
 
-    /// The right to lead that this outcome gives, and its end: the leader key, or the word of all members while there is
-    /// no store. The one place that says so; the fence, the REST API and the rules ask here.
+    /// Until when this outcome gives the right to lead, either by the leader lock or by the consent of all members in
+    /// failsafe mode. The fence, the REST API and the rules all use this definition.
     #[must_use]
     pub fn right_to_lead(&self) -> Option<Mono> {
         match self {

@@ -1,7 +1,7 @@
-//! One walk through the rules: what they read, what they ask for, and what they leave behind.
+//! One pass through the rules: its inputs, the commands it issues, and its results.
 //!
-//! Questions are numbered: the n-th question of a walk is answered by the n-th entry of [`View::done`]. A question
-//! without an answer ends the walk with [`Stop::Need`]; the next walk comes to the same question and finds it answered.
+//! The n-th command of a pass gets its outcome from the n-th entry of [`View::done`]. A command without an outcome ends
+//! the pass with [`Stop::Need`]. The next pass reaches the same command and finds the outcome.
 
 use super::facts::Facts;
 use super::failsafe::with_caller;
@@ -15,56 +15,54 @@ use crate::types::{Lsn, Mono};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why a walk ends before its rules come to a result.
+/// Why a pass ends early.
 #[derive(Debug, PartialEq)]
 pub(super) enum Stop {
-    /// Answers are missing.
+    /// The outcomes of these commands are needed.
     Need(Vec<Command>),
-    /// The store gave no clear answer to a question about the lock.
+    /// The DCS neither confirmed nor refused a command on the leader lock.
     Silent,
-    /// The rule that ends the cycle is found.
+    /// This rule ends the cycle.
     End(Box<Rule>),
-    /// The view does not fit the questions.
+    /// The recorded outcomes do not match the commands.
     Bug(String),
 }
 
 /// The rule that ends the cycle, or why there is none yet.
 pub(super) type Step = Result<Rule, Stop>;
 
-/// The rule that ends the cycle, or none: go on with the next.
+/// The rule that ends the cycle. `None`: continue with the next stage.
 pub(super) type Maybe = Result<Option<Rule>, Stop>;
 
-/// Proof that the leader key was got or renewed within this cycle. Needed to promote.
+/// Proof that the leader lock was acquired or renewed in this cycle. A promotion requires it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// How long the store took to answer.
+    /// The response time of the DCS.
     pub took: Duration,
 }
 
-/// One walk.
+/// The state of one pass.
 #[derive(Debug)]
 pub(super) struct Cycle<'a> {
-    /// What is known.
     pub view: &'a View,
-    /// The store as last read; empty when it is silent.
+    /// The latest read of the DCS; empty if it is unreachable.
     pub cluster: Arc<Cluster>,
-    /// Facts of view and cluster.
     pub facts: Facts,
-    /// What the next cycle will know.
+    /// The state for the next cycle.
     pub memory: Memory,
-    /// The published role, as it is by now.
+    /// The published role, including changes made in this cycle.
     pub role: Role,
-    /// The job that runs by now.
+    /// The running job, including one started in this cycle.
     pub job: Option<JobId>,
-    /// When the next cycle must start.
+    /// The longest allowed delay before the next cycle.
     pub wake_in: Option<Duration>,
-    /// The process must end.
+    /// Set when the agent must exit.
     pub exit: Option<Exit>,
-    /// `status` is to be published at the end.
+    /// Write the `status` key at the end of the cycle.
     pub publish_status: bool,
-    /// What the server said last in this cycle, when it was asked again.
+    /// The newest server status, if it was queried again in this cycle.
     pub latest_status: Option<Box<NodeStatus>>,
-    /// The state of slots has been dealt with in this cycle.
+    /// Replication slots have been synchronized in this cycle.
     pub slots_done: bool,
     /// Logical slots that must be copied from the leader.
     pub slots_to_copy: Vec<WantedSlot>,
@@ -77,7 +75,6 @@ pub(super) struct Cycle<'a> {
 }
 
 impl<'a> Cycle<'a> {
-    /// Begins a walk.
     pub fn new(view: &'a View) -> Self {
         let cluster = view.cluster.as_ref().map(Arc::clone).unwrap_or_default();
         let cluster = with_caller(view, cluster);
@@ -104,36 +101,32 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// My name.
+    /// This member's name.
     pub fn me(&self) -> &'a str {
         &self.view.me.name
     }
 
-    /// This is a standby cluster.
     pub fn in_standby_cluster(&self) -> bool {
         self.view.global.standby_cluster.is_some()
     }
 
     // --- log ---
 
-    /// A line of this level.
     pub fn log(&mut self, level: Level, text: impl Into<String>) {
         self.log.push(LogLine { level, text: text.into() });
     }
 
-    /// An info line.
     pub fn info(&mut self, text: impl Into<String>) {
         self.log(Level::Info, text);
     }
 
-    /// A warning line.
     pub fn warn(&mut self, text: impl Into<String>) {
         self.log(Level::Warning, text);
     }
 
-    // --- questions ---
+    // --- commands ---
 
-    /// Asks for several things at once; the answers come in the same order.
+    /// Issues several commands in parallel. The outcomes are in the same order.
     pub fn ask_all(&mut self, commands: Vec<Command>) -> Result<Vec<Outcome>, Stop> {
         if commands.is_empty() {
             return Ok(Vec::new());
@@ -142,9 +135,11 @@ impl<'a> Cycle<'a> {
         for (at, command) in commands.iter().enumerate() {
             match self.view.done.get(self.asked + at) {
                 Some((done, outcome)) if done == command => outcomes.push(outcome.clone()),
-                Some((done, _)) => return Err(Stop::Bug(format!("asked {command:?}, answered {done:?}"))),
+                Some((done, _)) => {
+                    return Err(Stop::Bug(format!("expected the outcome of {command:?}, found that of {done:?}")));
+                }
                 None if self.rounds + 1 >= MAX_ROUNDS => {
-                    return Err(Stop::Bug(format!("{MAX_ROUNDS} rounds are over, asked {command:?}")));
+                    return Err(Stop::Bug(format!("the cycle exceeded {MAX_ROUNDS} rounds at {command:?}")));
                 }
                 None => return Err(Stop::Need(commands.into_iter().skip(at).collect())),
             }
@@ -154,20 +149,19 @@ impl<'a> Cycle<'a> {
         Ok(outcomes)
     }
 
-    /// How many rounds of questions there have been.
+    /// The number of command batches so far.
     pub fn rounds(&self) -> usize {
         self.rounds
     }
 
-    /// Asks for one thing.
     pub fn ask(&mut self, command: Command) -> Result<Outcome, Stop> {
         let mut outcomes = self.ask_all(vec![command])?;
-        outcomes.pop().ok_or_else(|| Stop::Bug("a question without an answer".to_owned()))
+        outcomes.pop().ok_or_else(|| Stop::Bug("a command has no outcome".to_owned()))
     }
 
-    /// Renews the leader key. `None`: it is lost. A silent store ends the walk (see `rules::silent`).
+    /// Renews the leader lock. `None`: it is lost. If the DCS does not respond, the pass ends (see `rules::silent`).
     pub fn renew(&mut self) -> Result<Option<Lease>, Stop> {
-        // Without a lease in memory the term was begun by another process of this member.
+        // Without a lease in memory, the lock was acquired by an earlier agent process of this member.
         let continued = self.memory.lease_until.is_some();
         let outcome = self.ask(Command::RenewLeader)?;
         let lease = self.leased(&outcome)?;
@@ -177,7 +171,7 @@ impl<'a> Cycle<'a> {
         Ok(lease)
     }
 
-    /// Tries to get the leader key. `None`: somebody else has it. A silent store ends the walk.
+    /// Tries to acquire the leader lock. `None`: another member holds it. If the DCS does not respond, the pass ends.
     pub fn acquire(&mut self) -> Result<Option<Lease>, Stop> {
         let outcome = self.ask(Command::AcquireLeader)?;
         let lease = self.leased(&outcome)?;
@@ -187,7 +181,7 @@ impl<'a> Cycle<'a> {
         Ok(lease)
     }
 
-    /// The clocks of kept slots start anew with each term of a leader, and after a restart of its agent (SLOT-04).
+    /// The retention timers of slots restart with each new leader, and after a restart of the leader's agent.
     fn reset_retention(&mut self) {
         let now = self.view.now;
         let kept = self.cluster.status.retain_slots.iter().flatten();
@@ -205,32 +199,31 @@ impl<'a> Cycle<'a> {
                 self.forget_lease();
                 Ok(None)
             }
-            // Whatever else went wrong does not say that somebody else has the lock.
+            // No other failure proves that another member holds the lock.
             _ => Err(Stop::Silent),
         }
     }
 
-    /// The right to lead was got or renewed, by the lock or by the word of all members.
+    /// Records a new or renewed right to lead, from the lock or from failsafe mode.
     pub fn right_renewed(&mut self, outcome: &Outcome) {
         self.memory.note_right(outcome);
         self.facts.is_leader = self.memory.leads_until().is_some_and(|until| until > self.view.now);
     }
 
-    /// I lead no longer.
+    /// Gives up the right to lead, from both the lock and failsafe mode.
     pub fn forget_lease(&mut self) {
         self.memory.failsafe.until = None;
         self.forget_lock();
     }
 
-    /// The lock is no longer mine. What all members have agreed to stays, as long as nobody leads.
+    /// Forgets the lock only. Consent in failsafe mode stays valid as long as no other member is the leader.
     pub fn forget_lock(&mut self) {
         self.memory.lease_until = None;
         self.facts.is_leader = self.memory.failsafe.until.is_some_and(|until| until > self.view.now);
         self.lease = None;
     }
 
-    /// Gives the leader key up. Without a clear answer it is left to its lease: it is never renewed again by who
-    /// asked for this.
+    /// Releases the leader lock. If the DCS does not confirm that, the lock is no longer renewed and expires.
     pub fn release(&mut self, optime: Option<Lsn>) -> Result<(), Stop> {
         let outcome = self.ask(Command::ReleaseLeader { optime })?;
         self.forget_lease();
@@ -241,7 +234,7 @@ impl<'a> Cycle<'a> {
         Ok(())
     }
 
-    /// Reads the store again; without an answer the old reading stays.
+    /// Reads the DCS again. On failure the previous state is kept.
     pub fn reload(&mut self) -> Result<(), Stop> {
         if let Outcome::Cluster(cluster) = self.ask(Command::ReloadCluster)? {
             self.cluster = with_caller(self.view, cluster);
@@ -252,7 +245,7 @@ impl<'a> Cycle<'a> {
         Ok(())
     }
 
-    /// Starts a job that log lines call `action`. `Err(rule)` inside: another job is in the way.
+    /// Starts a job that the log calls `action`. The inner `Err` means that it could not be started.
     pub fn start(&mut self, action: &str, job: Job) -> Result<Result<JobId, Rule>, Stop> {
         let stops = job.kind().stops_on_its_way();
         match self.ask(Command::StartJob(job))? {
@@ -272,13 +265,13 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// Scripts are told when the present server has been stopped by this job.
+    /// Arranges for the `on_stop` callback to run when this job has stopped the current server.
     pub fn tell_of_stop(&mut self, job: JobId) {
         let server = self.view.server.facts.postmaster;
         self.memory.stop_event = server.map(|postmaster| StopEvent { job, postmaster, role: self.role });
     }
 
-    /// The name of the job that runs.
+    /// The name of the running job.
     pub fn action(&self) -> String {
         let running = self.view.server.job.as_ref();
         match &self.memory.action {
@@ -287,19 +280,18 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    // --- what is carried out at the end ---
+    // --- deferred commands ---
 
-    /// To be carried out when the cycle is over; nobody looks at the outcome but the log.
+    /// Defers a command to the end of the cycle. Its outcome is only logged.
     pub fn tail(&mut self, command: Command) {
         self.tail.push(command);
     }
 
-    /// Whether such a command is to be carried out at the end.
+    /// Whether a matching command has been deferred.
     pub fn will(&self, which: impl Fn(&Command) -> bool) -> bool {
         self.tail.iter().any(which)
     }
 
-    /// Publishes another role.
     pub fn set_role(&mut self, role: Role) {
         if self.role != role {
             self.role = role;
@@ -307,7 +299,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// Runs a script, but not while a cluster is being bootstrapped (CB-05).
+    /// Runs a callback, except during bootstrap.
     pub fn callback(&mut self, event: CallbackEvent, role: Role) {
         if self.memory.bootstrapping {
             return;
@@ -319,7 +311,7 @@ impl<'a> Cycle<'a> {
         self.tail(Command::Callback { event, role });
     }
 
-    /// Activates the watchdog where there is one. `false`: it is required and cannot be activated.
+    /// Activates the watchdog if one is configured. `false`: it is required and cannot be activated.
     pub fn activate_watchdog(&mut self) -> Result<bool, Stop> {
         let watchdog = self.view.watchdog;
         if watchdog.active || !watchdog.wanted {
@@ -329,41 +321,39 @@ impl<'a> Cycle<'a> {
         Ok(activated || !watchdog.required)
     }
 
-    /// Disables the watchdog where there is one: nothing is left that it would have to end.
+    /// Disables an active watchdog. Call this only when no primary is left to fence.
     pub fn disable_watchdog(&mut self) {
         if self.view.watchdog.active && !self.will(|command| *command == Command::WatchdogDisable) {
             self.tail(Command::WatchdogDisable);
         }
     }
 
-    /// Settles a request.
+    /// Responds to a REST request.
     pub fn answer(&mut self, id: RequestId, kind: AnswerKind, text: impl Into<String>) {
         self.answers.push((id, Answer { kind, text: text.into() }));
     }
 
-    /// Whether a request is settled.
     pub fn is_answered(&self, id: RequestId) -> bool {
         self.answers.iter().any(|(answered, _)| *answered == id)
     }
 
-    /// The next cycle must start within this.
+    /// Starts the next cycle after this delay at the latest.
     pub fn wake_within(&mut self, length: Duration) {
         self.wake_in = Some(self.wake_in.map_or(length, |w| w.min(length)));
     }
 
-    /// The next cycle must start at this moment.
+    /// Starts the next cycle at this time at the latest.
     pub fn wake_at(&mut self, moment: Mono) {
         self.wake_within(moment.since(self.view.now));
     }
 
-    // --- the end ---
+    // --- results ---
 
-    /// The walk needs answers.
     pub fn into_need(self, commands: Vec<Command>) -> Round {
         Round::Need { commands, log: self.log }
     }
 
-    /// The walk came to its end; `member_key` is written last.
+    /// Ends the cycle. `member_key` is written last.
     pub fn into_finish(mut self, rule: Rule, member_key: Option<Command>) -> Round {
         self.tail.extend(member_key);
         let sentence = sentence(&rule, &self.view.me.name, self.facts.paused && self.exit.is_none());
@@ -380,7 +370,7 @@ impl<'a> Cycle<'a> {
     }
 }
 
-/// An outcome for the log.
+/// Formats an outcome for the log.
 pub(super) fn describe(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Unreachable(text) | Outcome::Unknown(text) | Outcome::Failed(text) => text.clone(),
@@ -388,7 +378,7 @@ pub(super) fn describe(outcome: &Outcome) -> String {
     }
 }
 
-/// The name of a job that this process does not remember having started.
+/// The name of a job that is not recorded in `Memory::action`.
 fn default_action(job: &Job) -> &'static str {
     match job {
         Job::StartPrimary { .. } => "starting primary after failure",

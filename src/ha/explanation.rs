@@ -1,4 +1,4 @@
-//! What a member is doing and why, from its last cycles: the answer to GET /explain.
+//! The response to GET /explain: what a member is doing and why, derived from its latest cycles.
 
 use super::plain::plain;
 use super::{Finish, Outcome, Rule, View};
@@ -6,30 +6,28 @@ use crate::types::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// The explanation of one member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Explanation {
     /// Number of the last cycle of this agent process.
     pub cycle: u64,
-    /// When it was decided.
+    /// The time of that cycle.
     pub at: Wall,
-    /// The rule that ended it, by name.
+    /// The name of the rule that ended it.
     pub rule: String,
-    /// Since when cycles have ended with this rule.
+    /// Since when every cycle has ended with this rule.
     pub since: Wall,
-    /// The agent remembers what was before: otherwise it may have been so for longer.
+    /// `false`: older decisions were discarded, so the rule may have applied before `since`.
     pub since_is_known: bool,
-    /// The cycle's line in the log; may be empty.
+    /// The cycle's log line; may be empty.
     pub sentence: String,
-    /// What the member does ("leads the cluster").
+    /// What the member is doing, as a predicate ("is the leader").
     pub doing: String,
-    /// Why.
     pub why: String,
-    /// What the decision rested on, by name.
+    /// The inputs of the decision.
     pub facts: Map<String, Value>,
-    /// Further lines of the cycle in the log.
+    /// The other log lines of the cycle.
     pub lines: Vec<String>,
-    /// What was decided before, oldest first.
+    /// Earlier decisions, oldest first.
     pub before: Vec<Past>,
 }
 
@@ -38,14 +36,12 @@ pub struct Explanation {
 pub struct Past {
     /// When it was first made.
     pub at: Wall,
-    /// The rule, by name.
     pub rule: String,
-    /// The line in the log.
+    /// Its log line.
     pub sentence: String,
 }
 
 impl Past {
-    /// A decision for the list.
     #[must_use]
     pub fn new(at: Wall, rule: &Rule, sentence: String) -> Self {
         Self { at, rule: rule_name(rule), sentence }
@@ -53,14 +49,14 @@ impl Past {
 }
 
 impl Explanation {
-    /// Explains a decided cycle. `history`: the decisions before it that are remembered, oldest first; `complete`: back to
-    /// the first cycle of the process.
+    /// Explains a finished cycle. `history` has the earlier decisions, oldest first. `complete` says that it goes back
+    /// to the first cycle of the process.
     #[must_use]
     pub fn new(view: &View, finish: &Finish, history: Vec<Past>, complete: bool) -> Self {
         let rule = rule_name(&finish.rule);
         let (doing, why) = plain(&finish.rule);
         let mut before = changes(history);
-        // The latest change may be the one to the present rule.
+        // The latest change may be the one to the current rule.
         let same = before.pop_if(|last| last.rule == rule);
         Self {
             cycle: view.cycle,
@@ -94,7 +90,7 @@ fn rule_name(rule: &Rule) -> String {
     format!("{rule:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
-/// What the decision rested on. Parts that play no role are left out.
+/// The inputs of the decision. Those that do not apply are omitted.
 fn facts(view: &View, finish: &Finish) -> Map<String, Value> {
     let mut out = Map::new();
     let mut add = |key: &str, value: Value| drop(out.insert(key.to_owned(), value));
@@ -123,10 +119,16 @@ fn facts(view: &View, finish: &Finish) -> Map<String, Value> {
     add("state", json!(server.state));
     add("role", json!(server.role));
     add("running", json!(server.facts.postmaster.is_some()));
+    if let Some(failure) = &server.facts.start_failure {
+        add("start_failure", json!(failure));
+    }
     match &view.status {
         Some(status) => {
             add("in_recovery", json!(status.in_recovery));
             add("position", json!(status.position()));
+            if status.replay_paused {
+                add("replay_paused", json!(true));
+            }
         }
         None => add("answers", json!(false)),
     }

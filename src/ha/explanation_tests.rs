@@ -33,7 +33,7 @@ fn since_is_the_first_cycle_of_the_present_rule() {
     let told = Explanation::new(&view, &finish(leader(), "no action"), history.clone(), false);
     assert_eq!((told.since, told.since_is_known, told.rule.as_str()), (at(2), true, "Replica"));
     assert_eq!(told.before, history[..1]);
-    assert_eq!((told.doing.as_str(), told.why.as_str()), ("follows the leader", "b holds the leader key"));
+    assert_eq!((told.doing.as_str(), told.why.as_str()), ("is following the leader", "b holds the leader lock"));
 
     let told = Explanation::new(&view, &finish(Rule::Leader, ""), history, false);
     assert_eq!((told.since, told.since_is_known, told.before.len()), (at(9), true, 2), "it has just begun");
@@ -104,7 +104,7 @@ fn rules_with_parts_have_a_reason_too() {
     }
 }
 
-/// By the source of the rules, so that a new one is not forgotten.
+/// Reads the variants from the source, so that a new rule is not forgotten.
 #[test]
 fn each_rule_without_parts_has_a_reason() {
     let variants = include_str!("rule.rs").lines().filter_map(|line| line.trim().strip_suffix(','));

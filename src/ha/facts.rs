@@ -1,52 +1,50 @@
-//! Named facts of a view, computed once: what rules ask about.
+//! Values that the rules use often, derived once from a view.
 
 use super::View;
 use crate::cluster::{Cluster, DataDir, PgState, Readiness, Role};
 use crate::types::{Lsn, PgVersion, SystemId, Timeline};
 
-/// The facts of one view and one reading of the store.
+/// Derived from one view and one read of the DCS.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Facts {
-    /// The cluster is paused.
     pub paused: bool,
-    /// A postmaster lives.
+    /// A postmaster process exists.
     pub running: bool,
-    /// It does not accept connections yet.
+    /// The server does not accept connections yet.
     pub starting: bool,
-    /// It is a primary: by its answer, else by the role it had.
+    /// From the status query or, if that failed, from the last known role.
     pub is_primary: bool,
-    /// The view says that the leader key is mine.
+    /// The leader key names this member.
     pub has_lock: bool,
-    /// Nobody holds the leader key.
+    /// There is no leader key.
     pub unlocked: bool,
-    /// Who holds it.
     pub leader: Option<String>,
     /// Timeline that the leader publishes.
     pub leader_timeline: Option<Timeline>,
-    /// Timeline of the cluster by its history (0: unknown).
+    /// The cluster's timeline according to its history (0: unknown).
     pub cluster_timeline: Timeline,
-    /// My position, when the server answers.
+    /// The local WAL position, if the server responds.
     pub position: Option<Lsn>,
-    /// Version of my server or of its data directory.
+    /// Version of the local server or of its data directory.
     pub version: Option<PgVersion>,
-    /// System identifier of my data directory.
+    /// System identifier of the local data directory.
     pub system_id: Option<SystemId>,
-    /// I must never lead.
     pub nofailover: bool,
-    /// pg_rewind is allowed, there, and possible with this data directory (REW-01).
+    /// pg_rewind is enabled, can be executed, and works with this data directory.
     pub can_rewind: bool,
-    /// Control data fulfil what pg_rewind asks for.
+    /// Data checksums or `wal_log_hints` are on, as pg_rewind requires.
     pub rewindable: bool,
-    /// A diverged data directory may be rewound or made anew.
+    /// A diverged data directory can be rewound or reinitialized.
     pub can_repair: bool,
-    /// The settings ask for pg_rewind or a new copy where histories diverge. Whether that works may not be known yet.
+    /// The settings ask for pg_rewind or reinitialization after a divergence. It may not be known yet whether that
+    /// works.
     pub wants_repair: bool,
-    /// The leader flag: the right to lead has not run out.
+    /// The right to lead has not expired.
     pub is_leader: bool,
 }
 
 impl Facts {
-    /// Looks at a view, with `cluster` as the newest reading of the store and `role` as published now.
+    /// `cluster` is the latest read of the DCS, and `role` is the currently published role.
     #[must_use]
     pub fn new(view: &View, cluster: &Cluster, role: Role) -> Self {
         let server = &view.server;

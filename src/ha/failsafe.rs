@@ -1,18 +1,18 @@
-//! The cluster as fail-safe mode sees it: with the primary that has called in the lead.
+//! The cluster state in failsafe mode, where the primary that sent POST /failsafe counts as the leader.
 
 use super::View;
 use super::memory::{FailsafeCaller, FailsafeMemory};
 use crate::cluster::{Cluster, Leader, Member, MemberData, PgState, Revision, Role};
 use std::sync::Arc;
 
-/// The primary to whom this member has promised the lead, as long as that promise holds. It holds whatever becomes of the
-/// mode: the caller relies on it.
+/// The primary whose failsafe request this member has accepted, until that consent expires. It stays valid even if
+/// `failsafe_mode` is turned off, because the primary relies on it.
 #[must_use]
 pub fn caller(view: &View) -> Option<&FailsafeCaller> {
     view.caller.as_ref().filter(|c| c.until > view.now && c.call.name != view.me.name)
 }
 
-/// A reading of the store in which nobody leads gets the caller as its leader: there is one, only not in the store.
+/// If the DCS shows no leader, makes the failsafe caller the leader.
 #[must_use]
 pub fn with_caller(view: &View, cluster: Arc<Cluster>) -> Arc<Cluster> {
     match caller(view) {
@@ -21,7 +21,8 @@ pub fn with_caller(view: &View, cluster: Arc<Cluster>) -> Arc<Cluster> {
     }
 }
 
-/// The last view of a leader, brought up to date with what was heard without the store: what slots are kept by.
+/// The last state that had a leader, updated from failsafe requests and responses. Slots are maintained from it while
+/// the DCS is unreachable.
 #[must_use]
 pub fn without_store(view: &View, heard: &FailsafeMemory, last: &Cluster) -> Cluster {
     if let Some(caller) = caller(view) {

@@ -1,4 +1,4 @@
-//! What the election would give if the leader were lost now, for `explain`, `doctor` and the page.
+//! Predicts the election that would follow the loss of the leader, for `explain`, `doctor` and `/ui`.
 
 use super::election::{Choice, Election, Obstacle, Occasion, WaitReason, elect};
 use crate::cluster::{Cluster, PeerStatus};
@@ -30,11 +30,10 @@ pub enum Standstill {
 /// A member other than the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its name.
     pub name: String,
     /// Why it could not take over; `None`: it could.
     pub obstacle: Option<Obstacle>,
-    /// What it has received or replayed; `None`: it does not answer.
+    /// The WAL position that it has received or replayed; `None`: it does not respond.
     pub position: Option<Lsn>,
 }
 
@@ -56,7 +55,8 @@ pub struct Succession {
     pub commits_are_safe: bool,
 }
 
-/// Runs the election without the leader. `position` is where the leader writes now. A member that is not in `peers` is unreachable.
+/// Runs the election without the leader. `position` is where the leader writes now. A member that is not in `peers` is
+/// unreachable.
 #[must_use]
 pub fn succession(cluster: &Cluster, global: &Global, position: Option<Lsn>, peers: &[PeerStatus]) -> Succession {
     let former_leader = cluster.leader_name().map(|name| name.as_str());

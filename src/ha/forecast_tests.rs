@@ -60,14 +60,14 @@ fn each_obstacle_is_named_and_the_furthest_wins() {
 }
 
 #[test]
-fn equals_are_parted_by_priority() {
+fn priority_breaks_a_tie() {
     let preferred = tagged(peer("b", 5000), json!({"failover_priority": 5}));
     let found = succession(&cluster(), &global(), None, &[preferred, peer("c", 5000), peer("d", 5000)]);
     assert_eq!((found.next.as_deref(), found.missing), (Some("b"), Some(0)));
 }
 
 #[test]
-fn a_pause_or_nobody_else_stops_it() {
+fn no_failover_when_paused_or_alone() {
     let paused = Global { pause: true, ..global() };
     let found = succession(&cluster(), &paused, None, &[peer("b", 5000)]);
     assert_eq!((found.standstill, found.next.as_deref()), (Some(Standstill::Paused), Some("b")));
@@ -77,7 +77,7 @@ fn a_pause_or_nobody_else_stops_it() {
 }
 
 #[test]
-fn in_synchronous_modes_the_key_says_who() {
+fn in_synchronous_modes_the_sync_key_decides() {
     let sync = |standbys: &[&str], quorum| SyncState {
         leader: Some("a".to_owned()),
         sync_standby: standbys.iter().map(|s| (*s).to_owned()).collect(),
@@ -93,7 +93,7 @@ fn in_synchronous_modes_the_key_says_who() {
     let nobody = succession(&key(sync(&[], 0)), &on, None, &peers);
     assert_eq!((nobody.standstill, nobody.commits_are_safe), (Some(Standstill::NobodyFit), false));
     let off = succession(&key(sync(&["b"], 0)), &global(), None, &peers);
-    assert_eq!(off.tied, ["c", "d"], "a key that is left over binds nobody");
+    assert_eq!(off.tied, ["c", "d"], "a leftover key has no effect");
 
     let quorum = Global { synchronous_mode: SynchronousMode::Quorum, ..global() };
     let two_of_three = key(sync(&["b", "c", "d"], 1));

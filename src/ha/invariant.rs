@@ -1,39 +1,39 @@
-//! What must always hold, one predicate each, with an id: used by tests, by simulation and as a run-time check.
+//! Safety invariants. They are checked in tests, in the simulation and at run time.
 
 use super::{Command, Job, Outcome, Round, Rule, View, failsafe};
-use crate::cluster::{DataDir, Role};
+use crate::cluster::{DataDir, Role, Unfinished};
 use serde::{Deserialize, Serialize};
 
-/// A promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Invariant {
-    /// INV-1: no two primaries accept writes under a valid lease each.
+    /// INV-1: at most one primary accepts writes under a valid lease.
     OneWritablePrimary,
-    /// INV-2: a promotion begins only in a cycle in which the leader key was got or renewed.
+    /// INV-2: a promotion starts only in a cycle that acquired or renewed the leader lock.
     PromotesOnlyWithLease,
-    /// INV-3: a primary that is told that the lock is lost stops in the same cycle (unless paused).
+    /// INV-3: a primary that learns that it has lost the lock stops in the same cycle, except in maintenance mode.
     StopsWithoutLock,
-    /// INV-4: in pause the server is started or stopped only because somebody asked for it.
+    /// INV-4: in maintenance mode the server is started or stopped only on request.
     PausedLeavesServer,
-    /// INV-5: data is removed or copied over only where there is none, or where somebody or a setting asked for it.
+    /// INV-5: the data directory is removed or overwritten only if it is empty, if its creation was interrupted, or if
+    /// a request, a setting or an upgrade asks for it.
     KeepsData,
-    /// INV-6: the leader key is not renewed after it was released in the same cycle.
+    /// INV-6: the leader lock is not renewed in the cycle that released it.
     ReleasedStaysReleased,
     /// INV-7: the member key is the last thing that a cycle writes.
     MemberKeyLast,
     /// INV-8: a cycle starts one job at most.
     OneJobPerCycle,
-    /// INV-9: a new primary is not behind the position at which its predecessor released the key.
+    /// INV-9: a new primary is not behind the position at which its predecessor released the lock.
     NoLossOnSwitchover,
-    /// INV-10: pg_rewind is run neither from oneself nor by the holder of the lock (but from a remote cluster).
+    /// INV-10: a member never rewinds from itself, and the lock holder rewinds only from a remote cluster.
     RewindsFromAnotherLeader,
-    /// INV-11: a primary goes on without the store only with the word of all members that could lead instead.
+    /// INV-11: in failsafe mode a primary keeps running only with the consent of all members that could replace it.
     FailsafeTakesAll,
-    /// INV-12: who has left the lead to a primary without a store does not ask for the lock.
+    /// INV-12: a member that has accepted a failsafe request does not try to acquire the lock.
     KeepsPromise,
-    /// INV-13: where a watchdog is required, a promotion begins only while it counts (unless paused).
+    /// INV-13: if a watchdog is required, a promotion starts only while it is active, except in maintenance mode.
     PromotesOnlyWatched,
-    /// INV-14: in a standby cluster nothing makes a primary.
+    /// INV-14: no job creates a primary in a standby cluster.
     StandbyClusterHasNoPrimary,
 }
 
@@ -60,12 +60,9 @@ impl Invariant {
     }
 }
 
-/// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// Which.
     pub invariant: Invariant,
-    /// How.
     pub detail: String,
 }
 
@@ -75,7 +72,7 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// The promises about one round of one node.
+/// Checks the invariants that concern one round of one member.
 #[must_use]
 pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
     let (asked, finish) = match round {
@@ -88,10 +85,10 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
 
     for job in &jobs {
         if matches!(job, Job::Promote { .. }) && !lease_in(view) {
-            broken(Invariant::PromotesOnlyWithLease, "a promotion without a lease of this cycle");
+            broken(Invariant::PromotesOnlyWithLease, "a promotion without a lease from this cycle");
         }
         if matches!(job, Job::Promote { .. }) && !view.global.pause && !is_watched(view) {
-            broken(Invariant::PromotesOnlyWatched, "a promotion without the watchdog that is required");
+            broken(Invariant::PromotesOnlyWatched, "a promotion without the required watchdog");
         }
         if view.global.pause && !was_asked_for(view) && touches_server(view, job) {
             broken(Invariant::PausedLeavesServer, &format!("{:?} in pause", job.kind()));
@@ -107,7 +104,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
         }
     }
     if failsafe::caller(view).is_some() && asked.contains(&Command::AcquireLeader) {
-        broken(Invariant::KeepsPromise, "asks for the lock");
+        broken(Invariant::KeepsPromise, "tries to acquire the lock despite a failsafe consent");
     }
     let makes_primary = |job: &&&Job| matches!(job, Job::Promote { .. } | Job::StartPrimary { .. } | Job::Bootstrap);
     if let Some(job) = jobs.iter().find(makes_primary).filter(|_| view.global.standby_cluster.is_some()) {
@@ -127,16 +124,16 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
             broken(Invariant::MemberKeyLast, "something is written after the member key");
         }
         if finish.commands.iter().any(|c| job_of(c).is_some()) {
-            broken(Invariant::OneJobPerCycle, "a job that nobody looks after");
+            broken(Invariant::OneJobPerCycle, "a job is started by a deferred command");
         }
         let agreed = |(c, o): &(Command, Outcome)| {
             matches!(c, Command::CallFailsafe { .. }) && o.right_to_lead().is_some_and(|until| until > view.now)
         };
         if finish.rule == Rule::FailsafeLeader && !view.done.iter().any(agreed) {
-            broken(Invariant::FailsafeTakesAll, "a primary goes on without the store");
+            broken(Invariant::FailsafeTakesAll, "a primary continues without the DCS and without consent");
         }
         if lock_lost(view) && writes(view) && !view.global.pause && !stops(view) {
-            broken(Invariant::StopsWithoutLock, "a primary goes on without the lock");
+            broken(Invariant::StopsWithoutLock, "a primary continues without the lock");
         }
     }
     violations
@@ -149,7 +146,7 @@ fn job_of(command: &Command) -> Option<&Job> {
     }
 }
 
-/// The last word of the store in this cycle was a lease.
+/// Whether the last command on the lock in this cycle returned a lease.
 fn lease_in(view: &View) -> bool {
     let words = |(c, _): &&(Command, Outcome)| {
         matches!(c, Command::RenewLeader | Command::AcquireLeader | Command::ReleaseLeader { .. })
@@ -157,13 +154,13 @@ fn lease_in(view: &View) -> bool {
     matches!(view.done.iter().rfind(words), Some((_, Outcome::Leased { .. })))
 }
 
-/// A required watchdog counts, or was made to in this cycle.
+/// Whether the watchdog is optional, is active, or was activated in this cycle.
 fn is_watched(view: &View) -> bool {
     let activated = |(c, o): &(Command, Outcome)| *c == Command::WatchdogActivate && *o == Outcome::Ok;
     !view.watchdog.required || view.watchdog.active || view.done.iter().any(activated)
 }
 
-/// A request, a switchover or a demotion that one of these began.
+/// Whether a request, a switchover, or work that is already under way justifies a start or stop.
 fn was_asked_for(view: &View) -> bool {
     let key = view.cluster.as_ref().ok().and_then(|c| c.failover.as_ref()).is_some_and(|f| !f.is_empty());
     let memory = &view.memory;
@@ -185,19 +182,30 @@ fn touches_server(view: &View, job: &Job) -> bool {
 fn may_destroy(view: &View, job: &Job) -> bool {
     let empty = view.server.facts.data_dir == DataDir::Empty;
     let asked = view.requests.iter().any(|r| matches!(r.request, super::Request::Reinitialize { .. }));
-    let global = &view.global;
+    let (global, unfinished) = (&view.global, view.server.facts.unfinished);
     match job {
         Job::Clone { .. } | Job::Bootstrap => empty,
         Job::Reinitialize { .. } => {
-            empty || asked || global.remove_data_directory_on_diverged_timelines || wal_is_missing(view)
+            let allowed = global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
+            empty || asked || allowed || is_left_behind_by_upgrade(view)
         }
-        Job::MoveDataAside => view.memory.bootstrapping,
-        Job::RemoveData => view.memory.remove_data || rewind_failed(view),
+        Job::MoveDataAside => view.memory.bootstrapping || unfinished == Some(Unfinished::Started),
+        Job::RemoveData => {
+            view.memory.remove_data || rewind_failed(view) || unfinished == Some(Unfinished::NeverStarted)
+        }
         _ => true,
     }
 }
 
-/// The setting is on, and in this cycle the WAL was found removed and the leader was found ahead on the same history.
+/// Whether an upgrade has brought the cluster to a version that this data directory does not have.
+fn is_left_behind_by_upgrade(view: &View) -> bool {
+    let Ok(cluster) = &view.cluster else { return false };
+    let Some(upgrade) = cluster.operation.as_ref().and_then(|operation| operation.upgrade()) else { return false };
+    let has_target = view.server.facts.data_dir.major() == Some(upgrade.target());
+    !has_target && cluster.initialize.is_some() && cluster.initialize.as_deref() == upgrade.target_system_id()
+}
+
+/// Whether the setting is on, and this cycle found the WAL removed and the leader ahead on the same history.
 fn wal_is_missing(view: &View) -> bool {
     let leader = view.cluster.as_ref().ok().and_then(|cluster| cluster.leader_name());
     let of_leader = |done: &(Command, Outcome)| match done {
@@ -216,7 +224,7 @@ fn rewind_failed(view: &View) -> bool {
     allowed && view.server.ended.iter().any(|end| matches!(end.job, Job::Rewind { .. }))
 }
 
-/// The lock was refused in this cycle, and nothing of it was got since.
+/// Whether the last attempt in this cycle to acquire or renew the lock was refused.
 fn lock_lost(view: &View) -> bool {
     let words = |(c, _): &&(Command, Outcome)| matches!(c, Command::RenewLeader | Command::AcquireLeader);
     matches!(view.done.iter().rfind(words), Some((_, Outcome::Conflict)))
@@ -228,7 +236,7 @@ fn writes(view: &View) -> bool {
     view.server.facts.postmaster.is_some() && view.status.as_ref().map_or(primary, |s| !s.in_recovery)
 }
 
-/// A stop is asked for, runs, or is waited for.
+/// Whether a stop was requested, is running, or is pending.
 fn stops(view: &View) -> bool {
     let asked = |(c, _): &(Command, Outcome)| matches!(c, Command::StartJob(Job::Stop { .. }));
     let runs = view.server.job.as_ref().is_some_and(|j| matches!(j.job, Job::Stop { .. }));

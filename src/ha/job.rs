@@ -1,36 +1,33 @@
-//! Long work of the supervisor: its kinds, phases and results.
+//! Long-running jobs of the supervisor: their kinds, phases and results.
 
 use crate::cluster::{Role, StopMode, Upstream, WantedSlot};
 use crate::types::{Lsn, Mono, Timeline};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Work that takes long. One at a time; the cycle goes on beside it.
+/// A long-running operation. Only one runs at a time, and HA cycles continue meanwhile.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Job {
-    /// Start as primary with the present files (after a crash), waiting up to `timeout` for readiness.
+    /// Start as a primary with the existing files (after a crash), waiting up to `timeout` for readiness.
     StartPrimary {
-        /// The timeout.
         timeout: Duration,
     },
     /// Write recovery settings and start (or, when running, restart) as a standby.
     Follow {
-        /// Whom to follow; `None`: nobody.
+        /// `None`: recover from the archive only.
         upstream: Option<Box<Upstream>>,
-        /// Role afterwards.
+        /// The role after the start.
         role: Role,
-        /// The timeout; `None`: `pg_ctl_timeout`.
+        /// `None`: `pg_ctl_timeout`.
         timeout: Option<Duration>,
     },
-    /// Stop.
     Stop {
-        /// How.
         mode: StopMode,
         /// CHECKPOINT first, so that the shutdown is short.
         checkpoint: bool,
-        /// After this: immediate, then SIGKILL to all. `None`: wait.
+        /// After this time, escalate to an immediate stop and then to SIGKILL for all processes. `None`: no limit.
         timeout: Option<Duration>,
-        /// Role from now on (`demoted` for a primary that must step down); `None`: kept.
+        /// The new role (`demoted` for a primary that steps down). `None`: unchanged.
         role: Option<Role>,
     },
     /// Stop and start in the same role.
@@ -38,7 +35,7 @@ pub enum Job {
         /// The timeout of the start; `None`: `pg_ctl_timeout`.
         timeout: Option<Duration>,
     },
-    /// `pre_promote`, then promote and wait for production.
+    /// Run `pre_promote`, promote, and wait for the end of recovery.
     Promote {
         /// How long to wait for "in production".
         wait: Duration,
@@ -46,53 +43,47 @@ pub enum Job {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         timeline: Option<Timeline>,
     },
-    /// pg_rewind (with the archive steps around it) from this leader; the server is stopped first.
+    /// Stop the server and run pg_rewind from this leader, including the archiving steps before and after it.
     Rewind {
-        /// The leader.
         upstream: Box<Upstream>,
     },
     /// Crash recovery in single-user mode.
     CrashRecovery,
     /// initdb or the custom method, then the first start.
     Bootstrap,
-    /// Users, `post_bootstrap` script, checkpoint.
+    /// Create users, run the `post_bootstrap` script, and checkpoint.
     PostBootstrap,
-    /// Wipe the data directory, copy from `source` by the configured methods, write recovery settings, start following `upstream`.
+    /// Wipe the data directory, copy from `source` by the configured methods, write recovery settings, start following
+    /// `upstream`.
     Clone {
-        /// Whom to copy; `None`: methods without a leader.
+        /// `None`: use only the methods that need no leader.
         source: Option<Box<Upstream>>,
-        /// Whom to follow afterwards.
         upstream: Option<Box<Upstream>>,
         /// pg_basebackup from the leader only, whatever methods are configured.
         basebackup_only: bool,
     },
-    /// Stop at once, then as `Clone`.
+    /// Immediate stop, then as `Clone`.
     Reinitialize {
-        /// Whom to copy.
         source: Option<Box<Upstream>>,
-        /// Whom to follow afterwards.
         upstream: Option<Box<Upstream>>,
         /// pg_basebackup from the leader only.
         basebackup_only: bool,
     },
-    /// Copy the state of these logical slots from the leader, with a restart of this standby in between. Without
-    /// anything to copy the server runs on.
+    /// Copy these logical slots from the leader, which restarts this standby. If there is nothing to copy, the server
+    /// keeps running.
     CopySlots {
-        /// The leader.
         upstream: Box<Upstream>,
-        /// Slots as the configuration has them.
         slots: Vec<WantedSlot>,
     },
-    /// After a clean stop: give the segment that ends with the shutdown checkpoint to `archive_command`, so that a server
-    /// fed from the archive can replay all of it. That it could not be archived is only logged.
+    /// After a clean stop, pass the segment with the shutdown checkpoint to `archive_command`, so that a server that
+    /// recovers from the archive can replay all WAL. A failure is only logged.
     ArchiveCheckpoint,
-    /// A failed bootstrap: stop, move the data directory aside (`<data_dir>.failed`).
+    /// After a failed bootstrap, stop the server and rename the data directory to `<data_dir>.failed`.
     MoveDataAside,
-    /// The user's setting asks for it: remove the data directory.
     RemoveData,
 }
 
-/// Which [`Job`], without its values.
+/// A [`Job`] without its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum JobKind {
@@ -114,14 +105,14 @@ pub enum JobKind {
 }
 
 impl JobKind {
-    /// Whether a server that runs is stopped on the way to something else, which scripts are told of as of any stop.
-    /// (What demotions and the end of the process stop is told of by their own rules, a restart is told of as such.)
+    /// Whether the job stops a running server as an intermediate step, which triggers `on_stop`. Demotion and agent
+    /// shutdown run that callback from their own rules, and a restart triggers `on_restart`.
     #[must_use]
     pub fn stops_on_its_way(self) -> bool {
         matches!(self, Self::Rewind | Self::Reinitialize | Self::CopySlots)
     }
 
-    /// Whether the server cannot accept writes while this runs, nor because of it.
+    /// Whether the server cannot accept writes during or as a result of this job.
     #[must_use]
     pub fn makes_no_primary(self) -> bool {
         match self {
@@ -142,15 +133,14 @@ impl JobKind {
 }
 
 impl Job {
-    /// Whether the job shuts the server down cleanly, which leaves time to notify others. Without a CHECKPOINT and with a new
-    /// role the lock may be lost already.
+    /// Whether the job shuts the server down cleanly, which leaves time to notify others. Without a CHECKPOINT and with
+    /// a new role the lock may be lost already.
     #[must_use]
     pub fn is_stop_in_order(&self) -> bool {
         let Self::Stop { mode, checkpoint, role, .. } = self else { return false };
         *mode == StopMode::Fast && (*checkpoint || role.is_none())
     }
 
-    /// Which job it is.
     #[must_use]
     pub fn kind(&self) -> JobKind {
         match self {
@@ -173,7 +163,7 @@ impl Job {
     }
 }
 
-/// Names a job of this agent process.
+/// Identifies a job within this agent process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JobId(pub u64);
@@ -181,28 +171,24 @@ pub struct JobId(pub u64);
 /// A running job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobReport {
-    /// Which.
     pub id: JobId,
-    /// What.
     pub job: Job,
-    /// How far.
     pub phase: JobPhase,
-    /// When it began.
+    /// When it started.
     pub since: Mono,
-    /// It was told to cancel.
+    /// Cancellation was requested.
     pub cancelled: bool,
 }
 
-/// How far a job is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobPhase {
-    /// Started, or in a step that no rule asks about.
+    /// Any step that the rules do not distinguish.
     Working,
-    /// Stop: the CHECKPOINT before it.
+    /// Stop: the preceding CHECKPOINT is running.
     Checkpoint,
-    /// Stop: the postmaster has the signal.
+    /// Stop: the postmaster has been signalled.
     Stopping,
-    /// Stop: control data says "shut down" but the postmaster lives still (archiving, WAL senders).
+    /// Stop: the control file says "shut down", but the postmaster is still running (archiver, WAL senders).
     ShutDown {
         /// Location of the shutdown checkpoint.
         checkpoint: Lsn,
@@ -211,33 +197,27 @@ pub enum JobPhase {
     },
     /// Promote: the `pre_promote` script runs; may be cancelled.
     PrePromote,
-    /// Promote: the signal is given; no way back.
+    /// Promote: the server has been signalled; this cannot be undone.
     Promoting,
-    /// Start: the postmaster lives and is not ready.
+    /// Start: the postmaster is running but not ready.
     WaitReady,
-    /// Copy of a base backup.
+    /// A base backup is being copied.
     Copying,
 }
 
-/// A job that ended.
+/// A finished job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobEnd {
-    /// Which.
     pub id: JobId,
-    /// What.
     pub job: Job,
-    /// How.
     pub result: JobResult,
-    /// When.
     pub at: Mono,
 }
 
-/// How a job ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JobResult {
-    /// It did what it should.
     Done,
-    /// A clean stop: what was last in control data.
+    /// A clean stop, with the final positions from the control file.
     Stopped {
         /// Location of the shutdown checkpoint.
         checkpoint: Lsn,
@@ -246,12 +226,11 @@ pub enum JobResult {
     },
     /// Start or restart: the server runs but is not ready within the timeout.
     StillStarting,
-    /// It was cancelled.
     Cancelled,
     /// Promote: the `pre_promote` script failed.
     PrePromoteFailed,
-    /// It failed: for the log.
+    /// The error message.
     Failed(String),
-    /// Rewind: the leader is gone or not fit; try again later.
+    /// Rewind: the leader is unreachable or not ready; retry later.
     TryAgain(String),
 }

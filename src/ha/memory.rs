@@ -1,4 +1,4 @@
-//! What one cycle remembers for the next.
+//! State that is carried from one cycle to the next.
 
 use super::rewind::RewindState;
 use super::sync::SyncMemory;
@@ -13,65 +13,66 @@ use std::time::Duration;
 /// The rules' state between cycles. Only the right to lead, `scheduled_restart` and `bootstrapping` are read elsewhere.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Memory {
-    /// The leader key is mine until then ("leader flag").
+    /// When this member's leader lease expires.
     pub lease_until: Option<Mono>,
-    /// The last view that had a leader.
+    /// The last cluster state that had a leader.
     pub last_led: Option<Arc<Cluster>>,
     /// Members that have dropped out of `last_led` under a short lease, and when.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expired_members: Vec<(Member, Mono)>,
-    /// A restart for later.
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// This process bootstraps the cluster.
+    /// This process is bootstrapping the cluster.
     pub bootstrapping: bool,
-    /// Requests that are answered when a job ends.
+    /// Requests that get their response when a job ends.
     pub waiting: Vec<(JobId, RequestId)>,
-    /// When my server, as a primary, gave the last sign of life: an answer to the status query or to a probe.
+    /// When the local primary last responded to the status query or to a probe.
     #[serde(default)]
     pub last_sign: Option<Mono>,
-    /// Since when the disk under my primary is full.
+    /// Since when the disk of the local primary has been full.
     #[serde(default)]
     pub disk_full_since: Option<Mono>,
-    /// The timeline last seen on my server.
+    /// The last known local timeline.
     pub last_timeline: Option<Timeline>,
-    /// The position last seen on my server.
+    /// The last known local WAL position.
     pub position: Option<Lsn>,
-    /// Since when the race is left alone because of `primary_race_backoff`.
+    /// When `primary_race_backoff` started to delay the leader race.
     pub backing_off_since: Option<Mono>,
 
-    /// The present job under the name that log lines give it.
+    /// The current job and its name in the log.
     pub action: Option<(JobId, String)>,
     /// The previous cycle saw the cluster paused.
     pub was_paused: bool,
-    /// A server that runs was seen, or a script was told of one, by this process: it is no fresh start any more.
+    /// This process has seen a running server or has run a callback for one.
     pub joined: bool,
-    /// What scripts are told once the server is up.
+    /// The callback to run once the server is up.
     pub start_event: Option<StartEvent>,
-    /// Scripts have to be told of the end of this server, which a job ends on its way.
+    /// The `on_stop` callback to run when a job has stopped this server.
     pub stop_event: Option<StopEvent>,
-    /// The promotion of which scripts have been told.
+    /// The promotion for which `on_role_change` has run.
     pub announced_promotion: Option<JobId>,
     /// Divergence from the leader, and the checkpoint after a promotion.
     pub rewind: RewindState,
-    /// A start after a failure has been tried; the next cycle without a job looks at what came of it.
+    /// A start after a failure was attempted. The next cycle without a job checks the result.
     pub recovering: bool,
     /// When crash recovery in single-user mode was tried in this outage.
     pub crash_recovery: Option<Mono>,
-    /// A demotion under way.
     pub demotion: Option<Demotion>,
-    /// The server was stopped for a switchover within the present pause: it may be rewound and started within it.
+    /// The server was stopped for a switchover during the current pause, so it may be rewound and started.
     pub switched_over_in_pause: bool,
-    /// Patience of the present start, from a restart request.
+    /// The timeout of the current start, from a restart request.
     pub start_timeout: Option<Duration>,
-    /// Starts that failed one after the other.
+    /// The number of consecutive failed starts.
     pub failed_starts: u32,
-    /// Not before this moment is a failed start tried again.
+    /// The earliest time for a retry of a failed start.
     pub start_not_before: Option<Mono>,
-    /// The pre_promote script failed: the key must be given up.
+    /// Promotions that were started under the current lock and have not led to a running primary.
+    #[serde(default)]
+    pub promotion_attempts: u32,
+    /// The `pre_promote` script failed, so the lock must be released.
     pub pre_promote_failed: bool,
-    /// Until then the race waits for others to come back to the store: set once, when this process first read the store.
+    /// Until when the leader race waits for other members to reappear in the DCS. Set once, at this process's first
+    /// successful read.
     pub members_awaited: Option<Mono>,
-    /// The present leader race.
     #[serde(default)]
     pub race: RaceMemory,
     /// Since when the DCS refuses the reservation of a timeline.
@@ -80,47 +81,101 @@ pub struct Memory {
     /// The cluster's timeline for which the standby was restarted to leave an abandoned one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted_for: Option<Timeline>,
-    /// No part in the race until then, after a failed pre_promote script.
+    /// After a failed `pre_promote` script or failed promotions, this member skips the leader race until this time.
     pub no_race_until: Option<Mono>,
     /// The bootstrap failed: the data directory is being moved aside.
     pub bootstrap_failed: bool,
-    /// post_bootstrap went well: the keys must be written still.
+    /// `post_bootstrap` succeeded, and the DCS keys have not been written yet.
     pub post_bootstrap_done: bool,
-    /// A rewind failed and a setting says that the data directory must go.
+    /// A rewind failed, and a setting requires removing the data directory.
     pub remove_data: bool,
-    /// Wanted slots last seen on my server (name, position, active).
+    /// The managed slots last seen on the local server (name, position, active).
     pub slots: Vec<(String, Option<Lsn>, bool)>,
-    /// Slots of members, and when the member was last there (leader only).
+    /// Member slots, and when each member was last present. Used by the leader only.
     pub retain_slots: IndexMap<String, Mono>,
-    /// Logical slots of my server that may be unsafe to use after a promotion.
+    /// Local logical slots that may be unsafe to use after a promotion.
     pub unproven_slots: Vec<String>,
     /// `hot_standby_feedback` is enforced.
     pub feedback: bool,
-    /// The process ends: how far the stop of the server is.
+    /// The progress of the agent's shutdown.
     pub process_end: Option<ProcessEnd>,
-    /// Synchronous replication.
     pub sync: SyncMemory,
-    /// Fail-safe mode.
     #[serde(default)]
     pub failsafe: FailsafeMemory,
-    /// Why my standby cannot follow the leader.
+    /// Why the local standby cannot follow the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_fault: Option<ReplicationFault>,
-    /// The former leader whose agent is gone and whose server I found writable in the last race.
+    /// The former leader, if its agent was down and its server accepted writes during the last leader race.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfenced_primary: Option<String>,
-    /// My standby does not stream although its upstream is ahead.
+    /// The local standby is not streaming although its upstream is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall: Option<Stall>,
-    /// When the data directory was last copied anew because of missing WAL.
+    /// When the data directory was last reinitialized because of missing WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_for_wal_at: Option<Mono>,
+    /// The primary has WAL that is not flushed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_stall: Option<WalStall>,
+    /// The replay position during a promotion, and since when it has not moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promotion_replay: Option<(Lsn, Mono)>,
+    #[serde(default, skip_serializing_if = "OperationMemory::is_empty")]
+    pub operation: OperationMemory,
 }
 
-/// What the leader race remembers.
+/// This member's view of the operation that is under way.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OperationMemory {
+    /// The current step, and when this member first saw it. Deadlines need no synchronized clocks.
+    pub step: Option<(String, Mono)>,
+    /// Since when no member has held the leader lock.
+    pub unlocked_since: Option<Mono>,
+    /// The replay position of a standby that is about to stop, and since when it has not moved.
+    pub replay: Option<(Lsn, Mono)>,
+    /// What the operation does with the local server.
+    pub claim: Option<ServerClaim>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServerClaim {
+    /// It restarts the server as soon as that is no longer a synchronous standby.
+    Restart,
+    /// No other rule and no request may start or stop the server.
+    Exclusive,
+    /// The same for a long time, so the leader must not retain WAL for this member.
+    Parked,
+}
+
+impl OperationMemory {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether only the operation may start or stop the server.
+    #[must_use]
+    pub fn owns_server(&self) -> bool {
+        matches!(self.claim, Some(ServerClaim::Exclusive | ServerClaim::Parked))
+    }
+}
+
+/// A flush position of the primary with unflushed WAL behind it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WalStall {
+    pub lsn: Lsn,
+    /// When it was first seen.
+    pub since: Mono,
+    /// Since when every status has shown a process that waits for WAL I/O.
+    pub waiting_since: Option<Mono>,
+    /// A commit was written to force a flush.
+    pub forced: bool,
+    /// The timeout has passed.
+    pub is_overdue: bool,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RaceMemory {
-    /// The first election since there was a leader.
+    /// The time of the first election since the leader was lost.
     pub since: Option<Mono>,
     /// The position of a winner that catches up from another standby, and since when it has not moved.
     pub catching_up: Option<(Lsn, Mono)>,
@@ -128,52 +183,50 @@ pub struct RaceMemory {
     pub newest_seen: Option<Timeline>,
 }
 
-/// What fail-safe mode remembers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FailsafeMemory {
-    /// The `failsafe` key as last read, with what this member may have written since: all who might lead instead.
+    /// All members that could take over: the `failsafe` key as last read, plus what this member may have written since.
     pub members: Option<IndexMap<String, String>>,
-    /// All of them leave the lead to me until then, though there is no store.
+    /// Until when all of them have consented to this member staying primary.
     pub until: Option<Mono>,
-    /// How far they said they were.
+    /// The WAL positions that they reported.
     pub positions: IndexMap<String, Lsn>,
-    /// What an earlier process of this member may have promised to a caller holds until then at most.
+    /// When any consent given by an earlier agent process of this member has certainly expired.
     pub promised_until: Option<Mono>,
     /// Members that are kept in the map although their keys have expired, and since when.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub absent_since: IndexMap<String, Mono>,
 }
 
-/// A primary that has called, and for how long it is left in the lead.
+/// A primary whose failsafe request this member has accepted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FailsafeCaller {
-    /// What it said.
     pub call: FailsafeCall,
-    /// The end of the promise.
+    /// When the consent expires.
     pub until: Mono,
 }
 
 impl Memory {
-    /// The end of my right to lead, by the leader key or by the word of all members.
+    /// When the right to lead expires, whether it comes from the leader lock or from failsafe mode.
     #[must_use]
     pub fn leads_until(&self) -> Option<Mono> {
         self.lease_until.max(self.failsafe.until)
     }
 
-    /// The right to lead as others are told of it (REST API, proxies): none from the moment a demotion is under way. The
-    /// one on record ends later, since the fence must not act before its time.
+    /// The right to lead as reported to the REST API and proxies: `None` as soon as a demotion starts. The recorded
+    /// lease lasts longer, so that the fence does not act early.
     #[must_use]
     pub fn shown_lease(&self) -> Option<Mono> {
         self.leads_until().filter(|_| self.demotion.is_none())
     }
 
-    /// Until when fail-safe mode is shown to hold this primary up.
+    /// Until when failsafe mode is reported as active for this primary.
     #[must_use]
     pub fn shown_failsafe(&self) -> Option<Mono> {
         self.failsafe.until.filter(|_| self.demotion.is_none())
     }
 
-    /// Takes in an outcome that gives a right to lead.
+    /// Records the right to lead that an outcome gives, if any.
     pub fn note_right(&mut self, outcome: &Outcome) {
         match (outcome, outcome.right_to_lead()) {
             (Outcome::Failsafe { .. }, Some(until)) => self.failsafe.until = Some(until),
@@ -188,32 +241,31 @@ impl Memory {
 pub struct Stall {
     /// The end of its WAL.
     pub position: Lsn,
-    /// When its upstream is asked for the WAL that follows.
+    /// When to check next whether the upstream still has the following WAL.
     pub probe_at: Mono,
 }
 
-/// A restart for later (HA-35).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduledRestart {
-    /// When.
     pub at: Wall,
     /// As shown in the member key.
     pub data: ScheduledRestartData,
 }
 
-/// What scripts are told once the server is up (CB-04: a change of role takes the place of start and restart).
+/// The callback to run once the server is up. A role change replaces `on_start` and `on_restart`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartEvent {
     /// `on_start`.
     Start,
     /// `on_restart`.
     Restart,
-    /// `on_role_change`, as soon as the start is over, whether it went well or not.
+    /// `on_role_change`, as soon as the start has finished, even if it failed.
     RoleChange(Role),
 }
 
 impl StartEvent {
-    /// That of a start as standby: a change of role when scripts know the server in another one. `joined`: they know it.
+    /// The event for a start as a standby. It is a role change if callbacks have already seen the server (`joined`) in
+    /// another role.
     #[must_use]
     pub fn of_standby(before: Role, role: Role, joined: bool) -> Self {
         let standbys = [Role::Replica, Role::StandbyLeader];
@@ -223,30 +275,28 @@ impl StartEvent {
     }
 }
 
-/// A server that a job is about to end (CB-01).
+/// A server that a job is about to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopEvent {
-    /// The job.
     pub job: JobId,
-    /// The server.
     pub postmaster: Postmaster,
-    /// Role until then, for `on_stop`.
+    /// The role to pass to `on_stop`.
     pub role: Role,
 }
 
 /// How a primary is taken out of service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DemoteMode {
-    /// The store is silent: fast stop, key left alone, then read-only without upstream.
+    /// The DCS is unreachable: fast stop, lock untouched, then start as a standby without an upstream.
     Offline,
-    /// A failover was asked for: checkpoint, fast stop, key released with its position.
+    /// A requested failover: checkpoint, fast stop, then release the lock and publish the final position.
     Graceful,
-    /// Unfit to lead: immediate stop, key released.
+    /// The primary is unhealthy: immediate stop, then release the lock.
     Immediate,
-    /// The lock is lost: immediate stop, key untouched.
+    /// The lock is lost: immediate stop, leader key untouched.
     ImmediateNolock,
-    /// The cluster became a standby cluster: fast stop, the checkpoint goes to the archive, the key is kept (or handed
-    /// over where nothing is archived), then read-only behind the remote server.
+    /// The cluster became a standby cluster: fast stop, archive the shutdown checkpoint, then follow the remote server.
+    /// The lock is kept, or handed over if archiving is off.
     Cluster,
 }
 
@@ -269,69 +319,65 @@ impl DemoteMode {
         matches!(self, Self::Immediate | Self::ImmediateNolock)
     }
 
-    /// Whether the leader key is released by this demotion once the server is down.
+    /// Whether this demotion releases the leader lock once the server is down.
     #[must_use]
     pub fn releases(self) -> bool {
         matches!(self, Self::Graceful | Self::Immediate)
     }
 
-    /// Whether the leader key is renewed while the server stops.
+    /// Whether the leader lock is renewed while the server stops.
     #[must_use]
     pub fn keeps_lock(self) -> bool {
         self.releases() || self == Self::Cluster
     }
 }
 
-/// The segment with the shutdown checkpoint, on its way to the archive.
+/// The archiving state of the WAL segment that contains the shutdown checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Archiving {
-    /// It does not go there.
+    /// It is not archived.
     #[default]
     Off,
-    /// It will, as soon as the server is down.
+    /// It will be archived as soon as the server is down.
     Due,
     /// The job has been started.
     Begun(JobId),
 }
 
-/// A demotion under way: stop, release, wait for a new leader, start as standby.
+/// A demotion in progress: stop, release the lock, wait for a new leader, start as a standby.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Demotion {
-    /// How.
     pub mode: DemoteMode,
-    /// The stop, once it runs.
+    /// The stop job, once started.
     pub stop: Option<JobId>,
-    /// How it ended.
+    /// Its result.
     pub stopped: Option<JobResult>,
-    /// Role before, for `on_stop`.
+    /// The role to pass to `on_stop`.
     pub role: Role,
-    /// What becomes of the shutdown checkpoint's segment.
     pub archiving: Archiving,
-    /// The leader key has been given up.
+    /// The leader lock has been released.
     pub released: bool,
-    /// Until when a new leader is waited for, once the server is down and the key released.
+    /// Until when to wait for a new leader, once the server is down and the lock is released.
     pub wait_until: Option<Mono>,
 }
 
-/// The end of the process: how far the stop of the server is.
+/// The progress of the agent's shutdown.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ProcessEnd {
-    /// How the process must end.
     pub exit: Exit,
-    /// When that was decided.
+    /// When the shutdown began.
     pub since: Mono,
-    /// The stop, once it runs.
+    /// The stop job, once started.
     pub stop: Option<JobId>,
-    /// How it ended.
+    /// Its result.
     pub stopped: Option<JobResult>,
-    /// A stop has failed: an immediate one follows, once.
+    /// The first stop failed and was retried in immediate mode. There is no third attempt.
     pub escalated: bool,
-    /// The leader key has been given up.
+    /// The leader lock has been released.
     pub released: bool,
 }
 
 impl ProcessEnd {
-    /// It is decided now, and nothing is done yet.
     #[must_use]
     pub fn new(exit: Exit, now: Mono) -> Self {
         Self { exit, since: now, stop: None, stopped: None, escalated: false, released: false }

@@ -1,8 +1,8 @@
-//! The rules: a pure function from what is known to what to do next. No I/O, no clock, no randomness.
+//! The HA rules: a pure function from the known state to the next actions. No I/O, no clock, no randomness.
 //!
-//! [`decide`] is asked again after each batch of outcomes, with the same [`View`] but for [`View::done`]; it walks the
-//! same path through the rules, finds the answers it was missing, and comes to an end. A rule that needs an outcome
-//! returns [`Round::Need`].
+//! A rule that needs the outcome of a command returns [`Round::Need`]. [`decide`] is then called again with the same
+//! [`View`], except that [`View::done`] has the new outcomes. It takes the same path through the rules and continues
+//! from there.
 
 pub mod citus_nodes;
 pub mod command;
@@ -15,6 +15,7 @@ pub mod forecast;
 pub mod invariant;
 mod job;
 pub mod memory;
+pub mod operation;
 pub mod permanent_slots;
 mod plain;
 pub mod quorum;
@@ -44,7 +45,7 @@ pub use view::{Me, ServerReport, StoreFailure, View, WatchdogReport};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// More rounds than this in one cycle is a bug: it is counted and the cycle ends.
+/// More rounds than this in one cycle indicate a bug. It is counted, and the cycle ends.
 pub const MAX_ROUNDS: usize = 16;
 
 /// Decides what to do next. Deterministic: the same view gives the same round.
@@ -53,59 +54,57 @@ pub fn decide(view: &View) -> Round {
     rules::walk(view)
 }
 
-/// The stages of a cycle in their order of precedence: name and what they do.
+/// The name and description of each stage of a cycle, in order of precedence.
 pub fn precedence() -> impl Iterator<Item = (&'static str, &'static str)> {
     rules::precedence()
 }
 
-/// What a cycle needs or came to.
+/// The result of one call of [`decide`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Round {
-    /// Carry these out at the same time, append each with its outcome to [`View::done`], and ask again. The fence must
-    /// hear of an [`Outcome::Leased`] when it arrives, not at the end of the cycle: a promotion may follow in the same one.
+    /// Execute these commands in parallel, append each with its outcome to [`View::done`], and call [`decide`] again.
+    /// The fence must be notified of an [`Outcome::Leased`] immediately, because a promotion may follow in the same
+    /// cycle.
     Need {
-        /// What to carry out.
         commands: Vec<Command>,
         /// All lines logged so far in this cycle (a prefix of those of the next round).
         log: Vec<LogLine>,
     },
-    /// The cycle is over.
     Done(Box<Finish>),
 }
 
-/// The end of a cycle.
+/// The result of a cycle.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finish {
-    /// The rule that ended it; its sentence is the cycle's log line.
+    /// The rule that ended the cycle.
     pub rule: Rule,
     /// The cycle's log line (Patroni's text), rendered from the rule; empty for none.
     pub sentence: String,
-    /// All further lines of this cycle.
+    /// The other log lines of this cycle.
     pub log: Vec<LogLine>,
-    /// What to remember for the next cycle.
+    /// The state for the next cycle.
     pub memory: Memory,
-    /// To carry out now, in order, outcomes only reported (the member key is the last).
+    /// Commands to execute now, in order; the member key is last. Their outcomes are only reported.
     pub commands: Vec<Command>,
-    /// Answers to requests that are settled.
+    /// Responses to REST requests.
     pub answers: Vec<(RequestId, Answer)>,
     /// The next cycle starts after this at the latest (`None`: on schedule, `loop_wait` after the start of this one).
     pub wake_in: Option<Duration>,
-    /// The process must end.
+    /// Set when the agent must exit.
     pub exit: Option<Exit>,
 }
 
-/// Why the process must end, after the commands of [`Finish`] have been carried out.
+/// Makes the agent exit after the commands of [`Finish`] have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
-    /// Exit code.
     pub code: i32,
-    /// Line for the log, level critical.
+    /// Logged at level CRITICAL.
     pub reason: String,
-    /// Whether PostgreSQL must be left as it is.
+    /// Do not stop PostgreSQL.
     pub leave_postgres: bool,
 }
 
-/// Levels as Python's logging has them.
+/// The levels of Python's `logging` module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Level {
@@ -116,11 +115,8 @@ pub enum Level {
     Critical,
 }
 
-/// A line for the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLine {
-    /// Its level.
     pub level: Level,
-    /// Its text.
     pub text: String,
 }

@@ -1,11 +1,11 @@
-//! Permanent slots as the dynamic configuration names them (SLOT-13 to SLOT-15, SLOT-20).
+//! Parses the permanent slots of the dynamic configuration.
 
 use crate::cluster::SlotKind;
 use crate::config::python::truth;
 use serde_json::Value;
 
-/// What a value of `slots` asks for; `None`: nothing that can be made. Nothing at all means physical; without a type
-/// database and plugin make it logical.
+/// The kind of slot that a value in `slots` defines; `None` if it is invalid. An empty value means physical. Without
+/// `type`, a slot that has `database` and `plugin` is logical.
 #[must_use]
 pub fn kind(value: &Value) -> Option<SlotKind> {
     if !truth(value) {
@@ -30,7 +30,7 @@ pub fn is_valid_name(name: &str) -> bool {
     (1..=63).contains(&name.len()) && name.bytes().all(valid)
 }
 
-/// Whether `cluster_type` admits this kind of cluster (SLOT-14).
+/// Whether `cluster_type` allows the slot in this kind of cluster.
 #[must_use]
 pub fn fits_cluster(value: &Value, standby_cluster: bool) -> bool {
     let other = if standby_cluster { "primary" } else { "standby" };
@@ -42,7 +42,6 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    // rows: SLOT-13, SLOT-15
     #[test]
     fn what_a_value_asks_for() {
         let logical = || Some(SlotKind::Logical { database: "d".to_owned(), plugin: "p".to_owned() });
@@ -65,7 +64,6 @@ mod tests {
         }
     }
 
-    // rows: SLOT-14, SLOT-20
     #[test]
     fn names_and_cluster_types() {
         for (name, valid) in [("a_1", true), ("", false), ("A", false), ("a-b", false), (&"x".repeat(64), false)] {

@@ -1,188 +1,202 @@
-//! What each rule means in plain words, for people who ask `patronictl explain`. The log's own sentences, which are
-//! Patroni's, stand in `sentence.rs`.
+//! The description of each rule for `patronictl explain` and `/ui`. The log sentences are in `sentence.rs`.
 
 use super::Rule;
 
-/// What the member does, and why.
+/// What the member is doing, as a predicate, and why.
 #[must_use]
 pub(super) fn plain(rule: &Rule) -> (String, String) {
     let doing = doing(rule).to_owned();
     let (doing, why) = match rule {
-        Rule::LeaderDuringJob(job) => (format!("{doing} ({job})"), "it holds the leader key and renews it".to_owned()),
-        Rule::JobInProgress(job) => {
-            (format!("{doing} ({job})"), "nothing else is decided until this is over".to_owned())
-        }
-        Rule::JobRefused(job, other) => (format!("{doing} ({job})"), format!("another one runs ({other})")),
-        Rule::LostLeaderDuringJob(job) => (doing, format!("the leader key was lost during its work ({job})")),
-        Rule::StillStarting(left) => (doing, format!("it has {left} s left before it counts as failed")),
-        Rule::Cloning(from) => (format!("{doing} {from}"), "it has no data yet".to_owned()),
+        Rule::LeaderDuringJob(job) => (format!("{doing} ({job})"), "it keeps renewing the leader lock".to_owned()),
+        Rule::JobInProgress(job) => (format!("{doing} ({job})"), "other actions wait until that is done".to_owned()),
+        Rule::JobRefused(job, other) => (format!("{doing} ({job})"), format!("another operation is running ({other})")),
+        Rule::LostLeaderDuringJob(job) => (doing, format!("the leader lock was lost during an operation ({job})")),
+        Rule::StillStarting(left) => (doing, format!("the start times out in {left} s")),
+        Rule::Cloning(from) => (format!("{doing} {from}"), "its data directory is empty".to_owned()),
         Rule::DataDirInaccessible(error) => (doing, format!("the data directory cannot be read: {error}")),
         Rule::SystemIdMismatch(own, cluster) => {
-            (doing, format!("its data has system identifier {own}, the cluster's is {cluster}"))
+            (doing, format!("its data directory has system identifier {own}, but the cluster has {cluster}"))
         }
-        Rule::Rewinding(leader) => (doing, format!("its history has parted from that of the leader {leader}")),
+        Rule::Rewinding(leader) => (doing, format!("it has diverged from the leader {leader}")),
         Rule::RaceBackoff(left) => {
-            (doing, format!("WAL still comes in; the race begins in {left} s (primary_race_backoff)"))
+            (doing, format!("WAL may still be arriving; it waits up to {left} s more (primary_race_backoff)"))
         }
-        Rule::DemotingFor(action) => (doing, format!("a {action} was asked for or has become necessary")),
-        Rule::Replica(leader) => (doing, format!("{leader} holds the leader key")),
-        Rule::StandbyReplica(leader) => (doing, format!("{leader} holds the leader key of this standby cluster")),
-        Rule::CopyingSlots(names) => (format!("{doing} ({})", names.join(", ")), "this standby lacks them".to_owned()),
+        Rule::DemotingFor(action) => (doing, format!("a {action} was requested")),
+        Rule::Replica(leader) => (doing, format!("{leader} holds the leader lock")),
+        Rule::StandbyReplica(leader) => (doing, format!("{leader} holds the leader lock of this standby cluster")),
+        Rule::CopyingSlots(names) => {
+            (format!("{doing} ({})", names.join(", ")), "they are missing on this standby".to_owned())
+        }
         Rule::ReleasedWithoutData(empty) => {
             let state = if *empty { "is empty" } else { "cannot be read" };
-            (doing, format!("its data directory {state}, and others can lead"))
+            (doing, format!("its data directory {state}"))
         }
         fixed => (doing, why(fixed).to_owned()),
     };
     (doing, why)
 }
 
-/// What it does.
 fn doing(rule: &Rule) -> &'static str {
     match rule {
-        Rule::StoreSilent => "leaves everything as it is",
-        Rule::FailsafeLeader => "leads on in fail-safe mode",
-        Rule::LeaseOutlastsStore(_) => "leads on while its leader key lasts",
+        Rule::StoreSilent => "takes no action",
+        Rule::FailsafeLeader => "remains the leader in failsafe mode",
+        Rule::LeaseOutlastsStore(_) => "remains the leader for the rest of its lease",
         Rule::DemotedOffline | Rule::DemotedWithoutWatchdog | Rule::NotAllowedDemoted | Rule::NotHealthiestDemoted => {
-            "steps down"
+            "is being demoted"
         }
-        Rule::DemotedMute | Rule::DemotedDiskFull => "stops PostgreSQL and leaves the lead to others",
-        Rule::LostRaceDemoted | Rule::LostLockDemoted | Rule::DemotedWithoutLock => "steps down",
-        Rule::DemotingFor(_) => "steps down for another member",
-        Rule::DemotingCluster | Rule::DemotedInStandbyCluster => "becomes a standby",
-        Rule::ServerSilent => "waits for its PostgreSQL",
-        Rule::Bug => "has met a fault of the program",
-        Rule::LeaderDuringJob(_) => "keeps the lead while it works",
-        Rule::JobInProgress(_) => "is at work",
-        Rule::JobRefused(..) => "cannot begin its work yet",
-        Rule::LostLeaderBeforePromote => "does not promote",
+        Rule::WalStalled => "holds the leader lock but cannot commit",
+        Rule::DemotedMute | Rule::DemotedDiskFull | Rule::DemotedWalStalled | Rule::PromotionTimedOut => {
+            "is stopping PostgreSQL for a failover"
+        }
+        Rule::LostRaceDemoted | Rule::LostLockDemoted | Rule::DemotedWithoutLock => "is being demoted",
+        Rule::DemotingFor(_) => "is handing over to another member",
+        Rule::DemotingCluster | Rule::DemotedInStandbyCluster => "is being demoted to a standby",
+        Rule::ServerSilent => "is waiting for PostgreSQL",
+        Rule::Bug => "has hit an internal error",
+        Rule::LeaderDuringJob(_) => "is the leader and is running an operation",
+        Rule::JobInProgress(_) => "is running an operation",
+        Rule::JobRefused(..) => "cannot start an operation yet",
+        Rule::LostLeaderBeforePromote => "will not be promoted",
         Rule::LostLeaderDuringJob(_) | Rule::LostLeaderWhileStarting | Rule::CrashRecoveryTimedOut => {
-            "stops PostgreSQL"
+            "is stopping PostgreSQL"
         }
-        Rule::StartTimedOut | Rule::FailedOverAfterCrash => "stops PostgreSQL and leaves the lead to others",
-        Rule::StartTimedOutAlone | Rule::StillStarting(_) => "waits for PostgreSQL to start",
-        Rule::AwaitingNewLeader => "waits for a new leader",
-        Rule::StartingAfterDemotion => "starts PostgreSQL as a standby",
-        Rule::Bootstrapping => "makes a new cluster",
-        Rule::BootstrappingStandbyLeader => "copies the remote cluster",
-        Rule::InitializeLost => "waits for the new cluster",
-        Rule::Cloning(_) => "copies the data",
-        Rule::CloningWithoutLeader => "restores the data without a leader",
-        Rule::WaitingForLeader | Rule::WaitingForStandbyLeader => "waits for a leader to copy from",
-        Rule::WaitingForEndOfRecovery => "waits for the end of recovery",
-        Rule::PostBootstrap => "prepares the new cluster",
-        Rule::Initialized | Rule::AcquiredLock => "leads the cluster",
-        Rule::BootstrapFailed | Rule::SystemIdMismatch(..) | Rule::JoinAborted | Rule::Stopping => "ends",
-        Rule::ReleasedWithoutData(_) | Rule::ReleasedSystemIdMismatch => "has given up the lead",
-        Rule::ReleasedAfterFailedStart | Rule::ReleasedNotPrimary => "has given up the lead",
-        Rule::PausedReleasedNotRunning | Rule::PromotionCancelled => "has given up the lead",
-        Rule::NotPromotedWithoutWatchdog | Rule::NotPromotedDiskFull => "has given up the lead",
-        Rule::DataDirInaccessible(_) | Rule::InvalidSystemId => "can do nothing",
-        Rule::PausedWithoutData | Rule::PausedNotRunning | Rule::PausedNoUpstream => "leaves everything as it is",
-        Rule::FailedStart => "will try to start PostgreSQL again",
-        Rule::StartingPrimary => "starts PostgreSQL again as primary",
-        Rule::CrashRecovery => "runs crash recovery",
-        Rule::StartingReadOnly | Rule::StartingSecondary => "starts PostgreSQL as a standby",
-        Rule::StartingStandbyLeader => "starts PostgreSQL as the standby leader",
-        Rule::StartingBehindRemote => "starts PostgreSQL behind the remote cluster",
-        Rule::Rewinding(_) => "rewinds its data",
-        Rule::ReinitializingDiverged | Rule::ReinitializingMissingWal => "copies the data anew",
-        Rule::RemovingData => "removes its data",
-        Rule::RaceBackoff(_) => "leaves the lost lead alone for now",
-        Rule::Promoted | Rule::PromotedWithLock => "is being promoted",
-        Rule::AcquiredStandbyLock | Rule::BecameStandbyLeader => "becomes the standby leader",
-        Rule::LostRaceFollowing | Rule::NotAllowedFollowing | Rule::NotHealthiestFollowing => "stays a standby",
-        Rule::Leader => "leads the cluster",
-        Rule::StandbyLeader => "leads the standby cluster",
-        Rule::WaitingForPromotion | Rule::PromotionPostponed => "waits for its promotion",
-        Rule::AwaitingMembers => "does not take the lead yet",
-        Rule::LostLockPaused | Rule::PausedPrimaryWithoutLock => "runs on as a primary without the lead",
-        Rule::LostLockNotPromoting => "does not promote",
-        Rule::Replica(_) | Rule::StandbyReplica(_) => "follows the leader",
-        Rule::KeepsOldStandbyLeader => "follows the former leader",
-        Rule::CopyingSlots(_) => "copies logical slots from the leader",
-        Rule::RestartInitiated => "restarts PostgreSQL",
+        Rule::StartTimedOut | Rule::FailedOverAfterCrash => "is stopping PostgreSQL for a failover",
+        Rule::StartTimedOutAlone | Rule::StillStarting(_) => "is waiting for PostgreSQL to start",
+        Rule::AwaitingNewLeader => "is waiting for a new leader",
+        Rule::StartingAfterDemotion => "is starting PostgreSQL as a standby",
+        Rule::Bootstrapping => "is bootstrapping a new cluster",
+        Rule::BootstrappingStandbyLeader => "is cloning the remote cluster",
+        Rule::InitializeLost => "is waiting for the cluster to be initialized",
+        Rule::Cloning(_) => "is cloning the data directory",
+        Rule::CloningWithoutLeader => "is creating a replica without a leader",
+        Rule::WaitingForLeader | Rule::WaitingForStandbyLeader => "is waiting for a leader to clone from",
+        Rule::WaitingForEndOfRecovery => "is waiting for the end of recovery",
+        Rule::PostBootstrap => "is finishing the bootstrap",
+        Rule::Initialized | Rule::AcquiredLock => "is the leader",
+        Rule::BootstrapFailed | Rule::SystemIdMismatch(..) | Rule::JoinAborted | Rule::Stopping => "is shutting down",
+        Rule::ReleasedWithoutData(_) | Rule::ReleasedSystemIdMismatch => "has released the leader lock",
+        Rule::ReleasedAfterFailedStart | Rule::ReleasedNotPrimary => "has released the leader lock",
+        Rule::PausedReleasedNotRunning | Rule::PromotionCancelled => "has released the leader lock",
+        Rule::NotPromotedAfterFailures => "has released the leader lock",
+        Rule::NotPromotedWithoutWatchdog | Rule::NotPromotedDiskFull => "has released the leader lock",
+        Rule::DataDirInaccessible(_) | Rule::InvalidSystemId => "cannot join the cluster",
+        Rule::PausedWithoutData | Rule::PausedNotRunning | Rule::PausedNoUpstream => "takes no action",
+        Rule::FailedStart => "will retry starting PostgreSQL",
+        Rule::StartingPrimary => "is restarting PostgreSQL as the primary",
+        Rule::CrashRecovery => "is running crash recovery",
+        Rule::StartingReadOnly | Rule::StartingSecondary => "is starting PostgreSQL as a standby",
+        Rule::StartingStandbyLeader => "is starting PostgreSQL as the standby leader",
+        Rule::StartingBehindRemote => "is starting PostgreSQL as a standby of the remote cluster",
+        Rule::Rewinding(_) => "is running or waiting to run pg_rewind",
+        Rule::ReinitializingDiverged | Rule::ReinitializingMissingWal => "is being reinitialized",
+        Rule::RemovingData => "is removing its data directory",
+        Rule::RaceBackoff(_) => "is delaying the leader race",
+        Rule::Promoted | Rule::PromotedWithLock | Rule::PromotionUnfinished => "is being promoted",
+        Rule::AcquiredStandbyLock | Rule::BecameStandbyLeader => "is becoming the standby leader",
+        Rule::LostRaceFollowing | Rule::NotAllowedFollowing | Rule::NotHealthiestFollowing => "remains a standby",
+        Rule::Leader => "is the leader",
+        Rule::StandbyLeader => "is the standby leader",
+        Rule::WaitingForPromotion | Rule::PromotionPostponed => "is waiting to be promoted",
+        Rule::AwaitingMembers => "is waiting before it takes the leader lock",
+        Rule::LostLockPaused | Rule::PausedPrimaryWithoutLock => "is running as a primary without the leader lock",
+        Rule::LostLockNotPromoting => "will not be promoted",
+        Rule::Replica(_) | Rule::StandbyReplica(_) => "is following the leader",
+        Rule::KeepsOldStandbyLeader => "is still following the former standby leader",
+        Rule::CopyingSlots(_) => "is copying logical slots from the leader",
+        Rule::RestartInitiated => "is restarting PostgreSQL",
+        Rule::Operation(_) => "is taking part in an operation",
     }
 }
 
-/// Why, for rules whose reason has no parts of its own.
+/// The reason, for rules without parameters.
 fn why(rule: &Rule) -> &'static str {
     match rule {
-        Rule::StoreSilent | Rule::LeaseOutlastsStore(_) => "the store does not answer",
-        Rule::FailsafeLeader => "the store does not answer, and all members agree",
-        Rule::DemotedOffline => "the store does not answer, so its leader key may run out",
-        Rule::ServerSilent => "PostgreSQL does not answer queries",
-        Rule::DemotedDiskFull | Rule::NotPromotedDiskFull => "its disk is full, and another member has room",
-        Rule::DemotedMute => "PostgreSQL has given no answer of any kind for longer than ttl",
-        Rule::Bug => "see its log, and report it please",
-        Rule::LostLeaderBeforePromote | Rule::LostLockNotPromoting => "the leader key was lost before the promotion",
+        Rule::StoreSilent | Rule::LeaseOutlastsStore(_) => "the DCS is unreachable",
+        Rule::FailsafeLeader => "the DCS is unreachable, and all other members have consented",
+        Rule::DemotedOffline => "the DCS is unreachable, so its leader lock may expire",
+        Rule::ServerSilent => "PostgreSQL does not respond to queries",
+        Rule::DemotedDiskFull | Rule::NotPromotedDiskFull => "its disk is full, and another member has free space",
+        Rule::Bug => "check its log, and please report this as a bug",
+        Rule::LostLeaderBeforePromote | Rule::LostLockNotPromoting => "the leader lock was lost before the promotion",
         Rule::CrashRecoveryTimedOut => "crash recovery took longer than primary_start_timeout",
-        Rule::LostLeaderWhileStarting => "the leader key was lost during the start",
+        Rule::LostLeaderWhileStarting => "the leader lock was lost during the start",
         Rule::StartTimedOut => "the start took longer than primary_start_timeout",
-        Rule::StartTimedOutAlone => "the start takes longer than primary_start_timeout, but nobody else can take over",
-        Rule::AwaitingNewLeader | Rule::StartingAfterDemotion => "it has stepped down",
-        Rule::Bootstrapping => "the cluster is not initialized, and this member was first",
-        Rule::BootstrappingStandbyLeader => "the standby cluster is new, and this member was first",
-        Rule::InitializeLost => "another member initializes it",
-        Rule::CloningWithoutLeader | Rule::WaitingForLeader => "it has no data, and nobody leads",
-        Rule::WaitingForStandbyLeader => "it has no data, and nobody leads the standby cluster",
-        Rule::WaitingForEndOfRecovery => "the bootstrap method restores a backup",
-        Rule::PostBootstrap => "users and the post_bootstrap script come before the first use",
-        Rule::Initialized => "it has made the cluster",
+        Rule::StartTimedOutAlone => "primary_start_timeout has expired, but no other member can take over",
+        Rule::AwaitingNewLeader | Rule::StartingAfterDemotion => "it was demoted",
+        Rule::Bootstrapping => "the cluster is new, and it acquired the initialize key",
+        Rule::BootstrappingStandbyLeader => "the standby cluster is new, and it acquired the initialize key",
+        Rule::InitializeLost => "another member holds the initialize key",
+        Rule::CloningWithoutLeader | Rule::WaitingForLeader => "its data directory is empty, and there is no leader",
+        Rule::WaitingForStandbyLeader => "its data directory is empty, and there is no standby leader",
+        Rule::WaitingForEndOfRecovery => "the bootstrap method is restoring a backup",
+        Rule::PostBootstrap => "it creates users and runs the post_bootstrap script",
+        Rule::Initialized => "it has bootstrapped the cluster",
         Rule::BootstrapFailed => "the bootstrap failed",
-        Rule::InvalidSystemId => "its data has no system identifier that can be read; reinitialize it",
-        Rule::PausedWithoutData => "the cluster is paused, and it has no data",
-        Rule::ReleasedSystemIdMismatch => "the cluster is paused, and its data belong to another cluster",
-        Rule::JoinAborted => "a standby runs here, but the cluster was never initialized",
-        Rule::PausedReleasedNotRunning => "the cluster is paused, and PostgreSQL does not run",
-        Rule::PausedNotRunning => "the cluster is paused; PostgreSQL does not run",
+        Rule::InvalidSystemId => "its system identifier cannot be read; run `patronictl reinit`",
+        Rule::PausedWithoutData => "the cluster is paused, and its data directory is empty",
+        Rule::ReleasedSystemIdMismatch => "the cluster is paused, and its data belongs to another cluster",
+        Rule::JoinAborted => "PostgreSQL is running as a standby, but the cluster was never initialized",
+        Rule::PausedReleasedNotRunning => "the cluster is paused, and PostgreSQL is not running",
+        Rule::PausedNotRunning => "the cluster is paused, and PostgreSQL is not running",
         Rule::ReleasedAfterFailedStart | Rule::FailedStart => "PostgreSQL could not be started",
         Rule::FailedOverAfterCrash => "PostgreSQL crashed, and primary_start_timeout is 0",
-        Rule::StartingPrimary => "PostgreSQL ended, and the leader key is still its own",
+        Rule::StartingPrimary => "PostgreSQL exited, and the member still holds the leader lock",
         Rule::CrashRecovery => "PostgreSQL crashed, and its data must be consistent before a rewind",
-        Rule::StartingReadOnly => {
-            "the leader key is still its own, and the data must be recovered before it is promoted"
-        }
-        Rule::StartingSecondary => "PostgreSQL did not run",
-        Rule::StartingStandbyLeader => "PostgreSQL did not run, and the leader key is still its own",
-        Rule::StartingBehindRemote => "nobody leads the standby cluster",
-        Rule::ReinitializingDiverged => "its history has parted from the leader's, and settings ask for a new copy",
-        Rule::ReinitializingMissingWal => "the WAL that it needs has been removed, and settings ask for a new copy",
-        Rule::RemovingData => "a rewind failed, and settings ask for it",
-        Rule::AcquiredLock => "it has got the leader key, and its PostgreSQL is a primary already",
-        Rule::Promoted => "nobody led, and it was the first among those that may",
-        Rule::AcquiredStandbyLock => "nobody led the standby cluster, and it was the first among those that may",
-        Rule::LostRaceDemoted | Rule::LostRaceFollowing => "another member was faster to take the leader key",
+        Rule::StartingReadOnly => "it holds the leader lock and must finish recovery before the promotion",
+        Rule::StartingSecondary => "PostgreSQL was not running",
+        Rule::StartingStandbyLeader => "PostgreSQL was not running, and the member still holds the leader lock",
+        Rule::StartingBehindRemote => "the standby cluster has no leader",
+        Rule::ReinitializingDiverged => "it has diverged, and remove_data_directory_on_diverged_timelines is on",
+        Rule::ReinitializingMissingWal => "required WAL was removed, and remove_data_directory_on_missing_wal is on",
+        Rule::RemovingData => "pg_rewind failed, and a remove_data_directory_on_* setting is on",
+        Rule::AcquiredLock => "it acquired the leader lock, and PostgreSQL is already a primary",
+        Rule::Promoted => "it won the leader race",
+        Rule::AcquiredStandbyLock => "it won the leader race of the standby cluster",
+        Rule::LostRaceDemoted | Rule::LostRaceFollowing => "another member acquired the leader lock first",
         Rule::NotAllowedDemoted | Rule::NotAllowedFollowing => {
-            "nobody leads, and its tags do not let it lead (nofailover)"
+            "there is no leader, and its tags exclude it from failover (nofailover)"
         }
         Rule::NotHealthiestDemoted | Rule::NotHealthiestFollowing => {
-            "nobody leads, and it may not take the lead: another one is ahead, or it is not fit (see its last lines)"
+            "there is no leader, and another member is ahead or this one is not eligible (see its log)"
         }
-        Rule::Leader => "it holds the leader key, and its PostgreSQL is a primary in good health",
-        Rule::PromotedWithLock => "it holds the leader key",
-        Rule::StandbyLeader | Rule::BecameStandbyLeader => "it holds the leader key of this standby cluster",
+        Rule::Leader => "it holds the leader lock, and PostgreSQL is running as a primary",
+        Rule::PromotedWithLock => "it holds the leader lock",
+        Rule::StandbyLeader | Rule::BecameStandbyLeader => "it holds the leader lock of this standby cluster",
         Rule::DemotingCluster | Rule::DemotedInStandbyCluster => "the cluster is a standby cluster",
-        Rule::WaitingForPromotion => "it holds the leader key; the cluster is paused",
+        Rule::WaitingForPromotion => "it holds the leader lock, and the cluster is paused",
         Rule::ReleasedNotPrimary => "the cluster is paused, and PostgreSQL is not a primary",
         Rule::LostLockDemoted | Rule::LostLockPaused => {
-            "the leader key could not be renewed: another one has it, or it ran out"
+            "the leader lock could not be renewed, because it expired or another member holds it"
         }
-        Rule::PromotionPostponed => "synchronous replication has to be settled first",
+        Rule::PromotionPostponed => "the synchronous replication state could not be updated yet",
+        Rule::NotPromotedAfterFailures => "its promotion failed twice; see the PostgreSQL log",
         Rule::PromotionCancelled => "the pre_promote script failed",
         Rule::DemotedWithoutWatchdog | Rule::NotPromotedWithoutWatchdog => {
             "a watchdog is required and could not be activated"
         }
-        Rule::DemotedWithoutLock => "another member holds the leader key",
-        Rule::KeepsOldStandbyLeader => "the new one does not say where it is yet",
+        Rule::DemotedWithoutLock => "another member holds the leader lock",
+        Rule::KeepsOldStandbyLeader => "the new standby leader has not published its address yet",
         Rule::PausedPrimaryWithoutLock => "the cluster is paused",
         Rule::PausedNoUpstream => {
-            "the cluster is paused, and there is nobody to follow, or somebody starts a primary by hand"
+            "the cluster is paused, and there is no upstream or a primary is being started manually"
         }
-        Rule::AwaitingMembers => "another one may have led meanwhile, and not all members could tell yet",
-        Rule::RestartInitiated => "a restart was asked for or is due",
-        Rule::Stopping => "the agent was told to stop",
-        // Those with parts have their reason from `plain`.
+        Rule::AwaitingMembers => "another member may have been promoted, and not all members have reported yet",
+        Rule::RestartInitiated => "a restart was requested or scheduled",
+        Rule::Operation(_) => "the operation controls its server; see patronictl operation",
+        Rule::Stopping => "the agent received a termination signal or hit a fatal error",
+        other => why_stalled(other),
+    }
+}
+
+/// The reason, for a leader whose server makes no progress.
+fn why_stalled(rule: &Rule) -> &'static str {
+    match rule {
+        Rule::WalStalled => "PostgreSQL cannot flush WAL, and no failover is possible; check the disk of pg_wal",
+        Rule::DemotedWalStalled => "PostgreSQL cannot flush WAL, and another member can take over",
+        Rule::PromotionUnfinished => "PostgreSQL accepts no writes until it has replayed the rest of its WAL",
+        Rule::PromotionTimedOut => "WAL replay has stalled during the promotion, and another member can take over",
+        Rule::DemotedMute => "PostgreSQL has not responded for longer than ttl",
+        // `plain` gives the reason of rules with parameters.
         _ => "",
     }
 }

@@ -1,14 +1,14 @@
-//! Quorum mode: the steps from any state of `synchronous_standby_names` and the `sync` key to the wanted one (SYNC-12,
-//! SYNC-14).
+//! Quorum mode: the steps from any state of `synchronous_standby_names` (the list) and the `sync` key to the desired
+//! state.
 //!
-//! A commit waits for `numsync` of the nodes in `sync`, besides the leader. A candidate needs `quorum` + 1 nodes of
-//! `voters` and the leader that are not ahead of it. After each single step every such commit set and every such vote
-//! share a node: the promise is made stronger before anybody relies on it, and weaker only when nobody does any more.
-//! Whoever carries the steps out may stop after any of them; the next run begins from what is there then.
+//! A commit waits for `numsync` of the nodes in `sync`, besides the leader. A candidate needs `quorum` + 1 nodes, out
+//! of `voters` and the leader, that are not ahead of it. After every step, each such commit set and each such vote
+//! share a node: a guarantee is strengthened before it is relied on, and weakened only after that has ended. The caller
+//! may stop after any step; the next run starts from the resulting state.
 
 use super::sync::NameSet;
 
-/// Both places at one moment.
+/// A snapshot of the `sync` key and of the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumState {
     /// `leader` of the key.
@@ -23,39 +23,29 @@ pub struct QuorumState {
     pub sync: NameSet,
 }
 
-/// What is to be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Goal {
-    /// How many of the list have reached the position at which they came into it.
+    /// How many listed standbys have reached the position at which they were added.
     pub confirmed: i64,
     /// Standbys that stream and may be in the list.
     pub active: NameSet,
     /// `synchronous_node_count`.
     pub sync_wanted: i64,
-    /// Who leads.
     pub leader: String,
 }
 
-/// A step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Transition {
     /// Write the key.
     Quorum {
-        /// `leader`.
         leader: String,
-        /// `quorum`.
         quorum: i64,
-        /// `sync_standby`.
+        /// Stored as `sync_standby`.
         voters: NameSet,
     },
     /// Set the list.
-    Sync {
-        /// How many.
-        num: i64,
-        /// Of whom.
-        names: NameSet,
-    },
-    /// Nobody has confirmed anything yet: look again in a moment.
+    Sync { num: i64, names: NameSet },
+    /// No standby has confirmed anything yet; retry shortly.
     Restart,
 }
 
@@ -68,11 +58,11 @@ enum Stop {
 type Done = Result<(), Stop>;
 
 impl QuorumState {
-    /// Whether each commit set and each vote share a node (I1), and one of the lists holds the other (I2). `leader`: who
-    /// leads now.
+    /// Checks that each commit set and each vote share a node, and that one of the two name sets contains the other.
+    /// `leader` is the current leader.
     ///
     /// # Errors
-    /// Which of it does not hold.
+    /// The condition that is violated.
     pub fn check(&self, leader: &str) -> Result<(), String> {
         let voters = self.voters.with(&self.leader);
         let sync = self.sync.with(leader);
@@ -91,7 +81,7 @@ impl QuorumState {
     }
 }
 
-/// The steps from `state` to `goal`; what was found to be broken, for the log.
+/// The steps from `state` to `goal`, and a log message if the state was inconsistent.
 #[must_use]
 pub fn transitions(state: QuorumState, goal: Goal) -> (Vec<Transition>, Option<String>) {
     let numsync = state.numsync.min(int(state.sync.len()));
@@ -108,7 +98,7 @@ pub fn transitions(state: QuorumState, goal: Goal) -> (Vec<Transition>, Option<S
     (collapse(resolver.steps), resolver.broken)
 }
 
-/// Of several steps of one kind in a row nobody sees but the last.
+/// Of consecutive steps of the same kind, only the last is needed.
 fn collapse(steps: Vec<Transition>) -> Vec<Transition> {
     let mut kept: Vec<Transition> = Vec::new();
     for step in steps {
@@ -133,7 +123,7 @@ fn first(names: &NameSet, count: i64, from_the_end: bool) -> NameSet {
 
 struct Resolver {
     state: QuorumState,
-    /// As it is after the last of the steps.
+    /// The state after the last recorded step.
     last: QuorumState,
     goal: Goal,
     steps: Vec<Transition>,
@@ -157,13 +147,14 @@ impl Resolver {
 
     // --- single steps ---
 
-    /// Writes the key, with more votes than `quorum` for as long as fewer standbys have confirmed than a commit waits for.
+    /// Writes the key. It requires more votes than `quorum` while fewer standbys have confirmed than a commit waits
+    /// for.
     fn key(&mut self, quorum: i64, voters: NameSet) -> Done {
         if quorum < 0 || quorum > 0 && quorum >= int(voters.len()) {
             return Err(Stop::Broken(format!("Quorum {quorum} of ({})", voters.joined())));
         }
         let (quorum, voters) = if self.goal.confirmed == 0 && self.state.voters.is_empty() {
-            // Nobody is known to have everything: nobody may vote.
+            // No standby is known to have all commits, so none may vote.
             (0, NameSet::default())
         } else {
             (quorum.max(self.may_lack(&voters)), voters)
@@ -176,8 +167,9 @@ impl Resolver {
         self.push_key()
     }
 
-    /// How many of them may lack something that was acknowledged before they came into the list: all but the confirmed
-    /// ones, or as many as the key of now expects and the new ones. After a restart or a failover only that is known.
+    /// How many voters may lack a commit that was acknowledged before they were listed. That is at most the unconfirmed
+    /// ones, and at most the current key's `quorum` plus the new voters. Only the latter is known after a restart or a
+    /// failover.
     fn may_lack(&self, voters: &NameSet) -> i64 {
         let strangers = int(voters.difference(&self.state.voters).len());
         (self.state.quorum + strangers).min(int(voters.len()) - self.goal.confirmed)
@@ -207,8 +199,8 @@ impl Resolver {
         self.steps.push(step);
     }
 
-    /// There is no way over states in which votes are possible: without voters nobody but the leader is ever elected, and
-    /// the list may become anything. Those of it who have confirmed vote again in a later run.
+    /// The fallback when no sequence of steps keeps an election possible. Without voters only the leader can be
+    /// elected, so the list can change freely. Standbys that have confirmed become voters again in a later run.
     fn take_the_long_way(&mut self) {
         self.state.clone_from(&self.last);
         let empty = self.state.voters.is_empty();
@@ -233,8 +225,8 @@ impl Resolver {
 
     // --- phases ---
 
-    /// Somebody else wrote the key: I was promoted. The old leader joins the voters: it has all commits of its own.
-    /// Returns whether to go on; without a connected standby the others get another cycle to come back.
+    /// Takes over the key after a promotion. The former leader becomes a voter, because it has all of its own commits.
+    /// Returns whether to continue; if no standby is connected, they get another cycle to reconnect.
     fn change_leader(&mut self) -> Result<bool, Stop> {
         let voters = self.state.voters.without(&self.goal.leader).with(&self.state.leader);
         if self.state.sync.is_empty() {
@@ -259,7 +251,7 @@ impl Resolver {
         Ok(!self.state.sync.intersection(&self.goal.active).is_empty())
     }
 
-    /// What is there makes no sense: the key is made to fit the list, which is what commits really wait for.
+    /// Repairs an inconsistent state by adapting the key to the list, which determines what commits really wait for.
     fn repair(&mut self, why: String) {
         self.broken = Some(why);
         self.state.voters = if self.state.numsync > 0 { self.state.sync.clone() } else { NameSet::default() };
@@ -317,7 +309,7 @@ impl Resolver {
         self.list(self.state.numsync.min(int(names.len())), names)
     }
 
-    /// More is promised than is needed.
+    /// Relaxes a state that guarantees more than is needed.
     fn release_surplus(&mut self) -> Done {
         let (numsync, listed) = (self.state.numsync, int(self.state.sync.len()));
         let certain = self.state.quorum + numsync.min(self.goal.confirmed) - listed;
@@ -333,7 +325,7 @@ impl Resolver {
         }
     }
 
-    /// Standbys of the list that are not there any more.
+    /// Removes listed standbys that are no longer active.
     fn remove_gone(&mut self) -> Done {
         let mut gone = self.state.sync.difference(&self.goal.active);
         if gone.is_empty() {
@@ -356,7 +348,10 @@ impl Resolver {
             return Ok(());
         }
         if self.state.quorum != 0 {
-            return Err(Stop::Broken(format!("quorum {} is left with standbys that are gone", self.state.quorum)));
+            return Err(Stop::Broken(format!(
+                "quorum {} remains although its standbys are missing",
+                self.state.quorum
+            )));
         }
         let num = self.state.numsync - int(gone.len());
         let sync = self.state.sync.difference(&gone);
@@ -367,7 +362,7 @@ impl Resolver {
         self.list(num, sync)
     }
 
-    /// Standbys that have come.
+    /// Adds active standbys that are not listed yet.
     fn add_new(&mut self) -> Done {
         let mut add = self.goal.active.difference(&self.state.sync);
         if add.is_empty() {
@@ -376,7 +371,7 @@ impl Resolver {
         let wanted = self.goal.sync_wanted.min(int(self.state.sync.union(&add).len()));
         let missing = wanted - self.state.numsync;
         if missing > 0 {
-            // All at once where there is only the leader.
+            // If the list is empty, all are added at once.
             let some = if self.state.sync.is_empty() { add.clone() } else { first(&add, missing, false) };
             let more = if self.state.sync.is_empty() { missing } else { int(some.len()) };
             self.list(self.state.numsync + more, self.state.sync.union(&some))?;
@@ -392,7 +387,7 @@ impl Resolver {
         self.list(wanted, self.state.sync.union(&add))
     }
 
-    /// Another replication factor is wanted.
+    /// Applies a changed `synchronous_node_count`.
     fn change_factor(&mut self) -> Done {
         let more = self.goal.sync_wanted.min(int(self.state.sync.len())) - self.state.numsync;
         if more > 0 {

@@ -1,38 +1,38 @@
-//! Who has what was acknowledged so far, from step to step: also commits of lists that are not in force any more.
+//! Tracks which nodes have all acknowledged commits after each step, including commits made under earlier lists.
 //!
-//! A standby that came into the list lacks them until it has caught up. What the model takes for granted, as the rules do:
-//! one that has caught up gets each commit before the list changes the next time.
+//! A newly listed standby lacks them until it has caught up. Like the rules, the model assumes that a standby that has
+//! caught up receives each commit before the next change of the list.
 
 use super::*;
 
-/// Both places, and what the standbys have.
+/// The key, the list, and what the standbys have received.
 #[derive(Clone, Debug)]
 struct World {
     at: QuorumState,
-    /// Who leads; has everything.
+    /// The leader. It has all commits.
     acting: String,
-    /// Who else has everything that was acknowledged before the list of now was set. For anything later the list stands.
+    /// The standbys that have all commits acknowledged before the current list was set. The list covers later commits.
     have: NameSet,
-    /// Who of the list is known to the leader as one of them.
+    /// The listed standbys that the leader knows to be in `have`.
     known: NameSet,
 }
 
-/// What happens before a run, and how far it comes.
+/// The events before a run, and how far the run gets.
 #[derive(Clone, Debug)]
 struct Turn {
     active: NameSet,
-    /// These catch up, as far as they stream and are listed.
+    /// These catch up, if they stream and are listed.
     caught_up: NameSet,
     sync_wanted: i64,
-    /// The leader forgets what it knew.
+    /// The leader loses its in-memory state.
     restarted: bool,
-    /// Somebody else takes over.
+    /// Another node takes over.
     elected: Option<usize>,
-    /// Steps until the leader dies or loses the store.
+    /// Steps until the leader fails or loses the DCS.
     cut: usize,
-    /// Who acknowledges commits first.
+    /// The standbys that acknowledge commits first.
     quick: NameSet,
-    /// Whether there are commits before step so and so; the last is that before the takeover.
+    /// One bit per step: whether commits precede it. The last bit is for the takeover.
     commits: u8,
 }
 
@@ -57,7 +57,7 @@ fn nodes(mask: u8) -> NameSet {
 }
 
 impl World {
-    /// A smallest set that has everything when a commit was acknowledged under the list of now.
+    /// A smallest set of standbys that have all commits after one was acknowledged under the current list.
     fn commit(&self, quick: &NameSet) -> NameSet {
         let mut have = self.have.intersection(&self.at.sync);
         let quick = quick.intersection(&self.at.sync);
@@ -69,7 +69,7 @@ impl World {
         have
     }
 
-    /// Whether nobody can be elected who lacks something that was acknowledged.
+    /// Checks that no node that lacks an acknowledged commit can be elected.
     fn check(&self) -> Result<(), String> {
         sound(&self.at, &self.acting)?;
         let members = self.at.voters.with(&self.at.leader);
@@ -90,7 +90,7 @@ impl World {
         self.at = apply(&self.at, step);
     }
 
-    /// Another one is promoted, with the list of `list_to_promote_with`. Whoever wins the vote has everything.
+    /// Promotes another node, with the list of `list_to_promote_with`. The winner of the vote has all commits.
     fn elect(&mut self, winner: &str, commits: bool, quick: &NameSet) {
         if winner == self.acting || self.at.voters.is_empty() {
             return;
@@ -116,7 +116,7 @@ impl World {
     }
 }
 
-/// A state at rest; enough of its standbys have everything.
+/// A steady state in which enough standbys have all commits.
 fn rest() -> impl Strategy<Value = World> {
     (steady(), 0_u8..64).prop_map(|(at, have)| {
         let mut have = set(have).intersection(&at.sync);
@@ -132,10 +132,9 @@ fn rest() -> impl Strategy<Value = World> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1200))]
 
-    /// Standbys come, catch up and go, the factor changes, leaders forget, die between any two steps and are replaced.
-    // rows: SYNC-14
+    /// Standbys join, catch up and leave, the node count changes, and leaders restart or fail between any two steps.
     #[test]
-    fn nobody_is_elected_who_lacks_a_commit(start in rest(), turns in prop::collection::vec(any_turn(), 1..8)) {
+    fn no_node_that_lacks_a_commit_is_elected(start in rest(), turns in prop::collection::vec(any_turn(), 1..8)) {
         let mut world = start;
         for turn in &turns {
             if let Some(winner) = turn.elected {

@@ -1,4 +1,4 @@
-//! From any state, whatever is cut off after any step: every commit set and every vote share a node.
+//! From any state, and with an interruption after any step, every commit set and every vote share a node.
 
 use super::*;
 use proptest::prelude::*;
@@ -51,11 +51,11 @@ fn subsets(of: &NameSet, size: i64) -> Vec<NameSet> {
     masks.map(pick).filter(|set: &NameSet| int(set.len()) == size).collect()
 }
 
-/// Counts the sets one by one, as they are used: a commit is on the leader and `numsync` of the list; whoever is elected
-/// has seen that `quorum` + 1 nodes of voters and the key's leader are not ahead of it, or is one of them itself.
+/// Enumerates the sets. A commit is on the leader and `numsync` listed nodes. A vote is `quorum` + 1 nodes, out of the
+/// voters and the key's leader, that are not ahead of the candidate; the candidate may be one of them.
 fn overlaps(state: &QuorumState, leader: &str) -> bool {
     if state.voters.is_empty() {
-        // Nobody but the key's leader is ever elected.
+        // Only the key's leader can be elected.
         return true;
     }
     let votes = subsets(&state.voters.with(&state.leader), state.quorum + 1);
@@ -66,7 +66,7 @@ fn overlaps(state: &QuorumState, leader: &str) -> bool {
 fn sound(state: &QuorumState, leader: &str) -> Result<(), String> {
     state.check(leader)?;
     if !overlaps(state, leader) {
-        return Err("a commit that no voter of some vote has".to_owned());
+        return Err("a commit set and a vote do not overlap".to_owned());
     }
     if state.quorum < 0 {
         return Err(format!("quorum {}", state.quorum));
@@ -76,7 +76,7 @@ fn sound(state: &QuorumState, leader: &str) -> Result<(), String> {
 }
 
 prop_compose! {
-    /// A state at rest.
+    /// A steady state.
     fn steady()(mask in 0_u8..64, num in 1_i64..5) -> QuorumState {
         let sync = set(mask);
         let numsync = num.min(int(sync.len()));
@@ -86,7 +86,7 @@ prop_compose! {
 }
 
 prop_compose! {
-    /// `confirmed` is drawn as a part of those that are active and listed.
+    /// `confirmed` is a subset of the active, listed nodes.
     fn turn()(active in 0_u8..64, confirmed in 0_u8..64, sync_wanted in 1_i64..5, cut in 0_usize..6)
         -> (NameSet, NameSet, i64, usize) {
         (set(active), set(confirmed), sync_wanted, cut)
@@ -102,8 +102,7 @@ fn turned(at: &QuorumState, turn: &(NameSet, NameSet, i64, usize)) -> Goal {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
-    /// Nodes come, go and fall behind, the factor changes, and each run may be cut off after any step.
-    // rows: SYNC-14
+    /// Nodes join, leave and fall behind, the node count changes, and each run may be interrupted after any step.
     #[test]
     fn every_step_of_every_interrupted_run_is_sound(
         start in steady(), turns in prop::collection::vec(turn(), 1..8),
@@ -121,9 +120,9 @@ proptest! {
         }
     }
 
-    /// When everybody has confirmed, a few runs reach the state that is wanted, and then nothing is left to do.
+    /// When all standbys have confirmed, a few runs reach the desired state, and no further steps follow.
     #[test]
-    fn it_comes_to_rest(start in steady(), turns in prop::collection::vec(turn(), 0..5), last in turn()) {
+    fn it_converges(start in steady(), turns in prop::collection::vec(turn(), 0..5), last in turn()) {
         let mut at = start;
         for turn in &turns {
             let (steps, _) = transitions(at.clone(), turned(&at, turn));
@@ -142,8 +141,7 @@ proptest! {
         prop_assert_eq!(at, wanted);
     }
 
-    /// Another leader: the list was set before the promotion as the rules do it.
-    // rows: SYNC-14
+    /// A new leader, whose list was set before the promotion as the rules do.
     #[test]
     fn a_change_of_leader_is_sound(start in steady(), turn in turn(), listed: bool, winner in 1_usize..6) {
         let winner = NODES[winner];
@@ -165,9 +163,7 @@ proptest! {
         }
     }
 
-    /// Leaders come and go between and within runs: whoever is elected had enough votes, and sets the list as the rules do
-    /// before a promotion.
-    // rows: SYNC-14
+    /// Leaders change between and within runs. Each winner had enough votes and sets the list as the rules do.
     #[test]
     fn leaders_come_and_go_soundly(
         start in steady(), events in prop::collection::vec((turn(), prop::option::of(0_usize..6)), 1..10),
@@ -177,7 +173,7 @@ proptest! {
             if let Some(winner) = elected.map(|n| NODES[n]).filter(|n| *n != acting && !at.voters.is_empty()) {
                 let members = at.voters.with(&at.leader);
                 let num = int(members.len()) - at.quorum - i64::from(members.contains(winner));
-                // None are waited for when whoever is elected next needs every vote, also the winner's.
+                // Commits wait for no standby when the next election needs every vote, including this winner's.
                 let sync = if num > 0 { members.without(winner) } else { NameSet::default() };
                 at = QuorumState { numsync: num.max(0), sync, ..at };
                 acting = winner.to_owned();
@@ -196,7 +192,7 @@ proptest! {
         }
     }
 
-    /// Whatever stands in the two places, nothing panics, and what is written is sound.
+    /// For any key and any list, nothing panics and the result is consistent.
     #[test]
     fn nonsense_is_repaired(
         quorum in 0_i64..7, voters in 0_u8..64, numsync in 0_i64..7, sync in 0_u8..64, turn in turn(), foreign: bool,
@@ -217,7 +213,6 @@ proptest! {
     }
 }
 
-// rows: SYNC-12, SYNC-14
 #[test]
 fn the_order_is_the_one_that_is_safe() {
     for (what, from, to, steps) in [
@@ -274,9 +269,8 @@ fn the_order_is_the_one_that_is_safe() {
     }
 }
 
-// rows: SYNC-12, SYNC-14
 #[test]
-fn who_has_not_confirmed_is_not_elected_by_his_own_vote() {
+fn an_unconfirmed_standby_is_not_elected_by_its_own_vote() {
     for (what, from, to, steps) in [
         (
             "one of two has confirmed, both are waited for",

@@ -1,23 +1,20 @@
-//! What the REST API asks of the agent, and the answers.
+//! Requests from the REST API to the HA cycle, and their responses.
 
 use crate::cluster::Role;
 use crate::types::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Names a request of this agent process.
+/// Identifies a request within this agent process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(pub u64);
 
-/// A request that waits for its answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PendingRequest {
-    /// Which.
     pub id: RequestId,
-    /// What.
     pub request: Request,
-    /// Since when.
+    /// When it was received.
     pub at: Mono,
 }
 
@@ -26,27 +23,26 @@ pub struct PendingRequest {
 pub enum Request {
     /// Restart the server (POST /restart).
     Restart {
-        /// When; `None`: now.
+        /// `None`: now.
         schedule: Option<Wall>,
         /// `schedule` as the client wrote it.
         schedule_text: Option<String>,
-        /// Only if the conditions hold.
         filter: RestartFilter,
-        /// Patience for the start.
+        /// The timeout of the start.
         timeout: Option<Duration>,
         /// The whole body as the client wrote it (for the member key).
         body: serde_json::Map<String, serde_json::Value>,
     },
-    /// Forget the scheduled restart (DELETE /restart).
+    /// Cancel the scheduled restart (DELETE /restart).
     CancelRestart,
-    /// Copy the data directory anew (POST /reinitialize).
+    /// Reinitialize the data directory (POST /reinitialize).
     Reinitialize {
-        /// Cancel the job that runs.
+        /// Cancel the running job.
         force: bool,
         /// pg_basebackup from the leader.
         from_leader: bool,
     },
-    /// Look at the failover key now (a switchover was just written).
+    /// Check the `failover` key now, because a switchover was just requested.
     Wake,
 }
 
@@ -61,10 +57,8 @@ pub struct RestartFilter {
     pub restart_pending: bool,
 }
 
-/// What becomes of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// How it ended.
     pub kind: AnswerKind,
     /// Patroni's text.
     pub text: String,

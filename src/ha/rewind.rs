@@ -1,42 +1,42 @@
-//! Has this server diverged from the leader? The decision as a pure state machine.
+//! A pure state machine that decides whether this server has diverged from the leader.
 
 use crate::cluster::{ControlData, ControlState};
 use crate::types::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// How far the question is.
+/// The state of the divergence check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindState {
-    /// Nobody asks.
+    /// No check is pending.
     #[default]
     Initial,
-    /// On a primary: control data shows the new timeline, others may rewind from here.
+    /// On a primary: the control file shows the new timeline, so other members can rewind from it.
     Checkpoint,
-    /// Armed: to be answered as soon as the leader can be asked.
+    /// The check is pending and runs as soon as the leader can be queried.
     Check,
     /// Diverged.
     Need,
-    /// Diverged on a timeline of the same number as the leader's. pg_rewind compares the numbers and finds nothing to do:
-    /// only a new copy helps.
+    /// Diverged on a timeline with the same number as the leader's. pg_rewind compares only the numbers and changes
+    /// nothing, so the member must be reinitialized.
     Twin,
     /// Not diverged.
     NotNeed,
-    /// pg_rewind did its work.
+    /// pg_rewind succeeded.
     Success,
     /// pg_rewind failed.
     Failed,
 }
 
 impl RewindState {
-    /// Arms the question, unless the answer is known to be yes or nobody wants anything done about it (`wants_repair`).
-    /// Whether something can be done is asked later: a process that has just begun may not know it yet.
+    /// Schedules the check, unless divergence is already known or no repair is configured (`wants_repair`). Whether a
+    /// repair is possible is decided later, because a new agent process may not know that yet.
     pub fn arm(&mut self, wants_repair: bool) {
         if wants_repair && *self != Self::Need {
             *self = Self::Check;
         }
     }
 
-    /// Asked or answered with yes.
+    /// Whether the check is pending or has found a divergence.
     #[must_use]
     pub fn is_needed(self) -> bool {
         matches!(self, Self::Check | Self::Need | Self::Twin)
@@ -52,16 +52,15 @@ impl RewindState {
 /// The end of a server's own history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalPoint {
-    /// It is or was a standby.
+    /// The server is or was a standby.
     pub in_recovery: bool,
-    /// Its timeline.
     pub timeline: Timeline,
     /// A standby's last position, a former primary's last checkpoint.
     pub lsn: Lsn,
 }
 
 impl LocalPoint {
-    /// The end of history of a stopped server. `None`: it was not shut down cleanly, nothing can be said.
+    /// The end of a stopped server's history. `None`: it is unknown, because the server was not shut down cleanly.
     #[must_use]
     pub fn of_stopped(control: &ControlData) -> Option<Self> {
         let standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
@@ -72,7 +71,7 @@ impl LocalPoint {
                 lsn: control.min_recovery_lsn,
             });
         }
-        // A standby without a recovery end was a primary when it went down.
+        // A standby without a minimum recovery point was a primary when it stopped.
         let primary = standby || control.state == ControlState::ShutDown;
         primary.then_some(Self { in_recovery: false, timeline: control.timeline, lsn: control.checkpoint_lsn })
     }
@@ -81,13 +80,12 @@ impl LocalPoint {
 /// A leader's history: its timeline, and where the earlier ones ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderHistory<'a> {
-    /// Its timeline.
     pub timeline: Timeline,
     /// Lines of its history file.
     pub lines: &'a [(Timeline, Lsn)],
 }
 
-/// What follows from both histories.
+/// The result of comparing both histories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Diverged.
@@ -98,8 +96,8 @@ pub enum Verdict {
     IfCheckpointEndsAt(Lsn),
 }
 
-/// Compares the local end of history with the leader's history. An empty history of a leader above timeline 1 says
-/// nothing: `None`.
+/// Compares the local end of history with the leader's history. `None`: the leader is on a later timeline, but its
+/// history is empty.
 #[must_use]
 pub fn compare(local: LocalPoint, leader: LeaderHistory<'_>) -> Option<Verdict> {
     match local.timeline.cmp(&leader.timeline) {
@@ -118,8 +116,8 @@ pub fn compare(local: LocalPoint, leader: LeaderHistory<'_>) -> Option<Verdict> 
     })
 }
 
-/// Whether two timelines of the same number are different ones: they were begun at different points. A history that is
-/// not there tells nothing.
+/// Whether two timelines with the same number differ, because they started at different points. `false` if either
+/// history is missing.
 #[must_use]
 pub fn are_twins(local: &[(Timeline, Lsn)], leader: &[(Timeline, Lsn)]) -> bool {
     !local.is_empty() && !leader.is_empty() && local != leader
@@ -146,7 +144,6 @@ mod tests {
         LocalPoint { in_recovery, timeline: Timeline(timeline), lsn: Lsn(lsn) }
     }
 
-    // rows: REW-03
     #[test]
     fn divergence_is_found_by_timeline_and_switch_point() {
         let lines = [(Timeline(1), Lsn(100)), (Timeline(2), Lsn(200)), (Timeline(4), Lsn(300))];
@@ -184,7 +181,6 @@ mod tests {
         }
     }
 
-    // rows: REW-03
     #[test]
     fn a_stopped_server_tells_its_end_only_after_a_clean_stop() {
         use ControlState as S;
@@ -204,7 +200,6 @@ mod tests {
         }
     }
 
-    // rows: REW-02
     #[test]
     fn arming_respects_what_is_known_and_possible() {
         use RewindState as S;

@@ -1,4 +1,4 @@
-//! The rules by name: each ends a cycle with one sentence (rendered in `sentence.rs`).
+//! The rules that can end a cycle. Each has one log sentence, in `sentence.rs`.
 
 use crate::types::SystemId;
 use serde::{Deserialize, Serialize};
@@ -6,76 +6,81 @@ use serde::{Deserialize, Serialize};
 /// Which rule ended a cycle.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Rule {
-    // --- store and server out of reach ---
-    /// The store gave no view and nothing had to be done.
+    // --- the DCS or the server is unavailable ---
+    /// The DCS is unreachable, and no action is needed.
     StoreSilent,
-    /// The store is silent, I am a primary, and all members agree that I go on.
+    /// The DCS is unreachable, and all members consent to this primary continuing.
     FailsafeLeader,
-    /// The store is silent, I am a primary, and my lease lasts so many seconds more.
+    /// The DCS is unreachable, and this primary's lease lasts this many more seconds.
     LeaseOutlastsStore(u64),
-    /// The store is silent and I was a primary.
+    /// The DCS is unreachable, and this primary is demoted.
     DemotedOffline,
-    /// My server does not answer; nothing can be decided.
+    /// The local server does not respond, so nothing can be decided.
     ServerSilent,
-    /// My server has not answered for a whole ttl, and somebody else can take over.
+    /// The local server has not responded for `ttl`, and another member can take over.
     DemotedMute,
-    /// The disk under my primary is full, and somebody else has room.
+    /// The primary flushes no WAL, and no other member can take over.
+    WalStalled,
+    /// The primary flushes no WAL, and another member can take over.
+    DemotedWalStalled,
+    /// The promotion was signalled, and the server is still in recovery.
+    PromotionUnfinished,
+    /// Replay has stalled during a promotion, and another member can take over.
+    PromotionTimedOut,
+    /// The primary's disk is full, and another member has free space.
     DemotedDiskFull,
-    /// A fault of the program: outcomes that do not fit, or too many rounds.
+    /// An internal error: outcomes that do not match their commands, or too many rounds.
     Bug,
 
-    // --- a job, a start ---
-    /// A job runs and the lock is renewed meanwhile.
+    // --- a job or a start is in progress ---
+    /// A job is running, and the lock was renewed.
     LeaderDuringJob(String),
-    /// A job runs.
     JobInProgress(String),
-    /// A job could not be started because another runs: what, and the other.
+    /// The first job could not be started because the second is running.
     JobRefused(String, String),
     /// The lock was lost before the promotion was signalled.
     LostLeaderBeforePromote,
-    /// The lock was lost while a job had a primary in hand.
+    /// The lock was lost during a job that may have left the server writable.
     LostLeaderDuringJob(String),
     /// Crash recovery took longer than `primary_start_timeout`.
     CrashRecoveryTimedOut,
-    /// The lock was lost while the server starts.
+    /// The lock was lost while the server was starting.
     LostLeaderWhileStarting,
-    /// The start took longer than its patience and somebody else can take over.
+    /// The start timed out, and another member can take over.
     StartTimedOut,
-    /// The start took longer than its patience and nobody can take over.
+    /// The start timed out, and no other member can take over.
     StartTimedOutAlone,
-    /// The server starts still: seconds left.
+    /// The server is still starting, with this many seconds until the timeout.
     StillStarting(u64),
-    /// A demotion is under way and waits for a new leader or the end of its pause.
+    /// A demotion is waiting for a new leader or for its delay to end.
     AwaitingNewLeader,
-    /// A demotion is over: the server starts as standby.
+    /// A demotion has finished, and the server starts as a standby.
     StartingAfterDemotion,
 
     // --- bootstrap ---
-    /// `initialize` is mine, the bootstrap begins.
+    /// This member created `initialize` and starts the bootstrap.
     Bootstrapping,
-    /// Somebody else was first to create `initialize`.
+    /// Another member created `initialize` first.
     InitializeLost,
-    /// `initialize` is mine, the remote server is copied: a new standby cluster.
+    /// This member created `initialize` and clones the remote server for a new standby cluster.
     BootstrappingStandbyLeader,
-    /// A copy is being made: "from leader 'a'", "from replica 'b'".
+    /// The data directory is being cloned: "from leader 'a'", "from replica 'b'".
     Cloning(String),
-    /// A copy without a leader.
     CloningWithoutLeader,
-    /// Nothing to copy from yet.
+    /// There is no member to clone from yet.
     WaitingForLeader,
     /// The same in a standby cluster.
     WaitingForStandbyLeader,
-    /// A custom bootstrap: recovery is not over.
+    /// A custom bootstrap is still in recovery.
     WaitingForEndOfRecovery,
-    /// post_bootstrap runs.
     PostBootstrap,
-    /// A new cluster is there.
+    /// The bootstrap is complete.
     Initialized,
-    /// The bootstrap failed; the process ends.
+    /// The bootstrap failed; the agent exits.
     BootstrapFailed,
 
     // --- data directory ---
-    /// Key released because the data directory is gone (`true`: empty, `false`: not accessible).
+    /// Lock released because the data directory is empty (`true`) or inaccessible (`false`).
     ReleasedWithoutData(bool),
     /// The data directory cannot be read.
     DataDirInaccessible(String),
@@ -83,47 +88,45 @@ pub enum Rule {
     PausedWithoutData,
     /// No readable system identifier.
     InvalidSystemId,
-    /// Paused with a foreign data directory: key released.
+    /// Paused, with the data directory of another cluster: lock released.
     ReleasedSystemIdMismatch,
-    /// A foreign data directory: the process ends.
+    /// The data directory belongs to another cluster: the agent exits.
     SystemIdMismatch(SystemId, SystemId),
-    /// A running standby of a cluster that nobody initialized: the process ends and leaves it.
+    /// A standby is running in an uninitialized cluster: the agent exits without stopping it.
     JoinAborted,
 
     // --- the server is down ---
-    /// Paused; key released.
+    /// Paused; lock released.
     PausedReleasedNotRunning,
-    /// Paused.
     PausedNotRunning,
-    /// A start with the lock failed; key released.
+    /// The leader's server failed to start; lock released.
     ReleasedAfterFailedStart,
-    /// A start failed.
     FailedStart,
     /// Crashed, and a candidate takes over.
     FailedOverAfterCrash,
-    /// Crashed primary with the lock: started again.
+    /// The primary crashed and is restarted under the lock.
     StartingPrimary,
     /// Single-user mode.
     CrashRecovery,
-    /// Started without upstream because the lock is mine.
+    /// Started as a standby without an upstream, because this member holds the lock.
     StartingReadOnly,
     /// Started as a standby.
     StartingSecondary,
     /// Started as the leader of a standby cluster.
     StartingStandbyLeader,
-    /// Started behind the remote server, since nobody leads the standby cluster.
+    /// Started as a standby of the remote server, because the standby cluster has no leader.
     StartingBehindRemote,
     /// pg_rewind from this leader.
     Rewinding(String),
-    /// The data directory is copied anew because it diverged.
+    /// The data directory is reinitialized because it has diverged.
     ReinitializingDiverged,
-    /// The data directory is copied anew because the WAL that it needs has been removed.
+    /// The data directory is reinitialized because the WAL that it needs has been removed.
     ReinitializingMissingWal,
     /// The data directory is removed because a rewind failed.
     RemovingData,
 
     // --- no leader ---
-    /// The race is left alone for so many seconds still, since WAL comes in.
+    /// The leader race is delayed for this many more seconds, because WAL is still arriving.
     RaceBackoff(u64),
     /// A primary that sees no other member yet does not take the lock back.
     AwaitingMembers,
@@ -146,20 +149,20 @@ pub enum Rule {
     /// Not the healthiest: follow.
     NotHealthiestFollowing,
 
-    // --- my lock ---
-    /// All is well.
+    // --- this member holds the lock ---
+    /// The steady state of the leader.
     Leader,
-    /// The lock is mine, the server a standby: the promotion begins.
+    /// The server is a standby: the promotion begins.
     PromotedWithLock,
-    /// All is well in a standby cluster.
+    /// The steady state of a standby leader.
     StandbyLeader,
-    /// The lock of a standby cluster is mine, the server a replica: it becomes the standby leader.
+    /// The server is a replica in a standby cluster: it becomes the standby leader.
     BecameStandbyLeader,
-    /// The lock is mine, the server a primary, the cluster a standby cluster: demotion.
+    /// The server is a primary in a standby cluster: demotion.
     DemotingCluster,
-    /// Paused: the promotion of a manual failover goes on.
+    /// Paused: the promotion of a manual failover continues.
     WaitingForPromotion,
-    /// Paused and not a primary: key released.
+    /// Paused and not a primary: lock released.
     ReleasedNotPrimary,
     /// The lock is lost: demotion.
     LostLockDemoted,
@@ -167,40 +170,44 @@ pub enum Rule {
     LostLockPaused,
     /// The lock is lost; the server is a standby.
     LostLockNotPromoting,
-    /// A failover or switchover begins: its name.
+    /// The named action, a failover or switchover, begins.
     DemotingFor(String),
     /// The promotion waits: the `sync` key or the list of synchronous standbys could not be set for it.
     PromotionPostponed,
-    /// The pre_promote script failed: key released.
+    /// The `pre_promote` script failed: lock released.
     PromotionCancelled,
     /// A required watchdog could not be activated: demotion.
     DemotedWithoutWatchdog,
-    /// A required watchdog could not be activated: key released.
+    /// A required watchdog could not be activated: lock released.
     NotPromotedWithoutWatchdog,
-    /// My disk is full, and somebody else has room: key released.
+    /// The local disk is full, and another member has free space: lock released.
     NotPromotedDiskFull,
+    /// Promotions keep failing, and another member can take over: lock released.
+    NotPromotedAfterFailures,
 
-    // --- somebody else's lock ---
+    // --- another member holds the lock ---
     /// A primary without the lock.
     DemotedWithoutLock,
-    /// All is well: the leader.
+    /// The steady state of a standby, with the leader's name.
     Replica(String),
     /// A primary without the lock in a standby cluster.
     DemotedInStandbyCluster,
-    /// All is well in a standby cluster: its leader.
+    /// The steady state of a replica in a standby cluster, with the leader's name.
     StandbyReplica(String),
-    /// The leader of the standby cluster does not say where it is: nothing changes.
+    /// The standby leader has not published its address: the upstream stays unchanged.
     KeepsOldStandbyLeader,
     /// Paused: a primary without the lock.
     PausedPrimaryWithoutLock,
-    /// Paused: nobody to follow.
+    /// Paused: there is no upstream to follow.
     PausedNoUpstream,
-    /// Logical slots are being copied from the leader: their names.
+    /// These logical slots are being copied from the leader.
     CopyingSlots(Vec<String>),
 
-    // --- requests, end ---
+    // --- requests, shutdown ---
     /// A restart that was due has begun.
     RestartInitiated,
-    /// The process ends.
+    /// An operation controls the server. The text describes its step.
+    Operation(String),
+    /// The agent is shutting down.
     Stopping,
 }

@@ -1,4 +1,4 @@
-//! What Patroni logs for each rule. The only place where these texts stand.
+//! The log sentence of each rule. Where Patroni has one, it is used unchanged.
 
 use super::Rule;
 
@@ -15,13 +15,12 @@ fn text(rule: &Rule, me: &str) -> String {
     }
     match rule {
         Rule::LeaderDuringJob(action) => format!("updated leader lock during {action}"),
+        Rule::Operation(summary) => summary.clone(),
         Rule::JobInProgress(action) => format!("{action} in progress"),
         Rule::JobRefused(action, other) => format!("Failed to run {action}, {other} is already in progress"),
         Rule::LostLeaderDuringJob(action) => format!("lost leader lock during {action}"),
         Rule::LeaseOutlastsStore(left) => {
-            format!(
-                "DCS is not accessible, continue to run as a leader for the {left} seconds that nobody else can be one"
-            )
+            format!("DCS is not accessible, continue to run as a leader for the remaining {left} seconds of the lease")
         }
         Rule::StillStarting(left) => format!("PostgreSQL is still starting up, {left} seconds until timeout"),
         Rule::RaceBackoff(left) => {
@@ -47,12 +46,24 @@ fn text(rule: &Rule, me: &str) -> String {
             format!("no action. I am ({me}), a secondary, and following a standby leader ({leader})")
         }
         Rule::PausedNoUpstream => format!("no action. I am ({me})"),
-        // All others have a fixed text, or their reason stands in a line of its own.
+        // The other rules have a fixed sentence, or log their reason in a separate line.
         _ => String::new(),
     }
 }
 
-/// Texts without parts.
+/// The texts of a leader whose server cannot commit.
+fn of_unfit_primary(rule: &Rule) -> Option<&'static str> {
+    Some(match rule {
+        Rule::WalStalled => "keeping the leader lock although PostgreSQL flushes no WAL",
+        Rule::DemotedWalStalled => "demoting self because PostgreSQL flushes no WAL",
+        Rule::PromotionTimedOut => "demoting self because WAL replay has stalled during the promotion",
+        Rule::DemotedMute => "demoting self because PostgreSQL has not answered for longer than ttl",
+        Rule::DemotedDiskFull => "demoting self because the disk is full",
+        _ => return None,
+    })
+}
+
+/// Sentences without parameters.
 fn fixed(rule: &Rule) -> Option<&'static str> {
     Some(match rule {
         Rule::StoreSilent => "DCS is not accessible",
@@ -61,8 +72,6 @@ fn fixed(rule: &Rule) -> Option<&'static str> {
         }
         Rule::DemotedOffline => "demoted self because DCS is not accessible and I was a leader",
         Rule::ServerSilent => "Error communicating with PostgreSQL. Will try again later",
-        Rule::DemotedDiskFull => "demoting self because the disk is full",
-        Rule::DemotedMute => "demoting self because PostgreSQL has not answered for longer than ttl",
         Rule::Bug => "Unexpected exception raised, please report it as a BUG",
         Rule::LostLeaderBeforePromote => "lost leader before promote",
         Rule::CrashRecoveryTimedOut => "terminated crash recovery because of startup timeout",
@@ -113,7 +122,7 @@ fn fixed(rule: &Rule) -> Option<&'static str> {
         Rule::PromotedWithLock => "promoted self to leader because I had the session lock",
         Rule::BecameStandbyLeader => "promoted self to a standby leader because i had the session lock",
         Rule::DemotingCluster => "cannot be a real primary in standby cluster",
-        Rule::WaitingForPromotion => "waiting to become primary after promote...",
+        Rule::WaitingForPromotion | Rule::PromotionUnfinished => "waiting to become primary after promote...",
         Rule::ReleasedNotPrimary => "removed leader lock because postgres is not running as primary",
         Rule::LostLockDemoted => "demoted self because failed to update leader lock in DCS",
         Rule::LostLockPaused => "continue to run as primary after failing to update leader lock in DCS",
@@ -121,6 +130,7 @@ fn fixed(rule: &Rule) -> Option<&'static str> {
         Rule::PromotionCancelled => "Promotion cancelled because the pre-promote script failed",
         Rule::DemotedWithoutWatchdog => "Demoting self because watchdog could not be activated",
         Rule::NotPromotedWithoutWatchdog => "Not promoting self because watchdog could not be activated",
+        Rule::NotPromotedAfterFailures => "Not promoting self because the previous promotions failed",
         Rule::NotPromotedDiskFull => "Not promoting self because the disk is full",
         Rule::PromotionPostponed => {
             "Postponing promotion because synchronous replication state was updated by somebody else"
@@ -130,6 +140,6 @@ fn fixed(rule: &Rule) -> Option<&'static str> {
         Rule::KeepsOldStandbyLeader => "continue following the old known standby leader",
         Rule::PausedPrimaryWithoutLock => "continue to run as primary without lock",
         Rule::RestartInitiated => "restart initiated",
-        _ => return None,
+        other => return of_unfit_primary(other),
     })
 }

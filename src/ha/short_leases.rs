@@ -1,20 +1,21 @@
-//! When `short_leases` is in force: every member says in its key that it supports them.
+//! `short_leases` takes effect when every member announces support in its key.
 //!
-//! Safety does not rest on this agreement, since each leader keeps the lease that it has asked for itself.
+//! Safety does not depend on this agreement, because each leader uses the lease that it requested.
 
 use super::WatchdogReport;
 use crate::cluster::{Cluster, GuardState};
 use crate::config::Global;
 use std::time::Duration;
 
-/// Stores that end a lease after a few seconds, and where a late renewal cannot shorten a longer lease that came after it.
+/// DCS types that can expire a lease after a few seconds, and in which a late renewal cannot shorten a longer lease
+/// that was granted after it.
 const STORES: [&str; 2] = ["etcd3", "raft"];
 
 /// Why this member does not support short leases, if so.
 #[must_use]
 pub fn own_obstacle(store: &str, watchdog: &WatchdogReport) -> Option<String> {
     if !STORES.contains(&store) {
-        return Some(format!("they need the store {}, not {store}", STORES.join(" or ")));
+        return Some(format!("they require the DCS to be {}, not {store}", STORES.join(" or ")));
     }
     // A device counts in whole seconds, and would reset the machine for each late renewal.
     let uses_device = watchdog.resets || watchdog.wanted && watchdog.guard == GuardState::Off;
@@ -30,7 +31,7 @@ pub fn obstacle(cluster: &Cluster, me: &str, store: &str, watchdog: &WatchdogRep
     })
 }
 
-/// The `ttl` of a cluster, for a reader of the store that is no member.
+/// The effective `ttl` of a cluster, for a DCS client that is not a member.
 #[must_use]
 pub fn ttl_in_force(cluster: &Cluster, global: &Global) -> Duration {
     let supported = cluster.members.iter().all(|member| member.data.short_leases.is_some());
@@ -50,7 +51,7 @@ mod tests {
         for (store, watchdog, other_supports, expected) in [
             ("etcd3", guard, true, ""),
             ("raft", off, true, ""),
-            ("consul", guard, true, "they need the store etcd3 or raft, not consul"),
+            ("consul", guard, true, "they require the DCS to be etcd3 or raft, not consul"),
             ("etcd3", device, true, "this member does not use the guard (watchdog.driver: guard)"),
             ("etcd3", guard, false, "member b does not support them"),
         ] {

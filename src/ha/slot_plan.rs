@@ -1,4 +1,4 @@
-//! Which slots a node should have: of members, of members that are away, permanent ones.
+//! Computes the slots that a node should have: member slots, slots retained for absent members, and permanent slots.
 
 use super::View;
 use super::facts::Facts;
@@ -10,29 +10,22 @@ use crate::types::Lsn;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The node in question: myself, or a member that streams from me.
+/// The node to plan for: this member, or one that streams from it.
 #[derive(Clone, Copy)]
 pub struct Node<'a> {
-    /// What is known.
     pub view: &'a View,
-    /// The cluster.
     pub cluster: &'a Cluster,
-    /// Facts of my server: the version counts.
+    /// Facts about the local server. Its version is assumed for the node.
     pub facts: &'a Facts,
-    /// Its name.
     pub name: &'a str,
-    /// Its tags.
     pub tags: &'a MemberTags,
-    /// Its role.
     pub role: Role,
 }
 
-/// The slots that a node should have, and what stands against some of them.
+/// The slots that a node should have, and configuration errors.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Wanted {
-    /// The slots.
     pub slots: Vec<WantedSlot>,
-    /// For the log.
     pub errors: Vec<String>,
 }
 
@@ -54,7 +47,7 @@ pub fn wanted(node: Node<'_>) -> Wanted {
     wanted
 }
 
-/// Member slots can be kept on every node and moved forward there (SLOT-02).
+/// Whether member slots are kept and advanced on every node.
 #[must_use]
 pub fn retention(view: &View, facts: &Facts) -> bool {
     facts.version_at_least(110_000) && !view.global.member_slots_ttl.is_zero()
@@ -95,8 +88,8 @@ fn leads(role: Role) -> bool {
     matches!(role, Role::Primary | Role::StandbyLeader)
 }
 
-/// Whether this member streams from the node: from a leader those without another living source, elsewhere its own
-/// children.
+/// Whether this member streams from the node. A leader feeds all members that have no other existing source; a standby
+/// feeds the members that name it in `replicatefrom`.
 fn expected_active(node: Node<'_>, member: &Member) -> bool {
     let source = member.data.tags.replicatefrom();
     if leads(node.role) {
@@ -106,7 +99,8 @@ fn expected_active(node: Node<'_>, member: &Member) -> bool {
     }
 }
 
-/// Where an inactive slot should be: what the leader publishes, for a cascading member not less than its own position.
+/// The target position of an inactive slot: the one that the leader publishes, and for a cascading member at least that
+/// member's own position.
 fn member_position(node: Node<'_>, member: &Member, slot: &str) -> Option<Lsn> {
     let cascades = member.data.tags.replicatefrom().is_some() || leader_is_old(node.cluster);
     let own = member.data.xlog_location.filter(|_| cascades);
@@ -128,7 +122,7 @@ fn add_retained(node: Node<'_>, wanted: &mut Wanted) {
         return;
     }
     let own = slot_name(node.name);
-    // A permanent slot has a position of its own to be moved to.
+    // A permanent slot has its own target position.
     let is_permanent =
         |slot: &str| permanent(node).any(|(name, _, kind)| name == slot && kind == Some(SlotKind::Physical));
     for slot in node.cluster.status.retain_slots.iter().flatten() {
@@ -138,13 +132,13 @@ fn add_retained(node: Node<'_>, wanted: &mut Wanted) {
     }
 }
 
-/// The permanent slots that concern the node, by name, value and kind. Logical ones are named for older servers too, so
-/// that an error tells why they are missing.
+/// The name, value and kind of the permanent slots that apply to the node. Logical slots are included for older servers
+/// too, so that an error can report why they are missing.
 fn permanent<'a>(node: Node<'a>) -> impl Iterator<Item = (&'a String, &'a Value, Option<SlotKind>)> {
     let global = &node.view.global;
     let standby_cluster = global.standby_cluster.is_some();
     let none = !global.use_slots || node.tags.nofailover();
-    // Without a way to the primary there is no feedback to it, and logical slots would not be safe.
+    // Without a streaming path to the primary no feedback reaches it, and logical slots would not be safe.
     let physical_only = standby_cluster || slot_on_primary(node.cluster, node.name, node.tags).is_none();
     let holder = if physical_only { Role::StandbyLeader } else { Role::Primary };
     let physical = node.facts.version_at_least(110_000) || node.role == holder;
@@ -193,7 +187,7 @@ fn add_permanent(node: Node<'_>, wanted: &mut Wanted) {
     }
 }
 
-/// On a leader a permanent slot is used, unless it is that of a member that streams from another.
+/// On a leader a permanent slot is expected to be active, unless it belongs to a cascading member.
 fn permanent_physical(node: Node<'_>, name: &str) -> WantedSlot {
     let cascading = node
         .cluster
@@ -206,7 +200,7 @@ fn permanent_physical(node: Node<'_>, name: &str) -> WantedSlot {
     WantedSlot { expected_active: Some(active), ..WantedSlot::physical(name, lsn) }
 }
 
-/// Permanent slots whose positions are published although those of members are not, by name.
+/// Whether this is a permanent slot whose position is published even when those of member slots are not.
 #[must_use]
 pub fn is_published_permanent(node: Node<'_>, name: &str) -> bool {
     let of_member = || node.cluster.members.iter().any(|m| slot_name(m.name.as_str()) == name);
@@ -217,7 +211,7 @@ pub fn is_published_permanent(node: Node<'_>, name: &str) -> bool {
     })
 }
 
-/// Whether a permanent physical slot has this name: it is kept without a clock.
+/// Whether a permanent physical slot has this name. Such a slot never expires.
 #[must_use]
 pub fn is_permanent_physical(view: &View, name: &str) -> bool {
     let standby_cluster = view.global.standby_cluster.is_some();
@@ -227,8 +221,8 @@ pub fn is_permanent_physical(view: &View, name: &str) -> bool {
         .is_some_and(|value| kind(value) == Some(SlotKind::Physical) && fits_cluster(value, standby_cluster))
 }
 
-/// The physical slot on the primary that carries the feedback of this member: its own, or that of the member that
-/// connects it to the primary; `None` when somebody on the way does not stream, or members stream in a circle.
+/// The physical slot on the primary that carries this member's feedback: its own, or that of the member at the top of
+/// its cascade. `None` if a member in the cascade does not stream, or the cascade is a cycle.
 #[must_use]
 pub fn slot_on_primary(cluster: &Cluster, name: &str, member_tags: &MemberTags) -> Option<String> {
     let (mut name, mut member_tags) = (name, member_tags);
@@ -247,7 +241,7 @@ pub fn slot_on_primary(cluster: &Cluster, name: &str, member_tags: &MemberTags) 
     }
 }
 
-/// Whether `hot_standby_feedback` must be on: this node has logical slots to keep, or a member behind it (SLOT-22).
+/// Whether `hot_standby_feedback` must be on, because this node or a member that cascades from it has logical slots.
 #[must_use]
 pub fn needs_feedback(node: Node<'_>) -> bool {
     let global = &node.view.global;
@@ -255,7 +249,7 @@ pub fn needs_feedback(node: Node<'_>) -> bool {
     possible && !global.slots.is_empty() && carries_logical(node, node.cluster.members.len())
 }
 
-/// `depth` bounds the way along the cascade.
+/// `depth` limits the recursion along the cascade.
 fn carries_logical(node: Node<'_>, depth: usize) -> bool {
     let replica = Node { role: Role::Replica, ..node };
     if wanted(replica).slots.iter().any(WantedSlot::is_logical) {

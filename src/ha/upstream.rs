@@ -1,10 +1,10 @@
-//! Whom to stream from, and whom to copy.
+//! Chooses the server to stream from and the server to clone.
 
 use super::View;
 use crate::cluster::{Cluster, Member, PgState, Role, Upstream, conn_kwargs, slot_name};
 use indexmap::IndexMap;
 
-/// What the server of the remote cluster is called in log lines.
+/// The name of the remote server in the log.
 const REMOTE: &str = "remote_member";
 
 /// The connection to a member of this cluster; `None` when its key has no usable `conn_url`.
@@ -19,8 +19,8 @@ pub fn to_member(member: &Member, view: &View) -> Option<Upstream> {
     })
 }
 
-/// The server that a standby cluster follows; `None`: this is none. Without host and port it has no
-/// connection, and all WAL comes from the archive.
+/// The server that a standby cluster follows; `None` if this is not a standby cluster. Without host and port there is
+/// no connection, and all WAL comes from the archive.
 #[must_use]
 pub fn to_remote(view: &View) -> Option<Upstream> {
     let section = view.global.standby_cluster.as_ref()?;
@@ -32,7 +32,7 @@ pub fn to_remote(view: &View) -> Option<Upstream> {
     Some(Upstream { name: REMOTE.to_owned(), conn, slot: slot.map(slot_name), recovery, is_member: false })
 }
 
-/// How every member of a standby cluster gets at the remote archive.
+/// The recovery settings that give every member of a standby cluster access to the remote archive.
 fn archive(view: &View) -> IndexMap<String, String> {
     let section = view.global.standby_cluster.as_ref();
     let commands = section.map(|s| {
@@ -45,8 +45,12 @@ fn given<const N: usize>(pairs: [(&str, &Option<String>); N]) -> impl Iterator<I
     pairs.map(|(key, value)| value.clone().map(|value| (key.to_owned(), value))).into_iter().flatten()
 }
 
-/// Whom I should follow: nobody with `nostream`; in a standby cluster the remote server, if I lead or, but
-/// not in pause, nobody does; the member of `replicatefrom` when it has a key; else the leader. Never myself.
+/// The server that this member should follow, never itself. The first match applies:
+/// 1. With `nostream`, none.
+/// 2. In a standby cluster, the remote server if this member is the leader, or if there is no leader outside
+///    maintenance mode.
+/// 3. The member named by `replicatefrom`, if it has a key.
+/// 4. The leader.
 #[must_use]
 pub fn to_follow(view: &View, cluster: &Cluster) -> Option<Upstream> {
     if view.me.tags.nostream() {
@@ -65,14 +69,14 @@ pub fn to_follow(view: &View, cluster: &Cluster) -> Option<Upstream> {
     to_member(member, view).map(|upstream| Upstream { recovery: archive(view), ..upstream })
 }
 
-/// The role of who follows this server.
+/// The role of a member with this upstream.
 #[must_use]
 pub fn role(whom: Option<&Upstream>, has_lock: bool) -> Role {
     if has_lock && whom.is_some_and(|upstream| !upstream.is_member) { Role::StandbyLeader } else { Role::Replica }
 }
 
-/// The other side of a divergence check or rewind: the remote server in a standby cluster, whoever leads here; else the
-/// leader, with what it publishes. `None`: there is none that could be asked.
+/// The source for a divergence check or a rewind. In a standby cluster that is the remote server, for every member.
+/// Otherwise it is the leader, with its member key. `None`: there is no server to query.
 #[must_use]
 pub fn to_compare(view: &View, cluster: &Cluster) -> Option<(Option<Member>, Upstream)> {
     if view.global.standby_cluster.is_some() {
@@ -82,15 +86,15 @@ pub fn to_compare(view: &View, cluster: &Cluster) -> Option<(Option<Member>, Ups
     to_leader(view, cluster).map(|(member, upstream)| (Some(member.clone()), upstream))
 }
 
-/// The leader as a source of whatever it has; never myself.
+/// The connection to the leader, without a slot. `None` if this member is the leader.
 #[must_use]
 pub fn to_leader<'c>(view: &View, cluster: &'c Cluster) -> Option<(&'c Member, Upstream)> {
     let member = cluster.leader_member().filter(|m| m.name != view.me.name.as_str())?;
     to_member(member, view).map(|upstream| (member, Upstream { slot: None, ..upstream }))
 }
 
-/// Whom to copy (BOOT-13): one of the running members that offer it, else the leader. New members begin with different ones,
-/// and go on to the next after each failure. Returns the words for the log with it.
+/// The server to clone, and its description for the log: a running `clonefrom` member, or else the leader. New members
+/// start with different sources, and move to the next after each failure.
 #[must_use]
 pub fn to_clone(view: &View, cluster: &Cluster, from_leader: bool) -> Option<(String, Upstream)> {
     let leader = cluster.leader_name();
@@ -115,7 +119,7 @@ pub fn to_clone(view: &View, cluster: &Cluster, from_leader: bool) -> Option<(St
     }
 }
 
-/// Host, port and database of a member's URL: as whom and how to connect is for our own settings to say.
+/// The host, port and database of a member's URL. The user and connection options come from the local configuration.
 fn address(url: &str) -> Option<IndexMap<String, String>> {
     let mut conn = conn_kwargs(url)?;
     conn.retain(|keyword, _| matches!(keyword.as_str(), "host" | "port" | "dbname"));
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_says_where_and_not_as_whom() {
+    fn a_url_gives_the_address_but_no_credentials() {
         let conn = address("postgres://u:p@Host:1/d?sslmode=disable").unwrap();
         let expected = [("host", "host"), ("port", "1"), ("dbname", "d")];
         assert_eq!(conn, expected.map(|(k, v)| (k.to_owned(), v.to_owned())).into_iter().collect::<IndexMap<_, _>>());

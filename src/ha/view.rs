@@ -1,4 +1,4 @@
-//! All that a decision may depend on.
+//! All inputs of a decision.
 
 use super::memory::FailsafeCaller;
 use super::{Command, JobEnd, JobReport, Memory, Outcome, PendingRequest};
@@ -10,41 +10,38 @@ use crate::types::{Mono, PgVersion, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// What is known at the start of a cycle, and the outcomes of what this cycle has done so far.
+/// The state at the start of a cycle, and the outcomes of the cycle's commands so far.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct View {
     /// Number of the cycle, from 1.
     pub cycle: u64,
-    /// The moment of the decision.
+    /// The monotonic time of the decision.
     pub now: Mono,
-    /// The same for people and schedules.
+    /// The wall-clock time, for display and schedules.
     pub wall: Wall,
-    /// Who I am.
     pub me: Me,
-    /// Dynamic settings in force.
+    /// The effective dynamic settings.
     pub global: Global,
-    /// The store as read at the start of this cycle. "The store is silent" is not "the lock is lost".
+    /// The DCS as read at the start of this cycle. A failed read does not mean that the lock is lost.
     pub cluster: Result<Arc<Cluster>, StoreFailure>,
-    /// My server as its supervisor reports it.
     pub server: ServerReport,
-    /// My server's answer to this cycle's query; `None`: no answer (not running, starting, or it failed twice).
+    /// The result of this cycle's status query. `None`: the server is not running, is starting, or the query failed
+    /// twice.
     pub status: Option<NodeStatus>,
-    /// The watchdog.
     pub watchdog: WatchdogReport,
-    /// Requests that are not settled.
+    /// REST requests that have no response yet.
     pub requests: Vec<PendingRequest>,
-    /// The process was told to end (SIGTERM, SIGINT).
+    /// The agent received SIGTERM or SIGINT.
     pub stopping: bool,
-    /// The primary without a store that called last (POST /failsafe).
+    /// The primary that last sent POST /failsafe.
     #[serde(default)]
     pub caller: Option<FailsafeCaller>,
-    /// What earlier cycles remembered.
     pub memory: Memory,
-    /// What this cycle has done, in order.
+    /// The commands executed in this cycle and their outcomes, in order.
     pub done: Vec<(Command, Outcome)>,
 }
 
-/// The agent itself: local configuration that rules read.
+/// The local configuration that the rules read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Me {
     /// Member name.
@@ -55,7 +52,7 @@ pub struct Me {
     pub api_url: String,
     /// Address of a connection pool.
     pub proxy_url: Option<String>,
-    /// Tags as configured (contradictions already resolved by `MemberTags`' questions).
+    /// The configured tags. The methods of `MemberTags` resolve contradictions.
     pub tags: MemberTags,
     /// There is a `bootstrap` section.
     pub may_bootstrap: bool,
@@ -65,51 +62,48 @@ pub struct Me {
     pub replica_method_without_leader: bool,
     /// A `pre_promote` script is configured.
     pub has_pre_promote: bool,
-    /// The store's name as configured ("etcd3"), for rules that differ by store.
+    /// The DCS type ("etcd3"), for rules that depend on it.
     pub store: String,
-    /// Its group in a Citus cluster. No rule reads it: it is for those who read the journal.
+    /// The Citus group. No rule reads it; it is recorded for the journal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub citus_group: Option<u32>,
 }
 
-/// Why the store gave no view.
+/// Why the DCS could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreFailure {
-    /// For the log.
     pub reason: String,
 }
 
 /// The supervisor's report about the server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ServerReport {
-    /// State that is published.
+    /// The published state.
     pub state: PgState,
-    /// Since when.
     pub state_since: Mono,
-    /// Role that is published. Kept in memory over crashes of the server.
+    /// The published role. It survives a crash of the server.
     pub role: Role,
-    /// Data directory, control file, process: looked at when this cycle began.
+    /// The data directory, control file and process, as checked at the start of this cycle.
     pub facts: ServerFacts,
-    /// Answer of the last readiness probe.
+    /// The result of the last readiness probe.
     pub readiness: Readiness,
-    /// When it came.
+    /// The time of that probe.
     #[serde(default)]
     pub probed_at: Option<Mono>,
     /// Version of the running (or last running) server.
     pub version: Option<PgVersion>,
-    /// Why a restart is pending; empty: it is not.
+    /// Why a restart is pending; empty if none is.
     pub pending_restart: PendingRestart,
-    /// The long job that runs.
+    /// The running job.
     pub job: Option<JobReport>,
     /// Jobs that ended since the previous cycle (oldest first).
     pub ended: Vec<JobEnd>,
     /// Whether pg_rewind can be executed, once that is known.
     pub pg_rewind_works: Option<bool>,
-    /// Nobody but ourselves is connected any more (safe point of a shutdown) - meaningful while stopping.
+    /// Only the agent is still connected. This is the safe point of a shutdown, and is meaningful only while stopping.
     pub no_clients: bool,
 }
 
-/// The watchdog's report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchdogReport {
     /// `mode: required`.
@@ -118,9 +112,9 @@ pub struct WatchdogReport {
     pub active: bool,
     /// It could be activated (or is not required).
     pub healthy: bool,
-    /// It has to be activated before this member leads: there is one, or one is required.
+    /// It must be activated before this member leads, because one is available or required.
     pub wanted: bool,
-    /// The guard process, which is used in the place of a device.
+    /// The guard process, which is used instead of a device.
     #[serde(default)]
     pub guard: GuardState,
     /// A device resets the machine when it is not fed in time, which is some seconds before the lease ends.

@@ -1,13 +1,12 @@
-//! `asctime`: local time, by `log.dateformat` or as Python's default.
+//! `asctime`: local time in `log.dateformat` or in Python's default format.
 
 use crate::types::Wall;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 
-/// How times are written.
 #[derive(Clone, Debug)]
 pub(super) struct DateFormat {
-    /// strftime's directives; `None`: `2026-01-02 03:04:05,678`.
+    /// strftime directives. `None` selects the default, `2026-01-02 03:04:05,678`.
     format: Option<String>,
     zone: TimeZone,
 }
@@ -19,7 +18,7 @@ impl Default for DateFormat {
 }
 
 impl DateFormat {
-    /// `None` for the format is the default one. A format that cannot be used is refused.
+    /// `None` selects the default format. An invalid format is an error.
     pub fn new(format: Option<&str>) -> Result<Self, String> {
         Self::in_zone(format, TimeZone::system())
     }
@@ -53,7 +52,6 @@ impl DateFormat {
 mod tests {
     use super::*;
 
-    // rows: LOG-01
     #[test]
     fn times_are_written_by_format_in_local_time() {
         let time: Wall = "2026-01-02T03:04:05.6789Z".parse().unwrap();

@@ -1,4 +1,4 @@
-//! `patroni.log`, rotated by size (LOG-03): `patroni.log.1` is the newest of the old ones.
+//! `patroni.log`, rotated by size. `patroni.log.1` is the newest backup.
 
 use std::fs::{File, Metadata, OpenOptions, Permissions};
 use std::io::Write;
@@ -8,20 +8,19 @@ use std::path::{Path, PathBuf};
 /// Name of the file in `log.dir`.
 pub(super) const NAME: &str = "patroni.log";
 
-/// The file that is written.
 pub(super) struct RotatingFile {
     path: PathBuf,
     file: File,
     size: u64,
-    /// Bytes from which on a new file is begun; 0: never.
+    /// The size in bytes at which the file is rotated; 0 disables rotation.
     pub limit: u64,
-    /// Old files that are kept; 0: the file is never rotated.
+    /// Number of old files to keep; 0 disables rotation.
     pub backups: u32,
     mode: Option<u32>,
 }
 
 impl RotatingFile {
-    /// Opens the file for appending. Without a mode new files have what the umask leaves.
+    /// Opens the file for appending. Without a mode, the umask determines the permissions of new files.
     pub fn open(directory: &Path, mode: Option<u32>) -> std::io::Result<Self> {
         let path = directory.join(NAME);
         let file = append(&path, mode)?;
@@ -29,19 +28,19 @@ impl RotatingFile {
         Ok(Self { path, file, size, limit: 0, backups: 0, mode })
     }
 
-    /// Whether this is the file in that directory: somebody may have renamed it, as logrotate does.
+    /// Whether the open file is still the log file in that directory. A tool such as logrotate may have renamed it.
     pub fn is_in(&self, directory: &Path) -> bool {
         let identity = |metadata: std::io::Result<Metadata>| metadata.ok().map(|it| (it.dev(), it.ino()));
         let own = identity(self.file.metadata());
         self.path.parent() == Some(directory) && own.is_some() && own == identity(std::fs::metadata(&self.path))
     }
 
-    /// The mode of files that are begun from now on.
+    /// Sets the mode of files created from now on.
     pub fn set_mode(&mut self, mode: Option<u32>) {
         self.mode = mode;
     }
 
-    /// Writes a line, in a new file if it would reach the limit.
+    /// Writes a line, rotating first if the file would reach the limit.
     pub fn write(&mut self, line: &[u8]) -> std::io::Result<()> {
         let length = u64::try_from(line.len()).unwrap_or(u64::MAX);
         if self.limit > 0 && self.backups > 0 && self.size.saturating_add(length) >= self.limit && self.is_regular() {
@@ -52,13 +51,15 @@ impl RotatingFile {
         Ok(())
     }
 
-    /// A pipe or device in the file's place is not rotated.
+    /// A pipe or device is not rotated.
     fn is_regular(&self) -> bool {
         std::fs::metadata(&self.path).is_ok_and(|metadata| metadata.is_file())
     }
 
     fn rotate(&mut self) -> std::io::Result<()> {
-        for number in (1..self.backups).rev() {
+        // The work depends on the files that exist, not on `log.file_num`, which has no upper bound.
+        let free = (1..self.backups).find(|number| !self.backup(*number).exists()).unwrap_or(self.backups);
+        for number in (1..free).rev() {
             rename_if_there(&self.backup(number), &self.backup(number + 1))?;
         }
         rename_if_there(&self.path, &self.backup(1))?;
@@ -92,7 +93,6 @@ mod tests {
     use super::*;
     use std::fs::read_to_string;
 
-    // rows: LOG-03
     #[test]
     fn files_are_rotated_by_size_and_the_oldest_goes() {
         let folder = tempfile::tempdir().unwrap();
@@ -108,6 +108,17 @@ mod tests {
         assert_eq!(text("patroni.log.3"), None);
         let mode = std::fs::metadata(folder.path().join(NAME)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o640);
+    }
+
+    #[test]
+    fn any_number_of_backups_can_be_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = RotatingFile::open(folder.path(), None).unwrap();
+        (file.limit, file.backups) = (5, u32::MAX);
+        for line in ["one\n", "two\n", "six\n"] {
+            file.write(line.as_bytes()).unwrap();
+        }
+        assert_eq!(read_to_string(folder.path().join("patroni.log.2")).unwrap(), "one\n");
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! Which events are logged: the level for all, and those of `log.loggers` (LOG-05).
+//! Decides which events are logged, from `log.level` and `log.loggers`.
 
 use super::level::Level;
 use crate::config::settings::Log;
 
-/// Loggers of Patroni and its libraries, and where their work is done here.
+/// Maps the loggers of Patroni and its libraries to ours.
 const ALIASES: [(&str, &[&str]); 12] = [
-    ("patroni.__main__", &["patroni.main", "patroni.actors.guardian"]),
+    ("patroni.__main__", &["patroni.main", "patroni.actors.lifecycle"]),
     ("patroni.ha", &["patroni.actors.coordinator"]),
     ("patroni.dcs", &["patroni.actors.dcs_session"]),
     ("patroni.dcs.etcd3", &["patroni.dcs.etcd3"]),
@@ -22,11 +22,10 @@ const ALIASES: [(&str, &[&str]); 12] = [
     ("psycopg", &["tokio_postgres"]),
 ];
 
-/// What goes wrong in these libraries is the doing of others, and they must not fill the log. There are lines of our own for
-/// it: the REST API has one at level DEBUG for what strangers send, the embedded store one for each partner that falls silent.
+/// Errors in these libraries are caused by remote peers and must not flood the log. We log them ourselves: the REST API
+/// logs bad requests at DEBUG, and the embedded store logs once for each peer that stops responding.
 const OF_STRANGERS: [&str; 2] = ["actix_http", "openraft"];
 
-/// The levels in force.
 #[derive(Clone, Debug)]
 pub(super) struct Filter {
     pub root: Level,
@@ -43,13 +42,12 @@ impl Default for Filter {
 }
 
 impl Filter {
-    /// The levels that the settings ask for.
     pub fn new(log: &Log) -> Self {
         let mut rules = Vec::new();
         for (name, level) in &log.loggers {
             let Some(level) = Level::parse(level) else { continue };
             for here in places(name) {
-                // A name that was given itself beats one that follows from another.
+                // An explicitly configured logger takes precedence over an alias.
                 if !log.loggers.contains_key(&here) || here == *name {
                     rules.push((here, level));
                 }
@@ -68,7 +66,7 @@ impl Filter {
         level >= self.level(logger)
     }
 
-    /// The least level of all loggers.
+    /// The lowest level of all loggers.
     pub fn lowest(&self) -> Level {
         self.rules.iter().map(|(_, level)| *level).chain([self.root]).min().unwrap_or(self.root)
     }
@@ -79,13 +77,13 @@ impl Filter {
             Some((_, level)) => *level,
             None if is_within(logger, "patroni") => self.root,
             None if OF_STRANGERS.iter().any(|name| is_within(logger, name)) => Level::Critical,
-            // Libraries here talk more than Python's do: only what matters, unless they are asked for by name.
+            // Rust libraries are more verbose than Python's. Log only warnings and above, unless configured by name.
             None => self.root.max(Level::Warning),
         }
     }
 }
 
-/// Modules whose loggers have another name than they: what users set and search for stays when a file is moved.
+/// Modules whose logger name differs from their path. This keeps logger names stable when files move.
 const RENAMED: [(&str, &str); 28] = [
     ("patroni.postgres.connection.local", "patroni.postgres.connection"),
     ("patroni.postgres.connection.session", "patroni.postgres.connection"),
@@ -117,7 +115,7 @@ const RENAMED: [(&str, &str); 28] = [
     ("patroni.actors.supervisor", "patroni.actors.postgres_supervisor"),
 ];
 
-/// A logger's name as Python writes it: dots between the parts.
+/// Converts a tracing target to a dotted, Python-style logger name.
 pub(super) fn logger_name(target: &str) -> String {
     let name = target.replace("::", ".");
     let renamed = RENAMED.iter().find(|(module, _)| is_within(&name, module));
@@ -131,8 +129,8 @@ fn is_within(logger: &str, name: &str) -> bool {
     logger.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// The logger itself, and where its work is done here. A logger below one of the table (`patroni.postgresql.slots`) is
-/// looked for under the same last name.
+/// The logger itself and its equivalents in this agent. A child of an aliased logger (`patroni.postgresql.slots`) keeps
+/// its suffix.
 fn places(name: &str) -> Vec<String> {
     let name = logger_name(name);
     let mut places = vec![name.clone()];
@@ -178,7 +176,6 @@ mod tests {
         );
     }
 
-    // rows: LOG-05
     #[test]
     fn the_most_exact_logger_decides() {
         let filter = filter("INFO", &[("patroni", "ERROR"), ("patroni.ha", "DEBUG")]);
@@ -195,9 +192,8 @@ mod tests {
         assert_eq!(filter.lowest(), Level::Debug);
     }
 
-    // rows: LOG-05
     #[test]
-    fn names_of_python_find_their_places_here() {
+    fn python_logger_names_map_to_ours() {
         for (name, logger) in [
             ("patroni.postgresql", "patroni.postgres.slots"),
             ("patroni.postgresql.slots", "patroni.postgres.slots"),
@@ -219,7 +215,7 @@ mod tests {
         assert!(filter("DEBUG", &[]).enabled("h2.codec", Level::Warning));
         assert!(filter("DEBUG", &[]).enabled("patroni.ha", Level::Debug));
         assert!(filter("INFO", &[("h2", "DEBUG")]).enabled("h2.codec", Level::Debug));
-        assert!(!filter("DEBUG", &[]).enabled("actix_http.h1.dispatcher", Level::Error), "written by whoever connects");
+        assert!(!filter("DEBUG", &[]).enabled("actix_http.h1.dispatcher", Level::Error), "caused by remote clients");
         assert!(
             !filter("DEBUG", &[]).enabled("openraft.replication", Level::Error),
             "once for each message to a dead node"

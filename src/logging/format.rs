@@ -4,10 +4,10 @@ use super::record::{Attribute, Field};
 use crate::config::python;
 use serde_json::Value;
 
-/// Patroni's format.
+/// Patroni's default format.
 pub(super) const DEFAULT: &str = "%(asctime)s %(levelname)s: %(message)s";
 
-/// A format that was understood.
+/// A parsed format.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Format(Vec<Part>);
 
@@ -29,7 +29,6 @@ struct Spec {
 }
 
 impl Format {
-    /// Reads a format; the error says what is wrong.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut literal = String::new();
@@ -48,7 +47,7 @@ impl Format {
                 .and_then(|inner| inner.split_once(')'))
                 .ok_or_else(|| format!("'%' without '(name)' in \"{text}\""))?;
             let attribute = Attribute::parse(name).ok_or_else(|| format!("unknown field '{name}' in \"{text}\""))?;
-            let (spec, next) = Spec::parse(spec).ok_or_else(|| format!("no conversion behind '%({name})'"))?;
+            let (spec, next) = Spec::parse(spec).ok_or_else(|| format!("no valid conversion after '%({name})'"))?;
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal)));
             }
@@ -65,7 +64,7 @@ impl Format {
         Ok(Self(parts))
     }
 
-    /// The line with the values that `field` gives.
+    /// Formats a line with the values that `field` returns.
     pub fn write(&self, mut field: impl FnMut(Attribute) -> Field) -> String {
         let mut line = String::new();
         for part in &self.0 {
@@ -77,7 +76,6 @@ impl Format {
         line
     }
 
-    /// The attributes in order.
     pub fn attributes(&self) -> impl Iterator<Item = Attribute> + '_ {
         self.0.iter().filter_map(|part| match part {
             Part::Field(attribute, _) => Some(*attribute),
@@ -87,7 +85,7 @@ impl Format {
 }
 
 impl Spec {
-    /// Flags, width, precision and conversion; and what follows them.
+    /// Parses flags, width, precision and conversion. Also returns the rest of the input.
     fn parse(text: &str) -> Option<(Self, &str)> {
         let mut spec = Self::default();
         let mut rest = text;
@@ -103,7 +101,7 @@ impl Spec {
         }
         let number = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
         let length = number(rest);
-        // A width of more than that is a slip of the pen, and would cost memory with each line.
+        // A larger width is a typo, and would waste memory on every line.
         spec.width = if length == 0 { 0 } else { rest.get(..length)?.parse().ok().filter(|w| *w <= 1000)? };
         rest = rest.get(length..)?;
         if let Some(after) = rest.strip_prefix('.') {
@@ -177,7 +175,7 @@ fn magnitude(number: f64) -> u64 {
     number.abs() as u64
 }
 
-/// The format of the settings for plain lines, and a warning when it cannot be obeyed.
+/// The configured format for plain lines, or the default and a warning if it is invalid.
 pub(super) fn plain(format: &Value) -> (Format, Option<String>) {
     let parsed = match format {
         Value::Null => Format::parse(DEFAULT),
@@ -198,7 +196,6 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    // rows: LOG-01
     #[test]
     fn fields_are_written_by_their_conversion() {
         let field = |attribute| match attribute {
@@ -228,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_without_sense_give_the_default_and_a_warning() {
+    fn invalid_formats_give_the_default_and_a_warning() {
         for format in
             [json!("no field"), json!("%(nothing)s"), json!("%(message)"), json!("50% %(message)s"), json!([1])]
         {

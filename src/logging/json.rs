@@ -1,20 +1,20 @@
-//! `type: json` (LOG-02): one JSON object a line, fields in the order of the format, some renamed, static ones added.
+//! `type: json`: one JSON object per line, with the fields of the format in order (optionally renamed) and the static
+//! fields.
 
 use super::format::{DEFAULT, Format};
 use super::record::{Attribute, Field};
 use crate::config::python;
 use serde_json::{Map, Value};
 
-/// Which fields there are.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct JsonFormat {
-    /// Attribute (`None`: no such attribute, then null) and name in the object.
+    /// The attribute and its name in the object. An unknown attribute is `None` and is written as null.
     fields: Vec<(Option<Attribute>, String)>,
     static_fields: Map<String, Value>,
 }
 
 impl JsonFormat {
-    /// The format of the settings, and warnings for what cannot be obeyed.
+    /// The configured format, and warnings for its invalid parts.
     pub fn new(format: &Value, static_fields: &Map<String, Value>) -> (Self, Vec<String>) {
         let mut warnings = Vec::new();
         let mut fields = match format {
@@ -39,7 +39,7 @@ impl JsonFormat {
         (Self { fields, static_fields: static_fields.clone() }, warnings)
     }
 
-    /// The line. `extra`: other fields of the event.
+    /// Formats a line. `extra` holds the other fields of the event.
     pub fn write(&self, mut field: impl FnMut(Attribute) -> Field, extra: &[(String, Value)]) -> String {
         let mut object = Map::new();
         for (attribute, name) in &self.fields {
@@ -107,7 +107,7 @@ fn name(attribute: Attribute) -> &'static str {
     NAMES.into_iter().find(|name| Attribute::parse(name) == Some(attribute)).unwrap_or("message")
 }
 
-/// As Python's `json.dumps`: blanks behind colon and comma, ASCII only.
+/// Like Python's `json.dumps`: spaces after colons and commas, ASCII only.
 fn write(value: &Value, out: &mut String) {
     match value {
         Value::String(text) => write_text(text, out),
@@ -161,7 +161,6 @@ mod tests {
         (format.write(field, extra), warnings)
     }
 
-    // rows: LOG-02
     #[test]
     fn fields_stand_in_order_and_may_be_renamed() {
         let message = r#""gr\u00fc\u00dfe \"\ud83d\ude00\"""#;
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_obeyed_is_named() {
+    fn invalid_formats_produce_warnings() {
         for (format, warning) in [
             (json!(5), "Expected log format to be a string or a list, but got \"int\""),
             (json!([5]), "Expected each item of log format to be a string or dictionary, but got \"int\""),

@@ -1,4 +1,4 @@
-//! Events of `tracing` to records.
+//! Converts `tracing` events to log records.
 
 use super::filter::logger_name;
 use super::level::Level;
@@ -28,7 +28,7 @@ impl LogLayer {
 
 impl<S: Subscriber> Layer<S> for LogLayer {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        // Only the event itself tells whether an error is critical.
+        // Metadata does not show whether an error is critical; only the event does.
         let level = match Level::of(*metadata.level()) {
             Level::Error => Level::Critical,
             level => level,
@@ -62,7 +62,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         };
         self.shared.emit(Record {
             level,
-            message: content.message(),
+            message: crate::types::secrets::mask(&content.message()).into_owned(),
             name,
             pathname: metadata.file().unwrap_or(""),
             line: metadata.line().unwrap_or(0),
@@ -74,7 +74,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
     }
 }
 
-/// What an event says.
+/// The message and fields of an event.
 #[derive(Default)]
 struct Content {
     message: Option<String>,
@@ -83,7 +83,7 @@ struct Content {
 }
 
 impl Content {
-    /// The message; of an event without one its fields.
+    /// The message, or the fields if the event has no message.
     fn message(&mut self) -> String {
         self.message.take().unwrap_or_else(|| {
             let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);

@@ -1,22 +1,19 @@
 //! Python's log levels.
 
-/// A level, ordered by weight.
+/// Ordered by severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Also what tracing calls TRACE.
+    /// Includes tracing's TRACE.
     Debug,
-    /// INFO
     Info,
-    /// WARNING
     Warning,
-    /// ERROR
     Error,
     /// An ERROR event with the field `critical = true`: see [`crate::critical`].
     Critical,
 }
 
 impl Level {
-    /// Reads a level's name, in any case; WARN and FATAL are other names of WARNING and CRITICAL.
+    /// Parses a level name, case-insensitively. WARN and FATAL are aliases of WARNING and CRITICAL.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name.to_ascii_uppercase().as_str() {
@@ -29,7 +26,7 @@ impl Level {
         })
     }
 
-    /// The level of an event that has not the field `critical`.
+    /// The level of an event without the `critical` field.
     #[must_use]
     pub fn of(level: tracing::Level) -> Self {
         match level {

@@ -1,4 +1,4 @@
-//! The log as a whole: events in, lines out.
+//! End-to-end tests of logging, from events to lines.
 
 use super::*;
 use indexmap::IndexMap;
@@ -11,7 +11,7 @@ pub(super) fn settings() -> Log {
     Log { format: json!("%(levelname)s: %(message)s"), ..crate::test_settings::settings(|_| ()).log }
 }
 
-/// Memory that can refuse to go on.
+/// An in-memory sink that can be made to block.
 #[derive(Clone, Default)]
 struct Memory(Arc<(Mutex<Written>, Condvar)>);
 
@@ -44,7 +44,7 @@ impl Write for Memory {
     }
 }
 
-/// Runs something under a log with these settings; what was written.
+/// Runs `action` with these log settings and returns the output.
 fn logged(log: &Log, action: impl FnOnce(&Logging)) -> String {
     let (layer, logging) = new(Clock::system());
     let memory = Memory::default();
@@ -64,7 +64,6 @@ fn with(change: impl FnOnce(&mut Log)) -> Log {
 
 const SECOND: Duration = Duration::from_secs(10);
 
-// rows: LOG-01
 #[test]
 fn levels_are_pythons() {
     let all = |level: &str| {
@@ -85,7 +84,6 @@ fn levels_are_pythons() {
     }
 }
 
-// rows: LOG-01
 #[test]
 fn the_default_format_is_patronis() {
     let text = logged(&with(|log| log.format = Value::Null), |_| info!("hello"));
@@ -112,7 +110,6 @@ fn all_attributes_can_be_named() {
     assert!(parts[4].parse::<f64>().unwrap() > 1.7e9 && parts[5].parse::<u32>().unwrap() < 1000);
 }
 
-// rows: LOG-02
 #[test]
 fn json_lines_have_the_fields_of_the_event() {
     let log = with(|log| {
@@ -136,7 +133,6 @@ fn plain_lines_have_the_message_alone() {
     assert_eq!(text, "INFO: hi\nINFO: rule=R2 lsn=5\n");
 }
 
-// rows: QUIRK-09, LOG-07
 #[test]
 fn lock_owner_lines_are_held_back_while_all_is_well() {
     let cycle = |end: &str| {
@@ -178,7 +174,7 @@ fn settings_change_at_reload() {
 }
 
 #[test]
-fn formats_that_cannot_be_obeyed_are_named() {
+fn invalid_formats_are_logged() {
     let text = logged(
         &with(|log| {
             log.format = json!(["x"]);
@@ -190,7 +186,6 @@ fn formats_that_cannot_be_obeyed_are_named() {
     assert!(text.contains("Expected log format to be a string when log type is plain, but got \"list\""), "{text}");
 }
 
-// rows: LOG-03
 #[test]
 fn lines_go_to_a_file_and_back() {
     let folder = tempfile::tempdir().unwrap();
@@ -222,13 +217,12 @@ fn the_writer_writes_all_before_it_ends() {
     assert!(text.ends_with("INFO: 499\nINFO: after the end\n"), "{text}");
 }
 
-// rows: QUIRK-09
 #[test]
-fn a_line_that_waits_for_the_next_wakes_nobody() {
+fn a_held_line_does_not_wake_the_writer() {
     let text = logged(&settings(), |logging| {
         logging.start().unwrap();
         let pause = || std::thread::sleep(Duration::from_millis(20));
-        // A writer that has not gone to sleep yet takes it all the same.
+        // A writer that is not asleep yet still takes the line.
         let stays = || {
             info!("begin");
             pause();
@@ -243,7 +237,6 @@ fn a_line_that_waits_for_the_next_wakes_nobody() {
     assert!(text.ends_with("INFO: Lock owner: a; I am a\nINFO: demoted self\n"), "{text}");
 }
 
-// rows: LOG-04
 #[test]
 fn a_full_queue_loses_lines_and_says_so() {
     let (layer, logging) = new(Clock::system());
@@ -254,7 +247,7 @@ fn a_full_queue_loses_lines_and_says_so() {
         memory.block(true);
         logging.start().unwrap();
         info!("0");
-        // The writer holds the first line in its hands: the queue has place for three more.
+        // Once the writer has taken the first line, the queue has room for three more.
         while logging.queue_size() > 0 {
             std::thread::yield_now();
         }
@@ -275,7 +268,6 @@ fn a_full_queue_loses_lines_and_says_so() {
     assert_eq!(memory.text(), lines);
 }
 
-// rows: LOG-08
 #[test]
 fn a_stuck_writer_is_noticed_at_the_end() {
     let (layer, logging) = new(Clock::system());
@@ -290,7 +282,6 @@ fn a_stuck_writer_is_noticed_at_the_end() {
     memory.block(false);
 }
 
-// rows: LOG-06
 #[test]
 fn a_panic_is_a_line_with_its_backtrace_where_the_settings_want_it() {
     let panicked = |log: &Log| {

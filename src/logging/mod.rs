@@ -1,12 +1,12 @@
-//! The log as `log.*` asks for it (LOG-01 to LOG-08): Python's formats, files that rotate, a bounded queue.
+//! Logging as configured by `log.*`: Python's formats, file rotation and a bounded queue.
 //!
 //! ```no_run
 //! # use patroni::{clock::Clock, logging};
 //! # fn main() -> Result<(), logging::LogError> {
-//! let log = logging::init(Clock::system())?; // lines go to standard error at once
+//! let log = logging::init(Clock::system())?; // writes synchronously to standard error
 //! // read the configuration, then:
 //! // log.configure(&settings.log)?;
-//! log.start()?; // from now on a thread writes
+//! log.start()?; // starts the writer thread
 //! tracing::info!("no action. I am (a), the leader with the lock");
 //! patroni::critical!("Can't start; there is already a node named '{}' running", "a");
 //! log.shutdown(std::time::Duration::from_secs(5))?;
@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing_subscriber::layer::SubscriberExt;
 
-/// The exit code when the log is stuck at shutdown (LOG-08).
+/// The exit code when the log writer is stuck at shutdown.
 pub const BROKEN_EXIT_CODE: u8 = 5;
 
 /// The counter of lines that were lost because the queue was full.
@@ -53,44 +53,36 @@ macro_rules! critical {
     };
 }
 
-/// A moment as Python's logging writes it by default, in local time: `2026-01-02 03:04:05,678`.
+/// Formats a timestamp in local time like Python's logging default: `2026-01-02 03:04:05,678`.
 #[must_use]
 pub fn asctime(time: Wall) -> String {
     date::DateFormat::default().write(time)
 }
 
-/// What can be wrong with the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// A log was set up before in this process.
-    #[error("logging is set up already")]
+    #[error("logging is already initialized")]
     Twice,
     /// The file cannot be opened.
     #[error("log file {path}: {reason}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        reason: String,
-    },
-    /// The writer's thread cannot be started.
+    File { path: PathBuf, reason: String },
     #[error("the log writer cannot be started: {0}")]
     Thread(String),
-    /// Lines cannot be written: the process should end with [`BROKEN_EXIT_CODE`].
+    /// Lines cannot be written. The process should exit with [`BROKEN_EXIT_CODE`].
     #[error("the log writer is stuck")]
     Stuck,
 }
 
-/// The handle on the log of this process.
+/// The handle to this process's log.
 #[derive(Clone)]
 pub struct Logging {
     shared: Arc<queue::Shared>,
 }
 
-/// Sets up the log of this process: level INFO, Patroni's format, standard error, written at once.
+/// Initializes logging: level INFO, Patroni's format, written synchronously to standard error.
 ///
 /// # Errors
-/// It was set up before.
+/// Logging is already initialized.
 pub fn init(clock: Clock) -> Result<Logging, LogError> {
     let (layer, logging) = new(clock);
     let subscriber = tracing_subscriber::registry().with(layer);
@@ -98,7 +90,7 @@ pub fn init(clock: Clock) -> Result<Logging, LogError> {
     Ok(logging)
 }
 
-/// A layer for a subscriber of one's own, and its handle.
+/// Creates a layer for a custom subscriber, and its handle.
 #[must_use]
 pub fn new(clock: Clock) -> (LogLayer, Logging) {
     let output = Output::standard_error(clock.wall());
@@ -107,11 +99,11 @@ pub fn new(clock: Clock) -> (LogLayer, Logging) {
 }
 
 impl Logging {
-    /// Puts these settings in force, at start and at each reload. What cannot be obeyed (a format without sense) is
-    /// replaced by the default with a warning in the log.
+    /// Applies the settings, at startup and on each reload. An invalid format is replaced by the default, with a
+    /// warning.
     ///
     /// # Errors
-    /// The file cannot be opened; the former settings stay in force.
+    /// The log file cannot be opened. The previous settings stay in effect.
     pub fn configure(&self, log: &Log) -> Result<(), LogError> {
         let warnings = self.shared.configure(log)?;
         tracing::callsite::rebuild_interest_cache();
@@ -121,12 +113,12 @@ impl Logging {
         Ok(())
     }
 
-    /// From now on panics are lines of this log, with a backtrace as `log.traceback_level` has it.
+    /// Sends panics to this log, with a backtrace according to `log.traceback_level`.
     pub fn catch_panics(&self) {
         panics::catch(self.shared.clone());
     }
 
-    /// Starts the thread that writes; until then lines are written at once.
+    /// Starts the writer thread. Until then, lines are written synchronously.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -134,7 +126,7 @@ impl Logging {
         Queue::start(&self.shared)
     }
 
-    /// Lines that wait to be written.
+    /// The number of queued lines.
     #[must_use]
     pub fn queue_size(&self) -> usize {
         self.shared.queue.size()
@@ -146,12 +138,12 @@ impl Logging {
         self.shared.queue.lost()
     }
 
-    /// Writes what waits and ends the thread; lines after that are written at once.
+    /// Flushes the queue and stops the thread. Later lines are written synchronously.
     ///
     /// # Errors
-    /// The queue is full, or writing takes longer than `patience`.
-    pub fn shutdown(&self, patience: Duration) -> Result<(), LogError> {
-        self.shared.queue.shutdown(patience)
+    /// The queue is full, or writing takes longer than `time_limit`.
+    pub fn shutdown(&self, time_limit: Duration) -> Result<(), LogError> {
+        self.shared.queue.shutdown(time_limit)
     }
 }
 

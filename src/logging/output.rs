@@ -1,4 +1,4 @@
-//! Where lines go and how they look; and which heartbeat lines are left out (LOG-07, QUIRK-09).
+//! Log destination and formatting, and suppression of heartbeat lines.
 
 use super::LogError;
 use super::date::DateFormat;
@@ -33,7 +33,7 @@ enum Look {
     Json(JsonFormat),
 }
 
-/// At level INFO the line "Lock owner: ..." is only written when what follows is not the usual heartbeat.
+/// At level INFO, the line "Lock owner: ..." is written only if the next line is not the usual heartbeat.
 #[derive(Default)]
 struct Heartbeat {
     /// The level is INFO.
@@ -43,12 +43,12 @@ struct Heartbeat {
     last: Option<String>,
 }
 
-/// Whether this line is written, if at all, together with the next one.
+/// Whether this line is held back until the next one arrives.
 pub(super) fn waits_for_the_next(record: &Record) -> bool {
     record.message.starts_with("Lock owner: ")
 }
 
-/// Whether heartbeat lines are left out.
+/// Whether heartbeat lines are suppressed.
 pub(super) fn is_quiet(filter: &Filter) -> bool {
     filter.root == Level::Info
 }
@@ -71,7 +71,7 @@ impl Output {
         self.sink = Sink::Memory(writer);
     }
 
-    /// Puts settings in force; returns warnings.
+    /// Applies the settings and returns warnings.
     pub fn configure(&mut self, log: &Log, filter: &Filter) -> Result<Vec<String>, LogError> {
         self.open(log)?;
         let mut warnings = Vec::new();
@@ -112,7 +112,7 @@ impl Output {
         Ok(())
     }
 
-    /// Takes a record: writes it, and what had been held back, or holds it back.
+    /// Writes a record, preceded by any held record, or holds it back.
     pub fn handle(&mut self, record: Record) {
         if !self.heartbeat.quiet {
             return self.write(&record);
@@ -146,17 +146,17 @@ impl Output {
         line.push('\n');
         let written = match &mut self.sink {
             Sink::StandardError => std::io::stderr().write_all(line.as_bytes()),
-            // What the file does not take (a full disk) goes to standard error.
+            // Fall back to standard error if the write fails, for example on a full disk.
             Sink::File(file) => file.write(line.as_bytes()).or_else(|_| std::io::stderr().write_all(line.as_bytes())),
             #[cfg(test)]
             Sink::Memory(writer) => writer.write_all(line.as_bytes()),
         };
-        // Nobody is left to be told when standard error is closed.
+        // There is nowhere to report a closed standard error.
         drop(written);
     }
 }
 
-/// The backtrace of a record that has one, on lines of its own.
+/// The record's backtrace, if any, on separate lines.
 fn traceback(record: &Record) -> String {
     let field = record.fields.iter().find(|(name, _)| name == TRACEBACK);
     field.and_then(|(_, text)| text.as_str()).map(|text| format!("\n{}", text.trim_end())).unwrap_or_default()

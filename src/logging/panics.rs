@@ -1,4 +1,4 @@
-//! A panic, which is a bug, as a line of the log with its backtrace: where Python's Patroni shows a traceback (LOG-06).
+//! Logs a panic with its backtrace, where Python Patroni would log a traceback.
 
 use super::queue::Shared;
 use std::backtrace::Backtrace;
@@ -16,7 +16,7 @@ pub(super) fn catch(shared: Arc<Shared>) {
     }));
 }
 
-/// With `log.traceback_level: DEBUG` the backtrace has a line of its own, of that level.
+/// With `log.traceback_level: DEBUG`, the backtrace is logged separately at that level.
 fn report(panic: &PanicHookInfo<'_>, at_debug: bool) {
     let what = panic.payload_as_str().unwrap_or("no reason given");
     let place = panic.location().map(|place| format!(" at {}:{}", place.file(), place.line())).unwrap_or_default();

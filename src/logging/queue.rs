@@ -1,5 +1,4 @@
-//! Between those who log and the disk: a bounded queue and one thread that writes (LOG-04). A slow disk costs lines, not
-//! the heartbeat.
+//! A bounded queue and one writer thread. A slow disk causes lost lines but does not delay the HA cycle.
 
 use super::LogError;
 use super::filter::Filter;
@@ -12,17 +11,15 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, TryLockErr
 use std::time::Duration;
 
 const DEFAULT_LIMIT: usize = 1000;
-/// Name of the thread that writes.
 const WRITER: &str = "log";
 
-/// What layer, handle and writer share.
+/// State shared by the layer, the handle and the writer.
 pub(super) struct Shared {
     filter: RwLock<Arc<Filter>>,
     pub queue: Queue,
     output: Mutex<Output>,
 }
 
-/// The records that wait.
 pub(super) struct Queue {
     state: Mutex<State>,
     changed: Condvar,
@@ -38,7 +35,7 @@ struct State {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Writer {
-    /// Records are written by those who log.
+    /// The logging thread writes its records synchronously.
     #[default]
     None,
     Running,
@@ -64,7 +61,7 @@ impl Shared {
         self.filter.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Puts settings in force; returns warnings.
+    /// Applies the settings and returns warnings.
     pub fn configure(&self, log: &Log) -> Result<Vec<String>, LogError> {
         let filter = Filter::new(log);
         let warnings = lock(&self.output).configure(log, &filter)?;
@@ -73,16 +70,15 @@ impl Shared {
         Ok(warnings)
     }
 
-    /// Takes a record.
     pub fn emit(&self, record: Record) {
-        // A line that waits for the next one is no reason to wake the writer.
+        // Do not wake the writer for a line that it would only hold back.
         let wakes = !waits_for_the_next(&record) || !is_quiet(&self.filter());
         if let Some(record) = self.queue.put(record, wakes) {
             lock(&self.output).handle(record);
         }
     }
 
-    /// Whether a record that is emitted on this thread now is not waited for by this thread itself.
+    /// Whether this thread can emit a record now without deadlocking on itself.
     pub fn can_take(&self) -> bool {
         let writes_itself = lock(&self.queue.state).writer == Writer::None;
         if writes_itself {
@@ -105,7 +101,7 @@ impl Shared {
 }
 
 impl Queue {
-    /// Starts the thread that writes; once is enough.
+    /// Starts the writer thread, unless it is already running.
     pub fn start(shared: &Arc<Shared>) -> Result<(), LogError> {
         let mut state = lock(&shared.queue.state);
         if state.writer == Writer::None {
@@ -127,7 +123,7 @@ impl Queue {
         lock(&self.state).lost
     }
 
-    /// Queues a record, or gives it back when there is no writer. One that does not wake it is taken with the next one.
+    /// Queues a record, or returns it if there is no writer. Without `wakes`, it is written with the next record.
     fn put(&self, record: Record, wakes: bool) -> Option<Record> {
         let mut state = lock(&self.state);
         if state.writer == Writer::None {
@@ -136,7 +132,7 @@ impl Queue {
         if state.records.len() >= state.limit {
             state.lost = state.lost.saturating_add(1);
             metrics::counter!(super::RECORDS_LOST).increment(1);
-            // It may be full of records that woke nobody.
+            // The queue may be full of records that did not wake the writer.
             self.changed.notify_all();
             return None;
         }
@@ -155,7 +151,7 @@ impl Queue {
         None
     }
 
-    /// Waits for a record; `None` when the queue was ended and is empty.
+    /// Waits for a record. `None` once the queue is shut down and empty.
     fn take(&self) -> Option<Record> {
         let mut state = lock(&self.state);
         loop {
@@ -167,13 +163,13 @@ impl Queue {
                 self.changed.notify_all();
                 return None;
             }
-            // Woken by every record and by the end; a deadline would only cost idle wake-ups.
+            // Records and shutdown both wake the writer. A timeout would only add idle wake-ups.
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    /// Ends the writer when all is written.
-    pub fn shutdown(&self, patience: Duration) -> Result<(), LogError> {
+    /// Stops the writer after the queue is flushed.
+    pub fn shutdown(&self, time_limit: Duration) -> Result<(), LogError> {
         let mut state = lock(&self.state);
         if state.writer == Writer::None {
             return Ok(());
@@ -183,7 +179,7 @@ impl Queue {
         }
         state.writer = Writer::Ending;
         self.changed.notify_all();
-        let waited = self.changed.wait_timeout_while(state, patience, |state| state.writer != Writer::None);
+        let waited = self.changed.wait_timeout_while(state, time_limit, |state| state.writer != Writer::None);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         if state.writer == Writer::None { Ok(()) } else { Err(LogError::Stuck) }
     }

@@ -1,19 +1,18 @@
-//! One line of the log before it is a text, with the attributes of Python's log records.
+//! An unformatted log record, with the attributes of Python's log records.
 
 use super::level::Level;
 use crate::config::python::float_repr;
 use crate::types::Wall;
 use serde_json::{Value, json};
 
-/// The field of an event that holds a backtrace; written behind the message by plain lines, under this name in JSON.
+/// The event field that holds a backtrace. Plain lines append it to the message; JSON lines use this name.
 pub(super) const TRACEBACK: &str = "exc_info";
 
-/// What was logged.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Record {
     pub level: Level,
     pub message: String,
-    /// The logger, with dots.
+    /// The dotted logger name.
     pub name: String,
     pub pathname: &'static str,
     pub line: u32,
@@ -82,7 +81,7 @@ impl Attribute {
 }
 
 impl Record {
-    /// The value of an attribute; the time as text is made by whoever knows its format. `started`: start of the log.
+    /// The value of an attribute. `started` is when logging was initialized, and `asctime` formats the time.
     pub fn field(&self, attribute: Attribute, started: Wall, asctime: impl FnOnce() -> String) -> Field {
         let file_name = || self.pathname.rsplit('/').next().unwrap_or("");
         let microseconds = self.time.as_microsecond();
@@ -95,7 +94,7 @@ impl Record {
             Attribute::FileName => text(file_name()),
             Attribute::Module => text(file_name().trim_end_matches(".rs")),
             Attribute::LineNumber => Field::Integer(i64::from(self.line)),
-            // Events do not know their function; the last part of the logger's name comes nearest.
+            // Events have no function name. The last part of the logger name is the closest match.
             Attribute::Function => text(self.name.rsplit('.').next().unwrap_or("")),
             Attribute::Created => Field::Real(thousandth(microseconds) / 1000.0),
             Attribute::AscTime => Field::Text(asctime()),
@@ -117,7 +116,6 @@ fn thousandth(number: i64) -> f64 {
 }
 
 impl Field {
-    /// As `%s` writes it.
     pub fn text(&self) -> String {
         match self {
             Self::Text(text) => text.clone(),

@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client: one connection a request, a deadline over all of it, bounded answers.
+//! A small HTTP/1.1 client, with one connection per request, an overall timeout and a limit on the response size.
 
 use super::tls::{ClientTls, Verify};
 use base64::Engine;
@@ -17,124 +17,105 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
-/// An answer larger than this is an error.
 const BODY_LIMIT: usize = 8 * 1024 * 1024;
 
-/// What servers see in their logs.
+/// The `User-Agent`.
 const AGENT: &str = "Patroni/4.1.5";
 
-/// How a request ended badly.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The address makes no sense.
     #[error("'{url}' is not an address: {reason}")]
-    Url {
-        /// The address.
-        url: String,
-        /// What is wrong.
-        reason: String,
-    },
-    /// No connection: surely nothing was asked.
+    Url { url: String, reason: String },
+    /// The request was certainly not sent.
     #[error("cannot connect to {host}: {error}")]
     Connect {
         /// host:port
         host: String,
-        /// Why.
         error: std::io::Error,
     },
-    /// No trusted connection: surely nothing was asked.
+    /// The TLS handshake failed. The request was certainly not sent.
     #[error("TLS with {host}: {error}")]
     Handshake {
         /// host:port
         host: String,
-        /// Why.
         error: String,
     },
-    /// Our own TLS files are unfit.
+    /// Our own TLS files are invalid.
     #[error("{0}")]
     Tls(String),
-    /// The connection broke or the answer is no HTTP: perhaps done.
-    #[error("no answer from {host}: {error}")]
+    /// The connection broke or the response is not HTTP. The request may have been applied.
+    #[error("no response from {host}: {error}")]
     Exchange {
         /// host:port
         host: String,
-        /// Why.
         error: String,
     },
-    /// No (whole) answer in time: perhaps done.
-    #[error("no answer from {host} within {} s", .timeout.as_secs_f64())]
+    /// No complete response arrived in time. The request may have been applied.
+    #[error("no response from {host} within {} s", .timeout.as_secs_f64())]
     Timeout {
         /// host:port
         host: String,
-        /// The time given.
         timeout: Duration,
     },
-    /// The answer is larger than any that makes sense.
-    #[error("the answer of {0} is too large")]
+    #[error("the response from {0} is too large")]
     TooLarge(String),
 }
 
-/// What all requests of a client share.
+/// The settings that all requests of a client share.
 #[derive(Clone, Default)]
 pub struct HttpOptions {
-    /// For https.
     pub tls: ClientTls,
     /// User and password, sent with every request.
     pub basic_auth: Option<(String, String)>,
 }
 
-/// One request.
 #[derive(Clone, Debug)]
 pub struct HttpRequest<'a> {
-    /// GET, POST, PUT, PATCH, DELETE, OPTIONS, HEAD.
     pub method: Method,
     /// `http://host:port/path?query` or `https://...`; IPv6 addresses in brackets.
     pub url: &'a str,
     /// Sent as `application/json`.
     pub body: Option<&'a Value>,
-    /// For all of it: name lookup, connection, handshake, answer.
+    /// Covers the name lookup, connection, handshake and response.
     pub timeout: Duration,
 }
 
-/// The answer, whatever its status.
+/// A response with any status code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpResponse {
-    /// The status code.
     pub status: u16,
-    /// Header fields, names in lower case.
+    /// The names are in lower case.
     pub headers: Vec<(String, String)>,
-    /// The body.
     pub body: Vec<u8>,
 }
 
 impl HttpResponse {
-    /// The body as JSON, if it is such.
     #[must_use]
     pub fn json(&self) -> Option<Value> {
         serde_json::from_slice(&self.body).ok()
     }
 
-    /// The body as text.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// A header field; `name` in lower case.
+    /// `name` must be in lower case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
 }
 
-/// Sends requests. Cheap to keep: the TLS context is built when https is first spoken, and kept until a file changes.
+/// The TLS context is built on the first HTTPS request, and is kept until one of its files changes.
 pub struct HttpClient {
     tls: ClientTls,
     connector: Mutex<Option<Built>>,
     authorization: Option<HeaderValue>,
 }
 
-/// A TLS context, and when its files were written.
+/// A TLS context and the modification times of its files.
 struct Built {
     files: Vec<Option<SystemTime>>,
     connector: Result<SslConnector, String>,
@@ -151,7 +132,7 @@ struct Target {
 }
 
 impl HttpClient {
-    /// A client; no file is read yet.
+    /// Reads no files yet.
     #[must_use]
     pub fn new(options: HttpOptions) -> Self {
         let authorization = options.basic_auth.and_then(|(user, password)| {
@@ -163,20 +144,20 @@ impl HttpClient {
         Self { tls: options.tls, connector: Mutex::new(None), authorization }
     }
 
-    /// Sends a request and reads the whole answer. Dropping the future closes the connection.
+    /// Sends a request and reads the whole response. Dropping the future closes the connection.
     ///
     /// # Errors
-    /// As [`HttpError`] tells; a status code is no error.
+    /// See [`HttpError`]. An HTTP error status is not an error.
     pub async fn send(&self, request: HttpRequest<'_>) -> Result<HttpResponse, HttpError> {
         let target = Target::parse(request.url)?;
         let message = self.message(&target, &request)?;
         self.deliver(target, message, request.timeout).await
     }
 
-    /// As [`Self::send`], with header fields and a body of the caller's own. The URI names the server.
+    /// Like [`Self::send`], with the caller's headers and body. The URI must be absolute.
     ///
     /// # Errors
-    /// As [`HttpError`] tells; a status code is no error.
+    /// See [`HttpError`]. An HTTP error status is not an error.
     pub async fn send_as_it_is(
         &self,
         mut message: Request<Full<Bytes>>,
@@ -208,7 +189,7 @@ impl HttpClient {
 
     async fn exchange(&self, target: &Target, message: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
         let connect = |error| HttpError::Connect { host: target.shown.clone(), error };
-        let tcp = TcpStream::connect((target.host.as_str(), target.port)).await.map_err(connect)?;
+        let tcp = super::connect::connect((target.host.as_str(), target.port)).await.map_err(connect)?;
         tcp.set_nodelay(true).map_err(connect)?;
         if target.https {
             talk(self.handshake(target, tcp).await?, message, target).await
@@ -234,7 +215,7 @@ impl HttpClient {
         message.body(Full::new(body)).map_err(|e| HttpError::Url { url: request.url.to_owned(), reason: e.to_string() })
     }
 
-    /// Certificates that were renewed count from the next connection on, without a reload.
+    /// Renewed certificates take effect with the next connection, without a reload.
     fn connector(&self) -> Result<SslConnector, String> {
         let files = self.tls.files().map(|file| file.metadata().and_then(|m| m.modified()).ok()).collect();
         let mut built = self.connector.lock().unwrap_or_else(PoisonError::into_inner);
@@ -286,7 +267,7 @@ impl Target {
                     80
                 }
             }
-            None => return Err(bad("its port is no number")),
+            None => return Err(bad("its port is not a number")),
         };
         let shown = format!("{host}:{port}");
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -298,13 +279,13 @@ impl Target {
         self.uri.path_and_query().map_or("/", |path| path.as_str())
     }
 
-    /// Host and port as they are written, without a user.
+    /// The host and port as written, without user info.
     fn authority(&self) -> &str {
         self.uri.authority().map_or("", |a| a.as_str().rsplit('@').next().unwrap_or_default())
     }
 }
 
-/// Sends the message and reads the answer, driving the connection in this very task: nothing outlives the request.
+/// Sends the message and reads the response. The connection is driven in this task, so nothing outlives the request.
 async fn talk<S>(stream: S, message: Request<Full<Bytes>>, target: &Target) -> Result<HttpResponse, HttpError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -315,7 +296,7 @@ where
         if let Err(error) = connection.await {
             tracing::debug!("connection to {}: {error}", target.shown);
         }
-        // The answer may still wait to be read.
+        // The response may not have been read yet.
         std::future::pending::<()>().await
     };
     let exchange = async {
@@ -342,7 +323,7 @@ async fn read(response: Response<Incoming>, target: &Target) -> Result<HttpRespo
     Ok(HttpResponse { status: head.status.as_u16(), headers, body: body.to_bytes().to_vec() })
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 pub(crate) fn full_text(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

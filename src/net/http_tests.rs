@@ -13,7 +13,7 @@ fn get(url: &str) -> HttpRequest<'_> {
     HttpRequest { method: Method::GET, url, body: None, timeout: Duration::from_secs(5) }
 }
 
-/// Reads a request up to its JSON body, answers, closes; gives back what it read.
+/// Reads a request's headers, responds and closes the connection. Returns what it read.
 async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, text: &str) -> String {
     let mut seen = Vec::new();
     let mut chunk = [0; 1024];
@@ -55,7 +55,7 @@ async fn a_request_is_sent_whole_and_its_answer_read() {
 }
 
 #[tokio::test]
-async fn a_mute_server_costs_no_more_than_the_timeout() {
+async fn a_silent_server_costs_no_more_than_the_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let request = HttpRequest { timeout: Duration::from_millis(50), ..get(&url) };
@@ -87,7 +87,7 @@ async fn a_connection_that_breaks_and_an_endless_answer_are_errors() {
         let (mut stream, _) = listener.accept().await.unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        // The client hangs up once it has had enough.
+        // The client disconnects at its size limit.
         while stream.write_all(&[b'x'; 65536]).await.is_ok() {}
     };
     let requests = async {
@@ -120,7 +120,6 @@ async fn over_tls(t: &TestCert, clients: ClientCertificates, tls: ClientTls) -> 
     response.map(|r| r.status).map_err(|e| e.to_string())
 }
 
-// rows: SEC-02
 #[tokio::test]
 async fn renewed_files_count_from_the_next_connection_on() {
     let (old, new) = (self_signed(), self_signed());
@@ -132,13 +131,13 @@ async fn renewed_files_count_from_the_next_connection_on() {
     std::fs::copy(&new.cert, &ca).unwrap();
     let written = std::fs::File::open(&ca).unwrap();
     written.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000)).unwrap();
-    assert!(!std::ptr::eq(first.context(), client.connector().unwrap().context()), "built anew");
+    assert!(!std::ptr::eq(first.context(), client.connector().unwrap().context()), "rebuilt");
     std::fs::remove_file(&ca).unwrap();
     assert!(client.connector().unwrap_err().contains("ca.pem"));
 }
 
 #[tokio::test]
-async fn servers_are_believed_as_far_as_told() {
+async fn servers_are_verified_as_configured() {
     let t = self_signed();
     let ca = Some(t.cert.clone());
     let pair = Some(KeyPair { cert: t.cert.clone(), key: Some(t.key.clone()), password: None });
@@ -146,11 +145,11 @@ async fn servers_are_believed_as_far_as_told() {
     let ignored = ClientCertificates::Ignored;
     assert_eq!(over_tls(&t, ignored, with(None, Verify::None)).await, Ok(200));
     assert_eq!(over_tls(&t, ignored, with(ca.clone(), Verify::Chain)).await, Ok(200));
-    // The certificate is for another address, and without the authority for nobody.
+    // The certificate is for another address, and is untrusted without the CA file.
     for unbelieving in [with(ca.clone(), Verify::Full), with(None, Verify::Chain)] {
         assert!(over_tls(&t, ignored, unbelieving).await.unwrap_err().starts_with("TLS with"));
     }
-    // One certificate as server's, client's and authority's.
+    // One certificate serves as server, client and CA certificate.
     let mutual = ClientTls { key_pair: pair, ..with(ca, Verify::Chain) };
     assert_eq!(over_tls(&t, ClientCertificates::Required, mutual).await, Ok(200));
     assert_eq!(over_tls(&t, ClientCertificates::Optional, with(None, Verify::None)).await, Ok(200));

@@ -1,4 +1,4 @@
-//! Addresses of host names, remembered while the name service is out of reach (DCS-39).
+//! A DNS cache that keeps serving old addresses while DNS is unavailable.
 
 use crate::clock::Clock;
 use crate::types::Mono;
@@ -13,21 +13,20 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tower_service::Service;
 
-/// An answer is as good as new for so long.
+/// How long a cached result is used without a new lookup.
 const FRESH: Duration = Duration::from_secs(600);
-/// Where there is an old answer, a new one is not waited for longer; it still counts when it comes.
+/// How long to wait for a lookup when there is an old result. A later response still updates the cache.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks a name service for the addresses of a host.
+/// Resolves a host name.
 pub(crate) type Lookup =
     Arc<dyn Fn(String) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>> + Send + Sync>;
 
-/// The system's resolver.
 pub(crate) fn system_lookup() -> Lookup {
     Arc::new(|host| Box::pin(async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) }))
 }
 
-/// A resolver for connectors; clones share what they know.
+/// A caching resolver for connectors. Clones share the cache.
 #[derive(Clone)]
 pub struct Names {
     clock: Clock,
@@ -38,12 +37,12 @@ pub struct Names {
 #[derive(Clone)]
 struct Known {
     addresses: Vec<SocketAddr>,
-    /// `None`: in doubt.
+    /// `None` forces a new lookup.
     since: Option<Mono>,
 }
 
 impl Names {
-    /// Asks the system's resolver.
+    /// Uses the system's resolver.
     #[must_use]
     pub fn system(clock: Clock) -> Self {
         Self::with(clock, system_lookup())
@@ -53,7 +52,7 @@ impl Names {
         Self { clock, lookup, known: Arc::default() }
     }
 
-    /// A connection has failed: names may have moved, and are looked up again before their addresses are used again.
+    /// Call after a connection failure: all names are looked up again before their next use.
     pub fn doubt(&self) {
         for known in self.lock().values_mut() {
             known.since = None;
@@ -64,24 +63,24 @@ impl Names {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The addresses of a host, with port 0; at least one. Must be called within a runtime.
+    /// Returns at least one address, with port 0. Must be called within a runtime.
     ///
     /// # Errors
-    /// It has none, or the name service is out of reach and there is no old answer.
+    /// The lookup fails and there is no old result.
     pub async fn resolve(self, host: String) -> io::Result<Vec<SocketAddr>> {
         let old = self.lock().get(&host).cloned();
         let now = self.clock.mono();
         if let Some(known) = old.as_ref().filter(|k| k.since.is_some_and(|at| now.since(at) < FRESH)) {
             return Ok(known.addresses.clone());
         }
-        // A task of its own, so that a late answer is not lost.
+        // Use a separate task, so that a late response is not lost.
         let mut asking = tokio::spawn(self.clone().ask(host.clone()));
         let answer = match old {
             None => asking.await,
             Some(known) => match tokio::time::timeout(TIMEOUT, &mut asking).await {
                 Ok(Ok(Ok(addresses))) => return Ok(addresses),
                 Ok(Ok(Err(error))) => {
-                    tracing::warn!("failed to resolve host {host}: {error}; its old address is used");
+                    tracing::warn!("failed to resolve host {host}: {error}; using its old address");
                     return Ok(known.addresses);
                 }
                 Ok(Err(_)) | Err(_) => return Ok(known.addresses),
@@ -121,8 +120,8 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU16, Ordering};
 
-    /// A name service whose answer is 127.0.0.1 with the number of the question as port; `mood`: 0 fails, 1 answers,
-    /// 2 hangs for ever.
+    /// A resolver that returns 127.0.0.1, with the lookup's sequence number as the port. `mood`: 0 fails, 1 responds, 2
+    /// hangs.
     fn service(clock: &Clock) -> (Names, Arc<AtomicU16>, Arc<AtomicU16>) {
         let (mood, asked) = (Arc::new(AtomicU16::new(1)), Arc::new(AtomicU16::new(0)));
         let (feels, counts) = (mood.clone(), asked.clone());
@@ -143,9 +142,8 @@ mod tests {
         Some(names.clone().resolve("etcd".into()).await.ok()?.first()?.port())
     }
 
-    // rows: DCS-39
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_kept_and_outlives_the_name_service() {
+    async fn cached_addresses_survive_a_dns_outage() {
         let clock = Clock::tokio("2026-01-01T00:00:00Z".parse().unwrap());
         let (names, mood, asked) = service(&clock);
         mood.store(0, Ordering::SeqCst);
@@ -163,7 +161,7 @@ mod tests {
         assert_eq!(clock.mono().since(before), TIMEOUT);
         mood.store(1, Ordering::SeqCst);
         assert_eq!(port(&names).await, Some(5));
-        // After a failed connection the name is looked up at once.
+        // After a failed connection, the name is looked up again immediately.
         names.doubt();
         assert_eq!(port(&names).await, Some(6));
         assert_eq!(port(&names).await, Some(6));

@@ -1,4 +1,4 @@
-//! An HTTP/1.1 client that keeps its connections, for servers that are asked in every cycle.
+//! An HTTP/1.1 client with persistent connections, for servers that get requests in every cycle.
 
 use super::names::Names;
 use super::tls::{LoadedTls, TlsError};
@@ -14,19 +14,20 @@ use hyper_util::rt::TokioExecutor;
 use openssl::ssl::{SslConnector, SslMethod};
 use std::time::Duration;
 
-/// The system probes a silent connection, and closes one whose other end has not confirmed anything for so long: a primary that is
-/// cut off has to know it soon. It costs the agent nothing. Whether the server behind it works is the caller's to find out.
+/// TCP keepalive probes an idle connection, and `TCP_USER_TIMEOUT` closes one that is not acknowledged. An isolated
+/// primary must notice quickly. The kernel does this without waking the agent. It does not show whether the server
+/// process works.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
 const CLOSE_AFTER: Duration = Duration::from_secs(2);
 /// Long enough for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How a request ended without an answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoAnswer {
-    /// There was no connection, so nothing was done.
+    /// There was no connection, so the request was not applied.
     NotSent(String),
-    /// The server may have carried it out.
+    /// The request may have been applied.
     Lost(String),
 }
 
@@ -38,15 +39,15 @@ pub struct HttpPool {
 
 enum Connections {
     Plain(Client<HttpConnector<Names>, Full<Bytes>>),
-    /// Also for servers without TLS.
+    /// Also handles plain HTTP.
     Tls(Client<HttpsConnector<HttpConnector<Names>>, Full<Bytes>>),
 }
 
 impl HttpPool {
-    /// Nothing is connected yet.
+    /// Creates the client without connecting.
     ///
     /// # Errors
-    /// The certificates cannot be used.
+    /// The certificates are invalid.
     pub fn new(names: Names, tls: Option<&LoadedTls>, login: Option<(&str, &str)>) -> Result<Self, TlsError> {
         let tcp = tcp_connector(names, CONNECT_TIMEOUT);
         let mut builder = Client::builder(TokioExecutor::new());
@@ -68,10 +69,10 @@ impl HttpPool {
         Ok(Self { client, authorization })
     }
 
-    /// Sends a request and returns the head of the answer with a body that is still to be read.
+    /// Sends a request and returns the response without reading its body.
     ///
     /// # Errors
-    /// There is no answer. A status code is no error.
+    /// There is no response. An HTTP error status is not an error.
     pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NoAnswer> {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
@@ -87,7 +88,7 @@ impl HttpPool {
     }
 }
 
-/// Connects by TCP without delay, and closes connections whose other end is gone.
+/// A TCP connector with `TCP_NODELAY` and keepalive.
 pub fn tcp_connector(names: Names, connect_timeout: Duration) -> HttpConnector<Names> {
     let mut tcp = HttpConnector::new_with_resolver(names);
     tcp.enforce_http(false);

@@ -1,4 +1,4 @@
-//! SRV records of the name service: under which hosts and ports a service is found.
+//! Looks up DNS SRV records.
 
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
@@ -8,20 +8,19 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// What the system's resolver is set to.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
-/// Datagrams get lost: a server is asked twice.
+/// UDP datagrams can get lost, so each server is queried twice.
 const TRIES: usize = 2;
-/// For one try at one server.
+/// The timeout of one attempt.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// No answer by datagram is longer than that without extensions, which are not asked for.
+/// Large enough for any UDP response, because the query does not use EDNS.
 const DATAGRAM: usize = 4096;
 
-/// Name servers of this machine, read anew each time.
+/// Reads this machine's name servers from `resolv.conf`.
 ///
 /// # Errors
-/// The file that names them cannot be read.
+/// The file exists but cannot be read.
 pub fn name_servers() -> io::Result<Vec<SocketAddr>> {
     match std::fs::read_to_string(RESOLV_CONF) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(servers_in("")),
@@ -29,7 +28,7 @@ pub fn name_servers() -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Where none is named, the one of the machine itself is meant (resolv.conf(5)).
+/// Without a `nameserver` line, the local server is used (resolv.conf(5)).
 fn servers_in(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let mut words = line.split_whitespace();
@@ -39,7 +38,7 @@ fn servers_in(text: &str) -> Vec<SocketAddr> {
     if named.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { named }
 }
 
-/// An address, of which the network's part may be named behind it (`fe80::1%eth0`).
+/// Parses an address with an optional zone (`fe80::1%eth0`).
 fn address(text: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT));
@@ -49,17 +48,17 @@ fn address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(address.parse::<Ipv6Addr>().ok()?, PORT, 0, scope).into())
 }
 
-/// Host and port of each record of this name, as the first server that answers has them, in the order in which they are to be
-/// tried; empty when there are none. At most 2 s for each server.
+/// Returns the host and port of each record, in the order in which they should be tried. Uses the first server that
+/// responds, and waits at most 2 s for each.
 ///
 /// # Errors
-/// No server gives an answer.
+/// No server responds.
 pub async fn lookup(name: &str, servers: &[SocketAddr]) -> io::Result<Vec<(String, u16)>> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "no name server is configured");
     for server in servers {
         for _ in 0..TRIES {
             let asked = tokio::time::timeout(TIMEOUT, ask(name, *server)).await;
-            match asked.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("{server} is silent"))))
+            match asked.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("{server} timed out"))))
             {
                 Ok(found) => return Ok(in_order(found, &mut fastrand::Rng::new())),
                 Err(error) => last = error,
@@ -69,10 +68,10 @@ pub async fn lookup(name: &str, servers: &[SocketAddr]) -> io::Result<Vec<(Strin
     Err(last)
 }
 
-/// Those of the lowest priority first, and among equals each as often as its weight says (RFC 2782).
+/// Orders by priority, lowest first, and within a priority by weighted random selection (RFC 2782).
 fn in_order(mut records: Vec<Record>, random: &mut fastrand::Rng) -> Vec<(String, u16)> {
     random.shuffle(&mut records);
-    // Those without weight stand in front, where they have a very small chance of being drawn.
+    // Records with weight 0 go first, which gives them a very small chance of being selected.
     records.sort_by_key(|record| (record.priority, record.weight > 0));
     let mut ordered = Vec::with_capacity(records.len());
     while let Some(priority) = records.first().map(|record| record.priority) {
@@ -116,7 +115,7 @@ async fn ask_by_stream(question: &[u8], id: u16, server: SocketAddr) -> io::Resu
     stream.read_exact(&mut buffer).await?;
     match answer(&buffer, id)? {
         Answer::Records(found) => Ok(found),
-        Answer::Truncated | Answer::Foreign => Err(io::Error::other("no answer to the question")),
+        Answer::Truncated | Answer::Foreign => Err(io::Error::other("no valid response to the query")),
     }
 }
 
@@ -140,9 +139,9 @@ struct Record {
 #[derive(Debug, PartialEq)]
 enum Answer {
     Records(Vec<Record>),
-    /// It is whole by a stream only.
+    /// The full response needs TCP.
     Truncated,
-    /// To somebody else's question.
+    /// Not the response to our query.
     Foreign,
 }
 
@@ -154,13 +153,13 @@ fn answer(bytes: &[u8], id: u16) -> io::Result<Answer> {
     match packet.rcode() {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Answer::Records(Vec::new())),
-        other => return Err(io::Error::other(format!("the name server says {other:?}"))),
+        other => return Err(io::Error::other(format!("the name server returned {other:?}"))),
     }
     if packet.has_flags(PacketFlag::TRUNCATION) {
         return Ok(Answer::Truncated);
     }
     let found = packet.answers.iter().filter_map(|record| match &record.rdata {
-        // The root as target says that there is no such service here.
+        // The target "." means that the service is not available.
         RData::SRV(srv) if !srv.target.get_labels().is_empty() => {
             Some(Record { priority: srv.priority, weight: srv.weight, host: srv.target.to_string(), port: srv.port })
         }

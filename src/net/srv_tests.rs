@@ -2,7 +2,7 @@ use super::*;
 use simple_dns::ResourceRecord;
 use simple_dns::rdata::SRV;
 
-/// The answer to a question: records of priority, weight, target and port.
+/// Builds the response to a query. Records are (priority, weight, target, port).
 fn reply(question: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag, code: RCODE) -> Vec<u8> {
     let asked = Packet::parse(question).unwrap();
     let mut reply = Packet::new_reply(asked.id());
@@ -48,7 +48,7 @@ fn priority_comes_before_weight_and_weight_is_a_share() {
     let share = |name: &str| first.get(name).copied().unwrap_or(0);
     assert!((2800..3200).contains(&share("much")) && (900..1100).contains(&share("some")), "{first:?}");
     assert!((50..200).contains(&share("rarely")), "{first:?}");
-    // Nobody has a weight: each is the first at times.
+    // With all weights 0, each record comes first sometimes.
     let equal = vec![record(1, 0, "a"), record(1, 0, "b")];
     let first: std::collections::BTreeSet<_> =
         (0..50).map(|_| in_order(equal.clone(), &mut random)[0].0.clone()).collect();
@@ -62,7 +62,7 @@ fn answers_are_told_apart() {
     let whole = reply(&question, &records, PacketFlag::empty(), RCODE::NoError);
     let wanted = records.map(|(priority, weight, host, port)| Record { port, ..record(priority, weight, host) });
     assert_eq!(answer(&whole, 77).unwrap(), Answer::Records(wanted.to_vec()));
-    // "There is no such service."
+    // The target "." means that the service is not available.
     let none = reply(&question, &[(0, 0, ".", 0)], PacketFlag::empty(), RCODE::NoError);
     assert_eq!(answer(&none, 77).unwrap(), Answer::Records(vec![]));
     assert_eq!(answer(&whole, 78).unwrap(), Answer::Foreign);
@@ -86,7 +86,7 @@ proptest::proptest! {
 #[tokio::test]
 async fn a_silent_server_is_passed_over_and_a_long_answer_comes_by_stream() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    // The same number for both, if it is free for both.
+    // Find a port that is free for both UDP and TCP.
     let (server, address, streams) = loop {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! OpenSSL contexts from PEM files. TLS 1.2 is the oldest version that is spoken.
+//! OpenSSL contexts from PEM files. The minimum version is TLS 1.2.
 
 use openssl::asn1::Asn1Time;
 use openssl::error::ErrorStack;
@@ -11,36 +11,21 @@ use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509Ref};
 use std::path::{Path, PathBuf};
 
-/// Why a context could not be built. Every text names the file.
+/// Why a context could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read.
     #[error("cannot read {}: {error}", .file.display())]
-    File {
-        /// Which.
-        file: PathBuf,
-        /// Why.
-        error: std::io::Error,
-    },
-    /// A file does not hold what it should, a key does not fit its certificate or its password is wrong.
+    File { file: PathBuf, error: std::io::Error },
+    /// A file has invalid contents, a key does not match its certificate, or its password is wrong.
     #[error("{what} {} cannot be used: {error}", .file.display())]
     Content {
-        /// What the file should be: "certificate", "key" or "CA file".
+        /// "certificate", "key" or "CA file".
         what: &'static str,
-        /// Which.
         file: PathBuf,
-        /// OpenSSL's words.
         error: ErrorStack,
     },
-    /// The cipher list is not understood.
-    #[error("ciphers '{ciphers}' are not understood: {error}")]
-    Ciphers {
-        /// The list.
-        ciphers: String,
-        /// OpenSSL's words.
-        error: ErrorStack,
-    },
-    /// OpenSSL itself fails.
+    #[error("ciphers '{ciphers}' are invalid: {error}")]
+    Ciphers { ciphers: String, error: ErrorStack },
     #[error("OpenSSL: {0}")]
     Library(#[from] ErrorStack),
 }
@@ -48,40 +33,38 @@ pub enum TlsError {
 /// A certificate (chain) and its key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyPair {
-    /// PEM file of the certificate, followed by those of its issuers.
+    /// A PEM file with the certificate, followed by those of its issuers.
     pub cert: PathBuf,
-    /// PEM file of the key; `None`: it stands in `cert` too.
+    /// `None` if the key is in the `cert` file.
     pub key: Option<PathBuf>,
-    /// Password of the key.
+    /// The key's password.
     pub password: Option<String>,
 }
 
-/// How far a server is believed.
+/// How a server's certificate is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verify {
-    /// Any certificate will do.
+    /// Any certificate is accepted.
     None,
-    /// The chain must lead to a trusted authority; whose name it bears does not matter.
+    /// The chain must lead to a trusted CA. The host name is not checked.
     Chain,
-    /// Chain and host name must fit.
+    /// Both the chain and the host name are checked.
     #[default]
     Full,
 }
 
-/// What a client brings to a TLS connection.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ClientTls {
-    /// Trusted authorities; `None`: those of the system.
+    /// `None` uses the system's CAs.
     pub ca_file: Option<PathBuf>,
-    /// Client certificate.
+    /// The client certificate.
     pub key_pair: Option<KeyPair>,
     /// OpenSSL cipher list.
     pub ciphers: Option<String>,
-    /// How far the server is believed.
     pub verify: Verify,
 }
 
-/// [`ClientTls`] with what its files held when they were read. What becomes of them later does not matter to it.
+/// [`ClientTls`] with the contents of its files. Later changes to the files do not affect it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LoadedTls {
     authorities: Option<Pem>,
@@ -90,57 +73,51 @@ pub struct LoadedTls {
     verify: Verify,
 }
 
-/// [`KeyPair`] with what its files held.
+/// [`KeyPair`] with the contents of its files.
 #[derive(Clone, PartialEq, Eq)]
 struct LoadedPair {
     cert: Pem,
-    /// `None`: it stands in `cert` too.
+    /// `None` if the key is in `cert`.
     key: Option<Pem>,
     password: Option<String>,
 }
 
-/// What a file held, with its name for messages.
+/// A file's contents, and its path for messages.
 #[derive(Clone, PartialEq, Eq)]
 struct Pem {
     file: PathBuf,
     text: Vec<u8>,
 }
 
-/// What a server does about client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// They are not asked for.
+    /// Not requested.
     Ignored,
-    /// Asked for, and checked when given.
+    /// Requested, and verified if presented.
     Optional,
-    /// No connection without one.
     Required,
 }
 
-/// What a server brings to its TLS connections.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ServerTls {
-    /// Its certificate.
     pub key_pair: KeyPair,
-    /// Authorities of client certificates.
+    /// The CAs for client certificates.
     pub ca_file: Option<PathBuf>,
     /// OpenSSL cipher list.
     pub ciphers: Option<String>,
-    /// What to do about client certificates.
     pub clients: ClientCertificates,
 }
 
 impl ClientTls {
-    /// The files that a connector is made of.
     pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
         let pair = self.key_pair.iter().flat_map(|pair| [Some(&pair.cert), pair.key.as_ref()]);
         pair.chain([self.ca_file.as_ref()]).flatten().map(PathBuf::as_path)
     }
 
-    /// Reads the files, for all connectors that are ever to be made of them as they are now.
+    /// Reads the files, so that later connectors use their current contents.
     ///
     /// # Errors
-    /// When a file cannot be read. Whether it can be used shows with the first connector.
+    /// A file cannot be read. The contents are validated when a connector is built.
     pub fn load(&self) -> Result<LoadedTls, TlsError> {
         Ok(LoadedTls {
             authorities: self.ca_file.as_deref().map(Pem::read).transpose()?,
@@ -150,45 +127,45 @@ impl ClientTls {
         })
     }
 
-    /// The context for connections to servers. Reads the files: call it once, not for every connection.
+    /// Builds the client context. It reads the files, so do not call it for every connection.
     ///
     /// # Errors
-    /// When a file cannot be read or used.
+    /// A file is unreadable or invalid.
     pub fn connector(&self) -> Result<SslConnector, TlsError> {
         self.load()?.connector()
     }
 
-    /// Applies this to a builder that somebody else made. Whether the host name is checked is a matter of each
-    /// connection (`ConnectConfiguration::set_verify_hostname`).
+    /// Applies these settings to an existing builder. Host name verification is set per connection
+    /// (`ConnectConfiguration::set_verify_hostname`).
     ///
     /// # Errors
-    /// When a file cannot be read or used.
+    /// A file is unreadable or invalid.
     pub fn apply(&self, builder: &mut SslConnectorBuilder) -> Result<(), TlsError> {
         self.load()?.apply(builder)
     }
 }
 
 impl LoadedTls {
-    /// As [`ClientTls::connector`], without a look at the files.
+    /// Like [`ClientTls::connector`], without reading the files.
     ///
     /// # Errors
-    /// When what they held cannot be used.
+    /// The contents are invalid.
     pub fn connector(&self) -> Result<SslConnector, TlsError> {
         let mut builder = SslConnector::builder(SslMethod::tls_client())?;
         self.apply(&mut builder)?;
         Ok(builder.build())
     }
 
-    /// As [`ClientTls::apply`], without a look at the files.
+    /// Like [`ClientTls::apply`], without reading the files.
     ///
     /// # Errors
-    /// When what they held cannot be used.
+    /// The contents are invalid.
     pub fn apply(&self, builder: &mut SslConnectorBuilder) -> Result<(), TlsError> {
         builder.set_min_proto_version(Some(SslVersion::TLS1_2))?;
         let mode = if self.verify == Verify::None { SslVerifyMode::NONE } else { SslVerifyMode::PEER };
         builder.set_verify(mode);
         if let Some(authorities) = &self.authorities {
-            // Only these authorities count, not those of the system besides.
+            // Trust only these CAs, not the system's.
             builder.set_cert_store(X509StoreBuilder::new()?.build());
             trust(builder, authorities)?;
         }
@@ -211,7 +188,7 @@ impl Pem {
         Ok(Self { file: file.to_owned(), text: read(file)? })
     }
 
-    /// At least one: OpenSSL takes a file without any for "no authorities" in silence.
+    /// Requires at least one certificate, because OpenSSL silently accepts a file without any.
     fn certificates(&self, what: &'static str) -> Result<Vec<X509>, TlsError> {
         let found = X509::stack_from_pem(&self.text).map_err(|error| content(what, &self.file, error))?;
         if found.is_empty() { Err(no_certificate(&self.file)) } else { Ok(found) }
@@ -219,17 +196,17 @@ impl Pem {
 }
 
 impl ServerTls {
-    /// The context for a listening socket, still open for further settings. Reads the files.
+    /// Reads the files and returns a builder for the server context.
     ///
     /// # Errors
-    /// When a file cannot be read or used.
+    /// A file is unreadable or invalid.
     pub fn acceptor(&self) -> Result<SslAcceptorBuilder, TlsError> {
         let mut builder = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls_server())?;
         builder.set_min_proto_version(Some(SslVersion::TLS1_2))?;
         show(&mut builder, &LoadedPair::read(&self.key_pair)?)?;
         if let Some(ca_file) = &self.ca_file {
             trust(&mut builder, &Pem::read(ca_file)?)?;
-            // Tells clients whose certificates are welcome.
+            // Advertise the accepted CAs to clients.
             let names = openssl::x509::X509Name::load_client_ca_file(ca_file);
             builder.set_client_ca_list(names.map_err(|error| content("CA file", ca_file, error))?);
         }
@@ -238,7 +215,7 @@ impl ServerTls {
             ClientCertificates::Optional => SslVerifyMode::PEER,
             ClientCertificates::Required => SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT,
         });
-        // Without it OpenSSL refuses to resume sessions of clients that showed a certificate.
+        // Without this, OpenSSL refuses to resume the sessions of clients that presented a certificate.
         builder.set_session_id_context(b"patroni")?;
         set_ciphers(&mut builder, self.ciphers.as_deref())?;
         Ok(builder)
@@ -258,7 +235,7 @@ fn trust(builder: &mut SslContextBuilder, authorities: &Pem) -> Result<(), TlsEr
     Ok(())
 }
 
-/// Has the builder's side show this certificate, with those of its issuers.
+/// Sets the certificate chain and key that this side presents.
 fn show(builder: &mut SslContextBuilder, pair: &LoadedPair) -> Result<(), TlsError> {
     let unfit = |error| content("certificate", &pair.cert.file, error);
     let mut chain = pair.cert.certificates("certificate")?.into_iter();
@@ -269,7 +246,7 @@ fn show(builder: &mut SslContextBuilder, pair: &LoadedPair) -> Result<(), TlsErr
         builder.add_extra_chain_cert(issuer).map_err(unfit)?;
     }
     let Pem { file, text } = pair.key.as_ref().unwrap_or(&pair.cert);
-    // An empty password is given, or OpenSSL would ask for one on the terminal.
+    // Pass an empty password, or OpenSSL would prompt on the terminal.
     let password = pair.password.as_deref().unwrap_or_default();
     let key = PKey::private_key_from_pem_passphrase(text, password.as_bytes());
     let key = key.map_err(|error| content("key", file, error))?;
@@ -277,17 +254,17 @@ fn show(builder: &mut SslContextBuilder, pair: &LoadedPair) -> Result<(), TlsErr
     builder.check_private_key().map_err(|error| content("key", file, error))
 }
 
-/// What a file of certificates is for.
+/// The purpose of a certificate file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holds {
-    /// It is shown to others, with those that vouch for it.
+    /// A certificate and its issuers, presented to peers.
     Chain,
-    /// Others are believed by them.
+    /// Trusted CAs.
     Authorities,
 }
 
 impl Holds {
-    /// By the name of the setting that names the file: `ctl.cacert`, `restapi.cafile`, `ssl_ca_file`.
+    /// Derives the purpose from the setting's name: `ctl.cacert`, `restapi.cafile`, `ssl_ca_file`.
     #[must_use]
     pub fn of_setting(name: &str) -> Self {
         let authorities = ["cacert", "cafile", "ssl_ca_file"].iter().any(|end| name.ends_with(end));
@@ -295,11 +272,11 @@ impl Holds {
     }
 }
 
-/// When a PEM file is of no use any more. All certificates of a chain have to be valid. Of authorities that are trusted one
-/// is enough: while they are exchanged, the old one lies beside the new one.
+/// When a PEM file expires. A chain expires with its first certificate. A CA file expires with its last one, because it
+/// holds both the old and the new CA during a rotation.
 ///
 /// # Errors
-/// The file cannot be read, or holds no certificate.
+/// The file cannot be read or contains no certificate.
 pub fn expiry(file: &Path, holds: Holds) -> Result<crate::types::Wall, TlsError> {
     let pem = read(file)?;
     let found = X509::stack_from_pem(&pem).map_err(|error| content("certificate", file, error))?;
@@ -312,12 +289,12 @@ pub fn expiry(file: &Path, holds: Holds) -> Result<crate::types::Wall, TlsError>
     end.ok_or_else(|| no_certificate(file))
 }
 
-/// When the certificate runs out that a server shows, trusted or not. The caller sets the deadline.
+/// When the certificate that a server presents expires, whether or not it is trusted. The caller sets the deadline.
 ///
 /// # Errors
-/// There is no connection, or the server shows none.
+/// The connection fails, or the server presents no certificate.
 pub async fn shown_expiry(address: &str) -> Result<crate::types::Wall, String> {
-    let tcp = tokio::net::TcpStream::connect(address).await.map_err(|e| e.to_string())?;
+    let tcp = super::connect::connect(address).await.map_err(|e| e.to_string())?;
     let tls = ClientTls { verify: Verify::None, ..ClientTls::default() };
     let connector = tls.connector().map_err(|e| e.to_string())?;
     let mut configuration = connector.configure().map_err(|e| e.to_string())?;
@@ -325,15 +302,15 @@ pub async fn shown_expiry(address: &str) -> Result<crate::types::Wall, String> {
     configuration.set_use_server_name_indication(false);
     let ssl = configuration.into_ssl("").map_err(|e| e.to_string())?;
     let mut stream = tokio_openssl::SslStream::new(ssl, tcp).map_err(|e| e.to_string())?;
-    // A server that wants our certificate shows its own all the same.
+    // A server that requires a client certificate still presents its own.
     let shaken = std::pin::Pin::new(&mut stream).connect().await;
     let Some(certificate) = stream.ssl().peer_certificate() else {
-        return Err(shaken.err().map_or_else(|| "it shows no certificate".to_owned(), |e| e.to_string()));
+        return Err(shaken.err().map_or_else(|| "the server presents no certificate".to_owned(), |e| e.to_string()));
     };
-    ends_at(&certificate).map_err(|e| e.to_string())?.ok_or_else(|| "its end cannot be read".to_owned())
+    ends_at(&certificate).map_err(|e| e.to_string())?.ok_or_else(|| "the expiry date is invalid".to_owned())
 }
 
-/// `None`: a moment that no calendar has.
+/// Returns `None` if the date is out of range.
 fn ends_at(certificate: &X509Ref) -> Result<Option<crate::types::Wall>, ErrorStack> {
     let left = Asn1Time::from_unix(0)?.diff(certificate.not_after())?;
     let seconds = i64::from(left.days) * 86_400 + i64::from(left.secs);
@@ -345,7 +322,7 @@ fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 fn no_certificate(file: &Path) -> TlsError {
-    let error = std::io::Error::new(std::io::ErrorKind::InvalidData, "it holds no certificate");
+    let error = std::io::Error::new(std::io::ErrorKind::InvalidData, "it contains no certificate");
     TlsError::File { file: file.to_owned(), error }
 }
 

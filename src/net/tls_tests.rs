@@ -7,7 +7,7 @@ use openssl::symm::Cipher;
 use openssl::x509::extension::{BasicConstraints, SubjectAlternativeName};
 use openssl::x509::{X509Builder, X509NameBuilder};
 
-/// A self-signed authority that is server and client too, as Patroni's own test suite makes it.
+/// A self-signed certificate that serves as CA, server and client certificate, as in Patroni's test suite.
 pub(crate) struct TestCert {
     pub dir: tempfile::TempDir,
     pub cert: PathBuf,
@@ -126,20 +126,20 @@ fn issuers_are_shown_with_a_certificate() {
 }
 
 #[test]
-fn the_end_of_a_certificate_is_read_from_its_file() {
+fn the_expiry_of_a_certificate_is_read_from_its_file() {
     let cert = self_signed();
     let pem = std::fs::read(&cert.cert).unwrap();
     let parsed = X509::from_pem(&pem).unwrap();
     let end = expiry(&cert.cert, Holds::Chain).unwrap();
-    // OpenSSL's words: "May  1 12:00:00 2036 GMT".
+    // OpenSSL's format: "May  1 12:00:00 2036 GMT".
     let words = end.to_zoned(jiff::tz::TimeZone::UTC).strftime("%b %e %H:%M:%S %Y GMT").to_string();
     assert_eq!(parsed.not_after().to_string(), words);
     assert!(expiry(Path::new("/nowhere.pem"), Holds::Chain).unwrap_err().to_string().contains("/nowhere.pem"));
-    assert!(expiry(&cert.key, Holds::Chain).is_err(), "a key is no certificate");
+    assert!(expiry(&cert.key, Holds::Chain).is_err(), "a key is not a certificate");
 }
 
 #[test]
-fn an_old_authority_beside_a_new_one_does_no_harm_and_an_old_link_of_a_chain_does() {
+fn a_ca_file_expires_with_its_last_certificate_and_a_chain_with_its_first() {
     let key = PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, days: &[u32]| {

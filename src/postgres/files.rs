@@ -1,4 +1,4 @@
-//! Writing files so that each is whole at any moment: the old content or the new one, also on a full disk or after a crash.
+//! Atomic file writes: a file has either the old or the new content, even on a full disk or after a crash.
 
 use super::PgError;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -8,30 +8,30 @@ use std::path::{Path, PathBuf};
 
 /// Permission bits of the data directory with group access (`initdb --allow-group-access`).
 const GROUP_ACCESS: u32 = 0o750;
-/// As many links are followed as the kernel follows.
+/// The kernel's limit for following symlinks.
 const MOST_LINKS: usize = 40;
 
-/// Mode of new files in the data directory (PG-38): 0600, or 0640 when the directory admits its group.
+/// The mode of new files in the data directory: 0600, or 0640 with group access.
 #[must_use]
 pub fn data_file_mode(data_dir: &Path) -> u32 {
     let mode = fs::metadata(data_dir).map_or(0, |m| m.mode());
     if mode & GROUP_ACCESS == GROUP_ACCESS { 0o640 } else { 0o600 }
 }
 
-/// File mode creation mask of programs that are started for the server (PG-38): what they make, the data directory itself
-/// perhaps, is as closed as PostgreSQL wants it.
+/// The umask for commands run for the server, so that their files, possibly including the data directory, have the
+/// permissions that PostgreSQL requires.
 #[must_use]
 pub fn program_umask(data_dir: &Path) -> u32 {
     if data_file_mode(data_dir) == 0o640 { 0o027 } else { 0o077 }
 }
 
-/// Mode of a configuration file: as the data directory's files if it is one, else by the process's mask.
+/// The mode of a configuration file: the data file mode inside the data directory, otherwise according to the umask.
 #[must_use]
 pub fn config_file_mode(data_dir: &Path, path: &Path) -> u32 {
     if is_below(data_dir, path) { data_file_mode(data_dir) } else { 0o666 & !crate::sys::umask() }
 }
 
-/// Whether `path` lies in `directory`, links resolved.
+/// Whether `path` is inside `directory`, with symlinks resolved.
 #[must_use]
 pub fn is_below(directory: &Path, path: &Path) -> bool {
     let real = |p: &Path| fs::canonicalize(p).or_else(|_| std::path::absolute(p)).unwrap_or_else(|_| p.to_owned());
@@ -40,7 +40,7 @@ pub fn is_below(directory: &Path, path: &Path) -> bool {
     real(&target).starts_with(real(directory))
 }
 
-/// The folder that a path leads to by links, whether it is there or not; `None`: the path is no link.
+/// The final target of a symlink, whether or not it exists. `None` if the path is not a symlink.
 pub(crate) fn behind_link(path: &Path) -> Option<PathBuf> {
     let follow = |place: PathBuf| match fs::read_link(&place) {
         Ok(target) => place.parent().map_or_else(|| target.clone(), |parent| parent.join(&target)),
@@ -50,12 +50,11 @@ pub(crate) fn behind_link(path: &Path) -> Option<PathBuf> {
     Some((0..MOST_LINKS).fold(path.to_owned(), |place, _| follow(place)))
 }
 
-/// Replaces a file's content at once, through a temporary file beside it. A link is followed. Where the directory admits
-/// no new file but the file itself may be written, it is overwritten in place; so is a file that is a mount point, as
-/// containers have it.
+/// Replaces a file atomically through a temporary file, following symlinks. The file is overwritten in place if the
+/// directory is not writable, or if the file is a mount point, as is common in containers.
 ///
 /// # Errors
-/// [`PgError::File`], naming the file; the old content is then still there.
+/// [`PgError::File`] with the file name. The old content is kept, unless an overwrite in place failed.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), PgError> {
     let failed = |e: io::Error| PgError::File(format!("could not write {}: {e}", path.display()));
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
@@ -79,12 +78,12 @@ fn replace(target: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         fs::remove_file(&temporary)?;
     }
     result?;
-    // The rename itself must survive a crash too. Some file systems refuse to sync a directory; the file is there all the same.
+    // Make the rename durable. Some file systems cannot sync a directory, so errors are ignored.
     File::open(directory).and_then(|d| d.sync_all()).or(Ok(()))
 }
 
 fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    // What a crashed predecessor with our pid left is not worth keeping.
+    // Overwrite any file left by a crashed process with the same PID.
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
     file.set_permissions(Permissions::from_mode(mode))?;
     file.write_all(content)?;
@@ -100,7 +99,7 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Writes only if the content differs. Returns whether it did.
 ///
 /// # Errors
-/// As [`write()`].
+/// See [`write()`].
 pub fn write_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, PgError> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
@@ -109,10 +108,7 @@ pub fn write_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, PgE
     Ok(true)
 }
 
-/// Removes a file or link if it is there.
-///
-/// # Errors
-/// [`PgError::File`], naming the file.
+/// Removes a file or symlink if it exists.
 pub fn remove(path: &Path) -> Result<(), PgError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -127,27 +123,19 @@ pub fn remove(path: &Path) -> Result<(), PgError> {
 pub enum Step {
     /// Replace the content if it differs.
     Write {
-        /// Which file.
         path: PathBuf,
-        /// Its whole content.
         content: Vec<u8>,
-        /// Its mode.
         mode: u32,
     },
-    /// Create an empty file unless it is there.
+    /// Create an empty file unless it exists.
     Touch {
-        /// Which file.
         path: PathBuf,
-        /// Its mode.
         mode: u32,
     },
-    /// Remove a file if it is there.
+    /// Remove a file if it exists.
     Remove(PathBuf),
-    /// Rename a file.
     Rename {
-        /// Old name.
         from: PathBuf,
-        /// New name.
         to: PathBuf,
     },
 }
@@ -170,21 +158,18 @@ impl Step {
     }
 }
 
-/// Carries out steps in order, on a thread of its own (a slow disk holds nobody else up). Returns whether any content
+/// Executes the steps in order on another thread, so that a slow disk blocks nothing else. Returns whether any content
 /// changed.
 ///
 /// # Errors
-/// [`PgError::File`] of the first step that fails; later ones are not tried.
+/// [`PgError::File`] from the first step that fails. Later steps are skipped.
 pub async fn carry_out(steps: Vec<Step>) -> Result<bool, PgError> {
     let work = move || steps.into_iter().try_fold(false, |changed, step| Ok(step.carry_out()? || changed));
     tokio::task::spawn_blocking(work).await.map_err(|e| PgError::File(e.to_string()))?
 }
 
-/// Makes sure that a directory exists and can be written to; creates it, with its parents, for the owner (PG-39).
-/// The message names the setting that asks for it, as in "is defined in unix_socket_directories".
-///
-/// # Errors
-/// [`PgError::File`].
+/// Ensures that a directory exists and is writable, creating it with its parents if needed. `setting` is inserted into
+/// the error message, as in "is defined in unix_socket_directories".
 pub fn ensure_directory(path: &Path, setting: &str, mode: u32) -> Result<(), PgError> {
     let problem = |what: &str| Err(PgError::File(format!("'{}' {setting}, {what}", path.display())));
     match fs::metadata(path) {
@@ -200,7 +185,7 @@ pub fn ensure_directory(path: &Path, setting: &str, mode: u32) -> Result<(), PgE
     }
 }
 
-/// Modification time (seconds, nanoseconds) of a file: what changes when it is written. `None`: it is not there.
+/// A file's modification time as (seconds, nanoseconds); `None` if it does not exist.
 #[must_use]
 pub fn mtime(path: &Path) -> Option<(i64, i64)> {
     fs::metadata(path).ok().map(|m| (m.mtime(), m.mtime_nsec()))
@@ -240,13 +225,12 @@ mod tests {
         assert!(
             matches!(write(&missing, b"new", 0o600), Err(PgError::File(m)) if m.contains("missing/postgresql.conf"))
         );
-        // A directory in the temporary file's place makes the write fail half-way.
+        // A directory at the temporary file's path makes the write fail.
         fs::create_dir(dir.path().join(format!("postgresql.conf.{}.tmp", std::process::id()))).unwrap();
         assert!(write(&file, b"new", 0o600).is_err());
         assert_eq!(fs::read(&file).unwrap(), b"old");
     }
 
-    // rows: PG-38
     #[test]
     fn modes_follow_the_data_directory() {
         let dir = tempfile::tempdir().unwrap();
@@ -259,7 +243,6 @@ mod tests {
         assert_eq!(config_file_mode(dir.path(), &other.path().join("x")), 0o666 & !crate::sys::umask());
     }
 
-    // rows: PG-39
     #[test]
     fn directories_are_created_when_missing() {
         let dir = tempfile::tempdir().unwrap();

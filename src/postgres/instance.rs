@@ -1,4 +1,4 @@
-//! The PostgreSQL instance of this member: its settings, where its files and programs are, and what was last seen of it.
+//! This member's PostgreSQL instance: its settings, the paths of its files and binaries, and its last observed state.
 
 use crate::clock::Clock;
 use crate::cluster::{NodeStatus, Postmaster};
@@ -15,30 +15,39 @@ use std::time::Duration;
 /// How long `postgres --version` may take.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What all that is done to the server needs to know of it. Lives on one thread.
+/// The state shared by all operations on the server. Used on one thread only.
 pub struct Instance {
     settings: RefCell<Arc<Settings>>,
     clock: Clock,
     program_version: RefCell<Option<(PathBuf, PgVersion)>>,
+    pub(super) programs: RefCell<Option<Programs>>,
     /// The postmaster that was launched or seen last.
     pub postmaster: Cell<Option<Postmaster>>,
     /// The process of the postmaster that was found last.
     pub process: RefCell<Option<Process>>,
-    /// The file system that the data directory was on when a copy was begun, until there is a server.
+    /// The file system that the data directory was on when a copy began. Cleared once there is a server.
     pub copying_to: Cell<Option<u64>>,
     status: RefCell<Option<NodeStatus>>,
-    /// This agent's right to the data directory.
     pub claim: Claim,
 }
 
+/// Where the binaries of a major version are.
+pub(super) struct Programs {
+    /// The `bin_dir` for which they were looked up.
+    pub configured: Option<PathBuf>,
+    pub major: u32,
+    /// `None`: the configured ones.
+    pub directory: Option<PathBuf>,
+}
+
 impl Instance {
-    /// An instance with these settings. Touches nothing.
     #[must_use]
     pub fn new(settings: Arc<Settings>, clock: Clock) -> Self {
         Self {
             settings: RefCell::new(settings),
             clock,
             program_version: RefCell::default(),
+            programs: RefCell::default(),
             postmaster: Cell::default(),
             process: RefCell::default(),
             copying_to: Cell::default(),
@@ -47,24 +56,20 @@ impl Instance {
         }
     }
 
-    /// The settings in force.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
         Arc::clone(&self.settings.borrow())
     }
 
-    /// Takes new settings.
     pub fn configure(&self, settings: Arc<Settings>) {
         self.settings.replace(settings);
     }
 
-    /// Where time comes from.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
 
-    /// `postgresql.data_dir`.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.settings.borrow().postgresql.data_dir.clone()
@@ -79,25 +84,38 @@ impl Instance {
         if given { postgresql.config_dir.clone() } else { postgresql.data_dir.clone() }
     }
 
-    /// A program of PostgreSQL ("pg_ctl", "postgres", ...) by `bin_dir` and `bin_name`; without `bin_dir` a bare name
-    /// that is looked up in PATH.
+    /// The path of a PostgreSQL binary ("pg_ctl", "postgres", ...) according to `bin_dir` and `bin_name`. Without
+    /// `bin_dir`, a bare name that is looked up in PATH. After a major upgrade, the binary of the new version.
     #[must_use]
     pub fn bin(&self, program: &str) -> PathBuf {
-        let settings = self.settings.borrow();
-        let name = settings.postgresql.bin_name.get(program).map_or(program, String::as_str);
-        settings.postgresql.bin_dir.as_ref().map_or_else(|| PathBuf::from(name), |dir| dir.join(name))
+        let (settings, programs) = (self.settings.borrow(), self.programs.borrow());
+        let configured = &settings.postgresql.bin_dir;
+        let found = programs.as_ref().filter(|programs| programs.configured == *configured);
+        self.bin_in(found.and_then(|programs| programs.directory.as_deref()).or(configured.as_deref()), program)
     }
 
-    /// Major version by PG_VERSION in the data directory; `None` when there is none (or it cannot be read).
+    /// The path of a binary in this directory, or its bare name.
+    #[must_use]
+    pub fn bin_in(&self, directory: Option<&Path>, program: &str) -> PathBuf {
+        let settings = self.settings.borrow();
+        let name = settings.postgresql.bin_name.get(program).map_or(program, String::as_str);
+        directory.map_or_else(|| PathBuf::from(name), |directory| directory.join(name))
+    }
+
+    /// The major version from PG_VERSION; `None` if the file is missing or unreadable.
     #[must_use]
     pub fn major_version(&self) -> Option<PgVersion> {
         let text = std::fs::read_to_string(self.data_dir().join("PG_VERSION")).ok()?;
         PgVersion::from_major(&text)
     }
 
-    /// Version of the installed `postgres` program. Asked once for each path of the program.
+    /// The version of the installed `postgres` binary, cached per path.
     pub async fn program_version(&self) -> Option<PgVersion> {
-        let program = self.bin("postgres");
+        self.version_of(self.bin("postgres")).await
+    }
+
+    /// The version of this `postgres` binary. The last result is cached.
+    pub(super) async fn version_of(&self, program: PathBuf) -> Option<PgVersion> {
         if let Some((path, version)) = &*self.program_version.borrow()
             && *path == program
         {
@@ -113,7 +131,7 @@ impl Instance {
         Some(version)
     }
 
-    /// Major version by PG_VERSION, else by the installed program, else the newest that is known.
+    /// The major version from PG_VERSION, else from the installed binary, else the newest known one.
     pub async fn any_version(&self) -> PgVersion {
         match self.major_version() {
             Some(version) => version,
@@ -121,13 +139,13 @@ impl Instance {
         }
     }
 
-    /// Where the write-ahead log lies: `pg_wal`, before version 10 `pg_xlog`.
+    /// The WAL directory: `pg_wal`, or `pg_xlog` before version 10.
     #[must_use]
     pub fn wal_dir(&self) -> PathBuf {
         self.wal_dir_of(self.major_version())
     }
 
-    /// The same where the version has just been read.
+    /// Like `wal_dir`, for a version that has already been read.
     #[must_use]
     pub fn wal_dir_of(&self, version: Option<PgVersion>) -> PathBuf {
         let old = version.is_some_and(|v| !v.at_least(100_000));
@@ -146,7 +164,7 @@ impl Instance {
         self.settings.borrow().postgresql.replication.clone()
     }
 
-    /// Who runs pg_rewind's queries: `authentication.rewind` from version 11, else the superuser (REW-06).
+    /// The user for pg_rewind: `authentication.rewind` since version 11, otherwise the superuser.
     #[must_use]
     pub fn rewind_user(&self) -> PgUser {
         let settings = self.settings.borrow();
@@ -155,18 +173,17 @@ impl Instance {
         rewind.unwrap_or(&settings.postgresql.superuser).clone()
     }
 
-    /// The last answer to the status query; `None` when the last question was not answered.
+    /// The result of the last status query; `None` if it failed.
     #[must_use]
     pub fn last_status(&self) -> Ref<'_, Option<NodeStatus>> {
         self.status.borrow()
     }
 
-    /// Remembers the answer to the status query (`None`: no answer).
+    /// Stores the result of the status query; `None` if it failed.
     pub fn remember_status(&self, status: Option<NodeStatus>) {
         self.status.replace(status);
     }
 
-    /// Whether a file of this name is in the data directory.
     #[must_use]
     pub fn has_file(&self, name: impl AsRef<Path>) -> bool {
         self.data_dir().join(name).exists()
@@ -178,7 +195,6 @@ mod tests {
     use super::*;
     use crate::postgres::test_settings::settings;
 
-    // rows: PG-40
     #[test]
     fn the_directory_of_wal_was_renamed_in_10() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,7 +1,8 @@
-//! The edge to PostgreSQL: everything that touches the server, its files and its programs, behind [`PostgresControl`].
+//! All access to the PostgreSQL server, its files and its binaries, behind [`PostgresControl`].
 //!
-//! Verbs here are single steps with a deadline; the supervisor (`actors/supervisor/`) strings them into jobs.
+//! Each operation is a single step with a timeout. The supervisor (`actors/supervisor/`) combines them into jobs.
 
+mod blockers;
 pub mod claim;
 pub mod configuration;
 pub mod connection;
@@ -11,89 +12,86 @@ pub mod instance;
 pub mod monitoring;
 pub mod mpp;
 pub mod process;
+mod programs;
 pub mod provision;
 mod server;
 pub mod slots;
 #[cfg(test)]
 mod test_settings;
 mod timelines;
+pub mod upgrade;
 
 pub use connection::session::SessionEnd;
 pub use server::Server;
 
+use crate::cluster::operation::{TaskReport, UpgradeTask};
 use crate::cluster::{
     CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role, ServerCheckup,
     ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
 };
 use crate::config::Settings;
+use crate::net::HttpOptions;
 use crate::types::{Lsn, PgVersion, Timeline};
 use async_trait::async_trait;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How a step ended badly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PgError {
-    /// The server does not answer, or rejects connections.
+    /// The server does not respond, or rejects connections.
     #[error("{0}")]
     NoConnection(String),
-    /// A statement failed.
     #[error("{0}")]
     Sql(String),
-    /// A program or script failed or could not be executed.
+    /// A binary or script failed or could not be executed.
     #[error("{0}")]
     Program(String),
     /// A file or directory could not be read or written.
     #[error("{0}")]
     File(String),
-    /// The step took longer than it was given.
+    /// The step timed out.
     #[error("{0}")]
     TimedOut(String),
-    /// It was cancelled.
     #[error("cancelled")]
     Cancelled,
 }
 
-/// A flag that a job's owner raises and that long steps look at: programs get SIGTERM, and SIGKILL after 10 s.
+/// A flag that a job's owner sets to cancel long steps. Running commands get SIGTERM, then SIGKILL after 10 s.
 pub type Cancel = tokio::sync::watch::Receiver<bool>;
 
 /// How a server is to be started.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StartAs {
-    /// Without recovery files: as it was.
+    /// Without writing recovery files, so the server keeps its previous role.
     Primary,
     /// As a standby.
     Standby {
-        /// Whom to stream from; `None`: nobody.
+        /// The server to stream from, if any.
         upstream: Option<Box<Upstream>>,
     },
-    /// After a custom bootstrap: with recovery settings of the method, until recovery ends.
-    CustomRecovery {
-        /// Recovery settings.
-        recovery: indexmap::IndexMap<String, String>,
-    },
+    /// After a custom bootstrap, with the method's recovery settings until recovery ends.
+    CustomRecovery { recovery: indexmap::IndexMap<String, String> },
 }
 
-/// How pg_rewind ended.
+/// The result of pg_rewind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RewindEnd {
-    /// The data directory fits the leader now.
+    /// The data directory can now follow the leader.
     Done,
-    /// The leader is gone or not fit yet; the data directory is as before.
+    /// The leader is unreachable or not ready, or the run was cancelled. It can be retried.
     TryAgain(String),
-    /// It failed.
     Failed(String),
 }
 
-/// What a leader said of itself (see [`crate::ha::Outcome::LeaderPoint`]).
+/// What a leader reported about itself (see [`crate::ha::Outcome::LeaderPoint`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderPoint {
-    /// It accepts writes.
+    /// The leader accepts writes.
     pub read_write: bool,
-    /// Timeline by IDENTIFY_SYSTEM.
+    /// The timeline from IDENTIFY_SYSTEM.
     pub timeline: Timeline,
-    /// Position by IDENTIFY_SYSTEM.
+    /// The position from IDENTIFY_SYSTEM.
     pub lsn: Lsn,
     /// Lines of TIMELINE_HISTORY: timeline and switch point.
     pub history: Vec<(Timeline, Lsn)>,
@@ -104,101 +102,140 @@ pub struct LeaderPoint {
 pub struct ShutdownPoint {
     /// Location of the shutdown checkpoint.
     pub checkpoint: Lsn,
-    /// What to publish: the WAL switch record before it if there is one, else the checkpoint.
+    /// The position to publish: the preceding WAL switch record if there is one, otherwise the checkpoint.
     pub release: Lsn,
 }
 
-/// What a server and its files can be told. One implementation for real servers, one model for simulation.
+/// The WAL sender of a logical replication client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogicalSender {
+    pub pid: i32,
+    /// The process start time in clock ticks since boot.
+    pub start_ticks: u64,
+    pub slot: String,
+    /// Bytes of WAL that it has not decoded yet.
+    pub backlog: u64,
+}
+
+/// Operations on a server and its files. Implemented for real servers and for the simulation.
 #[async_trait(?Send)]
 pub trait PostgresControl {
-    /// Takes the settings in force from now on (at start and after each reload). Changes no file.
+    /// Adopts new settings, at startup and after each reload. Changes no file.
     fn configure(&self, settings: Arc<Settings>);
 
-    /// Makes this agent the only one of its data directory, or fails and says who has it. Before that nothing there may be touched.
+    /// Claims the data directory for this agent, or fails with the current holder. Must succeed before anything in the
+    /// directory is modified.
     async fn claim_data_dir(&self) -> Result<(), PgError> {
         Ok(())
     }
 
-    /// Looks at data directory, control file and process. Costs no connection; at most one run of pg_controldata,
-    /// none when the control file did not change since.
+    /// Inspects the data directory, the control file and the process, without a connection. Runs pg_controldata only if
+    /// the control file has changed.
     async fn look(&self) -> ServerFacts;
 
-    /// Resolves when this postmaster has ended (pidfd; no polling).
+    /// Resolves when this postmaster has exited (pidfd, no polling).
     async fn exited(&self, postmaster: Postmaster);
 
-    /// The status query (3 s to connect, 2 s for the statement, one more try).
+    /// Runs the status query: 3 s to connect, 2 s for the statement, one retry.
     async fn status(&self) -> Result<NodeStatus, PgError>;
 
-    /// The end of the session that has answered the last status query.
+    /// Reports when the session that ran the last status query closes.
     fn status_session(&self) -> SessionEnd {
         SessionEnd::default()
     }
 
-    /// `server_version` of the running server, as the last connection to it told; `None`: there was none yet.
+    /// The `server_version` from the last connection; `None` before the first one.
     fn told_version(&self) -> Option<PgVersion> {
         None
     }
 
-    /// When the running server last read its configuration, whoever told it to: a text that says nothing but that it changes.
+    /// When the running server last loaded its configuration, for any reason. The string is only compared for changes.
     fn configuration_loaded(&self) -> Option<String> {
         None
     }
 
-    /// Whether the data directory has a `postmaster.pid`. A crash leaves it behind, an ordered end does not.
+    /// Whether `postmaster.pid` exists. A crash leaves it behind; a clean shutdown does not.
     fn has_pid_file(&self) -> bool {
         true
     }
 
-    /// How far a copy or a rewind is, while one runs and tells it.
+    /// The progress of a running base backup or rewind.
     fn progress(&self) -> tokio::sync::watch::Receiver<Option<Progress>> {
         tokio::sync::watch::channel(None).1
     }
 
-    /// A look at disks, certificates, slots and settings (`patronictl doctor`): 7 s at most.
+    /// Checks disks, certificates, slots and settings for `patronictl doctor`. Takes at most 7 s.
     async fn checkup(&self) -> ServerCheckup {
-        ServerCheckup {
-            missing: vec!["this kind of server cannot be looked at".to_owned()],
-            ..ServerCheckup::default()
-        }
+        ServerCheckup { missing: vec!["this kind of server cannot be checked".to_owned()], ..ServerCheckup::default() }
     }
 
-    /// As pg_isready.
+    /// Equivalent to pg_isready.
     async fn readiness(&self) -> Readiness;
 
     /// Writes postgresql.conf, pg_hba.conf, pg_ident.conf and the recovery settings for the next start.
     async fn write_config(&self, start: &StartAs) -> Result<(), PgError>;
 
-    /// Rewrites the files after a change of settings. Returns whether the server must be told to reload.
+    /// Rewrites the files after a settings change. Returns whether the server must reload.
     async fn rewrite_config(&self) -> Result<bool, PgError>;
 
-    /// Tells the server to reload.
     async fn reload(&self) -> Result<(), PgError>;
 
     /// Parameters that need a restart (pending_restart of pg_settings, and the command line).
     async fn pending_restart(&self) -> Result<PendingRestart, PgError>;
 
-    /// Starts the postmaster, detached, with the protected parameters on its command line. Does not wait for readiness.
+    /// Starts the postmaster, detached, with the controlled parameters on its command line. Does not wait for
+    /// readiness.
     async fn launch(&self, start: &StartAs) -> Result<Postmaster, PgError>;
 
     /// Signals the postmaster to stop.
     async fn signal_stop(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError>;
 
-    /// SIGKILL to the postmaster and every process of its server; returns when none is left.
-    async fn kill_all(&self, postmaster: Postmaster, patience: Duration) -> Result<(), PgError>;
+    /// Sends SIGKILL to the postmaster and all other server processes, and returns when none is left.
+    async fn kill_all(&self, postmaster: Postmaster, time_limit: Duration) -> Result<(), PgError>;
 
-    /// Whether no client but this agent and WAL senders is connected.
+    /// Whether all client backends have exited. WAL senders do not count.
     async fn no_clients(&self, postmaster: Postmaster) -> bool;
 
-    /// When control data says "shut down": where.
+    /// The WAL senders of logical replication clients. A fast shutdown waits until each client has confirmed everything.
+    async fn logical_senders(&self) -> Result<Vec<LogicalSender>, PgError> {
+        Ok(Vec::new())
+    }
+
+    /// Terminates a WAL sender. Returns whether it was still running.
+    fn end_sender(&self, _sender: &LogicalSender) -> bool {
+        false
+    }
+
+    /// The bytes that the checkpointer has written so far, as a measure of the progress of a shutdown.
+    fn checkpointer_writes(&self, _postmaster: Postmaster) -> Option<u64> {
+        None
+    }
+
+    /// The I/O of all processes of the server, as a measure of progress after the shutdown checkpoint.
+    fn server_io(&self, _postmaster: Postmaster) -> Option<u64> {
+        None
+    }
+
+    /// The I/O of the startup process and of its `restore_command`, as a measure of the progress of a start.
+    fn startup_io(&self, _postmaster: Postmaster) -> Option<u64> {
+        None
+    }
+
+    /// Terminates the sessions that block WAL replay.
+    async fn end_recovery_conflicts(&self) -> Result<(), PgError> {
+        Ok(())
+    }
+
+    /// Where the WAL ends, if the cluster state is "shut down".
     async fn shutdown_point(&self) -> Option<ShutdownPoint>;
 
-    /// CHECKPOINT, without a statement timeout but within `patience`.
-    async fn checkpoint(&self, patience: Duration) -> Result<(), PgError>;
+    /// CHECKPOINT, without a statement timeout but within `time_limit`.
+    async fn checkpoint(&self, time_limit: Duration) -> Result<(), PgError>;
 
-    /// Tells a standby to promote. Its new timeline gets the number `timeline` or a higher one.
+    /// Requests promotion. The new timeline gets the number `timeline` or a higher one.
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
 
-    /// Whether [`PostgresControl::archive_placeholders`] should run, by the last status. Does no I/O.
+    /// Whether [`PostgresControl::archive_placeholders`] should run, according to the last status. Does no I/O.
     fn placeholders_due(&self) -> bool {
         false
     }
@@ -206,30 +243,31 @@ pub trait PostgresControl {
     /// One attempt to archive the empty history files of skipped timeline numbers. Failures are logged.
     async fn archive_placeholders(&self) {}
 
-    /// Runs `pre_promote` (with the environment it gets); an error is a refusal.
+    /// Runs `pre_promote`. An error vetoes the promotion.
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError>;
 
     /// Runs `before_stop`; its failure is only logged.
     async fn before_stop(&self);
 
-    /// Compares wanted with actual recovery settings: (something differs, a restart is needed).
+    /// Compares the wanted and the actual recovery settings. Returns (they differ, a restart is needed).
     async fn check_recovery(&self, upstream: Option<&Upstream>) -> Result<(bool, bool), PgError>;
 
-    /// Resumes replay.
+    /// Resumes replay if the server paused it because its limits are too low. It then shuts down and is restarted with
+    /// higher ones.
     async fn resume_replay(&self) -> Result<(), PgError>;
 
-    /// initdb (BOOT-02), then the files of a new cluster.
+    /// Runs initdb, then writes the files of a new cluster.
     async fn initdb(&self, cancel: Cancel) -> Result<(), PgError>;
 
-    /// The custom bootstrap method (BOOT-08); returns how to start.
+    /// Runs the custom bootstrap method and returns how to start the server.
     async fn custom_bootstrap(&self, cancel: Cancel) -> Result<StartAs, PgError>;
 
-    /// Users, rights, `post_bootstrap` script (BOOT-04, BOOT-06). Returns whether the server must be restarted to have
-    /// its final configuration.
+    /// Creates users, grants privileges and runs the `post_bootstrap` script. Returns whether the final configuration
+    /// needs a restart.
     async fn post_bootstrap(&self, cancel: Cancel) -> Result<bool, PgError>;
 
-    /// Fills the data directory from `source` by the configured methods (BOOT-13 to BOOT-18), or by pg_basebackup only.
-    /// What is there is removed before, except for methods with `keep_data`. The server must be stopped.
+    /// Fills the data directory from `source` with the configured methods, or with pg_basebackup only. Existing
+    /// contents are removed first, except for methods with `keep_data`. The server must be stopped.
     async fn create_replica(
         &self,
         source: Option<&Upstream>,
@@ -237,31 +275,36 @@ pub trait PostgresControl {
         cancel: Cancel,
     ) -> Result<(), PgError>;
 
-    /// Archives what is ready, then pg_rewind (REW-05 to REW-09). The server must be stopped.
+    /// Whether [`PostgresControl::create_replica`] got as far as changing the data directory.
+    fn copy_has_begun(&self) -> bool {
+        true
+    }
+
+    /// Archives ready WAL segments, then runs pg_rewind. The server must be stopped.
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd;
 
-    /// Single-user mode until the server is cleanly shut down (REW-16).
+    /// Runs crash recovery in single-user mode, which leaves the server cleanly shut down.
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError>;
 
-    /// Whether the server archives its WAL, by its files.
+    /// Whether archiving is enabled in the server's configuration files.
     async fn archives(&self) -> bool;
 
     /// Archives the segment with the shutdown checkpoint of the stopped server.
     async fn archive_checkpoint(&self, cancel: Cancel) -> Result<(), PgError>;
 
-    /// Whether pg_rewind can be executed; `None`: it took too long to find out.
+    /// Whether pg_rewind can be executed; `None` if that could not be determined.
     async fn pg_rewind_works(&self) -> Option<bool>;
 
-    /// Removes data directory, WAL directory and tablespaces' contents.
+    /// Removes the data directory, the WAL directory and the contents of tablespaces.
     async fn remove_data(&self) -> Result<(), PgError>;
 
-    /// Renames them with the ending `.failed`. Returns the new place.
+    /// Renames the same directories to `*.failed`. Returns the new path of the data directory.
     async fn move_data_aside(&self) -> Result<PathBuf, PgError>;
 
-    /// My own timeline by IDENTIFY_SYSTEM on a replication connection to my server.
+    /// The local timeline, from IDENTIFY_SYSTEM on a replication connection.
     async fn own_timeline(&self) -> Result<Timeline, PgError>;
 
-    /// A leader's place in history.
+    /// The leader's timeline, position and timeline history.
     async fn leader_point(&self, leader: &Upstream) -> Result<LeaderPoint, PgError>;
 
     /// Whether another member's server can be reached and is not in recovery.
@@ -269,10 +312,10 @@ pub trait PostgresControl {
 
     /// Whether a server that is ahead on the same history has removed the WAL that this standby is waiting for.
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
-        Err(PgError::NoConnection(format!("{} cannot be asked for the WAL at {from}", upstream.name)))
+        Err(PgError::NoConnection(format!("{} cannot be queried for the WAL at {from}", upstream.name)))
     }
 
-    /// End of the record that starts at `lsn`, by pg_waldump.
+    /// The end of the record that starts at `lsn`, according to pg_waldump.
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError>;
 
     /// The server's history file of this timeline.
@@ -281,32 +324,36 @@ pub trait PostgresControl {
     /// Creates and drops slots, and advances physical ones.
     async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError>;
 
-    /// After [`PostgresControl::sync_slots`]: advances the logical slots of a standby and looks whether they are proven.
-    /// May take as long as decoding does; what it finds is in the next report.
+    /// Runs after [`PostgresControl::sync_slots`]: advances a standby's logical slots and checks whether they are safe
+    /// to use. May take as long as decoding does. The result appears in the next report.
     async fn advance_slots(&self, plan: &SlotPlan);
 
-    /// Reads these logical slots from the leader; those that it has not, or in another shape, are left out.
+    /// Reads these logical slots from the leader. Slots that are missing or defined differently there are skipped.
     async fn read_slots(&self, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy>;
 
     /// Writes logical slots into the data directory of the stopped server.
     async fn write_slots(&self, copies: &[SlotCopy]) -> Result<(), PgError>;
 
-    /// From now on the configuration turns `hot_standby_feedback` on, whatever the settings say, or no more so.
-    /// Changes no file.
+    /// Sets whether `hot_standby_feedback` is forced on in later rewrites. Changes no file.
     fn enforce_feedback(&self, on: bool);
 
-    /// Makes this the value of `synchronous_standby_names` in postgresql.conf, for each later rewrite too. Returns
-    /// whether the server must be told to reload.
+    /// Sets `synchronous_standby_names` in postgresql.conf, for this and all later rewrites. Returns whether the server
+    /// must reload.
     async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError>;
 
-    /// Writes a little WAL on a primary, without waiting for standbys.
+    /// Writes a small amount of WAL on a primary, without waiting for standbys.
     async fn produce_wal(&self) -> Result<(), PgError>;
 
-    /// The table of nodes that an extension keeps (Citus).
-    async fn node_table(&self) -> Result<Box<dyn mpp::NodeTable>, PgError> {
-        Err(PgError::Program("this kind of server has no table of nodes".to_owned()))
+    /// Does this member's work in a major upgrade. `http` is for requests to the leader's agent.
+    async fn upgrade(&self, _task: &UpgradeTask, _http: HttpOptions, _cancel: Cancel) -> Result<TaskReport, PgError> {
+        Err(PgError::Program("this kind of server cannot be upgraded".to_owned()))
     }
 
-    /// Runs a callback: one at a time, a new one ends the one that runs (CB-03). Returns at once.
+    /// An extension's node table (Citus).
+    async fn node_table(&self) -> Result<Box<dyn mpp::NodeTable>, PgError> {
+        Err(PgError::Program("this kind of server has no node table".to_owned()))
+    }
+
+    /// Starts a callback and returns immediately. Callbacks run one at a time, and a new one kills the running one.
     fn callback(&self, event: CallbackEvent, role: Role);
 }

@@ -1,4 +1,4 @@
-//! The server of this member: its parts, and the verbs of [`PostgresControl`], each handed to the file of its topic.
+//! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
 
 use super::configuration::places::postgresql_conf;
 use super::configuration::state::Configuration;
@@ -8,14 +8,16 @@ use super::connection::{readiness, replication};
 use super::data_dir::controldata::ControlFile;
 use super::data_dir::disk_room::DiskRoom;
 use super::data_dir::newest_timeline::NewestTimeline;
-use super::data_dir::{directory, history, waldump};
+use super::data_dir::{directory, history, unfinished, waldump};
 use super::instance::Instance;
 use super::monitoring::checkup;
 use super::monitoring::status::StatusQuery;
 use super::mpp::{self, NodeTable};
+use super::process::activity;
 use super::process::callbacks::{self, Callbacks};
 use super::process::program::Program;
 use super::process::progress::ProgressBoard;
+use super::process::start_log::StartLog;
 use super::process::{launch, postmaster};
 use super::provision::{archive, bootstrap, create_replica, rewind, rewind_marker, single_user};
 use super::slots::list::RecentSlots;
@@ -23,13 +25,18 @@ use super::slots::reconcile::Slots;
 use super::slots::{copy, reconcile};
 use super::timelines::archiver::PlaceholderArchiver;
 use super::timelines::files::TimelineFiles;
-use super::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
+use super::{
+    Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers,
+    programs, upgrade,
+};
 use crate::clock::Clock;
+use crate::cluster::operation::{TaskReport, UpgradeTask};
 use crate::cluster::{
     CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role, ServerCheckup,
     ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
 };
 use crate::config::Settings;
+use crate::net::HttpOptions;
 use crate::types::{Lsn, PgVersion, Timeline};
 use async_trait::async_trait;
 use std::future::Future;
@@ -42,34 +49,31 @@ use tracing::{error, info};
 
 /// pg_ctl only signals the server.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The cluster has no primary while `pre_promote` runs. After this time the script counts as failed.
+const PRE_PROMOTE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The server of this member. Lives on one thread.
+/// This member's server. Used on one thread only.
 pub struct Server {
-    /// Settings, places and what was last seen.
     pub instance: Rc<Instance>,
-    /// The long-lived connection to it.
     pub connection: Rc<LocalConnection>,
-    /// Its control file.
     pub control: Rc<ControlFile>,
-    /// Its configuration files.
     pub configuration: Configuration,
-    /// Its replication slots.
     pub slots: Slots,
-    /// What it says of itself.
     pub status: StatusQuery,
     callbacks: Callbacks,
-    /// How far a copy or a rewind is.
+    /// The progress of a base backup or rewind.
     progress: ProgressBoard,
+    start_log: StartLog,
     disk_room: DiskRoom,
     newest_timeline: NewestTimeline,
     timeline_files: TimelineFiles,
     placeholder_archiver: PlaceholderArchiver,
-    /// A look at disks and certificates is under way.
+    /// A check of disks and certificates is in progress.
     reading_files: Arc<AtomicBool>,
 }
 
 impl Server {
-    /// A server with these settings. Touches nothing.
+    /// Does no I/O.
     #[must_use]
     pub fn new(settings: Arc<Settings>, clock: Clock) -> Self {
         let instance = Rc::new(Instance::new(settings, clock));
@@ -87,10 +91,17 @@ impl Server {
             control,
             callbacks: Callbacks::default(),
             progress: Arc::new(tokio::sync::watch::channel(None).0),
+            start_log: StartLog::default(),
             disk_room: DiskRoom::default(),
             newest_timeline: NewestTimeline::default(),
             reading_files: Arc::default(),
         }
+    }
+
+    /// Call this before a server or `pg_rewind` runs on the data directory.
+    async fn prepare_directory(&self) {
+        directory::repair_mode(&self.instance);
+        self.timeline_files.before_start().await;
     }
 }
 
@@ -113,22 +124,31 @@ impl PostgresControl for Server {
         let directory = instance.data_dir();
         let recovery = ["standby.signal", "recovery.signal", "recovery.conf"];
         let data_dir = directory::look(&directory);
+        if let Some(major) = data_dir.major() {
+            programs::select(instance, major).await;
+        }
         let control = self.control.read_or_remembered(|| postmaster::find(instance).is_some()).await;
+        let at = instance.clock().mono();
+        let newest_timeline = self.newest_timeline.look(instance, &data_dir, control.as_ref()).await;
+        let postmaster = postmaster::find(instance);
+        let recovery_files = recovery.iter().any(|name| instance.has_file(name));
         ServerFacts {
-            at: instance.clock().mono(),
-            newest_timeline: self.newest_timeline.look(instance, &data_dir, control.as_ref()).await,
+            at,
+            newest_timeline,
             data_dir,
-            postmaster: postmaster::find(instance),
+            postmaster,
             control,
-            recovery_files: recovery.iter().any(|name| instance.has_file(name)),
+            recovery_files,
             backup_label: instance.has_file("backup_label"),
-            disk_full: self.disk_room.is_full(&directory),
+            disk_full: self.disk_room.is_full(&directory, recovery_files),
+            unfinished: unfinished::look(&directory),
+            start_failure: self.start_log.failure(&directory, postmaster.is_some()),
         }
     }
 
     async fn exited(&self, postmaster: Postmaster) {
         postmaster::exited(postmaster).await;
-        // As long as one of them may commit, the server has not ended.
+        // The server has not stopped while an orphaned backend may still commit.
         if let Err(problem) = postmaster::end_orphans(&self.instance).await {
             error!("{problem}");
         }
@@ -168,7 +188,11 @@ impl PostgresControl for Server {
     }
 
     async fn readiness(&self) -> Readiness {
-        readiness::readiness(&self.instance).await
+        let readiness = readiness::readiness(&self.instance).await;
+        if readiness == Readiness::Accepting {
+            self.start_log.succeeded();
+        }
+        readiness
     }
 
     async fn write_config(&self, start: &StartAs) -> Result<(), PgError> {
@@ -191,37 +215,63 @@ impl PostgresControl for Server {
     async fn launch(&self, start: &StartAs) -> Result<Postmaster, PgError> {
         let instance = &*self.instance;
         instance.copying_to.set(None);
-        // Connections to the former server would only tell stale news.
+        // A connection to the previous server would return stale results.
         self.connection.close().await;
         if let Some(running) = postmaster::find(instance) {
             error!("Cannot start PostgreSQL because one is already running.");
             return Ok(running);
         }
-        postmaster::ensure_unused(instance).await?;
-        rewind_marker::refuse_start(instance)?;
-        self.timeline_files.before_start().await;
+        let usable = postmaster::ensure_unused(instance).await.and_then(|()| rewind_marker::refuse_start(instance));
+        usable.inspect_err(|error| self.start_log.refused(error))?;
+        self.prepare_directory().await;
         let parameters = config_writer::effective(&self.configuration, start).await?.parameters;
-        launch::launch(instance, &postgresql_conf(instance), &parameters::command_line(&parameters)).await
+        let (file, options) = (postgresql_conf(instance), parameters::command_line(&parameters));
+        let launched = launch::launch(instance, &self.start_log, &file, &options).await;
+        launched.inspect_err(|error| self.start_log.refused(error))
     }
 
     async fn signal_stop(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
         postmaster::signal_stop(&self.instance, postmaster, mode)
     }
 
-    async fn kill_all(&self, postmaster: Postmaster, patience: Duration) -> Result<(), PgError> {
-        postmaster::kill_all(&self.instance, postmaster, patience).await
+    async fn kill_all(&self, postmaster: Postmaster, time_limit: Duration) -> Result<(), PgError> {
+        postmaster::kill_all(&self.instance, postmaster, time_limit).await
     }
 
     async fn no_clients(&self, postmaster: Postmaster) -> bool {
         postmaster::no_clients(&self.instance, postmaster)
     }
 
+    async fn logical_senders(&self) -> Result<Vec<LogicalSender>, PgError> {
+        blockers::logical_senders(&self.connection).await
+    }
+
+    fn end_sender(&self, sender: &LogicalSender) -> bool {
+        blockers::end_sender(sender)
+    }
+
+    fn checkpointer_writes(&self, postmaster: Postmaster) -> Option<u64> {
+        blockers::checkpointer_writes(postmaster)
+    }
+
+    fn server_io(&self, postmaster: Postmaster) -> Option<u64> {
+        activity::io_of_tree(postmaster.pid)
+    }
+
+    fn startup_io(&self, postmaster: Postmaster) -> Option<u64> {
+        blockers::startup_io(postmaster)
+    }
+
+    async fn end_recovery_conflicts(&self) -> Result<(), PgError> {
+        blockers::end_recovery_conflicts(&self.connection).await
+    }
+
     async fn shutdown_point(&self) -> Option<ShutdownPoint> {
         waldump::shutdown_point(&self.instance, &self.control).await
     }
 
-    async fn checkpoint(&self, patience: Duration) -> Result<(), PgError> {
-        local::checkpoint(&self.instance, patience).await.map_err(PgError::from)
+    async fn checkpoint(&self, time_limit: Duration) -> Result<(), PgError> {
+        local::checkpoint(&self.instance, time_limit).await.map_err(PgError::from)
     }
 
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
@@ -235,7 +285,7 @@ impl PostgresControl for Server {
         let error = match uncancelled(run).await {
             Ok(finished) if finished.success() => return Ok(()),
             Ok(finished) => PgError::Program(format!("pg_ctl promote failed: {}{}", finished.stdout, finished.stderr)),
-            // The server may have got the signal, and then the placeholders must stay.
+            // The server may have received the signal, so the placeholders must stay.
             Err(error @ PgError::TimedOut(_)) => return Err(error),
             Err(error) => error,
         };
@@ -253,7 +303,7 @@ impl PostgresControl for Server {
 
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {
         let Some(command) = self.instance.settings().postgresql.pre_promote.clone() else { return Ok(()) };
-        let finished = Program::command(&self.instance, &command)?.run(&cancel).await?;
+        let finished = Program::command(&self.instance, &command)?.within(PRE_PROMOTE_TIMEOUT).run(&cancel).await?;
         info!("pre_promote script `{command}` exited with {}", finished.code);
         if finished.success() {
             return Ok(());
@@ -277,7 +327,11 @@ impl PostgresControl for Server {
     }
 
     async fn resume_replay(&self) -> Result<(), PgError> {
-        self.connection.resume_replay().await.map_err(PgError::from)
+        if config_files::has_too_low_limits(&self.configuration).await? {
+            info!("Resuming paused WAL replay for PostgreSQL 14+");
+            self.connection.resume_replay().await?;
+        }
+        Ok(())
     }
 
     async fn initdb(&self, cancel: Cancel) -> Result<(), PgError> {
@@ -306,14 +360,18 @@ impl PostgresControl for Server {
         self.timeline_files.after_copy(former).await
     }
 
+    fn copy_has_begun(&self) -> bool {
+        self.instance.copying_to.get().is_some()
+    }
+
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
-        self.timeline_files.before_start().await;
+        self.prepare_directory().await;
         rewind::run(&self.instance, &self.control, &self.progress, leader, &cancel).await
     }
 
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
         rewind_marker::refuse_start(&self.instance)?;
-        self.timeline_files.before_start().await;
+        self.prepare_directory().await;
         single_user::crash_recovery(&self.configuration, &cancel).await
     }
 
@@ -330,13 +388,14 @@ impl PostgresControl for Server {
     }
 
     async fn remove_data(&self) -> Result<(), PgError> {
+        unfinished::end_writers(&self.instance).await?;
         directory::settle(&self.instance).await?;
-        directory::remove(&self.instance).await
+        directory::remove(&self.instance).await.inspect(|()| unfinished::unmark(&self.instance))
     }
 
     async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
         directory::settle(&self.instance).await?;
-        directory::move_aside(&self.instance).await
+        directory::move_aside(&self.instance).await.inspect(|_| unfinished::unmark(&self.instance))
     }
 
     async fn own_timeline(&self) -> Result<Timeline, PgError> {
@@ -391,6 +450,10 @@ impl PostgresControl for Server {
         self.configuration.enforce_feedback.set(on);
     }
 
+    async fn upgrade(&self, task: &UpgradeTask, http: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
+        upgrade::run(&self.instance, task, http, &cancel).await
+    }
+
     async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
         mpp::node_table(&self.instance).await
     }
@@ -400,10 +463,10 @@ impl PostgresControl for Server {
     }
 }
 
-/// Runs a step that takes a cancel flag with one that nobody raises.
+/// Runs a step with a cancel flag that is never set.
 async fn uncancelled<T, F: Future<Output = T>>(step: impl FnOnce(Cancel) -> F) -> T {
-    let (keeper, cancel) = tokio::sync::watch::channel(false);
+    let (sender, cancel) = tokio::sync::watch::channel(false);
     let result = step(cancel).await;
-    drop(keeper);
+    drop(sender);
     result
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Member `node1` with its data in `data_dir` and no PostgreSQL programs, whatever the machine has.
+/// Member `node1` with its data in `data_dir` and no PostgreSQL binaries, even if the host has some.
 pub(super) fn settings(data_dir: &Path) -> Settings {
     crate::test_settings::settings(|s| {
         s.name = "node1".to_owned();
@@ -23,7 +23,7 @@ pub(super) fn settings(data_dir: &Path) -> Settings {
     })
 }
 
-/// A member to follow, at this port of the local host, with our slot there.
+/// An upstream member on this local port, with a slot for `node1`.
 pub(super) fn upstream(name: &str, port: u16) -> Upstream {
     let conn = [("host", "127.0.0.1".to_owned()), ("port", port.to_string()), ("dbname", "postgres".to_owned())];
     Upstream {

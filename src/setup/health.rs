@@ -1,4 +1,4 @@
-//! `patroni health`: whether the agent of this machine lives, for health checks of containers.
+//! `patroni health`: a liveness check of the local agent, for containers.
 
 use super::fail;
 use crate::config::Config;
@@ -10,10 +10,10 @@ use hyper::Method;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// For both addresses together this stays below the time that a health check gets.
-const PATIENCE: Duration = Duration::from_millis(1200);
+/// Per address. Two attempts must fit within a container's health check timeout.
+const TIMEOUT: Duration = Duration::from_millis(1200);
 
-/// Asks the REST API where this configuration lets it listen. The exit code: 0 when it answers that the agent lives.
+/// Queries `/liveness` at the configured listen address. Returns exit code 0 if the agent is alive.
 pub fn health<I>(path: Option<&Path>, environment: I) -> u8
 where
     I: IntoIterator<Item = (String, String)>,
@@ -27,7 +27,7 @@ where
         Err(error) => return fail(&error.to_string()),
     };
     let answer = runtime.block_on(ask(&settings));
-    // A name look-up that hangs is not waited for.
+    // Do not wait for a hanging name lookup.
     runtime.shutdown_background();
     match answer {
         Ok(()) => 0,
@@ -37,21 +37,21 @@ where
 
 async fn ask(settings: &Settings) -> Result<(), String> {
     let client = HttpClient::new(HttpOptions { tls: tls(settings), basic_auth: None });
-    let mut reason = "restapi.listen names no port".to_owned();
+    let mut reason = "restapi.listen has no port".to_owned();
     for url in urls(settings) {
-        let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: PATIENCE };
+        let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: TIMEOUT };
         match client.send(request).await {
             Ok(answer) if answer.status == 200 => return Ok(()),
-            // It is the agent that says so.
-            Ok(answer) => return Err(format!("{url} answers with status {}", answer.status)),
+            // The agent responded, so the other address need not be tried.
+            Ok(answer) => return Err(format!("{url} returned status {}", answer.status)),
             Err(error) => reason = error.to_string(),
         }
     }
     Err(reason)
 }
 
-/// The API listens here, so it is asked without a look at its certificate. It may want to see one, though: that of `ctl`, as
-/// other members show it, else its own.
+/// The API is local, so its certificate is not verified. It may require a client certificate: use that of `ctl`, or
+/// else the API's own.
 fn tls(settings: &Settings) -> ClientTls {
     let (ctl, api) = (&settings.ctl, &settings.restapi);
     let pair = |cert: &Option<PathBuf>, key: &Option<PathBuf>, password: &Option<Secret>| {
@@ -63,7 +63,7 @@ fn tls(settings: &Settings) -> ClientTls {
     ClientTls { verify: Verify::None, key_pair, ..ClientTls::default() }
 }
 
-/// Where `restapi.listen` can be reached from this machine: by both families where it names no address.
+/// The local URLs for `restapi.listen`. A wildcard address gives both IPv4 and IPv6 loopback.
 fn urls(settings: &Settings) -> Vec<String> {
     let restapi = &settings.restapi;
     let scheme = if restapi.certfile.is_some() { "https" } else { "http" };

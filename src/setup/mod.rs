@@ -1,4 +1,4 @@
-//! `patroni` beside running the agent: validating a configuration, writing one, and the programs that agents call.
+//! The modes of `patroni` other than the agent: validating and generating a configuration, and the companion programs.
 
 pub mod companions;
 mod health;
@@ -11,17 +11,19 @@ use crate::config::validate::{self, Probe};
 use crate::dcs;
 use crate::types::PgVersion;
 use serde_json::{Map, Value};
+use std::fs::OpenOptions;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use system::System;
 
 pub use health::health;
 
-/// The configuration cannot be used, or not be made (PROC-04).
+/// The exit code if a configuration is invalid or cannot be generated.
 const FAILED: u8 = 1;
 
-/// `--validate-config`: errors, a line each, and warnings go to standard error; with `print` the configuration to standard
-/// output when there are no errors. The exit code.
+/// `--validate-config`: writes errors and warnings to standard error, one per line. With `print`, writes a valid
+/// configuration to standard output. Returns the exit code.
 pub fn validate_config<I>(path: Option<&Path>, environment: I, ignore_listen_port: bool, print: bool) -> u8
 where
     I: IntoIterator<Item = (String, String)>,
@@ -43,8 +45,8 @@ where
     }
 }
 
-/// `--generate-sample-config`: a configuration from defaults and the environment, for the installed PostgreSQL, into the file
-/// or to standard output. The exit code.
+/// `--generate-sample-config`: builds a configuration for the installed PostgreSQL from defaults and the environment,
+/// and writes it to the file or to standard output. Returns the exit code.
 pub fn generate_sample_config<I>(file: Option<&Path>, environment: I) -> u8
 where
     I: IntoIterator<Item = (String, String)>,
@@ -60,7 +62,8 @@ where
     }))
 }
 
-/// `--generate-config`: the configuration of a running server, which a superuser is asked for. The exit code.
+/// `--generate-config`: builds a configuration from a running server, using a superuser connection. Returns the exit
+/// code.
 pub fn generate_config<I>(file: Option<&Path>, environment: I, dsn: Option<&str>) -> u8
 where
     I: IntoIterator<Item = (String, String)>,
@@ -90,20 +93,23 @@ where
 fn host() -> Result<(String, String), String> {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let addresses = system::resolve(&name, 0)?;
-    let address = addresses.iter().min_by_key(|address| address.is_ipv6()).ok_or("it has none")?;
+    let address = addresses.iter().min_by_key(|address| address.is_ipv6()).ok_or("the host name has no address")?;
     Ok((name, address.ip().to_string()))
 }
 
-/// Writes the configuration into a file, whose folder is made when it is missing, or to standard output.
+/// Writes the configuration to standard output or to a file, creating its directory if needed.
 fn write(file: Option<&Path>, tree: &Map<String, Value>) -> Result<(), String> {
     let text = generate::render(tree);
     let Some(file) = file else { return show(&text) };
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     let failed = |error: std::io::Error| format!("{}: {error}", file.display());
-    folder.map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(file, text)).map_err(failed)
+    folder.map_or(Ok(()), std::fs::create_dir_all).map_err(failed)?;
+    // The file contains passwords. An existing file keeps its mode.
+    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
+    opened.and_then(|mut opened| writeln!(opened, "{text}")).map_err(failed)
 }
 
-/// Prints a text as it stands. A reader that has gone away is no error.
+/// Prints without adding a newline. A closed pipe is not an error.
 fn show(text: &str) -> Result<(), String> {
     let mut output = std::io::stdout().lock();
     match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {

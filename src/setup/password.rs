@@ -1,13 +1,13 @@
-//! Asking for a password, without showing what is typed.
+//! Prompts for a password without echo.
 
 use crate::sys::terminal::{hidden_answer, obey_interrupts};
 use std::fs::File;
 use std::io;
 
-/// Asks on the terminal; where there is none, reads a line of standard input. An empty line is an empty password.
+/// Prompts on the terminal or, without one, reads a line from standard input. An empty line is an empty password.
 ///
 /// # Errors
-/// The input has ended, or cannot be read.
+/// End of input, or a read error.
 pub(super) fn ask(prompt: &str) -> io::Result<String> {
     let ended = || io::Error::new(io::ErrorKind::UnexpectedEof, "no password was given");
     if let Ok(terminal) = File::options().read(true).write(true).open("/dev/tty") {

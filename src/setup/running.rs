@@ -1,4 +1,4 @@
-//! Asking a running server what its configuration would be.
+//! Reads the configuration of a running server.
 
 use super::password;
 use super::system::file_error;
@@ -15,10 +15,10 @@ use serde_json::{Map, Value};
 use std::path::Path;
 use std::time::Duration;
 
-/// For each query.
+/// Per query.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// libpq's variables for where the server is, beside those of the login.
+/// The libpq variables that select the server, as opposed to the credentials.
 const PLACE: [(&str, &str); 5] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
@@ -27,14 +27,14 @@ const PLACE: [(&str, &str); 5] = [
     ("options", "PGOPTIONS"),
 ];
 
-/// All versions.
+/// Works on all versions.
 const IS_SUPERUSER: &str = "SELECT pg_catalog.current_setting('is_superuser')";
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Puts what the server says into the configuration. The error is the sentence for the user.
+/// Adds the server's settings to the configuration. The error is a message for the user.
 pub(super) fn add(tree: &mut Map<String, Value>, given: &Map<String, Value>, dsn: Option<&str>) -> Result<(), String> {
     let (spoken, assumed) = match dsn.filter(|dsn| !dsn.is_empty()) {
         None => (Conninfo::new(), Conninfo::new()),
@@ -66,7 +66,7 @@ pub(super) fn add(tree: &mut Map<String, Value>, given: &Map<String, Value>, dsn
     Ok(())
 }
 
-/// Where to connect: as the DSN says, else as libpq's variables do.
+/// The connection options: the DSN, with defaults from libpq's variables.
 fn connection(spoken: &Conninfo, login: &Login) -> Conninfo {
     let mut conn = spoken.clone();
     for (option, name) in PLACE {
@@ -78,10 +78,12 @@ fn connection(spoken: &Conninfo, login: &Login) -> Conninfo {
     conn
 }
 
-/// The server's version, and its parameters as far as somebody has set them.
+/// The server's version and its explicitly set parameters.
 async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), String> {
     let failed = |error: SqlError| format!("Failed to establish PostgreSQL connection: {error}");
     let session = Session::open(conn, &SessionOptions::bare()).await.map_err(failed)?;
+    // A standby refuses queries where serializable is the default.
+    session.query_within("BEGIN ISOLATION LEVEL READ COMMITTED", TIMEOUT).await.map_err(failed)?;
     let rows = session.query_within(IS_SUPERUSER, TIMEOUT).await.map_err(failed)?;
     if rows.first().and_then(|row| row.text(0)) != Some("on") {
         return Err("The provided user does not have superuser privilege".to_owned());
@@ -102,7 +104,7 @@ async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), Stri
     Ok((session.version(), parameters))
 }
 
-/// The directory of the program that the postmaster runs.
+/// The directory of the postmaster's executable.
 fn programs_of(tree: &Map<String, Value>) -> Result<String, String> {
     let file = generate::data_dir(tree).join("postmaster.pid");
     let text = std::fs::read_to_string(&file)
@@ -115,17 +117,17 @@ fn programs_of(tree: &Map<String, Value>) -> Result<String, String> {
     let link = Path::new("/proc").join(pid.to_string()).join("exe");
     let program = std::fs::read_link(&link).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => "Obtained postmaster pid doesn't exist.".to_owned(),
-        _ => format!("The postmaster's program cannot be seen: {}", file_error(&error, &link)),
+        _ => format!("The postmaster's executable cannot be determined: {}", file_error(&error, &link)),
     })?;
     Ok(program.parent().unwrap_or(Path::new("")).to_string_lossy().into_owned())
 }
 
-/// Who we are, as Python's `getpass` finds out: by the environment, else by the user id.
+/// The current user, determined like Python's `getpass`: from the environment, or else from the user ID.
 fn user_name() -> Result<String, String> {
     let by_environment = ["LOGNAME", "USER", "LNAME", "USERNAME"].into_iter().filter_map(variable);
     if let Some(name) = by_environment.into_iter().find(|name| !name.is_empty()) {
         return Ok(name);
     }
     sys::user_name()
-        .ok_or_else(|| format!("no user has the id {}: name one in the DSN", rustix::process::geteuid().as_raw()))
+        .ok_or_else(|| format!("no user has the ID {}: specify a user in the DSN", rustix::process::geteuid().as_raw()))
 }

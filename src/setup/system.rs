@@ -1,4 +1,4 @@
-//! The machine as `--validate-config` asks it.
+//! The real host behind `--validate-config`.
 
 use crate::config::validate::{Found, Probe};
 use crate::sys;
@@ -9,14 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// For a name to be resolved.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a host to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// For `postgres --version`.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Errors of name resolution by their number, as Python shows it.
+/// Name resolution errors with the numbers that Python prints.
 const RESOLVER_ERRORS: [(&str, i32); 4] = [
     ("Name or service not known", -2),
     ("Temporary failure in name resolution", -3),
@@ -24,7 +22,6 @@ const RESOLVER_ERRORS: [(&str, i32); 4] = [
     ("No address associated with hostname", -5),
 ];
 
-/// This machine.
 pub struct System;
 
 impl Probe for System {
@@ -89,19 +86,19 @@ impl Probe for System {
     }
 }
 
-/// All addresses of a host in the resolver's order. The resolver knows no deadline, so it has a thread of its own.
+/// All addresses of a host, in the resolver's order. The resolver has no timeout, so it runs in its own thread.
 pub(super) fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     let (sender, receiver) = mpsc::channel();
     let name = host.to_owned();
     std::thread::spawn(move || {
         let found = (name.as_str(), port).to_socket_addrs().map(Iterator::collect).map_err(|e| resolver_error(&e));
-        // Nobody may be waiting any more.
+        // The caller may have timed out.
         sender.send(found).ok();
     });
     receiver.recv_timeout(RESOLVE_TIMEOUT).unwrap_or_else(|_| Err("the name could not be resolved in time".to_owned()))
 }
 
-/// The words of the C library, with their number.
+/// The C library's message with its error number.
 fn resolver_error(error: &io::Error) -> String {
     let text = error.to_string();
     let reason = text.rsplit(": ").next().unwrap_or(&text);
@@ -111,7 +108,7 @@ fn resolver_error(error: &io::Error) -> String {
     }
 }
 
-/// An error of the system as Python shows it: `[Errno 2] No such file or directory: 'x'`.
+/// An OS error in Python's format: `[Errno 2] No such file or directory: 'x'`.
 pub(super) fn file_error(error: &io::Error, path: &Path) -> String {
     let text = error.to_string();
     match error.raw_os_error() {
@@ -141,7 +138,6 @@ mod tests {
         assert_eq!(error, wanted);
     }
 
-    // rows: PG-32
     #[test]
     fn programs_are_found_where_they_are() {
         let dir = tempfile::tempdir().unwrap();
@@ -162,7 +158,6 @@ mod tests {
         }
     }
 
-    // rows: PG-29
     #[test]
     fn a_port_in_use_is_seen() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

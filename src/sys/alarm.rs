@@ -1,4 +1,4 @@
-//! Waiting for a moment that is far away.
+//! A timer for long waits.
 
 use crate::clock::Clock;
 use crate::types::Mono;
@@ -9,17 +9,17 @@ use rustix::time::{
 use std::sync::Arc;
 use tokio::io::unix::AsyncFd;
 
-/// Wakes once, at its moment. A timer of tokio's wakes up to three times on the way to a moment seconds away, which is most
-/// of what an idle agent would wake for. Clones are the same alarm.
+/// Wakes exactly once. A tokio timer wakes up to three times during a wait of several seconds, which would be most of
+/// an idle agent's wakeups. Clones share the timer.
 #[derive(Clone, Debug)]
 pub struct Alarm {
     clock: Clock,
-    /// `None`: tokio's timers, where tokio's clock is in force or the system gives no descriptor.
+    /// `None` falls back to tokio's timers: with tokio's clock, or if no timerfd can be created.
     timer: Option<Arc<AsyncFd<OwnedFd>>>,
 }
 
 impl Alarm {
-    /// An alarm on this clock. Must be called within a runtime.
+    /// Must be called within a runtime.
     #[must_use]
     pub fn new(clock: Clock) -> Self {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
@@ -31,7 +31,7 @@ impl Alarm {
         Self { clock, timer }
     }
 
-    /// Done at this moment or soon after. One call may wait at a time.
+    /// Returns at `moment` or soon after. Only one call may wait at a time.
     pub async fn until(&self, moment: Mono) {
         while self.clock.mono() < moment {
             let rings = match &self.timer {
@@ -67,7 +67,7 @@ mod tests {
         builder.enable_all().start_paused(paused).build().unwrap().block_on(test);
     }
 
-    /// Waits so long from now; what is left when it is over.
+    /// Waits for `length` and returns the time that remains afterwards.
     async fn waits(alarm: &Alarm, clock: &Clock, length: Duration) -> Duration {
         let end = clock.mono() + length;
         alarm.until(end).await;
@@ -94,7 +94,7 @@ mod tests {
             let far = clock.mono() + Duration::from_secs(3600);
             assert!(tokio::time::timeout(Duration::from_millis(20), alarm.until(far)).await.is_err());
             assert_eq!(waits(&alarm, &clock, Duration::from_millis(20)).await, Duration::ZERO);
-            // This one rings, but nobody hears it any more.
+            // This timer fires after its future was dropped.
             let near = clock.mono() + Duration::from_millis(500);
             tokio::select! {
                 biased;

@@ -1,4 +1,4 @@
-//! Starting a process that is not ours: it outlives us and somebody else reaps it.
+//! Starts a detached process, which outlives the agent and is not its child.
 
 use super::process::stat;
 use super::{Process, ProcessStat};
@@ -7,11 +7,12 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Starts a program in a session of its own, as an orphan: we fork a short-lived middle process that forks the program,
-/// tells its pid and exits. Its input and outputs are as set in `command` (inherited by default). Blocks for the few milliseconds until the program has been executed.
+/// Starts a program in its own session, with a double fork: the intermediate process forks the program, reports its pid
+/// and exits. Standard streams are as set in `command` (inherited by default). Blocks for the few milliseconds until
+/// the program has been executed.
 ///
 /// # Errors
-/// When it cannot be executed, or ended before it could be looked at.
+/// It cannot be executed, or it exited before its status could be read.
 pub fn spawn_detached(command: &mut Command) -> io::Result<ProcessStat> {
     let (mut reader, writer) = io::pipe()?;
     leave_an_orphan(command, writer.as_raw_fd());
@@ -21,13 +22,13 @@ pub fn spawn_detached(command: &mut Command) -> io::Result<ProcessStat> {
     let mut pid = [0; 4];
     reader.read_exact(&mut pid)?;
     let pid = i32::from_ne_bytes(pid);
-    stat(pid).ok_or_else(|| io::Error::other(format!("process {pid} ended at once")))
+    stat(pid).ok_or_else(|| io::Error::other(format!("process {pid} exited immediately")))
 }
 
-/// Takes hold of what [`spawn_detached`] started. `Ok(None)`: it has ended.
+/// Opens a handle to a process from [`spawn_detached`]. `Ok(None)` if it has exited.
 ///
 /// # Errors
-/// As [`Process::open`].
+/// See [`Process::open`].
 pub fn hold(started: ProcessStat) -> io::Result<Option<Process>> {
     Process::open(started.pid, started.start_ticks)
 }
@@ -35,9 +36,9 @@ pub fn hold(started: ProcessStat) -> io::Result<Option<Process>> {
 #[allow(unsafe_code)]
 fn leave_an_orphan(command: &mut Command, pipe: RawFd) {
     let step = move || -> io::Result<()> {
-        // SAFETY: setsid, fork, write and _exit are all that happens between fork and exec; none of them allocates or
-        // touches memory but the local `bytes`. The process has one thread here. The middle process leaves by _exit and
-        // runs no destructor; the other one goes on to exec.
+        // SAFETY: only setsid, fork, write and _exit run between fork and exec. None of them allocates or touches
+        // memory other than the local `bytes`. The process has one thread here. The intermediate process calls _exit
+        // and runs no destructors; the other one continues to exec.
         unsafe {
             if libc::setsid() < 0 {
                 return Err(io::Error::last_os_error());
@@ -53,7 +54,7 @@ fn leave_an_orphan(command: &mut Command, pipe: RawFd) {
             }
         }
     };
-    // SAFETY: see `step`: it does only what is allowed in a forked child.
+    // SAFETY: `step` does only what is allowed in a forked child.
     unsafe {
         command.pre_exec(step);
     }

@@ -1,14 +1,15 @@
-//! Locks on single bytes of a file, which belong to whoever has the open file, in whatever container or process, and end with its
-//! last copy.
+//! Open file description (OFD) locks on single bytes. A lock is shared by all processes that have the open file, in any
+//! container, and is released when its last descriptor is closed.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Takes the lock on this byte; `false`: somebody else has it. Does not wait. The file must be open for writing.
+/// Locks this byte without waiting. Returns `false` if it is locked through another open file. The file must be open
+/// for writing.
 ///
 /// # Errors
-/// When the file system has no locks.
+/// The file system does not support locks.
 #[allow(unsafe_code)]
 pub fn try_lock(file: &File, byte: i64) -> io::Result<bool> {
     let kind = |value: i32| libc::c_short::try_from(value).map_err(io::Error::other);
@@ -19,7 +20,7 @@ pub fn try_lock(file: &File, byte: i64) -> io::Result<bool> {
         l_len: 1,
         l_pid: 0,
     };
-    // SAFETY: the descriptor is open as long as `file` lives, and `range` is a whole `flock` that is only read.
+    // SAFETY: the descriptor is open as long as `file` lives, and `range` is an initialized `flock` that is only read.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const range) };
     if result == 0 {
         return Ok(true);
@@ -38,7 +39,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn a_lock_lasts_as_long_as_anybody_has_the_open_file() {
+    fn a_lock_lasts_as_long_as_any_process_has_the_open_file() {
         let dir = tempfile::tempdir().unwrap();
         let open = || File::options().create(true).append(true).open(dir.path().join("lock")).unwrap();
         let (first, second) = (open(), open());

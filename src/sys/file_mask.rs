@@ -1,14 +1,14 @@
-//! The file mode creation mask of programs that are started.
+//! The umask of child processes.
 
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Lets a program begin with this file mode creation mask in the place of ours.
+/// Starts the program with this umask instead of ours.
 #[allow(unsafe_code)]
 pub fn start_with_umask(command: &mut Command, mask: u32) {
     let step = move || -> io::Result<()> {
-        // SAFETY: umask only sets a number of the process and cannot fail.
+        // SAFETY: umask only sets a process attribute and cannot fail.
         unsafe { libc::umask(mask) };
         Ok(())
     };

@@ -1,20 +1,19 @@
-//! What a process needs that must go on when all others are ended.
+//! Support for the guard process, which must keep running when the others are terminated.
 
 use rustix::mm::{MlockAllFlags, mlockall};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// Keeps the pages that are in use, and those that will be used of what is mapped now, in memory. Where the limit of
-/// locked memory forbids it nothing changes.
+/// Locks the current mappings in memory, each page as it is first used.
 ///
 /// # Errors
-/// The system refuses.
+/// `mlockall` fails, for example because of `RLIMIT_MEMLOCK`. Nothing is locked then.
 pub fn lock_memory() -> std::io::Result<()> {
-    // Not what is mapped later: beyond the limit an allocation would fail.
+    // Not `MCL_FUTURE`: an allocation beyond the limit would fail.
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?)
 }
 
-/// From now on the signals by which processes are asked to end do nothing; programs that are executed inherit that.
+/// Ignores the usual termination signals. Executed programs inherit this.
 #[allow(unsafe_code)]
 pub fn ignore_polite_signals() {
     for signal in

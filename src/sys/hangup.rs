@@ -1,20 +1,21 @@
-//! SIGHUP before anybody waits for it: it means a reload, and must not end a process that is only starting.
+//! Blocks SIGHUP until its handler is installed. It requests a reload, and must not terminate a process that is
+//! starting.
 
 use std::io;
 use std::mem::MaybeUninit;
 
-/// From now on SIGHUP waits, also on threads that this one starts. Programs that are started have it as usual.
+/// Blocks SIGHUP on this thread and the threads that it starts. Child processes are not affected.
 ///
 /// # Errors
-/// The system refuses.
+/// `pthread_sigmask` fails.
 pub fn hold() -> io::Result<()> {
     set_mask(libc::SIG_BLOCK)
 }
 
-/// A handler is there, and gets what has waited. On the thread that held it.
+/// Unblocks SIGHUP, which delivers a pending one to the handler. Call it on the thread that called [`hold`].
 ///
 /// # Errors
-/// The system refuses.
+/// `pthread_sigmask` fails.
 pub fn release() -> io::Result<()> {
     set_mask(libc::SIG_UNBLOCK)
 }
@@ -22,7 +23,7 @@ pub fn release() -> io::Result<()> {
 #[allow(unsafe_code)]
 fn set_mask(how: i32) -> io::Result<()> {
     let mut set = MaybeUninit::uninit();
-    // SAFETY: sigemptyset initialises the whole set before it is used; the old mask is not asked for.
+    // SAFETY: sigemptyset initializes the whole set before it is used. The old mask is not requested.
     let result = unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         libc::sigaddset(set.as_mut_ptr(), libc::SIGHUP);

@@ -1,6 +1,7 @@
-//! Life as PID 1 of a container (PROC-03): a process with one thread that starts the program again as its child, reaps
-//! every orphan, forwards signals, and ends as its child ends. The kernel kills whatever is left in the container then, so
-//! orphans that are about to end get a moment: PostgreSQL's logger writes its last lines after the postmaster has ended.
+//! Acts as init when the agent is PID 1 of a container. A single-threaded process runs the program again as its child,
+//! reaps orphans, forwards signals, and exits with the child's status. The kernel then kills everything left in the
+//! container, so orphans first get time to exit: PostgreSQL's logger writes its last lines after the postmaster has
+//! exited.
 
 use crate::clock::Clock;
 use std::ffi::OsString;
@@ -14,14 +15,14 @@ use std::time::Duration;
 const FORWARDED: [i32; 7] =
     [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2, libc::SIGABRT];
 
-/// What orphans get to end by themselves. It is part of the time that `docker stop` leaves, ten seconds by default.
+/// How long orphans get to exit. It counts toward the timeout of `docker stop`, ten seconds by default.
 const LAST_WORDS: Duration = Duration::from_secs(2);
 
-/// As PID 1: runs this program again with the same arguments and does not return before it has ended; the exit code is
-/// then the program's own. `None` for any other process: go on. Must be called before any thread is started.
+/// As PID 1, runs this program again with the same arguments, waits for it and returns its exit code. Returns `None` in
+/// any other process. Must be called before any thread is started.
 ///
 /// # Errors
-/// When the program cannot be started again.
+/// The program cannot be started.
 pub fn run_as_pid_1() -> io::Result<Option<u8>> {
     if std::process::id() != 1 {
         return Ok(None);
@@ -33,10 +34,11 @@ pub fn run_as_pid_1() -> io::Result<Option<u8>> {
     supervise(command).map(Some)
 }
 
-/// Starts `command` and does init's work until it and its orphans have ended: its exit code, or 128 and the signal that ended it.
+/// Starts `command` and acts as init until it and its orphans have exited. Returns its exit code, or 128 plus the
+/// signal that killed it.
 ///
 /// # Errors
-/// When it cannot be started.
+/// The command cannot be started.
 fn supervise(mut command: Command) -> io::Result<u8> {
     let signals = signal_set();
     // Blocked before the child exists: the kernel drops unblocked signals to PID 1 that have no handler.
@@ -57,7 +59,7 @@ fn supervise(mut command: Command) -> io::Result<u8> {
     }
 }
 
-/// Returns when no child is left, when the time is over, or when a signal asks for an end at once.
+/// Returns when no child is left, on timeout, or on any signal other than SIGCHLD.
 fn wait_for_orphans(signals: &libc::sigset_t) {
     let clock = Clock::system();
     let begun = clock.mono();
@@ -72,21 +74,20 @@ fn wait_for_orphans(signals: &libc::sigset_t) {
 
 #[allow(unsafe_code)]
 fn has_children() -> bool {
-    // SAFETY: with WNOWAIT nothing is reaped; the details are written into `found` alone.
+    // SAFETY: with WNOWAIT nothing is reaped. Only `found` is written.
     unsafe {
         let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
         libc::waitid(libc::P_ALL, 0, found.as_mut_ptr(), libc::WEXITED | libc::WNOHANG | libc::WNOWAIT) == 0
     }
 }
 
-/// The next signal, if one comes in time.
 #[allow(unsafe_code)]
-fn signal_within(signals: &libc::sigset_t, patience: Duration) -> Option<i32> {
+fn signal_within(signals: &libc::sigset_t, time_limit: Duration) -> Option<i32> {
     let timeout = libc::timespec {
-        tv_sec: libc::time_t::try_from(patience.as_secs()).unwrap_or(0),
-        tv_nsec: libc::c_long::from(patience.subsec_nanos()),
+        tv_sec: libc::time_t::try_from(time_limit.as_secs()).unwrap_or(0),
+        tv_nsec: libc::c_long::from(time_limit.subsec_nanos()),
     };
-    // SAFETY: set and time are initialised; details of the signal are not asked for.
+    // SAFETY: the set and the timeout are initialized. No signal details are requested.
     let signal = unsafe { libc::sigtimedwait(signals, std::ptr::null_mut(), &raw const timeout) };
     (signal > 0).then_some(signal)
 }
@@ -99,7 +100,7 @@ fn exit_code(status: i32) -> u8 {
 #[allow(unsafe_code)]
 fn signal_set() -> libc::sigset_t {
     let mut set = MaybeUninit::uninit();
-    // SAFETY: sigemptyset initialises the whole set; sigaddset gets that initialised set and valid numbers.
+    // SAFETY: sigemptyset initializes the whole set. sigaddset gets that set and valid signal numbers.
     unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         for signal in FORWARDED.into_iter().chain([libc::SIGCHLD]) {
@@ -111,7 +112,7 @@ fn signal_set() -> libc::sigset_t {
 
 #[allow(unsafe_code)]
 fn set_mask(how: i32, signals: &libc::sigset_t) -> io::Result<()> {
-    // SAFETY: the set is initialised; the old one is not asked for.
+    // SAFETY: the set is initialized. The old mask is not requested.
     let result = unsafe { libc::sigprocmask(how, signals, std::ptr::null_mut()) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -127,7 +128,7 @@ fn unblock_in_child(command: &mut Command, signals: libc::sigset_t) {
 #[allow(unsafe_code)]
 fn next_signal(signals: &libc::sigset_t) -> io::Result<i32> {
     loop {
-        // SAFETY: the set is initialised; details of the signal are not asked for.
+        // SAFETY: the set is initialized. No signal details are requested.
         let signal = unsafe { libc::sigwaitinfo(signals, std::ptr::null_mut()) };
         if signal > 0 {
             return Ok(signal);
@@ -139,7 +140,7 @@ fn next_signal(signals: &libc::sigset_t) -> io::Result<i32> {
     }
 }
 
-/// Reaps everything that has ended. Returns the status of `child` if it was among it.
+/// Reaps all children that have exited. Returns the status of `child` if it was among them.
 #[allow(unsafe_code)]
 fn reap(child: libc::pid_t) -> Option<i32> {
     let mut found = None;
@@ -158,8 +159,8 @@ fn reap(child: libc::pid_t) -> Option<i32> {
 
 #[allow(unsafe_code)]
 fn forward(pid: libc::pid_t, signal: i32) {
-    // SAFETY: a plain system call. The child is not reaped yet, so the number is its own. That it ended meanwhile is no
-    // error: SIGCHLD comes next.
+    // SAFETY: a plain system call. The child has not been reaped, so its pid cannot have been reused. If it has exited
+    // in the meantime, SIGCHLD follows.
     unsafe {
         libc::kill(pid, signal);
     }
@@ -170,14 +171,13 @@ mod tests {
     use super::*;
     use std::io::{BufRead, BufReader};
 
-    /// Runs `supervise(sh -c script)` in a forked process with one thread that adopts orphans, as PID 1 does.
-    /// Returns its pid and what the script writes.
+    /// Runs `supervise(sh -c script)` in a forked, single-threaded subreaper. Returns its pid and the script's output.
     #[allow(unsafe_code)]
     fn init_with(script: &str) -> (libc::pid_t, BufReader<io::PipeReader>) {
         let (reader, writer) = io::pipe().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdout(writer);
-        // SAFETY: the child runs only the code below and leaves by _exit; glibc makes its allocator usable after fork.
+        // SAFETY: the child runs only the code below and calls _exit. glibc keeps its allocator usable after fork.
         let pid = unsafe { libc::fork() };
         if pid == 0 {
             // SAFETY: plain system calls.
@@ -206,18 +206,16 @@ mod tests {
         libc::WEXITSTATUS(status)
     }
 
-    // rows: PROC-03
     #[test]
-    fn it_ends_as_its_child_ends() {
+    fn init_exits_with_the_status_of_its_child() {
         assert_eq!(end_of(init_with("exit 3").0), 3);
         assert_eq!(end_of(init_with("kill -9 $$").0), 137);
         assert_eq!(end_of(init_with("true").0), 0);
     }
 
-    // rows: PROC-03
     #[test]
-    fn orphans_end_before_it_does_but_not_for_ever() {
-        // The inner shell has ended before its child, which falls to init, and the outer one ends at once.
+    fn init_waits_a_limited_time_for_orphans() {
+        // The inner shell exits before its child, which is reparented to init. The outer shell exits immediately.
         let orphan = |life: &str| format!("sh -c '(sleep {life}; echo last words) &'; exit 4");
         let (pid, mut output) = init_with(&orphan("0.3"));
         assert_eq!(end_of(pid), 4);
@@ -231,7 +229,6 @@ mod tests {
         drop(output);
     }
 
-    // rows: PROC-03
     #[test]
     fn signals_reach_the_child() {
         for (signal, name) in [(libc::SIGHUP, "HUP"), (libc::SIGUSR1, "USR1"), (libc::SIGTERM, "TERM")] {
@@ -245,7 +242,7 @@ mod tests {
         }
     }
 
-    /// As `init_with`, but as PID 1 of a namespace of its own. `None` where that is not allowed.
+    /// Like `init_with`, but as PID 1 of a new namespace. Returns `None` if that is not permitted.
     #[allow(unsafe_code)]
     fn pid_1_with(script: &str) -> Option<(libc::pid_t, BufReader<io::PipeReader>)> {
         let (reader, writer) = io::pipe().unwrap();
@@ -255,7 +252,7 @@ mod tests {
         // SAFETY: as in `init_with`; the middle process only waits.
         let middle = unsafe { libc::fork() };
         if middle == 0 {
-            // SAFETY: plain system calls; the child of the second fork has one thread and leaves by _exit.
+            // SAFETY: plain system calls. The child of the second fork has one thread and calls _exit.
             unsafe {
                 libc::alarm(60);
                 let child = if libc::unshare(libc::CLONE_NEWPID) == 0 { libc::fork() } else { -1 };
@@ -284,17 +281,16 @@ mod tests {
     }
 
     thread_local! {
-        /// PID 1 of the namespace, as seen from here.
+        /// The namespace's PID 1, as seen from the test's namespace.
         static PID_1: std::cell::Cell<libc::pid_t> = const { std::cell::Cell::new(0) };
     }
 
-    // rows: PROC-03
     #[test]
-    fn pid_1_gets_its_signals_and_reaps_what_falls_to_it() {
-        // Two orphans of an inner shell fall to PID 1; then the outer one waits for the signal.
+    fn pid_1_gets_its_signals_and_reaps_orphans() {
+        // Two orphans of an inner shell are reparented to PID 1. The outer shell then waits for the signal.
         let script = "sh -c 'true & true &'; trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done";
         let Some((middle, mut output)) = pid_1_with(script) else {
-            eprintln!("skipped: no right to make a PID namespace");
+            eprintln!("skipped: no permission to create a PID namespace");
             return;
         };
         let mut line = String::new();
@@ -304,10 +300,10 @@ mod tests {
         assert_eq!(end_of(middle), 7);
     }
 
-    // rows: PROC-03
     #[test]
     fn orphans_are_reaped() {
-        // The inner shell leaves two orphans that end at once; the outer one goes on until both are gone from /proc.
+        // The inner shell leaves two orphans that exit immediately. The outer shell runs until a third orphan has been
+        // reaped.
         let script = "sh -c 'sh -c \"exit 1\" & echo $!; sh -c \"exit 2\" & echo $!' > /dev/null; \
                       pids=$(sh -c 'true & echo $!'); while kill -0 $pids 2>/dev/null; do sleep 0.02; done; exit 5";
         assert_eq!(end_of(init_with(script).0), 5);

@@ -11,7 +11,6 @@ pub mod notify;
 mod owner;
 mod pidfd;
 mod process;
-mod program_pages;
 mod run;
 pub mod terminal;
 mod user;
@@ -22,12 +21,11 @@ pub use file_mask::start_with_umask;
 pub use pidfd::{Process, readable};
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
-    has_as_input, is_suspended, kernel_name, process_stats, server_processes, start_epoch, stat, umask,
+    has_as_input, is_suspended, kernel_name, process_stats, server_processes, start_epoch, stat, umask, with_input,
 };
-pub use program_pages::ProgramPages;
 pub use run::{find_program, find_program_in, output};
 pub use user::{Account, account, user_name};
 
-/// How long a runtime's threads for blocking work are kept: for good. Where the system gives no thread for a while, work
-/// waits for one that is there; with none there the runtime panics.
+/// Keeps a runtime's blocking threads indefinitely. When no new thread can be created, work waits for an existing one,
+/// but with none left the runtime panics.
 pub const BLOCKING_KEPT: std::time::Duration = std::time::Duration::from_secs(365 * 86_400);

@@ -1,6 +1,6 @@
-//! What the service manager is told (sd_notify(3)): one datagram for each piece of news, to the socket of `NOTIFY_SOCKET`.
+//! Notifies the service manager through `NOTIFY_SOCKET` (sd_notify(3)).
 //!
-//! Nothing is sent by a process that was not started by such a manager. A manager that does not read is never waited for.
+//! Nothing is sent if the variable is not set. Sending never blocks.
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,13 +9,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Names the socket: a path, or `@` and a name of the abstract namespace.
+/// Holds a path, or `@` and an abstract socket name.
 const VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// The manager is this process's.
 static MANAGER: OnceLock<Manager> = OnceLock::new();
 
-/// The way to the service manager.
 struct Manager {
     socket: UnixDatagram,
     state: Mutex<State>,
@@ -29,11 +27,11 @@ struct State {
     status: String,
 }
 
-/// Finds the service manager by the environment; a second call changes nothing. Without a manager all else here does
-/// nothing.
+/// Connects to the service manager, if there is one. A second call has no effect. Without a manager, the other
+/// functions do nothing.
 ///
 /// # Errors
-/// There should be one, and its socket cannot be used.
+/// `NOTIFY_SOCKET` is set but unusable.
 pub fn connect() -> io::Result<()> {
     let Some(name) = std::env::var_os(VARIABLE).filter(|name| !name.is_empty()) else { return Ok(()) };
     let manager = Manager::connect(&name)?;
@@ -41,23 +39,23 @@ pub fn connect() -> io::Result<()> {
     Ok(())
 }
 
-/// The agent has started, a reload is over, or somebody else's message has to be set right; not once it is stopping.
+/// Reports that the agent has started or finished a reload, or corrects another process's message. Ignored once the
+/// agent is stopping.
 pub fn ready() {
     tell(|manager| manager.ready());
 }
 
-/// A postmaster has ended that may have been started with the socket in its environment, and then has said that the
-/// service stops: says again that it does not.
+/// Call after a postmaster exits. If it inherited the socket, it has reported that the service is stopping, so this
+/// reports readiness again.
 pub fn still_ready() {
     tell(|manager| if manager.lock().ready { manager.ready() } else { Ok(()) });
 }
 
-/// A reload begins; `micros` is the present moment on CLOCK_MONOTONIC. [`ready`] must follow.
+/// Reports the start of a reload. `micros` is the current CLOCK_MONOTONIC time. [`ready`] must follow.
 pub fn reloading(micros: u64) {
     tell(|manager| manager.send(&format!("RELOADING=1\nMONOTONIC_USEC={micros}")));
 }
 
-/// The agent ends.
 pub fn stopping() {
     tell(|manager| {
         manager.lock().stopping = true;
@@ -65,14 +63,14 @@ pub fn stopping() {
     });
 }
 
-/// What the agent is doing, in a sentence for `systemctl status`; the same one again is not sent.
+/// Sets the text for `systemctl status`, unless it is unchanged.
 pub fn status(sentence: &str) {
     tell(|manager| manager.status(sentence));
 }
 
 fn tell(news: impl FnOnce(&Manager) -> io::Result<()>) {
     if let Some(Err(error)) = MANAGER.get().map(news) {
-        tracing::warn!("the service manager could not be told: {error}");
+        tracing::warn!("failed to notify the service manager: {error}");
     }
 }
 
@@ -138,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn each_sentence_is_told_once_and_nothing_takes_the_end_back() {
+    fn each_status_is_sent_once_and_stopping_is_final() {
         let (_folder, theirs, manager) = pair();
         manager.ready().unwrap();
         manager.status("no action\nsecond line").unwrap();

@@ -1,11 +1,11 @@
-//! What only a process's own user may see of it below `/proc`.
+//! Reads `/proc` entries that only a process's owner may access.
 
 use rustix::process::geteuid;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 
-/// Looks at something of a process's. Root without `CAP_SYS_PTRACE`, as in an ordinary container, is refused what the user of
-/// that process may see, and looks once more with that user's rights.
+/// Root without `CAP_SYS_PTRACE`, as in an ordinary container, is denied these entries. In that case this retries with
+/// the file system IDs of the process's owner.
 pub(super) fn look<T>(pid: i32, look: impl Fn() -> io::Result<T>) -> Option<T> {
     match look() {
         Ok(found) => Some(found),
@@ -18,14 +18,14 @@ pub(super) fn look<T>(pid: i32, look: impl Fn() -> io::Result<T>) -> Option<T> {
     }
 }
 
-/// Another user's rights to files and processes, for this thread and until the end of the value.
+/// Switches this thread's file system user and group until it is dropped.
 struct Rights;
 
 impl Rights {
     #[allow(unsafe_code)]
     fn of(uid: u32, gid: u32) -> Self {
-        // SAFETY: both calls take numbers and change the credentials of the calling thread alone. The group goes first:
-        // without root's rights it could not be changed any more.
+        // SAFETY: both calls take only numbers and change only the calling thread's credentials. The group goes first,
+        // because changing it needs root's privileges.
         unsafe {
             libc::setfsgid(gid);
             libc::setfsuid(uid);
@@ -38,7 +38,7 @@ impl Drop for Rights {
     #[allow(unsafe_code)]
     fn drop(&mut self) {
         let (uid, gid) = (geteuid().as_raw(), rustix::process::getegid().as_raw());
-        // SAFETY: as above. The effective user may always be taken back.
+        // SAFETY: as above. Switching back to the effective user is always allowed.
         unsafe {
             libc::setfsuid(uid);
             libc::setfsgid(gid);
@@ -69,7 +69,7 @@ mod tests {
         assert_eq!(owner("ours").unwrap(), 0);
     }
 
-    /// Without the capability this is the test of a container; with it, that nothing is lost.
+    /// Runs once with the current capabilities and once without `CAP_SYS_PTRACE`, as in a container.
     #[test]
     fn another_users_process_is_seen() {
         if !geteuid().is_root() {

@@ -1,4 +1,4 @@
-//! One process, held so that its number can never come to mean another.
+//! A process handle that is safe against pid reuse.
 
 use super::process::stat;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -10,23 +10,23 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// How often a process is looked at where the kernel has no pidfd (before Linux 5.3).
+/// The polling interval on kernels without pidfd (before Linux 5.3).
 const POLL: Duration = Duration::from_millis(100);
 
-/// A process that need not be our child. Dropping it does nothing to the process.
+/// The process need not be our child. Dropping the handle does not affect it.
 #[derive(Debug)]
 pub struct Process {
     pid: i32,
     start_ticks: u64,
-    /// `None`: the kernel has none; pid and start are compared before each use instead.
+    /// `None` without pidfd support. The pid and start time are then compared before each use.
     fd: Option<OwnedFd>,
 }
 
 impl Process {
-    /// Takes hold of the process with this pid and start (see [`super::ProcessStat`]). `Ok(None)`: it has ended.
+    /// Opens the process with this pid and start time (see [`super::ProcessStat`]). `Ok(None)` if it has exited.
     ///
     /// # Errors
-    /// When the system refuses (too many open files, say).
+    /// `pidfd_open` fails, for example with too many open files.
     pub fn open(pid: i32, start_ticks: u64) -> io::Result<Option<Self>> {
         if pid <= 0 {
             return Ok(None);
@@ -38,34 +38,34 @@ impl Process {
             Err(Errno::NOSYS | Errno::PERM) => None,
             Err(error) => return Err(error.into()),
         };
-        // Looked at after opening: if the start fits now, the descriptor means this very process.
+        // Check after opening: if the start time matches now, the descriptor refers to this process.
         let process = Self { pid, start_ticks, fd };
         Ok(process.is_alive().then_some(process))
     }
 
-    /// The pid.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// Whether it runs still (a process that only waits to be reaped does not).
+    /// Whether it is still running. A zombie is not.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         stat(self.pid).is_some_and(|s| s.start_ticks == self.start_ticks && !s.ended)
     }
 
-    /// Whether it is this process and its pidfd says that it runs, which is cheaper than [`Self::is_alive`]. `false` proves nothing.
+    /// Whether it is this process and its pidfd shows that it is running. This is cheaper than [`Self::is_alive`], but
+    /// `false` is inconclusive.
     #[must_use]
     pub fn is_running_as(&self, pid: i32, start_ticks: u64) -> bool {
         let runs = |fd: &OwnedFd| poll(&mut [PollFd::new(fd, PollFlags::IN)], Some(&Timespec::default())) == Ok(0);
         (self.pid, self.start_ticks) == (pid, start_ticks) && self.fd.as_ref().is_some_and(runs)
     }
 
-    /// Sends a signal. `Ok(false)`: it had ended.
+    /// Sends a signal. `Ok(false)` if the process has exited.
     ///
     /// # Errors
-    /// When the system refuses (the process is another user's).
+    /// The signal is not permitted, for example for another user's process.
     pub fn signal(&self, signal: Signal) -> io::Result<bool> {
         let sent = match (&self.fd, Pid::from_raw(self.pid)) {
             (Some(fd), _) => pidfd_send_signal(fd, signal),
@@ -79,7 +79,7 @@ impl Process {
         }
     }
 
-    /// Resolves when it has ended: an event, or found by polling where there is no pidfd. May be dropped at any time.
+    /// Waits until the process exits. Polls if there is no pidfd. The future may be dropped at any time.
     pub async fn exited(&self) {
         if let Some(watched) = self.watched()
             && watched.readable().await.is_ok()
@@ -91,16 +91,16 @@ impl Process {
         }
     }
 
-    /// The descriptor under the runtime's eyes. A copy, since several may wait for one process.
+    /// Registers a copy of the descriptor, because several tasks may wait for one process.
     fn watched(&self) -> Option<AsyncFd<OwnedFd>> {
         readable(self.fd.as_ref()?.try_clone().ok()?).ok()
     }
 }
 
-/// Puts a descriptor under the runtime's eyes, which tell when it can be read from. Must be called within the runtime.
+/// Registers a descriptor with the runtime for readability. Must be called within the runtime.
 ///
 /// # Errors
-/// Those of the system.
+/// The registration fails.
 #[allow(unsafe_code)]
 pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an OwnedFd is open, is always the same descriptor, and is closed only when the AsyncFd drops it.
@@ -127,7 +127,7 @@ mod tests {
         assert!(waiting.await.is_err());
         assert!(process.signal(Signal::KILL).unwrap());
         tokio::time::timeout(Duration::from_secs(10), process.exited()).await.unwrap();
-        // Not reaped yet, and dead all the same.
+        // It is a zombie now.
         assert!(!process.is_alive() && !process.is_running_as(process.pid, process.start_ticks));
         child.wait().unwrap();
         assert!(!process.signal(Signal::KILL).unwrap());

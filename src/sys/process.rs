@@ -1,4 +1,4 @@
-//! What /proc tells of processes.
+//! Process information from `/proc`.
 
 use super::owner::look;
 use std::collections::HashSet;
@@ -8,21 +8,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The fields of `/proc/PID/stat` that matter here.
+/// The relevant fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessStat {
-    /// Process id.
     pub pid: i32,
-    /// Parent.
     pub ppid: i32,
-    /// Start in clock ticks since boot: with the pid it names one process for good.
+    /// The start time in clock ticks since boot. Together with the pid, it identifies the process.
     pub start_ticks: u64,
-    /// It has ended and waits to be reaped (state Z or X).
+    /// It has exited and has not been reaped (state Z or X).
     pub ended: bool,
 }
 
 impl ProcessStat {
-    /// Reads a line of `/proc/PID/stat`. The command name stands in parentheses and may hold anything.
+    /// Parses `/proc/PID/stat`. The command name is in parentheses and may contain any character.
     fn parse(line: &str) -> Option<Self> {
         let (head, tail) = line.rsplit_once(')')?;
         let pid = head.split_once(" (")?.0.parse().ok()?;
@@ -36,24 +34,24 @@ impl ProcessStat {
     }
 }
 
-/// A process; `None` when there is none with this pid.
+/// Returns `None` if there is no process with this pid.
 #[must_use]
 pub fn stat(pid: i32) -> Option<ProcessStat> {
-    // Some 50 numbers and a name of 64 bytes at most: one read gives it all, where a growing buffer takes six.
+    // About 50 numbers and a name of at most 64 bytes. One read gets it all; a growing buffer would need six.
     let mut line = [0; 2048];
     let mut file = std::fs::File::open(format!("/proc/{pid}/stat")).ok()?;
     let length = file.read(&mut line).ok()?;
     ProcessStat::parse(&String::from_utf8_lossy(line.get(..length)?))
 }
 
-/// Whether a process stands still until SIGCONT.
+/// Whether a process is stopped by a signal.
 #[must_use]
 pub fn is_suspended(pid: i32) -> bool {
     let line = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     line.rsplit_once(") ").is_some_and(|(_, tail)| tail.starts_with('T'))
 }
 
-/// All processes that can be seen.
+/// All visible processes.
 #[must_use]
 pub fn process_stats() -> Vec<ProcessStat> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
@@ -61,13 +59,13 @@ pub fn process_stats() -> Vec<ProcessStat> {
     pids.filter_map(stat).collect()
 }
 
-/// The living direct children of a process.
+/// The running direct children of a process.
 #[must_use]
 pub fn children_of(pid: i32) -> Vec<ProcessStat> {
     process_stats().into_iter().filter(|p| p.ppid == pid && !p.ended).collect()
 }
 
-/// The living processes below any of `roots` (without these), by the given list of processes.
+/// The running descendants of `roots` in `all`, excluding the roots.
 #[must_use]
 pub fn descendants_of(roots: &HashSet<i32>, all: &[ProcessStat]) -> Vec<ProcessStat> {
     let mut family = roots.clone();
@@ -84,9 +82,9 @@ pub fn descendants_of(roots: &HashSet<i32>, all: &[ProcessStat]) -> Vec<ProcessS
     }
 }
 
-/// All living processes of the server in `data_dir`: the postmaster, whatever runs this executable in the data directory
-/// (backends outlive a killed postmaster) or is about to, and everything below these (archive_command and the like).
-/// Somebody's shell that merely stands in the directory is none of them.
+/// All running processes of the server in `data_dir`: the postmaster, every process that runs this executable in the
+/// data directory (backends outlive a killed postmaster) or is about to, and their descendants (such as
+/// `archive_command`). A shell whose working directory is the data directory is not included.
 #[must_use]
 pub fn server_processes(data_dir: &Path, executable: &str, postmaster: Option<i32>) -> Vec<ProcessStat> {
     let all = process_stats();
@@ -103,8 +101,8 @@ pub fn server_processes(data_dir: &Path, executable: &str, postmaster: Option<i3
     found
 }
 
-/// Whether a process is a server that was started a moment ago and has not gone to its data directory yet:
-/// `postgres -D DIRECTORY`, perhaps behind the shell of a script of that name.
+/// Whether a process is a server that has just started and has not yet changed to its data directory: `postgres -D
+/// DIRECTORY`, or a shell running a script of that name.
 fn is_bound_for(pid: i32, data_dir: &Path, executable: &str) -> bool {
     let words = arguments(pid);
     let is_program = |word: &Vec<u8>| Path::new(OsStr::from_bytes(word)).file_name() == Some(OsStr::new(executable));
@@ -113,7 +111,7 @@ fn is_bound_for(pid: i32, data_dir: &Path, executable: &str) -> bool {
         && directory.is_some_and(|d| is_place_of(pid, &as_seen_by(pid, Path::new(OsStr::from_bytes(d))), data_dir))
 }
 
-/// Where a path leads that a process names. In another container the same path is another place.
+/// Resolves a path from the process's point of view. In another container, the same path is a different directory.
 fn as_seen_by(pid: i32, path: &Path) -> PathBuf {
     match path.strip_prefix("/") {
         Ok(below_root) => PathBuf::from(format!("/proc/{pid}/root")).join(below_root),
@@ -121,28 +119,34 @@ fn as_seen_by(pid: i32, path: &Path) -> PathBuf {
     }
 }
 
-/// Whether a process stands in this directory, by device and inode. `false` when that cannot be seen.
+/// Whether this is the process's working directory, by device and inode. `false` if that cannot be read.
 #[must_use]
 pub fn cwd_is(pid: i32, directory: &Path) -> bool {
     is_place_of(pid, Path::new(&format!("/proc/{pid}/cwd")), directory)
 }
 
-/// Whether a path below a process's part of `/proc` leads to this directory.
+/// Whether a path below `/proc/PID` resolves to this directory.
 fn is_place_of(pid: i32, path: &Path, directory: &Path) -> bool {
     let place = |m: std::fs::Metadata| (m.dev(), m.ino());
     let theirs = look(pid, || std::fs::metadata(path)).map(place);
     theirs.is_some() && theirs == std::fs::metadata(directory).ok().map(place)
 }
 
-/// Whether any process here has this file as its standard input, by device and inode.
+/// Whether any visible process has this file as its standard input, by device and inode.
 #[must_use]
 pub fn has_as_input(device: u64, inode: u64) -> bool {
-    let is_it = |m: std::fs::Metadata| (m.dev(), m.ino()) == (device, inode);
-    let input = |pid: i32| look(pid, || std::fs::metadata(format!("/proc/{pid}/fd/0")));
-    process_stats().iter().any(|process| input(process.pid).is_some_and(is_it))
+    !with_input(device, inode).is_empty()
 }
 
-/// What the kernel calls a process: its program, or what the thread was called that forked it, until it executes something.
+/// The visible processes that have this file as their standard input.
+#[must_use]
+pub fn with_input(device: u64, inode: u64) -> Vec<ProcessStat> {
+    let is_it = |m: std::fs::Metadata| (m.dev(), m.ino()) == (device, inode);
+    let input = |pid: i32| look(pid, || std::fs::metadata(format!("/proc/{pid}/fd/0")));
+    process_stats().into_iter().filter(|process| input(process.pid).is_some_and(is_it)).collect()
+}
+
+/// The process's `comm`: the name of its program or, between fork and exec, of the thread that forked it.
 #[must_use]
 pub fn kernel_name(pid: i32) -> Option<Vec<u8>> {
     std::fs::read(format!("/proc/{pid}/comm")).ok()
@@ -156,7 +160,7 @@ pub fn executable_name(pid: i32) -> Option<String> {
     Some(name.strip_suffix(" (deleted)").unwrap_or(name).to_owned())
 }
 
-/// The first word of a process's command line: for a server process the title that it set. Empty for an ended process.
+/// The first word of the command line, which is the process title for a PostgreSQL process. Empty for a zombie.
 #[must_use]
 pub fn command_line(pid: i32) -> Option<String> {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -164,7 +168,7 @@ pub fn command_line(pid: i32) -> Option<String> {
     Some(String::from_utf8_lossy(first).into_owned())
 }
 
-/// The words of a process's command line; empty for an ended process, and where it may not be seen.
+/// The command line arguments. Empty for a zombie, or if they cannot be read.
 #[must_use]
 pub fn arguments(pid: i32) -> Vec<Vec<u8>> {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -172,20 +176,20 @@ pub fn arguments(pid: i32) -> Vec<Vec<u8>> {
     if text.is_empty() { Vec::new() } else { text.split(|b| *b == 0).map(<[u8]>::to_vec).collect() }
 }
 
-/// Seconds since the epoch at which the machine booted, by the present wall clock.
+/// The boot time in seconds since the epoch, by the current wall clock.
 #[must_use]
 pub fn boot_epoch() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/stat").ok()?;
     text.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-/// Seconds since the epoch at which a process began, by the present wall clock.
+/// The process's start time in seconds since the epoch, by the current wall clock.
 #[must_use]
 pub fn start_epoch(process: ProcessStat) -> Option<u64> {
     Some(boot_epoch()?.saturating_add(process.start_ticks / ticks_per_second()))
 }
 
-/// The process's file mode creation mask, read without changing it.
+/// Reads this process's umask without changing it.
 #[must_use]
 pub fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -255,7 +259,7 @@ mod tests {
         assert_eq!(found(&executable, Some(pid)), Vec::<i32>::new());
     }
 
-    /// A program called `postgres` that waits for a line.
+    /// A script called `postgres` that waits for a line of input.
     fn server_script(dir: &Path) -> PathBuf {
         let script = dir.join("postgres");
         std::fs::write(&script, "read line\n").unwrap();
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_path_in_another_container_is_another_place() {
+    fn the_same_path_in_another_container_is_another_directory() {
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let script = "mount -t tmpfs none \"$1\" && exec /bin/sh \"$2\" -D \"$1\"";
         let mut command = std::process::Command::new("unshare");
@@ -289,7 +293,7 @@ mod tests {
         let pid = i32::try_from(server.id()).unwrap();
         while !arguments(pid).iter().any(|word| word == b"-D") {
             if server.try_wait().unwrap().is_some() {
-                return eprintln!("skipped: no right to make a mount namespace");
+                return eprintln!("skipped: no permission to create a mount namespace");
             }
             std::thread::yield_now();
         }

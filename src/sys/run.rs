@@ -1,4 +1,4 @@
-//! Programs: where they are, and the output of short ones.
+//! Finds programs and runs short commands.
 
 use std::ffi::OsStr;
 use std::io;
@@ -7,16 +7,16 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Runs a program to its end and returns what it wrote. Killed when `patience` passes (`ErrorKind::TimedOut`) or when the
-/// caller goes away.
+/// Runs a program and returns its output. It is killed after `time_limit` (`ErrorKind::TimedOut`) or when the future is
+/// dropped.
 ///
 /// # Errors
-/// When it cannot be executed, or takes too long.
-pub async fn output(command: &mut Command, patience: Duration) -> io::Result<Output> {
+/// It cannot be executed, or it times out.
+pub async fn output(command: &mut Command, time_limit: Duration) -> io::Result<Output> {
     command.stdin(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(patience, command.output()).await {
+    match tokio::time::timeout(time_limit, command.output()).await {
         Ok(result) => result,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no end within {patience:?}"))),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("did not finish within {time_limit:?}"))),
     }
 }
 
@@ -26,7 +26,7 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
     find_program_in(&std::env::var_os("PATH")?, name)
 }
 
-/// The same in these folders, with colons between them.
+/// Like [`find_program`], in a colon-separated list of directories.
 #[must_use]
 pub fn find_program_in(path: &OsStr, name: &str) -> Option<PathBuf> {
     std::env::split_paths(path).map(|dir| dir.join(name)).find(|file| file.is_file())

@@ -1,5 +1,5 @@
-//! The terminal of a person: answers that nobody shall see, and Ctrl-C, which ends a tool with "Aborted!" and code 1 and
-//! leaves the terminal as it was.
+//! Terminal handling for the command-line tools: hidden input, and Ctrl-C, which prints "Aborted!", restores the
+//! terminal and exits with code 1.
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::fs::File;
@@ -10,18 +10,18 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The signal is registered at once; more patience than this would be a delay.
+/// The maximum wait for the signal handler to be installed.
 const REGISTRATION: Duration = Duration::from_secs(1);
 
-/// Programs of the user (editor, pager) that have the terminal: Ctrl-C is theirs.
+/// The number of running programs (editor, pager) that own the terminal and handle Ctrl-C themselves.
 static FOREIGN: AtomicUsize = AtomicUsize::new(0);
-/// A terminal whose echo is off, and how it was before.
+/// The terminal whose echo is off, and its previous settings.
 static SILENT: Mutex<Option<(File, Termios)>> = Mutex::new(None);
 
-/// Asks on a terminal with its echo off, for one line. [`obey_interrupts`] comes first, or Ctrl-C leaves it off.
+/// Prompts for one line with echo off. Call [`obey_interrupts`] first, or Ctrl-C leaves echo off.
 ///
 /// # Errors
-/// The input has ended (`UnexpectedEof`), or the terminal is none.
+/// The input has ended (`UnexpectedEof`), or the file is not a terminal.
 pub fn hidden_answer(mut terminal: File, question: &str) -> io::Result<String> {
     let before = tcgetattr(&terminal)?;
     let mut silent = before.clone();
@@ -33,7 +33,7 @@ pub fn hidden_answer(mut terminal: File, question: &str) -> io::Result<String> {
         .and_then(|()| write!(terminal, "{question}"))
         .and_then(|()| BufReader::new(&terminal).read_line(&mut line));
     restore_echo();
-    // The line break that was typed was not shown either.
+    // The newline was not echoed either.
     writeln!(terminal).ok();
     match read? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -41,7 +41,7 @@ pub fn hidden_answer(mut terminal: File, question: &str) -> io::Result<String> {
     }
 }
 
-/// From now on Ctrl-C is obeyed. Without a thread for it the process would simply be killed by the signal.
+/// Starts a thread that handles Ctrl-C. If that fails, the signal simply kills the process.
 pub fn obey_interrupts() {
     let (ready, waiting) = channel();
     let started = std::thread::Builder::new().name("interrupt".to_owned()).spawn(move || {
@@ -51,9 +51,9 @@ pub fn obey_interrupts() {
         }
     });
     match started {
-        // A question that is asked before would still be ended by the signal itself.
+        // Until the handler is installed, Ctrl-C at a prompt would kill the process.
         Ok(_) => drop(waiting.recv_timeout(REGISTRATION)),
-        Err(error) => tracing::debug!("no thread for Ctrl-C: {error}"),
+        Err(error) => tracing::debug!("cannot create the thread for Ctrl-C: {error}"),
     }
 }
 
@@ -63,18 +63,17 @@ async fn obey(ready: Sender<()>) {
     while interrupts.recv().await.is_some() {
         if FOREIGN.load(Ordering::SeqCst) == 0 {
             restore_echo();
-            // There is nobody to tell that standard error is gone.
+            // A failure to write to standard error cannot be reported.
             writeln!(std::io::stderr(), "\nAborted!").ok();
             std::process::exit(1);
         }
     }
 }
 
-/// While it lives, Ctrl-C belongs to another program.
+/// While it exists, Ctrl-C is left to another program.
 pub struct Foreign(());
 
 impl Foreign {
-    /// Another program has the terminal.
     #[must_use]
     pub fn program() -> Self {
         FOREIGN.fetch_add(1, Ordering::SeqCst);
@@ -88,16 +87,16 @@ impl Drop for Foreign {
     }
 }
 
-/// Notes how a terminal is to be set again.
+/// Saves the terminal settings for [`restore_echo`].
 fn echo_is_off(terminal: File, before: Termios) {
     *SILENT.lock().unwrap_or_else(PoisonError::into_inner) = Some((terminal, before));
 }
 
-/// Sets the terminal as it was before [`echo_is_off`], if it was.
+/// Restores the settings that [`echo_is_off`] saved, if any.
 fn restore_echo() {
     if let Some((terminal, before)) = SILENT.lock().unwrap_or_else(PoisonError::into_inner).take()
         && let Err(error) = tcsetattr(&terminal, OptionalActions::Flush, &before)
     {
-        tracing::debug!("the terminal's echo: {error}");
+        tracing::debug!("failed to restore the terminal's echo: {error}");
     }
 }

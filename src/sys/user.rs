@@ -1,11 +1,8 @@
-//! Who we are, and who else is there.
+//! Operating system users.
 
-/// A user of this system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Account {
-    /// Number of the user.
     pub uid: u32,
-    /// Number of its group.
     pub gid: u32,
 }
 
@@ -21,7 +18,7 @@ pub fn account(name: &str) -> Option<Account> {
     })
 }
 
-/// The name of the user that this process runs as; `None` when the system has none for the number.
+/// The name of the effective user, if it has one.
 #[must_use]
 pub fn user_name() -> Option<String> {
     let id = rustix::process::geteuid().as_raw().to_string();
@@ -44,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_has_a_name() {
+    fn the_current_user_has_a_name() {
         let output = std::process::Command::new("id").arg("-un").output().unwrap();
         assert_eq!(super::user_name().as_deref(), Some(String::from_utf8_lossy(&output.stdout).trim()));
     }

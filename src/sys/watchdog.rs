@@ -1,4 +1,4 @@
-//! The kernel's watchdog devices: the calls of `<linux/watchdog.h>` on an open device.
+//! The ioctls of `<linux/watchdog.h>`.
 
 use rustix::fd::AsFd;
 use rustix::ioctl::{Getter, Opcode, Updater, ioctl, opcode};
@@ -8,16 +8,16 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The group of numbers that belongs to watchdogs.
+/// The ioctl type of watchdog devices.
 const GROUP: u8 = b'W';
 const GET_SUPPORT: Opcode = opcode::read::<Info>(GROUP, 0);
 const SET_TIMEOUT: Opcode = opcode::read_write::<c_int>(GROUP, 6);
 const GET_TIMEOUT: Opcode = opcode::read::<c_int>(GROUP, 7);
 
-/// `WDIOF_MAGICCLOSE`: only a `V` before the device is closed disarms it. Without this flag every close does, also that at the
-/// death of the process. Some drivers do as with the flag and do not say so (IPMI).
+/// `WDIOF_MAGICCLOSE`: closing the device disarms it only after a `V` was written. Without this flag every close
+/// disarms it, including the one at process exit. Some drivers (IPMI) behave this way without reporting the flag.
 pub const MAGIC_CLOSE: u32 = 0x0100;
-/// `/dev/watchdog` is a device of its own, which stands for the first watchdog.
+/// The device number of `/dev/watchdog`, a separate device that refers to the first watchdog.
 const FIRST: (u32, u32) = (10, 130);
 
 /// `struct watchdog_info`.
@@ -29,51 +29,47 @@ struct Info {
     identity: [u8; 32],
 }
 
-/// What a watchdog says of itself.
+/// The result of `WDIOC_GETSUPPORT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchdogSupport {
-    /// Bits: [`MAGIC_CLOSE`] and others.
+    /// [`MAGIC_CLOSE`] and other flags.
     pub options: u32,
-    /// Version of its firmware; 0: not told.
+    /// The firmware version, or 0 if it is not reported.
     pub firmware: u32,
-    /// Its name.
     pub identity: String,
 }
 
-/// An open watchdog. It counts from the moment it is open (with some drivers, from the first write on); what is dropped without
-/// a `V` goes on counting. Every call may block as long as the driver does.
+/// An open watchdog. It is armed when opened (with some drivers, on the first write), and stays armed if it is dropped
+/// without a `V`. Any call may block in the driver.
 pub trait OpenWatchdog: Send {
-    /// Writes to it: any byte feeds it, a `V` disarms it at the close that follows.
+    /// Any byte feeds the watchdog. A `V` disarms it at the following close.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The write fails.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// What it is and can do.
-    ///
     /// # Errors
-    /// Those of the system.
+    /// The ioctl fails.
     fn support(&self) -> io::Result<WatchdogSupport>;
 
-    /// Sets the time-out in seconds; the driver may round it.
+    /// Sets the timeout in seconds. The driver may round it.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The ioctl fails.
     fn set_timeout(&mut self, seconds: i32) -> io::Result<()>;
 
-    /// The time-out in force, in seconds.
+    /// The current timeout in seconds.
     ///
     /// # Errors
-    /// Those of the system.
+    /// The ioctl fails.
     fn timeout(&self) -> io::Result<i32>;
 
-    /// Nothing can disarm it (`nowayout`).
+    /// Whether it cannot be disarmed (`nowayout`).
     fn is_unstoppable(&self) -> bool {
         false
     }
 }
 
-/// A device of the kernel.
 #[derive(Debug)]
 pub struct WatchdogDevice {
     file: File,
@@ -81,10 +77,10 @@ pub struct WatchdogDevice {
 }
 
 impl WatchdogDevice {
-    /// Opens it for writing, which arms it.
+    /// Opens the device for writing, which arms it.
     ///
     /// # Errors
-    /// It is not there, not ours, or open already.
+    /// It is missing, not writable, or already open.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self { file: OpenOptions::new().write(true).open(path)?, path: path.to_owned() })
     }
@@ -97,7 +93,7 @@ impl OpenWatchdog for WatchdogDevice {
 
     #[allow(unsafe_code)]
     fn support(&self) -> io::Result<WatchdogSupport> {
-        // SAFETY: this number makes a driver fill one `struct watchdog_info`, which `Info` is; any bytes are a valid one.
+        // SAFETY: this ioctl fills one `struct watchdog_info`, which `Info` matches. Any bit pattern is valid for it.
         let info: Info = unsafe { ioctl(self.file.as_fd(), Getter::<GET_SUPPORT, Info>::new()) }?;
         let length = info.identity.iter().position(|byte| *byte == 0).unwrap_or(info.identity.len());
         let identity = String::from_utf8_lossy(info.identity.get(..length).unwrap_or_default()).into_owned();
@@ -107,14 +103,14 @@ impl OpenWatchdog for WatchdogDevice {
     #[allow(unsafe_code)]
     fn set_timeout(&mut self, seconds: i32) -> io::Result<()> {
         let mut value: c_int = seconds;
-        // SAFETY: this number makes a driver read and write one int, which lives until the call has returned.
+        // SAFETY: this ioctl reads and writes one int, which lives until the call returns.
         unsafe { ioctl(self.file.as_fd(), Updater::<SET_TIMEOUT, c_int>::new(&mut value)) }?;
         Ok(())
     }
 
     #[allow(unsafe_code)]
     fn timeout(&self) -> io::Result<i32> {
-        // SAFETY: this number makes a driver write one int.
+        // SAFETY: this ioctl writes one int.
         Ok(unsafe { ioctl(self.file.as_fd(), Getter::<GET_TIMEOUT, c_int>::new()) }?)
     }
 
@@ -123,17 +119,17 @@ impl OpenWatchdog for WatchdogDevice {
     }
 }
 
-/// What the kernel tells of a watchdog without its being opened.
+/// A watchdog's state from sysfs, read without opening the device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Nothing can disarm it once it counts (`nowayout`).
+    /// It cannot be disarmed once it is armed (`nowayout`).
     pub unstoppable: bool,
-    /// It counts: somebody has it open, or has left it so.
+    /// It is armed: a process has it open, or closed it without disarming it.
     pub counts: bool,
 }
 
 impl Standing {
-    /// That of the device at this path. All is false for what is no watchdog.
+    /// Both fields are false if the path is not a watchdog.
     #[must_use]
     pub fn of(path: &Path) -> Self {
         let Ok(device) = std::fs::metadata(path) else { return Self::default() };
@@ -148,7 +144,7 @@ impl Standing {
             FIRST => PathBuf::from("class/watchdog/watchdog0"),
             _ => PathBuf::from(format!("dev/char/{major}:{minor}")),
         };
-        // The driver for IPMI stands apart from the others.
+        // The IPMI driver does not use the watchdog class.
         let ipmi = || number == FIRST && told(Path::new("module/ipmi_watchdog/parameters/nowayout")).starts_with('Y');
         Self {
             unstoppable: told(&folder.join("nowayout")).starts_with('1') || ipmi(),
@@ -167,7 +163,6 @@ pub fn may_write(path: &Path) -> bool {
 mod tests {
     use super::*;
 
-    // rows: WD-02
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     #[test]
     fn the_numbers_are_those_of_the_kernel_header() {
@@ -175,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_stopped_is_known_by_what_the_kernel_tells() {
+    fn nowayout_and_state_are_read_from_sysfs() {
         let sys = tempfile::tempdir().unwrap();
         let tell = |file: &str, text: &str| {
             let file = sys.path().join(file);
@@ -201,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_watchdog_says_so() {
+    fn ioctls_fail_on_a_regular_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut device = WatchdogDevice::open(file.path()).unwrap();
         let no_device = Some(rustix::io::Errno::NOTTY.raw_os_error());

@@ -1,8 +1,8 @@
-//! `host:port` texts: listen addresses (several hosts, one port) and addresses for others.
+//! Parses `host:port` strings: listen addresses (several hosts, one port) and advertised addresses.
 
 use std::net::Ipv6Addr;
 
-/// The hosts as they are written, and what stands behind the last colon that is not part of an address in brackets.
+/// Splits at the last colon that is not inside brackets.
 #[must_use]
 pub fn split_port(text: &str) -> (&str, Option<&str>) {
     match text.rsplit_once(':') {
@@ -18,8 +18,8 @@ pub fn bare(host: &str) -> &str {
     host.trim().trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Splits `hosts:port` (PG-29). Hosts may be several with commas; brackets of IPv6 addresses are taken off; without a
-/// port the default is used. `None` when the port is no number from 0 to 65535, or when there is what belongs to a URL.
+/// Splits `hosts:port`. The hosts may be a comma-separated list, and IPv6 addresses lose their brackets. Returns `None`
+/// if the port is not a number from 0 to 65535, or if the string contains parts of a URL.
 #[must_use]
 pub fn split_host_port(text: &str, default_port: u16) -> Option<(String, u16)> {
     let text = text.trim();
@@ -36,14 +36,15 @@ pub fn split_host_port(text: &str, default_port: u16) -> Option<(String, u16)> {
     }
 }
 
-/// Whether this is one host, without brackets: a name or an address.
+/// Whether this is a single host name or address, without brackets.
 #[must_use]
 pub fn is_one_host(text: &str) -> bool {
     let is_ipv6 = || text.split('%').next().is_some_and(|address| address.parse::<Ipv6Addr>().is_ok());
     !text.is_empty() && !text.contains(|c: char| c == ',' || c.is_whitespace()) && (!text.contains(':') || is_ipv6())
 }
 
-/// `host:port` for URLs: IPv6 addresses get brackets, a missing port the default one. `None` as [`split_host_port`].
+/// Formats `host:port` for a URL, adding IPv6 brackets and the default port. Returns `None` if [`split_host_port`]
+/// does.
 #[must_use]
 pub fn netloc(text: &str, default_port: u16) -> Option<String> {
     let (host, port) = split_host_port(text, default_port)?;
@@ -56,21 +57,20 @@ pub fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// `scheme://[login@]address[path]`, not looked at any closer. The colon may be missing, and the scheme with it.
+/// The unvalidated parts of `scheme://[login@]address[path]`. The scheme and its colon are optional.
 #[derive(Debug)]
 pub struct UrlParts<'a> {
     /// In lower case; empty if there is none.
     pub scheme: String,
     /// `user[:password]`.
     pub login: Option<&'a str>,
-    /// What stands between login and path.
     pub address: &'a str,
-    /// The rest.
+    /// Includes the query and the fragment.
     pub path: &'a str,
 }
 
 impl<'a> UrlParts<'a> {
-    /// `None`: there is no `//`.
+    /// Returns `None` if there is no `//`.
     #[must_use]
     pub fn of(text: &'a str) -> Option<Self> {
         let (scheme, rest) = text.trim().split_once("//")?;

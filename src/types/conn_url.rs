@@ -3,24 +3,21 @@
 use super::address::{bare, split_port};
 use percent_encoding::percent_decode_str;
 
-/// `postgres://user:password@host1:port1,host2:port2/dbname?keyword=value&...`, taken apart. The parts keep their escapes,
-/// since callers differ in what they make of a broken one; what is not there is empty.
+/// The parts of `postgres://user:password@host1:port1,host2:port2/dbname?keyword=value&...`. They stay percent-encoded,
+/// because callers handle invalid escapes differently. Missing parts are empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnUrl<'a> {
-    /// User name.
     pub user: &'a str,
-    /// Password; `None`: no colon follows the user name.
+    /// `None` if no colon follows the user name.
     pub password: Option<&'a str>,
-    /// Host, without the brackets of an IPv6 address, and port.
+    /// Pairs of host (without IPv6 brackets) and port.
     pub hosts: Vec<(&'a str, &'a str)>,
-    /// Database.
     pub dbname: &'a str,
-    /// What follows the question mark.
     query: &'a str,
 }
 
 impl<'a> ConnUrl<'a> {
-    /// `None`: it does not begin as such a URL does, or a bracket is left open.
+    /// Returns `None` for another scheme or an unbalanced bracket.
     #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {
         let rest = text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"))?;
@@ -36,13 +33,13 @@ impl<'a> ConnUrl<'a> {
         Some(Self { user, password, hosts, dbname, query })
     }
 
-    /// Keywords and values of the query. `None` in the place of one without a value.
+    /// The keywords and values of the query. Yields `None` for a keyword without a value.
     pub fn options(&self) -> impl Iterator<Item = Option<(&'a str, &'a str)>> + use<'a> {
         self.query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('='))
     }
 }
 
-/// Resolves `%41`. `None`: an escape is broken, or the outcome is no text.
+/// Decodes percent escapes. Returns `None` if an escape is invalid or the result is not UTF-8.
 #[must_use]
 pub fn decode(text: &str) -> Option<String> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
@@ -50,7 +47,7 @@ pub fn decode(text: &str) -> Option<String> {
     decoded.ok().map(Into::into)
 }
 
-/// The same for texts of others: what is no escape stays as it is.
+/// Like [`decode`], but leaves invalid escapes unchanged.
 #[must_use]
 pub fn decode_lossy(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()

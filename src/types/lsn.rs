@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A byte position in the write-ahead log. In the store and the REST API it is a decimal number; PostgreSQL writes `16/B374D848`.
+/// A byte position in the write-ahead log. It is a decimal number in the DCS and the REST API. PostgreSQL formats it as
+/// `16/B374D848`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Lsn(pub u64);
@@ -12,7 +13,6 @@ pub struct Lsn(pub u64);
 #[serde(transparent)]
 pub struct Timeline(pub u32);
 
-/// A text that is no log position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a log position (two hexadecimal numbers with a slash between)")]
 pub struct LsnParseError(String);
@@ -28,7 +28,7 @@ impl Lsn {
 impl std::str::FromStr for Lsn {
     type Err = LsnParseError;
 
-    /// Reads PostgreSQL's form (type `pg_lsn` in its manual).
+    /// Parses the text format of `pg_lsn`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let error = || LsnParseError(text.to_owned());
         let (high, low) = text.trim().split_once('/').ok_or_else(error)?;

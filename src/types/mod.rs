@@ -1,10 +1,11 @@
-//! The vocabulary of PostgreSQL and Patroni as types, so that a byte position is never taken for a timeline.
+//! Basic PostgreSQL and Patroni values as distinct types, so that an LSN cannot be confused with a timeline.
 
 pub mod address;
 pub mod conn_url;
 pub mod lease;
 mod lsn;
 pub mod quantity;
+pub mod secrets;
 mod time;
 mod version;
 mod version_text;
@@ -14,20 +15,20 @@ pub use time::{Mono, Wall};
 pub use version::PgVersion;
 pub use version_text::check_version;
 
-/// The system identifier of a PostgreSQL cluster (`initialize` in the store): decimal digits, at least ten of them.
+/// The system identifier of a PostgreSQL cluster (`initialize` in the DCS).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 pub struct SystemId(pub u64);
 
 impl SystemId {
-    /// Reads what stands under `initialize` or in control data. `None` unless it is at least ten digits and nothing else.
+    /// Parses the value from `initialize` or the control data. It must consist of at least ten digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.len() >= 10 && text.bytes().all(|b| b.is_ascii_digit());
         if digits { text.parse().ok().map(Self) } else { None }
     }
 
-    /// When initdb made the database cluster, to the second: the upper half of the number (PostgreSQL, `BootStrapXLOG`).
+    /// When initdb created the database cluster, to the second. It is the upper half of the number (`BootStrapXLOG`).
     #[must_use]
     pub fn created(self) -> Wall {
         Wall::from_second(i64::try_from(self.0 >> 32).unwrap_or_default()).unwrap_or_default()
@@ -46,13 +47,12 @@ impl std::fmt::Display for SystemId {
 pub struct MemberName(std::sync::Arc<str>);
 
 impl MemberName {
-    /// Wraps a name as it stands; names are compared byte for byte.
+    /// Names are not normalized, and are compared byte for byte.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self(name.into())
     }
 
-    /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,6 +1,6 @@
-//! Numbers and booleans as PostgreSQL's configuration and Patroni write them: `on`, `0x10`, `16MB`, `1.5h` (CFG-31).
+//! Parses numbers and booleans in the formats of PostgreSQL and Patroni: `on`, `0x10`, `16MB`, `1.5h`.
 
-/// A boolean: on/off, true/false, yes/no, 1/0 in any case. `None` for anything else.
+/// Accepts on/off, true/false, yes/no and 1/0, case-insensitively.
 #[must_use]
 pub fn parse_bool(text: &str) -> Option<bool> {
     let is = |words: [&str; 4]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
@@ -13,8 +13,9 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// An integer: decimal, `0x`, octal; fractions are rounded half to even. With a unit it is converted to `base_unit` (B, kB,
-/// MB, ms, s or min, perhaps with a factor as `16MB`); without `base_unit` a unit is an error. `None` if it is no number.
+/// Parses a decimal, hexadecimal or octal integer. Fractions are rounded half to even. A value with a unit is converted
+/// to `base_unit` (B, kB, MB, ms, s or min, optionally with a factor as in `16MB`). Returns `None` for an invalid
+/// number, or for a unit without `base_unit`.
 #[must_use]
 pub fn parse_int(text: &str, base_unit: Option<&str>) -> Option<i64> {
     let text = text.trim();
@@ -28,33 +29,33 @@ pub fn parse_int(text: &str, base_unit: Option<&str>) -> Option<i64> {
     with_unit(number?, unit.trim(), base_unit).and_then(rounded)
 }
 
-/// A real number, with units as [`parse_int`].
+/// Parses a real number, with units as in [`parse_int`].
 #[must_use]
 pub fn parse_real(text: &str, base_unit: Option<&str>) -> Option<f64> {
     let (number, unit) = leading_real(text.trim())?;
     with_unit(number, unit.trim(), base_unit)
 }
 
-/// A unit: its name, and how many of the smallest of its kind (bytes, or microseconds) it is.
+/// A unit's name, and its size in bytes or microseconds.
 pub type Unit = (&'static str, f64);
 
 const MEMORY: [Unit; 5] =
     [("TB", 1_099_511_627_776.0), ("GB", 1_073_741_824.0), ("MB", 1_048_576.0), ("kB", 1024.0), ("B", 1.0)];
 const TIME: [Unit; 6] = [("d", 86_400e6), ("h", 3_600e6), ("min", 60e6), ("s", 1e6), ("ms", 1e3), ("us", 1.0)];
 
-/// A base unit of parameters ("8kB", "ms").
+/// The base unit of a parameter ("8kB", "ms").
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BaseUnit {
-    /// How many of the unit: 8 of "8kB".
+    /// The 8 in "8kB".
     pub factor: f64,
-    /// How many of the smallest of its kind the unit is.
+    /// The unit's size in bytes or microseconds.
     pub size: f64,
-    /// The units of its kind, largest first.
+    /// All memory units or all time units, largest first.
     pub units: &'static [Unit],
 }
 
 impl BaseUnit {
-    /// Reads one. `None` if no parameter has such a unit.
+    /// Returns `None` if no parameter has such a unit.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (factor, name) = leading_integer(text).unwrap_or((1.0, text));
@@ -72,7 +73,7 @@ fn with_unit(number: f64, unit: &str, base_unit: Option<&str>) -> Option<f64> {
     if unit.is_empty() { Some(number) } else { convert(number, unit, BaseUnit::parse(base_unit?)?) }
 }
 
-/// `number` of `unit` in base units; rounded to the next smaller unit first, as PostgreSQL does ("4097.5kB").
+/// Converts `number` of `unit` to base units. Like PostgreSQL, it first rounds to the next smaller unit ("4097.5kB").
 fn convert(number: f64, unit: &str, base: BaseUnit) -> Option<f64> {
     let position = base.units.iter().position(|(name, _)| *name == unit)?;
     let converted = number * (base.units.get(position)?.1 / base.size) / base.factor;
@@ -130,7 +131,6 @@ fn leading_real(text: &str) -> Option<(f64, &str)> {
 mod tests {
     use super::*;
 
-    // rows: CFG-31
     #[test]
     fn integers_with_units_are_read_as_postgresql_does() {
         for (text, base, number) in [
@@ -165,7 +165,6 @@ mod tests {
         }
     }
 
-    // rows: CFG-31
     #[test]
     fn reals_are_read_as_postgresql_does() {
         for (text, base, number) in [

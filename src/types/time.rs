@@ -1,14 +1,13 @@
-//! Moments: monotonic ones that decide, wall-clock ones for people.
+//! Monotonic time for decisions, and wall-clock time for display.
 
 use std::time::Duration;
 
-/// A moment on the monotonic clock that also counts while the machine sleeps (CLOCK_BOOTTIME): time since boot.
-/// All that decides about leases and deadlines uses this.
+/// The time since boot, including suspension (CLOCK_BOOTTIME). All leases and deadlines use it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Mono(pub Duration);
 
-/// A moment of the wall clock: for history, schedules and logs, never for safety.
+/// Wall-clock time, for history, schedules and logs. Never use it for safety decisions.
 pub type Wall = jiff::Timestamp;
 
 impl Mono {

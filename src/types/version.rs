@@ -1,4 +1,4 @@
-//! PostgreSQL versions as the server counts them (`server_version_num`).
+//! PostgreSQL versions in the format of `server_version_num`.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct PgVersion(pub u32);
 
 impl PgVersion {
-    /// The number of a major version given as in `PG_VERSION` ("15", "9.6"). `None` if it is no version.
+    /// Parses a major version in the format of `PG_VERSION` ("15", "9.6").
     #[must_use]
     pub fn from_major(text: &str) -> Option<Self> {
         let mut parts = text.trim().split('.').map(|p| p.parse::<u32>().ok().filter(|n| *n < 1000));
@@ -20,7 +20,7 @@ impl PgVersion {
         }
     }
 
-    /// The version that programs print ("15.18", "9.6.24", "17beta1", "16.4 (Debian 16.4-1)").
+    /// Parses a version as the binaries print it ("15.18", "9.6.24", "17beta1", "16.4 (Debian 16.4-1)").
     #[must_use]
     pub fn from_full(text: &str) -> Option<Self> {
         let word = text.split_whitespace().next()?;
@@ -33,10 +33,16 @@ impl PgVersion {
         Some(Self(if first >= 10 { first * 10_000 + second } else { first * 10_000 + second * 100 + third }))
     }
 
-    /// Whether features of the major version `number` (90600, 100000, 150000, ...) are there.
+    /// `number` is a major version such as 90600, 100000 or 150000.
     #[must_use]
     pub fn at_least(self, number: u32) -> bool {
         self.0 >= number
+    }
+
+    /// The first number: 150018 gives 15.
+    #[must_use]
+    pub fn number(self) -> u32 {
+        self.0 / 10_000
     }
 
     /// The same major version with minor number zero: 150018 gives 150000.

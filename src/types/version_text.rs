@@ -1,9 +1,9 @@
-//! PostgreSQL versions as a filter of restarts.
+//! Validates the PostgreSQL version in a restart request.
 
-/// Checks that a text is a full version: X.Y from 10 on, X.Y.Z before.
+/// Checks for a full version: X.Y from version 10 on, X.Y.Z before.
 ///
 /// # Errors
-/// What is wrong, for the client.
+/// The message for the client.
 pub fn check_version(text: &str) -> Result<(), String> {
     let parts: Result<Vec<u32>, _> = text.split('.').map(|p| p.trim().parse::<u32>()).collect();
     match parts.as_deref() {

@@ -1,4 +1,4 @@
-//! Who may change something.
+//! Access control for unsafe requests.
 
 use super::client::send;
 use super::fixture::snapshot;
@@ -7,7 +7,6 @@ use super::{ask, start};
 use patroni::config::settings::{BasicAuth, Secret};
 use std::sync::Arc;
 
-// rows: QUIRK-05, API-32, API-42
 #[test]
 fn unsafe_requests_need_the_password() {
     let mut snapshot = snapshot();
@@ -42,12 +41,11 @@ fn unsafe_requests_need_the_password() {
     assert_eq!((good.code, good.body.as_str()), (202, "reload scheduled"));
     assert_eq!(fake.with(|s| s.reloads), 1);
     assert_eq!(ask(&server, "GET", "/config", None).code, 200, "reading is free");
-    // A changed password counts at once.
+    // A password change takes effect immediately.
     fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).restapi.authentication = None);
     assert_eq!(ask(&server, "POST", "/reload", None).code, 202);
 }
 
-// rows: API-43
 #[test]
 fn the_allow_list_admits_its_addresses() {
     for (list, members, code) in [
@@ -67,5 +65,34 @@ fn the_allow_list_admits_its_addresses() {
         let reply = ask(&server, "POST", "/reload", None);
         assert_eq!(reply.code, code, "{list:?} {members}");
         assert_eq!(ask(&server, "GET", "/patroni", None).code, 200);
+    }
+}
+
+#[test]
+fn pages_of_other_origins_change_nothing_unless_cors_allows_them() {
+    const FOREIGN: &str = "Origin: http://other.example";
+    let fake = Fake::new(snapshot());
+    let server = start(&fake);
+    let address = server.addresses()[0];
+    let changing = patroni::api::ROUTES.iter().filter(|(method, ..)| *method != "GET");
+    for (method, path, _) in changing {
+        assert_eq!(send(address, method, &format!("/{path}"), Some(""), &[FOREIGN]).code, 403, "{method} {path}");
+    }
+    assert_eq!(fake.with(|s| (s.reloads, s.requests.len())), (0, 0));
+    assert_eq!(send(address, "GET", "/patroni", None, &[FOREIGN]).code, 200);
+    for (allowed, headers, code) in [
+        (None, &[][..], 202),
+        (None, &["Origin: http://localhost"], 202),
+        (None, &["Origin: https://proxy.example", "Sec-Fetch-Site: same-origin"], 202),
+        (None, &["Origin: http://localhost:81"], 403),
+        (None, &["Origin: null"], 403),
+        (None, &["Sec-Fetch-Site: same-site"], 403),
+        (Some("http://other.example"), &[FOREIGN, "Sec-Fetch-Site: cross-site"], 202),
+        (Some("*"), &[FOREIGN], 202),
+        (Some("http://other.example.org"), &[FOREIGN], 403),
+    ] {
+        let extra = allowed.map(|origin| ("access-control-allow-Origin".to_owned(), origin.to_owned()));
+        fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).restapi.http_extra_headers = extra.into_iter().collect());
+        assert_eq!(send(address, "POST", "/reload", None, headers).code, code, "{allowed:?} {headers:?}");
     }
 }

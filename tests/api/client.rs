@@ -1,10 +1,9 @@
-//! A client of few words.
+//! A minimal HTTP client.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// An answer, taken apart.
 #[derive(Debug)]
 pub struct Reply {
     pub code: u16,
@@ -53,7 +52,7 @@ pub fn raw(address: SocketAddr, text: &str) -> String {
 }
 
 pub fn talk(mut stream: impl Read + Write, text: &str) -> String {
-    // The server may answer and close before it has read everything.
+    // The server may respond and close before it has read everything.
     let _sent = stream.write_all(text.as_bytes());
     let mut answer = Vec::new();
     let _read = stream.read_to_end(&mut answer);

@@ -1,4 +1,4 @@
-//! A leader or a standby on 127.0.0.1, as the REST API sees it, for tests beside the code and in `tests/`.
+//! Snapshots of a leader and a standby on 127.0.0.1, for unit tests and integration tests.
 
 use crate::test_settings;
 use patroni::api::{Facts, Snapshot};
@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The moment of all fixtures.
+/// The current time in all fixtures.
 pub const NOW: Mono = Mono(Duration::from_secs(1000));
 
 pub fn object(value: Value) -> Map<String, Value> {
@@ -49,7 +49,7 @@ pub fn cluster() -> Cluster {
     }
 }
 
-/// The snapshot of the leader `a`, its lease good for 20 s.
+/// The snapshot of the leader `a`. Its lease expires in 20 s.
 pub fn snapshot() -> Snapshot {
     Snapshot {
         settings: Arc::new(settings()),
@@ -69,6 +69,8 @@ pub fn snapshot() -> Snapshot {
                 backup_label: false,
                 disk_full: false,
                 newest_timeline: None,
+                start_failure: None,
+                unfinished: None,
             },
             readiness: Readiness::Accepting,
             probed_at: None,
@@ -145,12 +147,10 @@ pub fn standby_snapshot() -> Snapshot {
     snapshot
 }
 
-/// What a request sees of the leader.
 pub fn leader() -> Facts {
     Facts::new(Arc::new(snapshot()), Some(Arc::new(primary_status())), NOW)
 }
 
-/// What a request sees of the standby.
 pub fn standby() -> Facts {
     Facts::new(Arc::new(standby_snapshot()), Some(Arc::new(standby_status())), NOW)
 }

@@ -1,4 +1,4 @@
-//! An agent that answers from memory and notes what it was asked.
+//! An in-memory agent that records the requests it receives.
 
 use super::fixture::{NOW, cluster, primary_status, standby_status};
 use async_trait::async_trait;
@@ -29,9 +29,10 @@ pub struct State {
     pub peers: Vec<PeerStatus>,
     pub status_hangs: bool,
     pub write_fails: bool,
-    /// Who leads after the failover key was written.
+    /// The member that becomes leader after the failover key is written.
     pub switches_to: Option<&'static str>,
     pub written_config: Option<(Map<String, Value>, Option<u64>)>,
+    pub written_operation: Option<patroni::cluster::Operation>,
     pub written_failover: Option<(FailoverRequest, Option<u64>)>,
     pub reloads: u32,
     pub verdict: Verdict,
@@ -48,7 +49,7 @@ pub fn answer(kind: AnswerKind, text: &str) -> Answer {
 }
 
 impl Fake {
-    /// The fixture's moment becomes the present.
+    /// Shifts the fixture's timestamps to the current time.
     pub fn new(mut snapshot: Snapshot) -> Arc<Self> {
         let clock = Clock::system();
         let now = clock.mono();
@@ -67,6 +68,7 @@ impl Fake {
             write_fails: false,
             switches_to: None,
             written_config: None,
+            written_operation: None,
             written_failover: None,
             reloads: 0,
             verdict: Verdict::Accepted(None),
@@ -103,7 +105,7 @@ impl Gateway for Fake {
         &self.clock
     }
 
-    async fn live_status(&self, _max_age: Duration, _patience: Duration) -> Option<Arc<NodeStatus>> {
+    async fn live_status(&self, _max_age: Duration, _time_limit: Duration) -> Option<Arc<NodeStatus>> {
         let (hangs, role) = self.with(|s| (s.status_hangs, s.snapshot.server.role));
         if hangs {
             std::future::pending::<()>().await;
@@ -127,7 +129,7 @@ impl Gateway for Fake {
     async fn request(&self, request: Request) -> Answer {
         use AnswerKind::{Conflict, Done, NotDone, NotFound, Scheduled};
         self.with(|s| {
-            // The coordinator gives no other answers.
+            // The coordinator returns no other kinds of answer.
             let possible: &[AnswerKind] = match request {
                 Request::Restart { .. } => &[Done, Scheduled, Conflict, NotDone],
                 Request::CancelRestart => &[Done, NotFound, NotDone],
@@ -187,6 +189,20 @@ impl Gateway for Fake {
             s.written_failover = Some((request, expect.map(|r| r.0)));
             Ok(())
         })
+    }
+
+    async fn write_operation(&self, operation: patroni::cluster::Operation) -> Result<(), DcsError> {
+        self.with(|s| {
+            if s.write_fails {
+                return Err(DcsError::Conflict("changed".into()));
+            }
+            s.written_operation = Some(operation);
+            Ok(())
+        })
+    }
+
+    async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {
+        Ok(format!("from {offset}").into_bytes())
     }
 
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError> {

@@ -1,4 +1,4 @@
-//! docs/openapi.yaml beside the server: the same routes, and no answer that is not described.
+//! Checks docs/openapi.yaml against the server: the routes match, and every response is documented.
 
 use super::client::{Reply, raw, send};
 use super::fixture::{object, snapshot, standby_snapshot};
@@ -21,7 +21,7 @@ fn document() -> Value {
     yaml::load(&std::fs::read_to_string(file).unwrap(), file).unwrap()
 }
 
-/// The value itself, not its `$ref`.
+/// Resolves a `$ref`.
 fn resolved<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     value["$ref"].as_str().map_or(value, |path| document.pointer(path.trim_start_matches('#')).unwrap())
 }
@@ -53,7 +53,7 @@ impl Operation {
         format!("{} {}", self.method, self.path)
     }
 
-    /// A body as described, with the names of the fixture.
+    /// The documented example body, with the fixture's member names.
     fn example(&self, document: &Value) -> Option<String> {
         let body = resolved(document, self.described.get("requestBody")?);
         let example = body["content"]["application/json"]["example"].to_string();
@@ -66,7 +66,7 @@ fn changed(mut snapshot: Snapshot, change: impl FnOnce(&mut Snapshot)) -> Snapsh
     snapshot
 }
 
-/// Agents in all conditions that make a difference.
+/// Agents in every state that affects a response.
 fn agents() -> Vec<Arc<Fake>> {
     let settings =
         |change: fn(&mut patroni::config::Settings)| move |s: &mut Snapshot| change(Arc::make_mut(&mut s.settings));
@@ -97,7 +97,7 @@ fn agents() -> Vec<Arc<Fake>> {
         ),
         changed(snapshot(), |s| s.cluster = None),
         changed(standby_snapshot(), |s| s.server.state = PgState::Stopped),
-        // Late at once.
+        // The HA loop is overdue immediately.
         changed(standby_snapshot(), settings(|s| s.global.ttl = Duration::ZERO)),
     ]
     .into_iter()
@@ -151,7 +151,16 @@ fn agents() -> Vec<Arc<Fake>> {
             "wal_bytes": 1, "max_wal_size": 2, "archiver_fails_at": null, "settings": {"fsync": "on"}, "missing": ["x"]});
         s.checkup.server = serde_json::from_value(found).unwrap();
     }));
-    // A switchover is noted already; perhaps somebody else changes it.
+    for changed in [false, true] {
+        for step in [None, Some("relink"), Some("wait")] {
+            agents.push(with(&|s| {
+                s.cluster.as_mut().unwrap().members.truncate(1);
+                step.into_iter().for_each(|step| super::operation::upgrade_at(s, step));
+                s.write_fails = changed;
+            }));
+        }
+    }
+    // A switchover is already scheduled, and may be changed concurrently.
     for changed in [false, true] {
         agents.push(with(&|s| {
             s.cluster.as_mut().unwrap().failover = Some(patroni::cluster::Failover {
@@ -167,7 +176,7 @@ fn agents() -> Vec<Arc<Fake>> {
     agents
 }
 
-/// Bodies that make a difference.
+/// Request bodies that lead to different responses.
 fn bodies(operation: &Operation, document: &Value) -> Vec<Option<String>> {
     let mut bodies = vec![None];
     if let Some(example) = operation.example(document) {
@@ -183,7 +192,7 @@ fn bodies(operation: &Operation, document: &Value) -> Vec<Option<String>> {
     bodies
 }
 
-/// Every key of an object is described, and every required one is there.
+/// Every key of an object is documented, and every required key is present.
 fn check_object(document: &Value, schema: &Value, value: &Map<String, Value>, what: &str) {
     let schema = resolved(document, schema);
     let Some(described) = schema["properties"].as_object() else { return };
@@ -213,7 +222,6 @@ fn check(document: &Value, operation: &Operation, reply: &Reply, what: &str) {
     }
 }
 
-// rows: API-22, API-23, API-30, API-33, API-34, API-41
 #[test]
 fn every_answer_is_described_and_every_description_is_true() {
     let document = document();
@@ -234,7 +242,7 @@ fn every_answer_is_described_and_every_description_is_true() {
             }
         }
     }
-    // Large bodies are the same everywhere, slow ones have a test of their own.
+    // Large bodies are handled alike on all routes. Slow bodies have their own test.
     let failsafe = |s: &mut Snapshot| Arc::make_mut(&mut s.settings).global.failsafe_mode = true;
     let server = start(&Fake::new(changed(snapshot(), failsafe)));
     let mut unseen = Vec::new();
@@ -259,7 +267,7 @@ fn every_answer_is_described_and_every_description_is_true() {
     assert!(unseen.is_empty(), "nothing gave these: {unseen:#?}");
 }
 
-/// Where there is no value: a comma in a text that is not quoted makes such keys.
+/// Finds keys without a value, which result from a comma in an unquoted string.
 fn nulls(value: &Value, at: &str, found: &mut Vec<String>) {
     match value {
         Value::Null => found.push(at.to_owned()),
@@ -280,7 +288,7 @@ fn every_route_is_described_and_no_other() {
         operations.iter().filter(|o| !o.is_health_check()).map(|o| (o.method.clone(), o.path.clone())).collect();
     let routes = ROUTES.iter().map(|(method, endpoint, _)| ((*method).to_owned(), format!("/{endpoint}")));
     assert_eq!(described, routes.collect());
-    // Health checks answer to all three methods.
+    // Health checks accept all three methods.
     let methods = |path: &str| operations.iter().filter(|o| o.path == path && o.is_health_check()).count();
     for operation in operations.iter().filter(|o| o.is_health_check()) {
         assert_eq!(methods(&operation.path), 3, "{}", operation.path);

@@ -1,4 +1,4 @@
-//! Requests that are late, large, broken or many.
+//! Slow, large, malformed and concurrent requests.
 
 use super::client::{Reply, raw, send};
 use super::fixture::snapshot;
@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Sends a request on a connection that stays open, and reads as much as came at once.
+/// Sends a request on an open connection and returns the result of one read.
 fn on(stream: &mut TcpStream, text: &str) -> String {
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
@@ -21,9 +21,8 @@ fn on(stream: &mut TcpStream, text: &str) -> String {
 
 const KEPT: &str = "OPTIONS /primary HTTP/1.1\r\nHost: x\r\n\r\n";
 
-// rows: API-53
 #[test]
-fn a_silent_server_delays_nobody_but_members_who_compare_positions() {
+fn a_hanging_server_delays_only_requests_from_members() {
     let fake = Fake::new(snapshot());
     fake.with(|state| state.status_hangs = true);
     let server = start(&fake);
@@ -34,10 +33,10 @@ fn a_silent_server_delays_nobody_but_members_who_compare_positions() {
             assert!(reply.code == 200 || path != "/primary", "{}", reply.body);
             begin.elapsed()
         };
-        // Of several, because the test is not alone on its machine.
+        // Takes the minimum, because the machine may be busy.
         (0..5).map(took).min().unwrap()
     };
-    // They wait for 40 ms, members for more than 500.
+    // These endpoints wait 40 ms for the status; requests from members wait more than 500 ms.
     for path in ["/primary", "/patroni", "/health", "/replica", "/readiness", "/metrics", "/liveness"] {
         let took = fastest(path, &["User-Agent: curl/8"]);
         assert!(took < Duration::from_millis(400), "{path}: {took:?}");
@@ -46,7 +45,6 @@ fn a_silent_server_delays_nobody_but_members_who_compare_positions() {
     assert!(member >= Duration::from_millis(500), "{member:?}");
 }
 
-// rows: API-41
 #[test]
 fn slow_clients_are_not_waited_for() {
     let server = start(&Fake::new(snapshot()));
@@ -61,7 +59,7 @@ fn slow_clients_are_not_waited_for() {
     let head = slow("GET /primary HTTP/1.1\r\nHost: x\r\n");
     let body = slow("PATCH /config HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n{\"ttl\": ");
     let nothing = slow("");
-    // They hold up nobody.
+    // They do not block other clients.
     assert_eq!(ask(&server, "GET", "/primary", None).code, 200);
     let (answer, seconds) = head.join().unwrap();
     assert!(answer.starts_with("HTTP/1.1 408") && seconds < 30, "{seconds} s: {answer}");
@@ -70,9 +68,8 @@ fn slow_clients_are_not_waited_for() {
     assert!(nothing.join().unwrap().1 < 30);
 }
 
-// rows: API-41
 #[test]
-fn broken_requests_are_refused_and_harm_nobody() {
+fn malformed_requests_are_refused() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
     let address = server.addresses()[0];
@@ -109,7 +106,6 @@ fn broken_requests_are_refused_and_harm_nobody() {
     assert!(fake.with(|s| s.requests.is_empty()));
 }
 
-// rows: API-01
 #[test]
 fn a_check_without_a_host_is_answered_as_one_of_http_1_0() {
     let server = start(&Fake::new(snapshot()));
@@ -117,7 +113,7 @@ fn a_check_without_a_host_is_answered_as_one_of_http_1_0() {
         let answer = raw(server.addresses()[0], head);
         assert!(answer.starts_with("HTTP/1.0 200 OK\r\n"), "{head:?}: {answer}");
     }
-    // One that names its host stays as it is, and so does what a body says.
+    // A request with a Host header is not rewritten, and neither is a body.
     let body = "POST /x HTTP/1.1\r\n\r\n";
     let head =
         format!("PATCH /config HTTP/1.1\r\nhOST: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -125,7 +121,6 @@ fn a_check_without_a_host_is_answered_as_one_of_http_1_0() {
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
 }
 
-// rows: API-41
 #[test]
 fn old_clients_may_send_no_length_and_a_broken_body_is_explained() {
     let fake = Fake::new(snapshot());
@@ -147,10 +142,9 @@ fn old_clients_may_send_no_length_and_a_broken_body_is_explained() {
     let reply = send(server.addresses()[0], "PATCH", "/config", Some("{\"ttl\": 20,\n\"loop_wait\" 5}"), &[]);
     assert!(reply.code == 400 && reply.body.contains("expected `:` at line 2 column 13"), "{}", reply.body);
     let reply = send(server.addresses()[0], "PATCH", "/config", Some("[1]"), &[]);
-    assert!(reply.code == 400 && reply.body.contains("no object"), "{}", reply.body);
+    assert!(reply.code == 400 && reply.body.contains("not a JSON object"), "{}", reply.body);
 }
 
-// rows: API-01
 #[test]
 fn many_connections_at_once_all_get_their_answer() {
     let server = start(&Fake::new(snapshot()));
@@ -159,7 +153,7 @@ fn many_connections_at_once_all_get_their_answer() {
         .map(|_| std::thread::spawn(move || (0..20).all(|_| send(address, "GET", "/primary", None, &[]).code == 200)))
         .collect();
     assert!(clients.into_iter().all(|c| c.join().unwrap()));
-    // Who keeps connections without using them locks nobody out: with few places left they are not kept.
+    // Idle connections cannot lock other clients out: keep-alive is disabled near the connection limit.
     let mut kept = Vec::new();
     let (mut closed, mut last) = (0, 0);
     for number in 0..700 {
@@ -174,11 +168,10 @@ fn many_connections_at_once_all_get_their_answer() {
         kept.push(stream);
     }
     assert!((1..700).contains(&closed), "{closed} of 700 were closed");
-    // Those that were kept still work.
+    // The existing keep-alive connections still work.
     assert!(on(&mut kept[last], KEPT).starts_with("HTTP/1.1 200"));
 }
 
-// rows: API-01
 #[test]
 fn connections_are_kept_as_the_client_wants_it() {
     let server = start(&Fake::new(snapshot()));
@@ -201,7 +194,6 @@ fn connections_are_kept_as_the_client_wants_it() {
     assert!(on(&mut old, text).starts_with("HTTP/1.0 200"));
 }
 
-// rows: API-01, API-43
 #[test]
 fn either_address_family_is_served() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
@@ -213,7 +205,7 @@ fn either_address_family_is_served() {
         let mut snapshot = snapshot();
         let restapi = &mut Arc::make_mut(&mut snapshot.settings).restapi;
         restapi.listen = listen.into();
-        // An IPv4 client of a socket for both is known by its own address.
+        // An IPv4 client of a dual-stack socket is matched by its IPv4 address.
         restapi.allowlist = Some(vec!["::1".into(), "127.0.0.0/8".into()]);
         let server = start(&Fake::new(snapshot));
         for family in families {
@@ -224,7 +216,6 @@ fn either_address_family_is_served() {
     }
 }
 
-// rows: API-28
 #[test]
 fn a_switchover_without_a_result_is_given_up() {
     let fake = Fake::new(snapshot());
@@ -239,7 +230,6 @@ fn a_switchover_without_a_result_is_given_up() {
     assert!(begin.elapsed() >= Duration::from_secs(20), "{:?}", begin.elapsed());
 }
 
-// rows: API-20, API-21, API-22
 #[test]
 fn keys_of_the_configuration_keep_their_order() {
     let fake = Fake::new(snapshot());
@@ -252,4 +242,24 @@ fn keys_of_the_configuration_keep_their_order() {
     fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = written.into());
     let reply = ask(&server, "PATCH", "/config", Some(json!({"a": {"w": true}, "ttl": null, "b": 2})));
     assert_eq!(reply.body, r#"{"zoo": 1, "a": {"y": [1.5, null], "x": "\u00fc", "w": true}, "b": 2}"#);
+}
+
+#[test]
+fn the_oldest_silent_connection_makes_room_for_a_check() {
+    let server = start(&Fake::new(snapshot()));
+    let mut silent: Vec<_> = (0..512).map(|_| TcpStream::connect(server.addresses()[0]).unwrap()).collect();
+    assert_eq!(ask(&server, "GET", "/primary", None).code, 200);
+    // Had the check waited for the timeout, all of them would be closed.
+    assert!(on(silent.last_mut().unwrap(), KEPT).starts_with("HTTP/1.1 200"));
+}
+
+#[test]
+fn the_configuration_is_read_from_the_store_while_it_answers() {
+    let fake = Fake::new(snapshot());
+    let server = start(&fake);
+    let edited = super::fixture::object(json!({"ttl": 41}));
+    fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = edited.into());
+    assert_eq!(ask(&server, "GET", "/config", None).json()["ttl"], 41);
+    fake.with(|s| s.cluster = Err(patroni::dcs::DcsError::Unreachable("away".into())));
+    assert_eq!(ask(&server, "GET", "/config", None).json()["ttl"], 30);
 }

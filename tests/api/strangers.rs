@@ -1,12 +1,12 @@
-//! What anybody may send, and what the log says of it.
+//! How malformed requests from unauthenticated clients are logged.
 
 use super::{client, snapshot, start, test_settings};
 use crate::gateway::Fake;
 use patroni::clock::Clock;
 
-/// Whoever may connect must not be able to fill the log.
+/// A client must not be able to fill the log.
 #[test]
-fn requests_that_are_none_leave_no_line_in_the_log() {
+fn invalid_requests_are_not_logged() {
     let dir = tempfile::tempdir().unwrap();
     let logging = patroni::logging::init(Clock::system()).unwrap();
     let configured = |level: &str| {
@@ -21,7 +21,7 @@ fn requests_that_are_none_leave_no_line_in_the_log() {
     let address = server.addresses()[0];
     let head = "POST /switchover HTTP/1.1\r\nHost: x\r\n";
     let strange = [
-        // Two ideas of where the body ends: an attempt to smuggle a request past a proxy.
+        // Conflicting body lengths, as used to smuggle a request past a proxy.
         format!("{head}Content-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET / HTTP/1.1\r\n\r\n"),
         format!("{head}Content-Length: 4\r\nContent-Length: 5\r\n\r\n12345"),
         format!("{head}Transfer-Encoding: xchunked\r\n\r\n0\r\n\r\n"),
@@ -37,7 +37,7 @@ fn requests_that_are_none_leave_no_line_in_the_log() {
         assert!(!answer.starts_with("HTTP/1.1 2"), "{request}: {answer}");
     }
     assert_eq!(log().lines().count(), 1, "only that it listens: {}", log());
-    // Who wants to know can.
+    // They are logged at level DEBUG.
     configured("DEBUG");
     client::raw(address, &strange[0]);
     let end = std::time::Instant::now() + std::time::Duration::from_secs(5);
@@ -45,7 +45,7 @@ fn requests_that_are_none_leave_no_line_in_the_log() {
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     let told: Vec<String> = log().lines().skip(1).map(str::to_owned).collect();
-    // The end of the connection before may come late.
+    // The close of the previous connection may be logged late.
     let quiet = |line: &String| line.contains("DEBUG: REST API: 127.0.0.1:");
     assert!((1..=2).contains(&told.len()) && told.iter().all(quiet), "{told:?}");
 }

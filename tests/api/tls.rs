@@ -88,14 +88,14 @@ impl Authority {
         Ok((start(&settings, fake.clone()).map_err(|e| e.to_string())?, fake))
     }
 
-    /// A request over TLS, with this certificate; `None`: the handshake or the answer failed.
+    /// Sends a request over TLS with this client certificate. `None` if the handshake or the response failed.
     fn ask(&self, server: &ServerHandle, path: (&str, &str), certificate: Option<&Path>) -> Option<Reply> {
         let stream = self.connect(server.addresses()[0], certificate)?;
         let text = talk(stream, &request(path.0, path.1, None, &[]));
         (!text.is_empty()).then(|| Reply::parse(&text))
     }
 
-    /// The serial number of the certificate that the server shows.
+    /// The serial number of the server's certificate.
     fn serial(&self, server: &ServerHandle) -> Option<u32> {
         let stream = self.connect(server.addresses()[0], None)?;
         let number = stream.ssl().peer_certificate()?.serial_number().to_bn().ok()?;
@@ -118,7 +118,6 @@ impl Authority {
     }
 }
 
-// rows: API-44
 #[test]
 fn client_certificates_are_asked_for_as_configured() {
     let authority = Authority::new();
@@ -147,7 +146,6 @@ fn client_certificates_are_asked_for_as_configured() {
     }
 }
 
-// rows: API-46
 #[test]
 fn headers_for_https_are_added() {
     let authority = Authority::new();
@@ -157,7 +155,6 @@ fn headers_for_https_are_added() {
     assert_eq!(reply.header("x-two"), Some("2"));
 }
 
-// rows: SEC-01
 #[test]
 fn an_encrypted_key_needs_its_password() {
     let authority = Authority::new();
@@ -174,7 +171,6 @@ fn an_encrypted_key_needs_its_password() {
     }
 }
 
-// rows: SEC-01
 #[test]
 fn wrong_settings_are_named() {
     let authority = Authority::new();
@@ -191,7 +187,6 @@ fn wrong_settings_are_named() {
     }
 }
 
-// rows: API-48, API-49, SEC-01
 #[test]
 fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     let authority = Authority::new();
@@ -203,7 +198,7 @@ fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     let old = authority.connect(address, None).unwrap();
     assert_eq!(authority.serial(&server), Some(2), "not before a reload");
     assert_eq!((server.adopt(&settings), authority.serial(&server)), (Ok(true), Some(5)));
-    // A connection from before gets its answer, and is closed.
+    // An existing connection gets its response and is then closed.
     let request = "GET /patroni HTTP/1.1\r\nHost: x\r\n\r\n";
     let reply = Reply::parse(&talk(old, request));
     assert_eq!((reply.code, reply.header("connection")), (200, Some("close")));
@@ -215,7 +210,7 @@ fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     authority.issue("server", 6, None);
     assert_eq!((server.adopt(&settings), authority.serial(&server)), (Ok(true), Some(6)));
 
-    // TLS off and on again, at the same socket.
+    // Turn TLS off and on again on the same socket.
     let mut plain = (*settings).clone();
     plain.restapi.certfile = None;
     assert_eq!(server.adopt(&plain), Ok(true));
@@ -224,7 +219,6 @@ fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     assert_eq!(authority.ask(&server, ("GET", "/patroni"), None).map(|r| r.code), Some(200));
 }
 
-// rows: SEC-01
 #[test]
 fn only_the_configured_ciphers_are_spoken() {
     let authority = Authority::new();

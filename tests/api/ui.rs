@@ -1,4 +1,4 @@
-//! The page at /ui: its headers, its limits, and who may act through it.
+//! The page at /ui: headers, limits and access control.
 
 use super::client::{Reply, request, send, talk};
 use super::fixture::snapshot;

@@ -1,4 +1,4 @@
-"""A cluster in namespaces of its own, on tmpfs: what tests/bench/proxy and tests/bench/pgbouncer share.
+"""A cluster in private namespaces on tmpfs, for tests/bench/proxy and tests/bench/pgbouncer.
 
 Member N has PostgreSQL on port 5500 + N and its REST API on 8100 + N. Needs root, PostgreSQL, etcd, unshare and ip.
 """
@@ -21,7 +21,7 @@ STAGE = 'PATRONI_BENCH_STAGE'
 
 
 def run_isolated(agents, measure):
-    """Calls measure(name, program) for each agent, as the user postgres. Whatever it starts ends with its namespaces."""
+    """Calls measure(name, program) for each agent, as the user postgres. Its processes are killed with its namespaces."""
     if os.geteuid() != 0:
         sys.exit('must be started as root: it makes namespaces')
     if STAGE in os.environ:
@@ -48,7 +48,7 @@ def inside(base, name, program, measure):
     os.chdir(base)
     guard = os.path.join(os.path.dirname(program), 'patroni-guard')
     if os.path.exists(guard):
-        # The build may lie where postgres must not look.
+        # The user postgres may have no access to the build directory.
         shutil.copy(guard, base)
         program = shutil.copy(program, base)
     user = pwd.getpwnam('postgres')
@@ -104,7 +104,7 @@ def wait_streaming(members):
 
 
 def start_members(program, sections):
-    """Starts etcd and one member for each mapping of further sections, and fills pgbench's tables. Member 0 leads."""
+    """Starts etcd and one member for each mapping of further sections, and fills pgbench's tables. Member 0 is the leader."""
     spawn('etcd', 'etcd', '--data-dir', 'etcd')
     wait_for('etcd', lambda: status(2379, '/health') == 200)
     agents = []

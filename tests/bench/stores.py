@@ -1,4 +1,4 @@
-"""The stores of tests/bench/idle. Ports are fixed, because each run has its own network namespace."""
+"""The DCS servers of tests/bench/idle. Ports are fixed, because each run has its own network namespace."""
 import json
 import os
 import re
@@ -13,7 +13,7 @@ def fetch(request, context=None):
 
 
 class Store:
-    """A server that starts when the object is made. `ready` may raise OSError while it does."""
+    """A server that starts when the object is created. `ready` may raise OSError during the start."""
     unit = 'requests'
 
     def __init__(self, base):
@@ -97,7 +97,7 @@ class ZooKeeper(Store):
 
 
 class Raft(Store):
-    """There is no server to ask, so the kernel counts what the nodes send over the connections that stay open."""
+    """There is no server to query, so the kernel counts what the nodes send over the connections that stay open."""
     unit = 'TCP segments with data'
 
     def start(self):

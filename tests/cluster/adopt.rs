@@ -1,10 +1,10 @@
-//! Data directories that exist already.
+//! Adopting existing data directories.
 
-use super::harness::{Cluster, NodeOptions, pg_bin, wait_for};
+use super::harness::{Cluster, NodeOptions, is_embedded, pg_bin, wait_for};
 use serde_json::json;
 use std::time::Duration;
 
-/// A PostgreSQL that never heard of us, with the users that the configuration names.
+/// Creates a data directory without the agent, with the users that the configuration names.
 pub fn foreign_data_dir(cluster: &Cluster, node: usize) {
     let data = &cluster.nodes[node].data_dir;
     let script = format!(
@@ -23,7 +23,6 @@ pub fn foreign_data_dir(cluster: &Cluster, node: usize) {
     assert_eq!(code, 0, "{text}{log}{}", cluster.logs());
 }
 
-// rows: BOOT-22
 #[test]
 fn an_existing_data_directory_becomes_the_cluster() {
     let Some(mut cluster) = Cluster::new("convert") else { return };
@@ -38,16 +37,15 @@ fn an_existing_data_directory_becomes_the_cluster() {
     assert_eq!(cluster.nodes[1].sql("SELECT x FROM old_data"), Ok("7".to_owned()));
 }
 
-/// As after pg_upgrade: new data on timeline 1, and of the keys only `initialize` was removed.
-// rows: BOOT-22, HA-32
+/// As after `pg_upgrade`: new data on timeline 1, and only the `initialize` key was removed.
 #[test]
-fn new_data_come_into_the_place_of_old_ones() {
+fn new_data_replace_the_old_data() {
     let Some(mut cluster) = Cluster::with_members("upgrade", 1) else { return };
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.nodes[0].start();
     cluster.wait("a second timeline", 40, || cluster.key("history").is_some_and(|text| text.contains("postgres-0")));
     assert_eq!(cluster.nodes[0].stop(), 0);
-    // The second in which initdb runs is what tells the new data from the old.
+    // The system identifier has a resolution of one second.
     std::thread::sleep(Duration::from_millis(1100));
     std::fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
     foreign_data_dir(&cluster, 0);
@@ -55,14 +53,9 @@ fn new_data_come_into_the_place_of_old_ones() {
     cluster.nodes[0].start();
     cluster.wait_leader(40);
     assert_eq!(cluster.nodes[0].sql("SELECT x FROM old_data"), Ok("7".to_owned()));
-    assert!(
-        cluster.nodes[0].log().contains("The history in DCS is that of older data than mine"),
-        "{}",
-        cluster.logs()
-    );
+    assert!(cluster.nodes[0].log().contains("Cleared the history key in the DCS"), "{}", cluster.logs());
 }
 
-// rows: HA-06
 #[test]
 fn a_directory_of_another_cluster_is_refused_and_left_alone() {
     let Some(mut cluster) = Cluster::with_members("foreign", 1) else { return };
@@ -80,7 +73,6 @@ fn a_directory_of_another_cluster_is_refused_and_left_alone() {
     assert_eq!(cluster.leader(), Some(0));
 }
 
-// rows: DCS-36, PROC-04
 #[test]
 fn two_members_of_one_name_are_one_too_many() {
     let Some(mut cluster) = Cluster::with_members("twice", 1) else { return };
@@ -88,13 +80,15 @@ fn two_members_of_one_name_are_one_too_many() {
     let own_data = cluster.dir.join("data/twin");
     cluster.nodes[twin].data_dir = own_data;
     cluster.nodes[twin].start();
+    let refusal = "Can't start; there is already a node named 'postgres-0' running";
     let mut code = None;
     wait_for("the second to refuse", 30, || {
         code = cluster.nodes[twin].agent.ended();
-        code.is_some()
+        code.is_some() || cluster.nodes[twin].log().contains(&format!("Waiting: {refusal}"))
     });
-    assert_eq!(code, Some(1));
-    assert!(cluster.nodes[twin].log().contains("Can't start; there is already a node named 'postgres-0' running"));
+    // A voter of the embedded store keeps running.
+    assert_eq!(code, (!is_embedded()).then_some(1));
+    assert!(cluster.nodes[twin].log().contains(refusal));
     assert_eq!(cluster.writable().first(), Some(&0));
 }
 
@@ -108,6 +102,6 @@ fn a_new_member_whose_name_postgresql_cuts_to_that_of_another_is_refused_where_c
     cluster.wait("its key", 20, || cluster.key(&format!("members/{long}1")).is_some_and(|key| !key.is_empty()));
     let second = cluster.add(NodeOptions::new(1).with(named("2")));
     wait_for("the second to refuse", 30, || cluster.nodes[second].agent.ended() == Some(1));
-    assert!(cluster.nodes[second].log().contains("PostgreSQL does not tell the names of the members"));
+    assert!(cluster.nodes[second].log().contains("PostgreSQL cannot distinguish the member names"));
     assert!(!cluster.nodes[second].data_dir.exists());
 }

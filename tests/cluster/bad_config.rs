@@ -1,10 +1,10 @@
-//! What is written wrongly is named, and nothing is touched.
+//! An invalid configuration is reported and changes nothing.
 
 use super::harness::process::free_ports;
 use super::harness::{Cluster, NodeOptions, pg_bin, shell, wait_for};
 use serde_json::{Value, json};
 
-/// Starts the agent with a configuration that cannot work; its exit code and what it said.
+/// Starts the agent with an invalid configuration. Returns its exit code and output.
 fn refused(cluster: &mut Cluster, over: &Value) -> (i32, String) {
     let number = cluster.nodes.len();
     let index = cluster.prepare(NodeOptions::new(number).with(over.clone()));
@@ -15,12 +15,11 @@ fn refused(cluster: &mut Cluster, over: &Value) -> (i32, String) {
     result
 }
 
-/// Takes away whatever store the tests run on.
+/// A patch that removes the DCS section.
 fn without_store() -> Value {
     json!({"consul": null, "etcd": null, "etcd3": null, "kubernetes": null, "raft": null})
 }
 
-// rows: DCS-01, PROC-04
 #[test]
 fn each_mistake_has_its_message() {
     let Some(mut cluster) = Cluster::new("bad") else { return };
@@ -43,7 +42,7 @@ fn each_mistake_has_its_message() {
     a_reload_does_not_end_a_start(&mut cluster);
 }
 
-/// SIGHUP while the agent reads a long configuration. Nobody listens at the store's address.
+/// SIGHUP arrives while the agent reads a long configuration. The DCS is unreachable.
 fn a_reload_does_not_end_a_start(cluster: &mut Cluster) {
     let mut away = without_store();
     away["etcd3"] = json!({"host": null, "hosts": format!("127.0.0.1:{}", free_ports(1)[0])});
@@ -68,7 +67,7 @@ fn a_reload_does_not_end_a_start(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_file_that_is_no_yaml_is_named_with_its_place() {
+fn invalid_yaml_is_reported_with_its_location() {
     let Some(cluster) = Cluster::new("yaml") else { return };
     let file = cluster.dir.join("broken.yml");
     std::fs::write(&file, "scope: batman\nname: [a\nrestapi: {\n").unwrap();
@@ -81,7 +80,6 @@ fn a_file_that_is_no_yaml_is_named_with_its_place() {
     assert!(text.contains("/nowhere.yml"), "{text}");
 }
 
-// rows: CFG-05, PG-22, PG-25
 #[test]
 fn a_bad_file_on_reload_keeps_what_was_in_force() {
     let Some(cluster) = Cluster::with_members("reload", 1) else { return };
@@ -108,10 +106,10 @@ fn a_bad_file_on_reload_keeps_what_was_in_force() {
 
     changes_by_others_are_seen(&cluster);
     protection_and_log_follow_a_reload(&cluster, &good);
-    whoever_stops_the_server_is_told_so(&cluster);
+    an_external_stop_is_logged(&cluster);
 }
 
-/// Somebody else changes a parameter, and takes it back: PostgreSQL goes on to call it pending.
+/// A parameter is changed outside the agent and then reverted. PostgreSQL still reports it as pending.
 fn changes_by_others_are_seen(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     let pending = || node.get("/patroni").json().get("pending_restart").is_some();
@@ -128,7 +126,7 @@ fn changes_by_others_are_seen(cluster: &Cluster) {
 
 fn protection_and_log_follow_a_reload(cluster: &Cluster, good: &str) {
     let node = &cluster.nodes[0];
-    // An API that would be open without a word.
+    // This would silently leave the API unprotected.
     let mut config: Value = serde_json::from_str(good).unwrap();
     config["restapi"]["verify_client"] = json!("required");
     let write = |config: &Value| {
@@ -136,10 +134,10 @@ fn protection_and_log_follow_a_reload(cluster: &Cluster, good: &str) {
         node.agent.signal("HUP");
     };
     write(&config);
-    cluster.wait("the word about it", 10, || node.log().contains("restapi.verify_client: it protects nothing"));
+    cluster.wait("the word about it", 10, || node.log().contains("restapi.verify_client: has no effect"));
     assert_eq!(node.get("/primary").code, 200);
 
-    // The log is renamed under the agent, as logrotate does it.
+    // Rename the open log file, as logrotate does.
     config["restapi"]["verify_client"] = json!("none");
     config["log"] = json!({"dir": cluster.dir});
     let (file, old) = (cluster.dir.join("patroni.log"), cluster.dir.join("patroni.log.old"));
@@ -151,8 +149,8 @@ fn protection_and_log_follow_a_reload(cluster: &Cluster, good: &str) {
     cluster.wait("a new file", 20, written);
 }
 
-/// And then it is started again.
-fn whoever_stops_the_server_is_told_so(cluster: &Cluster) {
+/// The agent then starts the server again.
+fn an_external_stop_is_logged(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     let data = node.data_dir.display();
     for mode in ["fast", "immediate"] {

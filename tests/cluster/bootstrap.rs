@@ -1,9 +1,8 @@
-//! From nothing to a running cluster.
+//! Bootstrapping a new cluster.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::{Value, json};
 
-// rows: BOOT-01, BOOT-07
 #[test]
 fn three_members_from_nothing() {
     let Some(mut cluster) = Cluster::new("three") else { return };
@@ -13,7 +12,7 @@ fn three_members_from_nothing() {
     let leader = cluster.wait_leader(40);
     cluster.wait_streaming(2, 60);
 
-    // What is in the store is what Patroni's tools read.
+    // The DCS holds what Patroni's tools expect.
     let system_id = cluster.key("initialize").unwrap();
     assert!(system_id.len() >= 10 && system_id.bytes().all(|b| b.is_ascii_digit()), "initialize = {system_id}");
     let config: Value = serde_json::from_str(&cluster.key("config").unwrap()).unwrap();
@@ -26,7 +25,6 @@ fn three_members_from_nothing() {
     });
     cluster.wait("the status key", 10, || cluster.key("status").unwrap_or_default().contains("optime"));
 
-    // What the REST API says of each.
     cluster.wait("health checks to fit the roles", 15, || {
         cluster.nodes.iter().enumerate().all(|(i, n)| {
             let (primary, replica) = if i == leader { (200, 503) } else { (503, 200) };
@@ -36,19 +34,18 @@ fn three_members_from_nothing() {
     let members = cluster.nodes[0].get("/cluster").json();
     assert_eq!(members["members"].as_array().unwrap().len(), 3, "{members}");
 
-    // Writes arrive everywhere.
+    // Writes are replicated to all members.
     cluster.nodes[leader].sql("CREATE TABLE t AS SELECT 42 AS answer").unwrap();
     for node in &cluster.nodes {
         cluster.wait("the row to arrive", 10, || node.sql("SELECT answer FROM t").is_ok_and(|r| r == "42"));
     }
 
-    // Each member has a slot for each other one, and only one writes.
+    // Each member has a slot for every other member, and only one accepts writes.
     let slots = cluster.nodes[leader].sql("SELECT count(*) FROM pg_replication_slots WHERE active").unwrap();
     assert_eq!(slots, "2");
     assert_eq!(cluster.writable(), [leader]);
 }
 
-// rows: CB-08, BOOT-05, BOOT-04, BOOT-06
 #[test]
 fn users_and_script_of_a_new_cluster() {
     let Some(mut cluster) = Cluster::new("users") else { return };
@@ -84,16 +81,15 @@ fn a_failed_bootstrap_cleans_up_and_gives_the_key_back() {
     let aside = cluster.nodes[0].data_dir.with_file_name("postgres-0.failed");
     assert!(aside.join("PG_VERSION").exists(), "the data directory was moved aside");
 
-    // The next one may try.
+    // Another member can now bootstrap.
     cluster.add(NodeOptions::new(1));
     assert_eq!(cluster.wait_leader(40), 1);
 }
 
-// rows: BOOT-20
 #[test]
-fn a_member_waits_while_there_is_nobody_to_copy() {
+fn a_member_waits_while_there_is_no_member_to_copy() {
     let Some(mut cluster) = Cluster::new("waiting") else { return };
-    // It may not lead, so it may not bootstrap either.
+    // A `nofailover` member must not bootstrap.
     cluster.add(NodeOptions::new(0).with(json!({"tags": {"nofailover": true}})));
     cluster.wait("the member to say that it waits", 20, || {
         cluster.nodes[0].log().contains("waiting for leader to bootstrap")
@@ -104,7 +100,6 @@ fn a_member_waits_while_there_is_nobody_to_copy() {
     cluster.wait_streaming(1, 60);
 }
 
-// rows: TAG-04, TAG-06, BOOT-13
 #[test]
 fn a_clonefrom_member_is_copied_and_replicatefrom_cascades() {
     let Some(mut cluster) = Cluster::new("cascade") else { return };

@@ -1,9 +1,9 @@
-//! The user's scripts on a living cluster: what they are told, and what they may forbid.
+//! Callbacks and hooks on a running cluster: their arguments and their power to veto.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::{Value, json};
 
-/// A member whose scripts write down what they are told.
+/// A member whose scripts record their arguments.
 fn member(cluster: &Cluster, number: usize) -> NodeOptions {
     let dir = cluster.dir.display();
     let tell = format!("sh {dir}/tell.sh {dir}/told-{number}");
@@ -23,7 +23,7 @@ fn cluster(test: &str) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// What the scripts of a member were told, reloads apart; and forgets it.
+/// Returns and clears the recorded calls, except reloads.
 fn told(cluster: &Cluster, number: usize) -> Vec<String> {
     let file = cluster.dir.join(format!("told-{number}"));
     let text = std::fs::read_to_string(&file).unwrap_or_default();
@@ -35,7 +35,7 @@ fn wait_told(cluster: &Cluster, number: usize, wanted: &[&str]) {
     let wait = std::panic::AssertUnwindSafe(|| {
         cluster.wait("the scripts to be told", 20, || {
             seen = told(cluster, number);
-            // A newer one ends the one that still runs, which may not have written yet.
+            // A newer callback kills a running one, which may not have recorded its call yet.
             let ended = cluster.nodes[number].log().contains("because it was still running");
             let known = seen.iter().all(|line| wanted.contains(&line.as_str()));
             seen == wanted || ended && known && seen.last().map(String::as_str) == wanted.last().copied()
@@ -48,9 +48,8 @@ fn wait_told(cluster: &Cluster, number: usize, wanted: &[&str]) {
     std::fs::remove_file(cluster.dir.join(format!("told-{number}"))).unwrap();
 }
 
-// rows: CB-01, CB-02, CB-04, CB-05, CB-07
 #[test]
-fn scripts_are_told_what_becomes_of_their_server() {
+fn callbacks_report_state_changes() {
     let Some(mut cluster) = cluster("scripts") else { return };
     let options = member(&cluster, 0);
     cluster.add(options);
@@ -85,7 +84,6 @@ fn scripts_are_told_what_becomes_of_their_server() {
     wait_told(&cluster, 1, &["before_stop", "on_stop primary batman"]);
 }
 
-// rows: CB-06, RACE-02
 #[test]
 fn a_script_that_forbids_the_promotion_gives_the_key_back_for_a_while() {
     let Some(mut cluster) = cluster("forbidden") else { return };

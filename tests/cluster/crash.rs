@@ -1,10 +1,9 @@
-//! What dies, and what comes of it.
+//! Crashes of the agent and of PostgreSQL.
 
 use super::harness::{Cluster, shell};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-// rows: HA-17
 #[test]
 fn a_killed_postmaster_is_started_again_at_once() {
     let Some(cluster) = Cluster::with_members("crash", 2) else { return };
@@ -15,7 +14,7 @@ fn a_killed_postmaster_is_started_again_at_once() {
         timeline = node.get("/patroni").json()["timeline"].clone();
         timeline.is_number()
     });
-    // Away from the loop: found by its exit, not by the next cycle.
+    // A long `loop_wait` shows that the exit is detected immediately, not by the next cycle.
     assert_eq!(node.send("PATCH", "/config", &json!({"loop_wait": 10, "ttl": 30})).code, 200);
     cluster.wait("the new loop_wait to be in force", 15, || {
         cluster.key("config").unwrap_or_default().contains("\"loop_wait\":10")
@@ -33,7 +32,6 @@ fn a_killed_postmaster_is_started_again_at_once() {
     cluster.wait_streaming(1, 40);
 }
 
-// rows: HA-18
 #[test]
 fn with_primary_start_timeout_zero_another_member_takes_over() {
     let Some(cluster) = Cluster::with_members("crash0", 2) else { return };
@@ -60,7 +58,7 @@ fn agent_and_postmaster_killed() {
     cluster.nodes[new].sql("INSERT INTO t VALUES (2)").unwrap();
     cluster.wait_streaming(1, 40);
 
-    // The dead one comes back as a standby of the new leader.
+    // The killed member returns as a standby of the new leader.
     cluster.nodes[old].start();
     cluster.wait_streaming(2, 60);
     let node = &cluster.nodes[old];
@@ -68,7 +66,6 @@ fn agent_and_postmaster_killed() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-// rows: BOOT-22, PG-03
 #[test]
 fn a_killed_agent_leaves_postgresql_running_and_adopts_it_again() {
     let Some(mut cluster) = Cluster::with_members("adopt", 1) else { return };
@@ -80,7 +77,6 @@ fn a_killed_agent_leaves_postgresql_running_and_adopts_it_again() {
     assert_eq!(cluster.nodes[0].postmaster(), Some(before), "{}", cluster.logs());
 }
 
-// rows: HA-40
 #[test]
 fn sigterm_stops_postgresql_and_hands_over() {
     let Some(mut cluster) = Cluster::with_members("term", 2) else { return };
@@ -97,9 +93,8 @@ fn sigterm_stops_postgresql_and_hands_over() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-// rows: HA-40, CB-07
 #[test]
-fn at_the_end_the_api_falls_silent_first() {
+fn the_api_stops_first_at_shutdown() {
     let Some(mut cluster) = Cluster::new("order") else { return };
     let hold = format!("sh -c 'while [ -e {}/hold ]; do sleep 0.1; done'", cluster.dir.display());
     cluster.add(super::harness::NodeOptions::new(0).with(json!({"postgresql": {"before_stop": hold}})));
@@ -113,7 +108,7 @@ fn at_the_end_the_api_falls_silent_first() {
     std::fs::remove_file(cluster.dir.join("hold")).unwrap();
     assert_eq!(cluster.nodes[0].stop(), 0);
     assert!(cluster.nodes[0].postmaster().is_none());
-    // A store that is slow to answer lets the key run out.
+    // If the DCS responds slowly, the key expires instead.
     cluster.wait("the key to be given up", 25, || cluster.key("leader").as_deref() == Some(""));
     let member = cluster.key("members/postgres-0").unwrap_or_default();
     assert!(member.is_empty() || member.contains("\"state\":\"stopped\""), "{}", cluster.logs());
@@ -136,7 +131,7 @@ fn a_busy_backend_does_not_outlive_its_postmaster() {
     });
     node.kill_postmaster();
     cluster.wait("the server to take writes again", 30, || node.is_writable());
-    // Killed; perhaps not collected yet by whoever inherited it.
+    // The process was killed but may not have been reaped yet.
     let stat = std::fs::read_to_string(format!("/proc/{backend}/stat")).unwrap_or_default();
     assert!(stat.is_empty() || stat.contains(") Z "), "{stat}{}", cluster.logs());
     assert!(node.log().contains("outlived their postmaster"), "{}", cluster.logs());

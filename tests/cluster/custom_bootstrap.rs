@@ -1,17 +1,17 @@
-//! Clusters that are made of something else: a backup of another cluster, a method that takes too long.
+//! Custom bootstrap methods: restoring a backup of another cluster, and a method that takes too long.
 
 use super::harness::{Cluster, NodeOptions, pg_bin, shell};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// A script that the user who runs PostgreSQL may execute.
+/// Writes a script that the PostgreSQL user can execute.
 fn script(path: &Path, text: &str) -> PathBuf {
     std::fs::write(path, format!("#!/bin/sh\n{text}\n")).unwrap();
     std::process::Command::new("chmod").arg("755").arg(path).status().unwrap();
     path.to_owned()
 }
 
-/// A cluster with an archive, a base backup, and rows of before and after the restore point `here`.
+/// A cluster with an archive, a base backup, and rows written before and after the restore point `here`.
 fn with_backup(test: &str) -> Option<Cluster> {
     let mut cluster = Cluster::new(test)?;
     let dir = cluster.dir.clone();
@@ -45,7 +45,7 @@ fn with_backup(test: &str) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// Adds member 1, a cluster of its own that is restored from the backup.
+/// Adds member 1 as a separate cluster that is restored from the backup.
 fn restore(cluster: &mut Cluster, section: &serde_json::Value, postgresql: &serde_json::Value) -> usize {
     let dir = cluster.dir.clone();
     let copy = script(
@@ -80,7 +80,6 @@ fn wait_initialized(cluster: &Cluster, node: usize) {
     cluster.wait("the restored cluster", 60, || cluster.nodes[node].log().contains("initialized a new cluster"));
 }
 
-// rows: BOOT-08, BOOT-09, BOOT-10, BOOT-11
 #[test]
 fn a_cluster_is_restored_to_a_point_in_time() {
     let Some(mut cluster) = with_backup("pitr") else { return };
@@ -108,17 +107,17 @@ fn a_cluster_is_restored_to_a_point_in_time() {
         (0, "before wanted".to_owned())
     );
     assert_eq!(as_new_superuser(&cluster, new, "SELECT pg_is_in_recovery()"), (0, "f".to_owned()));
-    // The temporary access without password is over, and so is the old password.
+    // The temporary passwordless access is revoked, and the old password no longer works.
     cluster.wait("the old password to be refused", 10, || cluster.nodes[new].sql("SELECT 1").is_err());
     let hba = std::fs::read_to_string(node.data_dir.join("pg_hba.conf")).unwrap();
     assert!(hba.contains("host all all all md5") && !hba.contains("/32\ttrust"), "{hba}");
     let conf = std::fs::read_to_string(node.data_dir.join("postgresql.conf")).unwrap();
     assert!(!conf.contains("recovery_target") && !conf.contains("hot_standby = 'off'"), "{conf}");
-    // The limits are the new cluster's, by the restart that ended the bootstrap.
+    // The restart at the end of the bootstrap applied the new cluster's limits.
     let timeline = "SELECT timeline_id FROM pg_control_checkpoint()";
     let before = as_new_superuser(&cluster, new, timeline);
     assert_eq!(before, (0, "2".to_owned()));
-    // A restart does not recover once more.
+    // A restart does not repeat the recovery.
     cluster.wait("the leader", 15, || cluster.nodes[new].get("/primary").code == 200);
     let reply = cluster.nodes[new].send("POST", "/restart", &json!({}));
     assert_eq!(reply.code, 200, "{}\n{}", reply.body, cluster.logs());
@@ -126,7 +125,6 @@ fn a_cluster_is_restored_to_a_point_in_time() {
     assert!(!cluster.nodes[new].data_dir.join("recovery.signal").exists());
 }
 
-// rows: BOOT-09, BOOT-10
 #[test]
 fn the_recovery_settings_of_a_restore_tool_are_kept() {
     let Some(mut cluster) = with_backup("keep") else { return };
@@ -136,10 +134,10 @@ fn the_recovery_settings_of_a_restore_tool_are_kept() {
          recovery_target_action = 'promote'\nEOF\ntouch $d/recovery.signal\n[ $# = 0 ] || exit 7",
         dir.display()
     );
-    // Without parameters the script has to know the place itself.
+    // Without parameters, the script must know the data directory.
     let data = dir.join("data/postgres-1");
     let then = format!("d={}; mkdir -p $d && cp -a {}/backup/* $d/\n{conf}", data.display(), dir.display());
-    // pg_hba.conf of the settings is elsewhere.
+    // The configured `pg_hba.conf` is in another directory.
     std::fs::write(
         dir.join("hba"),
         "host all all 127.0.0.1/32 md5\nhost replication all 127.0.0.1/32 md5\nlocal all all trust\n",
@@ -162,9 +160,8 @@ fn the_recovery_settings_of_a_restore_tool_are_kept() {
     assert!(!data.join("recovery.signal").exists());
 }
 
-// rows: BOOT-21
 #[test]
-fn the_end_of_the_agent_ends_a_bootstrap_and_gives_the_key_back() {
+fn stopping_the_agent_cancels_a_bootstrap_and_releases_the_key() {
     let Some(mut cluster) = Cluster::new("cutshort") else { return };
     let dir = cluster.dir.clone();
     let slow = script(
@@ -185,18 +182,17 @@ fn the_end_of_the_agent_ends_a_bootstrap_and_gives_the_key_back() {
     assert!(stat.is_empty() || stat.contains(") Z"), "the child of the method runs on: {stat}");
     assert!(!dir.join("data/postgres-0/half").exists());
     assert!(dir.join("data/postgres-0.failed/half").exists(), "{}", cluster.logs());
-    // Another member may begin.
+    // Another member can now bootstrap.
     cluster.add(NodeOptions::new(1));
     assert_eq!(cluster.wait_leader(40), 1);
 }
 
-// rows: BOOT-03
 #[test]
 fn a_failed_initdb_gives_the_key_back_and_moves_the_rest_aside() {
     let Some(mut cluster) = Cluster::new("initdb") else { return };
     let dir = cluster.dir.clone();
     let initdb = pg_bin().join("initdb");
-    // It fails after the work is done, so that something is left.
+    // The script fails after initdb, so that files are left behind.
     let fails = script(&dir.join("initdb.sh"), &format!("{} \"$@\" && exit 3", initdb.display()));
     cluster.add(NodeOptions::new(0).with(json!({"postgresql": {"bin_name": {"initdb": fails}}})));
     let mut code = None;

@@ -1,4 +1,4 @@
-//! The login for etcd is changed while a primary runs.
+//! Changing the etcd credentials while a primary runs.
 
 use super::harness::{Cluster, NodeOptions, process, request};
 use super::rest::reconfigure;
@@ -12,7 +12,7 @@ fn etcdctl(cluster: &Cluster, password: Option<&str>, arguments: &[&str]) {
     command
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints=http://127.0.0.1:{}", cluster.store.etcd_port()))
-        // Its own 5 s are short on a busy machine.
+        // The default of 5 s is too short on a busy machine.
         .arg("--command-timeout=60s")
         .args(arguments);
     if let Some(password) = password {
@@ -22,7 +22,6 @@ fn etcdctl(cluster: &Cluster, password: Option<&str>, arguments: &[&str]) {
     assert_eq!(code, 0, "{arguments:?}: {text}");
 }
 
-// rows: DCS-14, CFG-05
 #[test]
 fn a_password_is_changed_without_a_restart_or_a_demotion() {
     if let Some(program) = process::missing(&["etcdctl"]) {
@@ -46,9 +45,9 @@ fn a_password_is_changed_without_a_restart_or_a_demotion() {
             std::thread::sleep(Duration::from_millis(200));
         }
     };
-    // The agent's file is first, then etcd.
+    // Change the agent's file first, then etcd.
     reconfigure(node, "etcd3", &json!({"password": "second"}));
-    cluster.wait("the trial", 10, || node.log().contains("does not take the new login or certificates"));
+    cluster.wait("the trial", 10, || node.log().contains("did not accept the new credentials or certificates"));
     leads_for(Duration::from_secs(5));
     etcdctl(&cluster, Some("first"), &["user", "add", "other:pass"]);
     etcdctl(&cluster, Some("first"), &["user", "grant-role", "other", "root"]);
@@ -58,11 +57,11 @@ fn a_password_is_changed_without_a_restart_or_a_demotion() {
     );
     let (code, text) = super::harness::shell(&cluster.dir, &change);
     assert_eq!(code, 0, "{text}");
-    let taken = || node.log().matches("Etcd is asked with other login or certificates from now on").count();
+    let taken = || node.log().matches("Switched to the new Etcd credentials or certificates").count();
     cluster.wait("the new password", 15, || taken() == 1);
     leads_for(Duration::from_secs(5));
 
-    // Another user, taken up by a request.
+    // Switch to another user with a reload request.
     let mut config: serde_json::Value =
         serde_json::from_str(&std::fs::read_to_string(&node.config_file).unwrap()).unwrap();
     config["etcd3"] = json!({"host": config["etcd3"]["host"], "username": "other", "password": "pass"});

@@ -1,10 +1,10 @@
-//! Fail-safe mode: the store is gone, and the primary goes on as long as all members leave it the lead.
+//! Failsafe mode: without the DCS, the primary keeps running as long as all members acknowledge it.
 
 use super::harness::{Cluster, NodeOptions, Way};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Members whose leader has read the map of them all.
+/// A cluster whose leader has read the complete `failsafe` key.
 fn cluster(test: &str, count: usize, options: impl Fn(NodeOptions) -> NodeOptions) -> Option<Cluster> {
     let mut cluster = Cluster::new(test)?;
     for number in 0..count {
@@ -24,7 +24,7 @@ fn is_active(cluster: &Cluster, node: usize) -> bool {
     cluster.nodes[node].get("/patroni").json()["failsafe_mode_is_active"] == json!(true)
 }
 
-/// Looks for this long at who accepts writes: nobody but this one.
+/// Checks for the given time that only this member accepts writes.
 fn stays(cluster: &Cluster, leader: usize, time: Duration) {
     let end = Instant::now() + time;
     while Instant::now() < end {
@@ -33,9 +33,8 @@ fn stays(cluster: &Cluster, leader: usize, time: Duration) {
     }
 }
 
-// rows: FSM-01, FSM-03, FSM-04, FSM-10, FSM-12
 #[test]
-fn a_single_member_goes_on_without_the_store() {
+fn a_single_member_continues_without_the_dcs() {
     let Some(mut cluster) = cluster("fs1", 1, |o| o) else { return };
     assert!(!cluster.nodes[0].log().contains("failsafe_mode is not supported"));
     let postmaster = cluster.nodes[0].postmaster();
@@ -54,9 +53,8 @@ fn a_single_member_goes_on_without_the_store() {
     assert!(!cluster.nodes[0].log().contains("fence"), "{}", cluster.logs());
 }
 
-// rows: HA-13, FSM-03, FSM-05, FSM-06, FSM-07, FSM-10, FSM-11, FSM-12
 #[test]
-fn two_members_go_on_and_the_primary_steps_down_when_one_is_lost() {
+fn two_members_continue_and_the_primary_steps_down_when_one_is_lost() {
     let Some(mut cluster) = cluster("fs2", 2, |o| o) else { return };
     let leader = cluster.leader().unwrap();
     let other = 1 - leader;
@@ -82,9 +80,8 @@ fn two_members_go_on_and_the_primary_steps_down_when_one_is_lost() {
     assert!(!is_active(&cluster, leader) && !cluster.nodes[leader].log().contains("fence:"), "{}", cluster.logs());
 }
 
-// rows: FSM-07, FSM-08
 #[test]
-fn a_primary_that_alone_lost_the_store_is_left_in_the_lead() {
+fn a_primary_that_alone_lost_the_dcs_stays_the_leader() {
     let Some(mut cluster) = Cluster::on_etcd("fsalone") else { return };
     let way = Way::to(cluster.store.etcd_port());
     let mode = json!({"bootstrap": {"dcs": {"failsafe_mode": true}}});
@@ -95,13 +92,13 @@ fn a_primary_that_alone_lost_the_store_is_left_in_the_lead() {
     cluster.wait_streaming(1, 60);
     cluster.wait("the map", 15, || (0..2).all(|n| cluster.nodes[n].get("/failsafe").body.contains("postgres-1")));
     way.cut();
-    // The key runs out, and nobody takes it.
+    // The key expires, and no member acquires it.
     cluster.wait("the key to run out", 30, || cluster.key("leader").is_some_and(|name| name.is_empty()));
     stays(&cluster, 0, Duration::from_secs(4));
     assert!(is_active(&cluster, 0) && is_active(&cluster, 1));
     assert_eq!(cluster.key("leader"), Some(String::new()));
     assert!(cluster.nodes[1].log().contains("following a leader (postgres-0)"), "{}", cluster.logs());
-    // The one is gone for good: the other waits for the end of its promise, and leads.
+    // The leader is lost permanently. The other member waits for its promise to expire and then takes over.
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].kill_postmaster();
     let gone = Instant::now();
@@ -109,7 +106,6 @@ fn a_primary_that_alone_lost_the_store_is_left_in_the_lead() {
     assert!(new == 1 && gone.elapsed() > Duration::from_secs(10), "{:?}: {}", gone.elapsed(), cluster.logs());
 }
 
-// rows: FSM-06, FSM-11, SLOT-06
 #[test]
 fn slots_of_three_members_move_on_without_the_store() {
     let cascade = |o: NodeOptions| match o.number {

@@ -1,4 +1,4 @@
-//! The guard: an agent that is killed or frozen leaves no primary behind when its lease ends.
+//! The guard: a killed or frozen agent leaves no primary running when its lease expires.
 
 use super::harness::process::{can_make_containers, deadline};
 use super::harness::{Cluster, NodeOptions, kill, shell};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A cluster whose members have no device, in case this machine has one.
+/// A cluster whose members do not use a watchdog device, even if this machine has one.
 fn guarded(test: &str, count: usize) -> Option<Cluster> {
     let mut cluster = Cluster::new(test)?;
     for number in 0..count {
@@ -33,7 +33,6 @@ fn wait_armed(cluster: &Cluster, node: usize) {
     cluster.wait("the guard to be armed", 15, || state(cluster, node) == "armed");
 }
 
-/// The guards of a member.
 fn guards(cluster: &Cluster, node: usize) -> Vec<u32> {
     let data_dir = patroni::sys::guarding::escape_argument(cluster.nodes[node].data_dir.as_os_str());
     let pids = std::fs::read_dir("/proc").unwrap().flatten();
@@ -46,7 +45,7 @@ fn guards(cluster: &Cluster, node: usize) -> Vec<u32> {
     .collect()
 }
 
-/// The one guard of a member that leads. On a busy machine one that was slow to answer may just be making room for the next.
+/// The leader's single guard. On a busy machine, a guard that responded slowly may be in the middle of being replaced.
 fn the_guard(cluster: &Cluster, node: usize) -> u32 {
     let mut found = Vec::new();
     cluster.wait("one armed guard", 30, || {
@@ -56,7 +55,7 @@ fn the_guard(cluster: &Cluster, node: usize) -> u32 {
     found[0]
 }
 
-/// A client whose transaction never ends by itself.
+/// A client whose transaction runs until it is terminated.
 fn busy_client(cluster: &Cluster, node: usize) -> std::process::Child {
     let sql = "DO $$ BEGIN LOOP INSERT INTO t VALUES (0); COMMIT; END LOOP; END $$";
     let port = cluster.nodes[node].pg_port.to_string();
@@ -69,13 +68,12 @@ fn busy_client(cluster: &Cluster, node: usize) -> std::process::Child {
         .unwrap()
 }
 
-/// Processes of a member's server.
 fn server_processes(cluster: &Cluster, node: usize) -> Vec<i32> {
     let left = patroni::sys::server_processes(&cluster.nodes[node].data_dir, "postgres", None);
     left.iter().map(|p| p.pid).collect()
 }
 
-/// Waits for another leader that takes a write, and makes sure that nothing of the old server was left by then.
+/// Waits until another leader accepts a write, and checks that no process of the old server was left by then.
 fn no_two_primaries(cluster: &Cluster, old: usize, seconds: u64) -> usize {
     let end = deadline(seconds);
     loop {
@@ -90,7 +88,6 @@ fn no_two_primaries(cluster: &Cluster, old: usize, seconds: u64) -> usize {
     }
 }
 
-// rows: QUIRK-18
 #[test]
 fn a_killed_agent_leaves_no_primary_behind_when_its_lease_ends() {
     let Some(mut cluster) = guarded("guard-kill", 2) else { return };
@@ -131,14 +128,14 @@ fn with_agent_and_postmaster_gone_the_key_is_given_up_at_once() {
     let Some(mut cluster) = guarded("guard-both", 3) else { return };
     let old = cluster.leader().unwrap();
     let mut client = busy_client(&cluster, old);
-    // One that makes room for the next would leave nobody to give up the key.
+    // A guard that is being replaced would not release the key.
     the_guard(&cluster, old);
     let killed = Instant::now();
     cluster.nodes[old].kill_agent();
     cluster.nodes[old].kill_postmaster();
     let new = no_two_primaries(&cluster, old, 15);
     eprintln!("agent and postmaster killed: another leads after {:?}", killed.elapsed());
-    // The end of the lease was not waited for.
+    // The failover did not wait for the lease to expire.
     let log = cluster.nodes[old].log();
     let is_given_up = log.contains("giving up the leader key") && !log.contains("the leader key could not be given up");
     assert!(is_given_up, "{}", cluster.logs());
@@ -148,7 +145,6 @@ fn with_agent_and_postmaster_gone_the_key_is_given_up_at_once() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-// rows: BOOT-22
 #[test]
 fn an_agent_that_comes_back_in_time_takes_over_without_a_blip() {
     let Some(mut cluster) = guarded("guard-back", 2) else { return };
@@ -170,7 +166,7 @@ fn an_agent_that_comes_back_in_time_takes_over_without_a_blip() {
     assert!(client.try_wait().unwrap().is_none(), "its connection was lost\n{}", cluster.logs());
     client.kill().unwrap();
     client.wait().unwrap();
-    // A clean end leaves no guard, and it does nothing.
+    // After a clean shutdown the guard exits without acting.
     assert_eq!(cluster.nodes[old].stop(), 0);
     cluster.wait("the guard to end", 5, || guards(&cluster, old).is_empty());
     assert!(!cluster.nodes[old].log().contains("CRITICAL: guard:"), "{}", cluster.logs());
@@ -186,7 +182,7 @@ fn a_guard_that_dies_or_hangs_is_replaced() {
     cluster.wait("another guard", 15, || guards(&cluster, 0).iter().any(|pid| *pid != first));
     let second = the_guard(&cluster, 0);
     assert_ne!(second, first);
-    // Its loss may be shown a moment after the next one runs.
+    // The metric may lag behind the start of the next guard.
     cluster.wait("the metric to tell it", 10, || {
         let metrics = cluster.nodes[0].get("/metrics").body;
         metrics.contains("patroni_guard_armed{scope=\"batman\",name=\"postgres-0\"} 1")
@@ -195,11 +191,11 @@ fn a_guard_that_dies_or_hangs_is_replaced() {
     cluster.wait("the hanging one to be ended", 30, || !guards(&cluster, 0).contains(&second));
     let third = the_guard(&cluster, 0);
     assert_eq!(cluster.nodes[0].postmaster(), postmaster, "{}", cluster.logs());
-    // It ends neither when it is asked to, nor with a group that is not its own.
+    // The guard ignores SIGTERM and is not in the agent's process group.
     kill("TERM", third);
     std::thread::sleep(Duration::from_millis(500));
     assert!(guards(&cluster, 0).contains(&third), "{}", cluster.logs());
-    // The session by its number in /proc: it is 0 where its leader lives outside of a container.
+    // The session ID in /proc is 0 if the session leader is outside the container.
     let session = |pid: u32| {
         let line = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         line.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap().parse::<u32>().unwrap()
@@ -207,7 +203,7 @@ fn a_guard_that_dies_or_hangs_is_replaced() {
     assert_ne!(session(third), session(cluster.nodes[0].agent.pid()));
 }
 
-/// As PID 1 the program stays behind as an init that looks just like the agent.
+/// As PID 1, the binary leaves an init process that has the same command line as the agent.
 #[test]
 fn in_a_container_the_server_of_a_frozen_agent_is_stopped_at_once() {
     if !can_make_containers() {
@@ -221,7 +217,7 @@ fn in_a_container_the_server_of_a_frozen_agent_is_stopped_at_once() {
     let node = &cluster.nodes[0];
     let command = format!("{} {}", node.program.display(), node.config_file.display());
     let mut pids: Vec<u32> = Vec::new();
-    // A program that the agent starts has its command line for a moment.
+    // A child of the agent has the agent's command line between fork and exec.
     cluster.wait("init and agent alone", 10, || {
         let (_, found) = shell(&cluster.dir, &format!("pgrep --full '^{command}$'"));
         pids = found.lines().map(|pid| pid.parse().unwrap()).collect();
@@ -233,7 +229,7 @@ fn in_a_container_the_server_of_a_frozen_agent_is_stopped_at_once() {
 }
 
 #[test]
-fn without_the_guard_that_was_there_a_member_does_not_lead() {
+fn a_member_that_lost_its_guard_does_not_lead() {
     let Some(cluster) = guarded("guard-lost", 2) else { return };
     let old = cluster.leader().unwrap();
     let processes = |limit: &str| {
@@ -242,7 +238,7 @@ fn without_the_guard_that_was_there_a_member_does_not_lead() {
         assert_eq!(code, 0, "{text}");
     };
     let (_, usual) = shell(&cluster.dir, "prlimit --nproc --noheadings --output=SOFT");
-    // The agent can start no process any more.
+    // The agent can no longer start processes.
     processes("0");
     kill("KILL", guards(&cluster, old)[0]);
     let other = 1 - old;
@@ -256,9 +252,8 @@ fn without_the_guard_that_was_there_a_member_does_not_lead() {
     cluster.wait_streaming(1, 60);
 }
 
-// rows: PAUSE-07
 #[test]
-fn in_pause_it_does_nothing_and_switched_off_there_is_none() {
+fn the_guard_is_idle_in_pause_and_absent_when_off() {
     let Some(mut cluster) = guarded("guard-pause", 1) else { return };
     assert_eq!(cluster.ctl(&["pause", "batman", "--wait"]).0, 0);
     cluster.wait("the guard to be idle", 10, || state(&cluster, 0) == "idle");
@@ -268,10 +263,10 @@ fn in_pause_it_does_nothing_and_switched_off_there_is_none() {
     assert!(cluster.nodes[0].is_writable(), "{}", cluster.logs());
     cluster.nodes[0].start();
     cluster.wait("the agent to be back", 20, || state(&cluster, 0) == "idle");
-    // Its member key comes with the first cycle.
+    // The member key is written in the first cycle.
     cluster.wait("the resume to be accepted", 15, || cluster.ctl(&["resume", "batman"]).0 == 0);
     wait_armed(&cluster, 0);
-    // Off: by the configuration of a running agent.
+    // Turn the guard off with a reload.
     let file = cluster.nodes[0].config_file.clone();
     let mut config: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
     config["watchdog"] = json!({"mode": "off", "driver": "guard"});
@@ -279,7 +274,7 @@ fn in_pause_it_does_nothing_and_switched_off_there_is_none() {
     assert_eq!(cluster.nodes[0].send("POST", "/reload", &json!({})).code, 202);
     cluster.wait("the guard to end", 15, || guards(&cluster, 0).is_empty() && state(&cluster, 0).is_null());
     assert!(cluster.nodes[0].is_writable());
-    // Required: without a device the guard is enough.
+    // With `required`, the guard is sufficient if there is no device.
     config["watchdog"] = json!({"mode": "required", "driver": "guard"});
     std::fs::write(&file, config.to_string()).unwrap();
     assert_eq!(cluster.nodes[0].send("POST", "/reload", &json!({})).code, 202);
@@ -289,7 +284,7 @@ fn in_pause_it_does_nothing_and_switched_off_there_is_none() {
 }
 
 #[test]
-fn an_agent_that_asks_for_none_ends_the_guard_of_the_one_before() {
+fn an_agent_without_a_guard_stops_the_previous_guard() {
     let Some(mut cluster) = guarded("guard-former", 1) else { return };
     cluster.wait("one guard", 15, || guards(&cluster, 0).len() == 1);
     let postmaster = cluster.nodes[0].postmaster();
@@ -317,7 +312,7 @@ fn neither_name_nor_command_line_of_the_guard_contains_patroni() {
         guard
     };
     let first = check(&cluster);
-    // Without its own program the guard is the agent's, executed again.
+    // Without `patroni-guard`, the agent runs its own binary as the guard.
     std::fs::remove_file(cluster.dir.join("bin/patroni-guard")).unwrap();
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].start();

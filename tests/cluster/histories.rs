@@ -1,4 +1,4 @@
-//! Several events in a row: no acknowledged commit is lost, there is one primary, and pg_rewind heals the cluster.
+//! Sequences of faults: no acknowledged commit is lost, there is one primary, and `pg_rewind` repairs the cluster.
 
 use super::harness::{Cluster, Node, NodeOptions, kill, shell};
 use patroni::types::Lsn;
@@ -9,7 +9,7 @@ const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
 
-/// A cluster in which A leads and all members have the table `t`. In a synchronous mode B is the synchronous standby.
+/// A cluster with leader A and a table `t`. In a synchronous mode, B is the synchronous standby.
 fn start(test: &str, count: usize, dcs: Value) -> Option<Cluster> {
     let mut cluster = Cluster::new(&format!("histories-{test}"))?;
     let archive = cluster.dir.join("archive");
@@ -97,7 +97,7 @@ fn stall_stream(cluster: &Cluster, standby: usize) {
     kill("STOP", cluster.nodes[A].sql(&sql).unwrap().parse().unwrap());
 }
 
-/// Waits until a field of the `status` key has reached the leader's present position.
+/// Waits until a field of the `status` key has reached the leader's current position.
 fn wait_published(cluster: &Cluster, leader: usize, field: &str) {
     let position: Lsn = cluster.nodes[leader].sql("SELECT pg_current_wal_flush_lsn()").unwrap().parse().unwrap();
     cluster.wait(&format!("{field} in the status key"), 30, || {
@@ -208,7 +208,7 @@ fn a_synchronous_standby_restored_from_a_snapshot_does_not_lead_without_confirme
     wait_rows(&cluster, C, "a:2000 first:1");
     wait_synchronous(&cluster, A, B);
     wait_published(&cluster, A, "/confirmed/lsn");
-    // A must not get the time to choose another synchronous standby.
+    // A must not have time to choose another synchronous standby.
     cluster.nodes[A].agent.signal("STOP");
     lose(&mut cluster, B);
     lose(&mut cluster, A);

@@ -1,6 +1,6 @@
-//! What an idle cluster asks of Kubernetes' API: a measurement, not a test.
+//! Measures the Kubernetes API requests of an idle cluster.
 //!
-//!     PATRONI_TEST_DCS=kubernetes cargo test --test cluster idle_api -- --ignored --nocapture
+//! `PATRONI_TEST_DCS=kubernetes cargo test --test cluster idle_api -- --ignored --nocapture`
 
 use super::harness::{Cluster, NodeOptions};
 use super::python::python_bin;
@@ -8,7 +8,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Until a new cluster writes no WAL of its own accord any more.
+/// The time after which a new cluster stops writing WAL in the background.
 const REST: Duration = Duration::from_secs(390);
 const MINUTES: u64 = 10;
 

@@ -1,16 +1,16 @@
-//! patronictl explain, patronictl doctor and the progress of long work, on a living cluster.
+//! `patronictl explain`, `patronictl doctor` and progress reports on a running cluster.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::{Value, json};
 
 fn report(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
     let (code, text) = cluster.ctl(arguments);
-    // What it complains of comes after the report.
+    // Error messages follow the report.
     let report = serde_json::Deserializer::from_str(&text).into_iter().next();
     (code, report.and_then(Result::ok).unwrap_or_else(|| panic!("{text}")))
 }
 
-/// Three members; postgres-0 leads, postgres-2 must not.
+/// Three members: postgres-0 is the leader, and postgres-2 has `nofailover`.
 fn three(test: &str) -> Option<Cluster> {
     let mut cluster = Cluster::new(test)?;
     for number in 0..3 {
@@ -28,16 +28,19 @@ fn three(test: &str) -> Option<Cluster> {
 }
 
 #[test]
-fn members_explain_themselves_and_who_could_take_over() {
+fn explain_shows_decisions_and_candidates() {
     let Some(mut cluster) = three("explain") else { return };
     cluster.wait("an answer of all", 20, || {
         let (_, text) = cluster.ctl(&["explain", "batman"]);
-        text.contains("postgres-1 would take over.") && text.matches("It follows the leader: postgres-0").count() == 2
+        text.contains("postgres-1 would take over.") && text.matches("is following the leader: postgres-0").count() == 2
     });
     let (code, text) = cluster.ctl(&["explain", "batman"]);
     assert_eq!(code, 0, "{text}");
-    assert!(text.contains("It leads the cluster: it holds the leader key"), "{text}");
-    assert!(text.contains("postgres-2 could not") && text.contains("its tags forbid it"), "{text}");
+    assert!(text.contains("postgres-0 is the leader: it holds the leader lock"), "{text}");
+    assert!(
+        text.contains("postgres-2 is not eligible") && text.contains("its tags exclude it from failover"),
+        "{text}"
+    );
     assert!(text.contains("promoted self to leader") || text.contains("initialized a new cluster"), "{text}");
 
     let (code, json) = report(&cluster, &["explain", "batman", "postgres-0", "-f", "json"]);
@@ -49,7 +52,7 @@ fn members_explain_themselves_and_who_could_take_over() {
     let (code, text) = cluster.ctl(&["explain", "batman", "nobody"]);
     assert!(code == 1 && text.contains("nobody is not a member of cluster"), "{text}");
 
-    // Whoever cannot be reached cannot take over, and what an agent that is gone would say comes from the store.
+    // An unreachable member cannot take over. Its state is read from the DCS.
     cluster.nodes[1].kill_agent();
     let (_, json) = report(&cluster, &["explain", "batman", "-f", "json"]);
     assert_eq!(json["failover"]["standstill"], "nobody_fit");
@@ -82,14 +85,14 @@ fn the_doctor_finds_what_is_wrong() {
     let (mut code, mut json) = (0, Value::Null);
     cluster.wait("all to be well", 30, || {
         (code, json) = report(&cluster, &["doctor", "batman", "-f", "json"]);
-        // With a finding about the machine not all of it was looked at.
+        // If there is a finding about the machine, some of its checks were skipped.
         let whole = grade(&json, "machine", Some("postgres-0")) == "none";
         whole && wanted.iter().all(|(check, member)| grade(&json, check, *member) == "ok")
     });
     assert_eq!(json["code"], code);
     assert_ne!(grade(&json, "disk", Some("postgres-0")), "none", "{json}");
 
-    // A parameter that waits for a restart, and settings that do not fit.
+    // A parameter with a pending restart, and inconsistent settings.
     let (code, text) = cluster.ctl(&[
         "edit-config",
         "batman",
@@ -116,7 +119,7 @@ fn the_doctor_finds_what_is_wrong() {
     let (code, json) = report(&cluster, &["doctor", "batman", "-f", "json"]);
     assert_eq!((code, grade(&json, "failover", None).as_str()), (2, "critical"), "{json}");
     assert_eq!(grade(&json, "member", Some("postgres-1")), "warning");
-    // Its key runs out, and it is not forgotten.
+    // The member is still reported after its key expires.
     cluster.wait("its key to expire", 40, || cluster.key("members/postgres-1").as_deref() == Some(""));
     let (_, json) = report(&cluster, &["doctor", "batman", "--expect", "3", "-f", "json"]);
     assert_eq!(grade(&json, "member", Some("postgres_1")), "warning", "known by its slot: {json}");
@@ -126,7 +129,7 @@ fn the_doctor_finds_what_is_wrong() {
 }
 
 #[test]
-fn a_copy_tells_how_far_it_is() {
+fn a_copy_reports_its_progress() {
     let Some(mut cluster) = Cluster::new("progress") else { return };
     let slow = json!({"postgresql": {"basebackup": [{"max-rate": "2M"}, {"checkpoint": "fast"}]}});
     cluster.add(NodeOptions::new(0));
@@ -159,7 +162,7 @@ fn a_copy_tells_how_far_it_is() {
 }
 
 #[test]
-fn crash_recovery_tells_how_far_it_is() {
+fn crash_recovery_reports_its_progress() {
     let Some(mut cluster) = Cluster::new("recovering") else { return };
     let rare = json!({"postgresql": {"parameters": {"checkpoint_timeout": "1h", "max_wal_size": "4GB"}}});
     cluster.add(NodeOptions::new(0).with(rare));
@@ -197,10 +200,10 @@ fn a_python_member_is_explained_and_examined_from_outside() {
         json["failover"]["next"] == "postgres-1"
     });
     let (_, text) = cluster.ctl(&["explain", "batman"]);
-    assert!(text.contains("It follows postgres-0, who holds the leader key."), "{text}");
-    assert!(text.contains("less is known") && text.contains("postgres-1 would take over."), "{text}");
+    assert!(text.contains("postgres-1 is following the leader: postgres-0 holds the leader lock."), "{text}");
+    assert!(text.contains("No details are available") && text.contains("postgres-1 would take over."), "{text}");
     let mut json = Value::Null;
-    // It is slow to tell that its server runs.
+    // The Python member is slow to report that its server is running.
     cluster.wait("the doctor to see the member in Python run", 30, || {
         json = report(&cluster, &["doctor", "batman", "-f", "json"]).1;
         let checks = json["checks"].as_array().unwrap();
@@ -213,7 +216,7 @@ fn a_python_member_is_explained_and_examined_from_outside() {
         found.map(|c| (c["grade"].as_str().unwrap().to_owned(), c["text"].as_str().unwrap().to_owned()))
     };
     let (grade, text) = of("machine", Some("postgres-1")).unwrap();
-    assert!(grade == "ok" && text.starts_with("not looked at"), "{text}");
+    assert!(grade == "ok" && text.starts_with("not checked"), "{text}");
     assert_eq!(of("replication", Some("postgres-1")).unwrap().0, "ok", "{json}");
     assert_eq!(of("clocks", None).unwrap().0, "ok", "its header Date will do: {json}");
 }

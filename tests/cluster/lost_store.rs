@@ -1,4 +1,4 @@
-//! The store is gone and comes back.
+//! DCS outages and recovery from them.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
@@ -14,7 +14,7 @@ fn the_primary_steps_down_before_its_lease_ends_and_comes_back() {
     assert!(after < Duration::from_secs(20), "within the time to live, not {after:?}");
     eprintln!("read-only {after:?} after the store was gone (ttl 20 s)");
     cluster.wait("the API to say so", 10, || cluster.nodes.iter().all(|n| n.get("/primary").code == 503));
-    // Nobody promotes meanwhile, and reads are served.
+    // No member promotes in the meantime, and reads are served.
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(cluster.writable(), Vec::<usize>::new());
     cluster.wait("reads to be served", 20, || cluster.nodes.iter().all(|n| n.sql("SELECT 1").is_ok()));
@@ -43,7 +43,7 @@ fn a_short_silence_changes_no_role() {
 #[test]
 fn the_api_of_a_primary_that_steps_down_says_so_at_once() {
     let Some(mut cluster) = Cluster::new("lostapi") else { return };
-    // The stop takes a while, and the lease lasts longer: the demotion begins 5 s before its end.
+    // The stop is slow but finishes in time, because the demotion begins 5 s before the lease expires.
     let slow = json!({"bootstrap": {"dcs": {"ttl": 30}}, "postgresql": {"before_stop": "sleep 5"}});
     cluster.add(NodeOptions::new(0).with(slow));
     cluster.wait_leader(40);
@@ -53,19 +53,19 @@ fn the_api_of_a_primary_that_steps_down_says_so_at_once() {
     cluster.wait("the demotion", 30, || node.log().contains("Demoting self (offline)"));
     let began = Instant::now();
     let late = cluster.wait_since(began, "the API to say so", 3, || node.get("/primary").code == 503);
-    // Not only when the server is stopped, by itself or by the fence.
+    // This must not wait until the agent or the fence has stopped the server.
     assert!(late < Duration::from_secs(4), "{late:?}\n{}", cluster.logs());
     cluster.wait("the primary to be read-only", 20, || cluster.writable().is_empty());
     cluster.thaw_store();
 }
 
-/// Another member has led, and has left a store that knows nothing of it and a server that does not start: only its data
-/// directory tells.
+/// Another member was the leader in the meantime. The DCS has no record of it and its server does not start, so only
+/// its data directory shows the newer timeline.
 #[test]
 fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
     let Some(mut cluster) = Cluster::new("newer") else { return };
     for number in 0..2 {
-        // A guard would stop a primary whose agent is gone.
+        // The guard would stop a primary whose agent has died.
         cluster.add(NodeOptions::new(number).with(json!({"watchdog": {"mode": "off"}})));
         if number == 0 {
             cluster.wait_leader(40);
@@ -92,14 +92,14 @@ fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
     cluster.wait("the member key", 20, || {
         cluster.key(&format!("members/{}", cluster.nodes[new].name)) != Some(String::new())
     });
-    assert!(cluster.nodes[old].is_writable(), "nobody has stopped it yet");
+    assert!(cluster.nodes[old].is_writable(), "it must still be running");
     cluster.nodes[old].start();
     cluster.wait("the old primary to step down", 20, || {
         cluster.nodes[old].sql("SELECT pg_is_in_recovery()") == Ok("t".to_owned())
     });
     let behind = format!("My timeline 1 is behind timeline 2 of {}", cluster.nodes[new].name);
     assert!(cluster.nodes[old].log().contains(&behind), "{}", cluster.logs());
-    // It leaves the lead to the other one, whose server has its time to start.
+    // The old primary leaves the leader lock to the other member, whose server is still within its start timeout.
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!((cluster.leader(), cluster.writable()), (None, Vec::new()), "{}", cluster.logs());
 

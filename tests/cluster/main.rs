@@ -1,6 +1,7 @@
-//! Whole clusters on real PostgreSQL and a real store: what an operator does to them, and what must come of it.
+//! End-to-end tests of clusters on real PostgreSQL and a real DCS.
 //!
-//! Each test has a directory, a store and ports of its own. The store is an etcd; with `PATRONI_TEST_DCS=raft` it is the embedded one, with `consul` a Consul, with `zookeeper` a ZooKeeper. As root everything runs as the user `postgres`.
+//! Each test has its own directory, DCS and ports. The DCS is etcd unless `PATRONI_TEST_DCS` is `raft`, `consul` or
+//! `zookeeper`. If the tests run as root, all processes run as the user `postgres`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
 
@@ -13,6 +14,7 @@ mod clients;
 mod crash;
 mod custom_bootstrap;
 mod etcd_login;
+mod failover_slots;
 mod failsafe;
 mod guard;
 mod harness;
@@ -26,6 +28,7 @@ mod maintenance;
 mod metrics;
 mod move_store;
 mod operate;
+mod operations;
 mod python;
 mod rejoin;
 mod replication_faults;
@@ -37,6 +40,7 @@ mod service;
 mod shared_volume;
 mod short_leases;
 mod slots;
+mod stalls;
 mod standby_cluster;
 mod storage;
 mod surroundings;

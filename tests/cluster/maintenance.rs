@@ -1,4 +1,4 @@
-//! What people do by hand in pause, and what the agents make of it.
+//! Manual operations in maintenance mode.
 
 use super::adopt::foreign_data_dir;
 use super::harness::{Cluster, Node, pg_bin, shell, wait_for};
@@ -20,9 +20,8 @@ fn pending_restart(node: &Node) -> bool {
     node.get("/patroni").json()["pending_restart"] == json!(true)
 }
 
-// rows: PAUSE-01, PAUSE-05, PAUSE-10, PAUSE-12, PAUSE-14
 #[test]
-fn what_is_asked_for_in_pause_is_done() {
+fn explicit_requests_work_in_pause() {
     let Some(cluster) = Cluster::with_members("asked", 2) else { return };
     let leader = cluster.leader().unwrap();
     let replica = 1 - leader;
@@ -43,7 +42,7 @@ fn what_is_asked_for_in_pause_is_done() {
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(cluster.nodes.iter().map(Node::postmaster).collect::<Vec<_>>(), before);
 
-    // A restart; none for later.
+    // An immediate restart is allowed; a scheduled one is not.
     let reply = cluster.nodes[leader].send("POST", "/restart", &json!({}));
     assert_eq!(reply.code, 200, "{}\n{}", reply.body, cluster.logs());
     assert_eq!(cluster.nodes[leader].sql("SHOW max_logical_replication_workers"), Ok("5".to_owned()));
@@ -51,14 +50,14 @@ fn what_is_asked_for_in_pause_is_done() {
     let later = json!({"schedule": "2099-01-01T00:00+00:00"});
     assert_eq!(cluster.nodes[leader].send("POST", "/restart", &later).code, 500);
 
-    // A switchover to somebody; not to anybody.
+    // A switchover needs a candidate.
     let from = cluster.nodes[leader].name.clone();
     assert_eq!(cluster.nodes[leader].send("POST", "/switchover", &json!({"leader": from})).code, 400);
     cluster.switch_over(leader, replica);
     assert_eq!(cluster.wait_leader(20), replica);
     cluster.wait_streaming(1, 60);
 
-    // A new copy.
+    // Reinitialize.
     std::fs::write(cluster.nodes[leader].data_dir.join("leftover"), "x").unwrap();
     let (code, text) = cluster.ctl(&["reinit", "batman", &from, "--force", "--wait"]);
     assert_eq!(code, 0, "{text}\n{}", cluster.logs());
@@ -70,7 +69,6 @@ fn what_is_asked_for_in_pause_is_done() {
     assert_eq!(cluster.writable(), [replica]);
 }
 
-// rows: PAUSE-02, PAUSE-03, PAUSE-04, PAUSE-09, PAUSE-11, PAUSE-13
 #[test]
 fn what_is_done_by_hand_in_pause_is_respected() {
     let Some(cluster) = Cluster::with_members("byhand", 2) else { return };
@@ -78,7 +76,7 @@ fn what_is_done_by_hand_in_pause_is_respected() {
     let new = 1 - old;
     cluster.pause();
 
-    // The primary is stopped: its key is given up, nobody takes over, nothing is started.
+    // When the primary is stopped, its key is released, no member takes over and nothing is started.
     pg_ctl(&cluster, old, "-m fast stop");
     cluster.wait("the key to be given up", 15, || cluster.key("leader").as_deref() == Some(""));
     std::thread::sleep(Duration::from_secs(6));
@@ -86,12 +84,12 @@ fn what_is_done_by_hand_in_pause_is_respected() {
     let status = cluster.nodes[old].get("/patroni").json();
     assert_eq!((&status["state"], &status["role"]), (&json!("stopped"), &json!("primary")), "{status}");
 
-    // Started again it gets its key back.
+    // After a manual start, the member acquires the key again.
     pg_ctl(&cluster, old, "-l /dev/null start");
     cluster.wait("the key to be taken", 15, || cluster.leader() == Some(old));
     cluster.wait_streaming(1, 30);
 
-    // Another one is promoted by hand.
+    // Another member is promoted manually.
     pg_ctl(&cluster, old, "-m fast stop");
     cluster.wait("the key to be given up again", 15, || cluster.key("leader").as_deref() == Some(""));
     pg_ctl(&cluster, new, "promote");
@@ -99,7 +97,7 @@ fn what_is_done_by_hand_in_pause_is_respected() {
     cluster.wait("its API", 15, || cluster.nodes[new].get("/primary").code == 200);
     cluster.nodes[new].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
 
-    // A primary that was never asked for goes on without the key, until the pause is over.
+    // A second primary keeps running without the key until maintenance mode ends.
     pg_ctl(&cluster, old, "-l /dev/null start");
     cluster.wait("two primaries", 15, || cluster.writable().len() == 2);
     cluster.nodes[old].sql("CREATE TABLE lost AS SELECT 1 AS x").unwrap();
@@ -115,7 +113,6 @@ fn what_is_done_by_hand_in_pause_is_respected() {
     cluster.wait("the new one's rows", 20, || cluster.nodes[old].sql("SELECT x FROM t") == Ok("1".to_owned()));
 }
 
-// rows: HA-06, PAUSE-09
 #[test]
 fn another_database_put_in_place_in_pause_is_refused_after_it() {
     let Some(mut cluster) = Cluster::with_members("sysid", 2) else { return };

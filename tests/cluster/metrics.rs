@@ -1,4 +1,4 @@
-//! GET /metrics of real members: beside Python's, under Prometheus' own checks, and for what deploy/ makes of it.
+//! `GET /metrics` of real members: compared with Python Patroni, checked by promtool, and checked against deploy/.
 
 use super::harness::{Cluster, NodeOptions};
 use super::python::python_bin;
@@ -20,7 +20,7 @@ fn promtool() -> Option<PathBuf> {
     found
 }
 
-/// Runs promtool with an input; its exit code and what it said.
+/// Runs promtool with this input. Returns its exit code and output.
 fn run(tool: &Path, arguments: &[&str], input: &str) -> (i32, String) {
     let mut child = Command::new(tool)
         .args(arguments)
@@ -44,19 +44,18 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(deploy(path)).unwrap()
 }
 
-/// The name of a sample.
 fn name_of(line: &str) -> &str {
     line.split(['{', ' ']).next().unwrap()
 }
 
-/// A family: its name and type.
+/// A metric family.
 #[derive(Debug)]
 struct Family {
     name: String,
     kind: String,
 }
 
-/// Families of a page in order; whatever is not in order fails.
+/// The families of a metrics page, in order. Panics if the page is malformed.
 fn families(page: &str) -> Vec<Family> {
     let mut families: Vec<Family> = Vec::new();
     let mut helped = String::new();
@@ -82,7 +81,7 @@ fn families(page: &str) -> Vec<Family> {
     families
 }
 
-/// What the dashboard asks Prometheus.
+/// The dashboard's PromQL queries.
 fn dashboard_queries() -> Vec<String> {
     fn collect(value: &Value, found: &mut Vec<String>) {
         match value {
@@ -103,13 +102,13 @@ fn dashboard_queries() -> Vec<String> {
     found.iter().map(|text| text.replace("$__rate_interval", "5m").replace("$scope", "batman")).collect()
 }
 
-/// All words of a text that look like metrics.
+/// All words that look like metric names.
 fn metrics_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
     words.filter(|word| word.starts_with("patroni_") && *word != "patroni_").map(str::to_owned).collect()
 }
 
-/// Series whose names Python's Patroni has chosen against Prometheus' advice; they are kept.
+/// Series names from Patroni that violate the Prometheus conventions. They are kept for compatibility.
 const NAMES_KEPT: [&str; 3] =
     ["patroni_xlog_location", "patroni_xlog_received_location", "patroni_xlog_replayed_location"];
 
@@ -185,7 +184,7 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     }
 }
 
-/// A page without what is the server's own: name, and values that pass.
+/// A metrics page without the member name and without values that vary.
 fn shape(page: &str, name: &str) -> Vec<String> {
     let passing = [
         "patroni_postmaster_start_time",
@@ -199,6 +198,8 @@ fn shape(page: &str, name: &str) -> Vec<String> {
     let line = |line: &str| {
         let line = line.replace(&format!("name=\"{name}\""), "name=\"me\"");
         match line.rsplit_once(' ') {
+            // The help texts are our own.
+            _ if line.starts_with("# HELP ") => line.split_inclusive(' ').take(3).collect(),
             Some((series, value)) if passing.contains(&name_of(&line)) => {
                 format!(
                     "{series} {}",
@@ -217,8 +218,6 @@ fn shape(page: &str, name: &str) -> Vec<String> {
     page.lines().map(line).collect()
 }
 
-// rows: MET-01, MET-02, MET-03, MET-04, MET-05, MET-06, MET-07, MET-08, MET-09, MET-10, MET-11, MET-12
-// rows: MET-13, MET-14, MET-15, MET-16, MET-17, MET-18, MET-19, MET-20, MET-21, MET-22, MET-23
 #[test]
 fn the_first_part_of_the_page_is_pythons() {
     let Some(bin) = python_bin() else { return };
@@ -229,12 +228,12 @@ fn the_first_part_of_the_page_is_pythons() {
     cluster.wait_streaming(1, 60);
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
 
-    // Each has been both, in the same state of the cluster.
+    // Each implementation is sampled in both roles, in the same cluster state.
     let mut seen = Vec::new();
     for leader in 0..2 {
         if leader == 1 {
             cluster.switch_over(0, 1);
-            // The old one may stream from the new one before that is promoted.
+            // The old leader may stream from the new one before the promotion.
             cluster.wait_other_leader(0, 30);
             cluster.wait_streaming(1, 60);
             cluster.nodes[1].sql("INSERT INTO t VALUES (2)").unwrap();

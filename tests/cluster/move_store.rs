@@ -1,4 +1,4 @@
-//! The way from one store to another of docs/manual/migrate.md. It begins on the store that `PATRONI_TEST_DCS` names.
+//! The procedure in docs/manual/migrate.md for moving to another DCS. It starts on the DCS in `PATRONI_TEST_DCS`.
 
 use super::harness::process::{free_ports, give_to_postgres};
 use super::harness::{Cluster, Node, Store, shell};
@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 const STORES: [&str; 6] = ["consul", "etcd", "etcd3", "kubernetes", "raft", "zookeeper"];
 
-/// The name of a store, and a member's keys for it.
+/// The name of a DCS section and its content.
 type Section = (&'static str, Value);
 
-/// Puts another store into the member's file, and returns the one that stood there.
+/// Replaces the DCS section in the member's file and returns the previous one.
 fn replace_section(node: &Node, (name, keys): Section) -> Section {
     let mut config: Value = serde_json::from_slice(&std::fs::read(&node.config_file).unwrap()).unwrap();
     let former = STORES.into_iter().find_map(|name| Some((name, config.as_object_mut()?.remove(name)?)));
@@ -18,7 +18,7 @@ fn replace_section(node: &Node, (name, keys): Section) -> Section {
     former.unwrap()
 }
 
-/// What `patronictl list` says of each member: "Leader running 1".
+/// The members in the output of `patronictl list`, as in "Leader running 1".
 fn listed(text: &str) -> Vec<String> {
     let members: Vec<Value> = serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_default();
     members.iter().map(|m| format!("{} {} {}", m["Role"], m["State"], m["TL"]).replace('"', "")).collect()
@@ -40,7 +40,7 @@ fn set_pause(cluster: &Cluster, on: bool) {
     cluster.wait("all agents to know of it", 30, || cluster.nodes.iter().all(knows));
 }
 
-/// Goes through the manual's steps, and returns the former sections.
+/// Follows the manual's steps and returns the previous sections.
 fn move_to(cluster: &mut Cluster, sections: Vec<Section>) -> Vec<Section> {
     let (name, keys) = sections[0].clone();
     set_pause(cluster, true);
@@ -95,17 +95,16 @@ fn to_etcd3_back_and_to_raft_without_a_restart() {
     cluster.wait("the other member to accept writes", 30, || cluster.writable() == [1]);
 }
 
-// rows: CFG-04
 #[test]
 fn an_agent_that_is_stopped_waits_for_a_slow_disk_to_save_the_pause() {
     let Some(mut cluster) = Cluster::with_members("move-slow", 1) else { return };
     let cache = cluster.nodes[0].data_dir.join("patroni.dynamic.json");
     cluster.wait("the first save", 30, || cache.exists());
-    // A pipe in the place of the temporary file: opening it blocks until it is read, and then the save fails once.
+    // A FIFO replaces the temporary file. Opening it blocks until it is read, and then the save fails once.
     let pipe = format!("{}.{}", cache.display(), cluster.nodes[0].agent.pid());
     assert_eq!(shell(&cluster.dir, &format!("mkfifo -m 666 {pipe}")).0, 0);
     set_pause(&cluster, true);
-    // The API shows the pause earlier. In the last cycle the save that fails would be the only one.
+    // The API shows the pause earlier. In the agent's last cycle, the failing save would be the only one.
     cluster.wait("a cycle in pause", 30, || cluster.nodes[0].log().contains("PAUSE: no action"));
     cluster.nodes[0].agent.signal("TERM");
     cluster.wait("the last cycle", 30, || cluster.nodes[0].log().contains("due paused state"));

@@ -1,9 +1,8 @@
-//! patronictl and the REST API at work on a living cluster.
+//! patronictl and the REST API on a running cluster.
 
 use super::harness::Cluster;
 use serde_json::json;
 
-// rows: HA-41, PAUSE-01, PAUSE-02, PAUSE-08, PAUSE-13
 #[test]
 fn pause_leaves_everything_alone_until_resume() {
     let Some(mut cluster) = Cluster::with_members("pause", 2) else { return };
@@ -11,7 +10,7 @@ fn pause_leaves_everything_alone_until_resume() {
     let replica = 1 - leader;
     cluster.pause();
 
-    // A stopped standby stays stopped; an ended agent leaves its server running.
+    // A stopped standby stays stopped, and a stopped agent leaves its server running.
     let data = cluster.nodes[replica].data_dir.display().to_string();
     let pg_ctl = super::harness::pg_bin().join("pg_ctl");
     let (code, text) = super::harness::shell(&cluster.dir, &format!("{} -D {data} -m fast -w stop", pg_ctl.display()));
@@ -29,7 +28,6 @@ fn pause_leaves_everything_alone_until_resume() {
     assert_eq!(cluster.writable(), [leader]);
 }
 
-// rows: PG-07, PG-09, PG-22
 #[test]
 fn settings_are_shown_and_changed() {
     let Some(cluster) = Cluster::with_members("settings", 1) else { return };
@@ -81,7 +79,6 @@ fn a_new_port_waits_for_a_restart() {
     cluster.wait("the new address", 20, || told() == json!(format!("postgres://{address}/postgres")));
 }
 
-// rows: TAG-11, TAG-08
 #[test]
 fn tags_are_read_again() {
     let Some(cluster) = Cluster::with_members("tags", 1) else { return };

@@ -1,13 +1,13 @@
-//! Members and tools of Python's Patroni beside ours. Skipped where Python Patroni is not installed.
+//! Mixed clusters with Python Patroni's members and tools. Skipped if Python Patroni is not installed.
 
 use super::harness::{Cluster, NodeOptions, is_embedded, shell};
 use serde_json::json;
 use std::path::PathBuf;
 
-/// The directory of Python Patroni's programs: `PATRONI_PYTHON_BIN`, or what scripts/python-patroni made.
+/// The directory of Python Patroni's programs: `PATRONI_PYTHON_BIN`, or the one created by scripts/python-patroni.
 pub fn python_bin() -> Option<PathBuf> {
     if is_embedded() {
-        eprintln!("skipped: Python's Patroni does not know the embedded store");
+        eprintln!("skipped: Python Patroni cannot use the embedded store");
         return None;
     }
     let given = std::env::var_os("PATRONI_PYTHON_BIN").map(PathBuf::from);
@@ -43,7 +43,7 @@ fn a_python_member_follows_leads_and_gives_back() {
     assert_eq!(cluster.writable(), [0]);
 }
 
-/// The first member leads; one of the two is Python's.
+/// The first member is the leader. `python` is the index of the Python member.
 fn without_store(test: &str, python: usize) {
     let Some(bin) = python_bin() else { return };
     let Some(mut cluster) = Cluster::new(test) else { return };
@@ -66,15 +66,13 @@ fn without_store(test: &str, python: usize) {
     assert_eq!(cluster.writable(), [0]);
 }
 
-// rows: FSM-03, FSM-06
 #[test]
-fn a_python_member_leaves_our_primary_in_the_lead() {
+fn a_python_member_accepts_our_failsafe_calls() {
     without_store("fsours", 1);
 }
 
-// rows: FSM-05, FSM-06, FSM-07
 #[test]
-fn our_member_leaves_a_python_primary_in_the_lead() {
+fn our_member_accepts_failsafe_calls_from_python() {
     without_store("fstheirs", 0);
 }
 
@@ -97,7 +95,7 @@ fn both_patronictl_print_the_same_table() {
             cluster.nodes[0].config_file.display()
         );
         let mut pair = (String::new(), String::new());
-        // Positions move between two calls: the same moment has to be met once.
+        // WAL positions move between two calls, so one match is enough.
         let mut same = false;
         for _ in 0..20 {
             pair = (shell(&cluster.dir, &theirs).1, shell(&cluster.dir, &ours).1);

@@ -1,15 +1,15 @@
-//! An old primary that wrote what the new one never saw.
+//! Rejoining an old primary that has diverged from the new one.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-/// Two members with these local settings, and these dynamic ones of `postgresql`.
+/// Two members with these local settings and this dynamic `postgresql` section.
 fn two(test: &str, local: impl Fn(&Cluster) -> Value, dynamic: Value) -> Option<Cluster> {
     let mut cluster = Cluster::new(test)?;
     let local = local(&cluster);
-    // An old primary whose agent is gone writes on.
+    // Without the guard, the old primary keeps accepting writes after its agent dies.
     let unguarded = json!({"watchdog": {"mode": "off"}});
     cluster.add(NodeOptions::new(0).with(local.clone()).with(unguarded.clone()));
     cluster.wait_leader(40);
@@ -20,7 +20,7 @@ fn two(test: &str, local: impl Fn(&Cluster) -> Value, dynamic: Value) -> Option<
     Some(cluster)
 }
 
-/// A program for the members' configuration.
+/// Writes a script for the members' configuration.
 fn program(cluster: &Cluster, name: &str, text: &str) -> PathBuf {
     let file = cluster.dir.join(name);
     std::fs::write(&file, format!("#!/bin/sh\n{text}\n")).unwrap();
@@ -28,7 +28,7 @@ fn program(cluster: &Cluster, name: &str, text: &str) -> PathBuf {
     file
 }
 
-/// The old primary writes on while another one leads; then its agent comes back. The other's rows are all that is left.
+/// The old primary keeps writing after a failover, and then its agent returns. Only the new leader's rows remain.
 fn diverge(cluster: &mut Cluster) -> usize {
     let old = cluster.leader().unwrap();
     let new = 1 - old;
@@ -48,16 +48,14 @@ fn diverge(cluster: &mut Cluster) -> usize {
     old
 }
 
-// rows: REW-11
 #[test]
-fn what_may_not_be_rewound_is_copied_anew() {
+fn a_member_that_cannot_be_rewound_is_copied_again() {
     let settings = json!({"use_pg_rewind": false, "remove_data_directory_on_diverged_timelines": true});
     let Some(mut cluster) = two("diverged", |_| json!({}), settings) else { return };
     let old = diverge(&mut cluster);
     assert!(cluster.nodes[old].log().contains("reinitializing due to diverged timelines"), "{}", cluster.logs());
 }
 
-// rows: REW-10
 #[test]
 fn a_rewind_that_fails_is_followed_by_a_copy() {
     let settings = json!({"use_pg_rewind": true, "remove_data_directory_on_rewind_failure": true});
@@ -72,7 +70,6 @@ fn a_rewind_that_fails_is_followed_by_a_copy() {
     assert!(log.contains("remove_data_directory_on_rewind_failure is set. removing..."), "{}", cluster.logs());
 }
 
-// rows: REW-12, REW-13
 #[test]
 fn reinitialize_from_the_leader_uses_no_other_method() {
     let methods = |cluster: &Cluster| {
@@ -99,10 +96,9 @@ fn reinitialize_from_the_leader_uses_no_other_method() {
     assert!(text.contains(&format!("Reinitialize is completed on: {}", replica.name)), "{text}");
 }
 
-// rows: BOOT-16, REW-13
 #[test]
 fn a_method_that_keeps_the_data_finds_them_at_a_new_copy() {
-    // Where there are data they are good enough for it; where there are none pg_basebackup has its turn.
+    // The custom method accepts existing data. On an empty directory it fails, and `pg_basebackup` is used.
     let methods = |cluster: &Cluster| {
         let text = "for a in \"$@\"; do case $a in --datadir=*) d=${a#--datadir=};; esac; done\ntest -e $d/PG_VERSION";
         let delta = program(cluster, "delta", text);
@@ -120,7 +116,6 @@ fn a_method_that_keeps_the_data_finds_them_at_a_new_copy() {
     assert!(replica.data_dir.join("leftover").exists(), "{}", cluster.logs());
 }
 
-// rows: REW-03, REW-05
 #[test]
 fn divergent_writes_are_rewound() {
     let Some(mut cluster) = two("rewind", |_| json!({}), json!({})) else { return };
@@ -130,7 +125,7 @@ fn divergent_writes_are_rewound() {
     cluster
         .wait("the table on the standby", 10, || cluster.nodes[new].sql("SELECT x FROM t").is_ok_and(|r| r == "both"));
 
-    // The agent dies, its PostgreSQL runs on; the other member takes over when the lease has ended.
+    // The agent dies and its PostgreSQL keeps running. The other member takes over when the lease expires.
     cluster.nodes[old].kill_agent();
     cluster.wait_other_leader(old, 60);
     cluster.nodes[old].sql("INSERT INTO t VALUES ('only on the old primary')").unwrap();
@@ -147,9 +142,8 @@ fn divergent_writes_are_rewound() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-// rows: REW-12, REW-13
 #[test]
-fn reinitialize_copies_anew() {
+fn reinitialize_creates_a_new_copy() {
     let Some(cluster) = Cluster::with_members("reinit", 2) else { return };
     let leader = cluster.leader().unwrap();
     let replica = &cluster.nodes[1 - leader];
@@ -161,4 +155,19 @@ fn reinitialize_copies_anew() {
     assert!(text.contains(&format!("Success: reinitialize for member {}", replica.name)), "{text}");
     cluster.wait("the old data to be gone", 20, || !replica.data_dir.join("leftover").exists());
     cluster.wait_streaming(1, 40);
+}
+
+/// pg_rewind removes the files that the source lacks before it has copied the others.
+#[test]
+fn pg_rewind_does_not_remove_the_marker_of_an_unfinished_rewind() {
+    let local = |cluster: &Cluster| {
+        let (real, seen) = (super::harness::pg_bin().join("pg_rewind"), cluster.dir.join("seen"));
+        let script = format!("{} \"$@\" || exit\nls \"$2\" >>{} 2>&1\ntrue", real.display(), seen.display());
+        json!({"postgresql": {"bin_name": {"pg_rewind": program(cluster, "rewind", &script)}}})
+    };
+    let Some(mut cluster) = two("marker", local, json!({"use_pg_rewind": true})) else { return };
+    let old = diverge(&mut cluster);
+    let seen = std::fs::read_to_string(cluster.dir.join("seen")).unwrap();
+    assert!(seen.contains("backup_label") && seen.contains("patroni.rewinding"), "{seen}");
+    assert!(!cluster.nodes[old].data_dir.join("patroni.rewinding").exists());
 }

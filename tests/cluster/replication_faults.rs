@@ -1,4 +1,4 @@
-//! Standbys that are not what they seem: one with a member's name, and one whose WAL has been removed.
+//! A foreign standby that uses a member's name, and a standby whose WAL has been removed.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
@@ -24,7 +24,7 @@ fn a_member_is_not_synchronous_while_another_standby_has_its_name() {
 }
 
 #[test]
-fn a_standby_whose_wal_is_gone_is_reported_and_copied_anew_if_that_is_allowed() {
+fn a_standby_with_missing_wal_is_reported_and_copied_again_if_allowed() {
     let Some(mut cluster) = Cluster::with_members("wal-gone", 2) else { return };
     let patch = |cluster: &Cluster, section| {
         assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"postgresql": section})).code, 200);

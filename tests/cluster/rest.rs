@@ -1,4 +1,4 @@
-//! The REST API of real members: while PostgreSQL is frozen, under other settings, and among themselves.
+//! The REST API of real members: with PostgreSQL frozen, after reloads, and between members.
 
 use super::harness::{Cluster, Node, NodeOptions, wait_for};
 use openssl::asn1::Asn1Time;
@@ -15,7 +15,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The server and everything that it started.
+/// The postmaster and its children.
 fn server_processes(node: &Node) -> Vec<u32> {
     let postmaster = node.postmaster().unwrap();
     let parent = |pid: u32| -> Option<u32> {
@@ -32,7 +32,6 @@ fn signal(name: &str, processes: &[u32]) {
     }
 }
 
-// rows: API-02, API-13, API-16, API-53
 #[test]
 fn checks_are_answered_and_true_while_postgres_is_frozen() {
     let Some(cluster) = Cluster::with_members("frozen", 1) else { return };
@@ -50,7 +49,7 @@ fn checks_are_answered_and_true_while_postgres_is_frozen() {
             let reply = node.get(path);
             let took = asked.elapsed();
             all += 1;
-            // Whoever asked the server itself would wait for more than two seconds.
+            // A request that queried the server would take more than two seconds.
             slow += u32::from(took > Duration::from_millis(500));
             slowest = slowest.max(took);
             match path {
@@ -66,7 +65,7 @@ fn checks_are_answered_and_true_while_postgres_is_frozen() {
     }
     signal("CONT", &frozen);
     assert_eq!((last.1["state"].as_str(), last.2), (Some("unknown"), 503), "{}", last.1);
-    // Who else computes on this machine may cost some of them their turn. If they waited for the server, most would be slow.
+    // Other load on the machine may delay some requests. If they waited for the server, most would be slow.
     assert!(slow * 2 <= all, "{slow} of {all} were slow, at most {slowest:?}");
     cluster.wait("the server to be seen again", 10, || node.get("/patroni").json()["state"] == "running");
     assert_eq!((node.get("/primary").code, node.get("/health").code), (200, 200));
@@ -122,7 +121,8 @@ impl Authority {
         self.dir.join(name)
     }
 
-    /// The serial number of the server's certificate and the answer; the client shows its certificate.
+    /// Sends a request with a client certificate. Returns the serial number of the server's certificate and the
+    /// response.
     fn ask(&self, port: u16, method: &str, path: &str, body: &str, header: &str) -> Option<(String, u16, String)> {
         let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();
         connector.set_ca_file(self.file("ca.crt")).unwrap();
@@ -151,7 +151,7 @@ impl Authority {
     }
 }
 
-/// Lays a section over the member's file and has it read.
+/// Patches a section of the member's file and reloads it.
 pub fn reconfigure(node: &Node, section: &str, change: &Value) {
     let mut config: Value = serde_json::from_str(&std::fs::read_to_string(&node.config_file).unwrap()).unwrap();
     for (key, value) in change.as_object().unwrap() {
@@ -161,7 +161,6 @@ pub fn reconfigure(node: &Node, section: &str, change: &Value) {
     node.agent.signal("HUP");
 }
 
-// rows: API-48, API-49, SEC-01
 #[test]
 fn listener_and_certificates_follow_a_reload() {
     let Some(cluster) = Cluster::with_members("relisten", 1) else { return };
@@ -196,7 +195,7 @@ fn listener_and_certificates_follow_a_reload() {
     node.agent.signal("HUP");
     cluster.wait("the next certificate", 10, || authority.serial(port).as_deref() == Some("4"));
 
-    // Another port, where somebody else listens at first.
+    // Move to another port, which is in use at first.
     let other = super::harness::process::free_ports(1)[0];
     let squatter = std::net::TcpListener::bind(("127.0.0.1", other)).unwrap();
     let address = format!("127.0.0.1:{other}");
@@ -219,7 +218,6 @@ fn listener_and_certificates_follow_a_reload() {
     assert_eq!(node.sql("SELECT pg_is_in_recovery()"), Ok("f".to_owned()));
 }
 
-// rows: SEC-02, SEC-03, API-42, API-44
 #[test]
 fn members_show_each_other_certificate_and_password() {
     let Some(mut cluster) = Cluster::new("mutual") else { return };
@@ -240,11 +238,11 @@ fn members_show_each_other_certificate_and_password() {
     }
     cluster.wait_streaming(1, 60);
     let ports = [cluster.nodes[0].api_port, cluster.nodes[1].api_port];
-    assert_eq!(cluster.nodes[0].get("/primary").code, 0, "nobody without a certificate");
+    assert_eq!(cluster.nodes[0].get("/primary").code, 0, "a client certificate is required");
     let body = json!({"leader": "postgres-0", "candidate": "postgres-1"}).to_string();
     let refused = authority.ask(ports[0], "POST", "/switchover", &body, "").unwrap();
     assert_eq!((refused.1, refused.2.as_str()), (401, "no auth header received"));
-    // The leader asks the candidate before it hands over.
+    // The leader queries the candidate before a switchover.
     cluster.wait("the candidate to see its server run", 30, || {
         authority
             .ask(ports[1], "GET", "/patroni", "", "")
@@ -257,7 +255,7 @@ fn members_show_each_other_certificate_and_password() {
     });
     assert_eq!(cluster.wait_other_leader(0, 30), 1);
     cluster.wait_streaming(1, 60);
-    // Without the store the primary stays only because the other one agrees to a POST.
+    // Without the DCS, the primary keeps running only if the other member accepts its POST.
     let whole =
         || authority.ask(ports[0], "GET", "/failsafe", "", "").is_some_and(|a| a.2.matches("https://").count() == 2);
     cluster.wait("the map", 15, whole);

@@ -1,5 +1,5 @@
-//! The same requests to a member of Python's Patroni and to one of ours, each as leader and as replica of one cluster: the
-//! same answers.
+//! Sends the same requests to a Python member and a Rust member, each as leader and as replica, and compares the
+//! responses.
 
 use super::harness::{Cluster, Node, NodeOptions, wait_for};
 use super::python::python_bin;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PASSWORD: &str = "Authorization: Basic dTpw";
 
-/// Codes and texts are compared for these with GET, HEAD and OPTIONS.
+/// Status and body are compared for GET, HEAD and OPTIONS.
 const CHECKS: [&str; 36] = [
     "/",
     "/primary",
@@ -52,7 +52,7 @@ const CHECKS: [&str; 36] = [
 
 const READS: [&str; 5] = ["/patroni", "/patroni?x=y", "/history", "/config", "/failsafe"];
 
-/// Method, path, body; none of them changes anything for long.
+/// Method, path and body. No request has a lasting effect.
 const REQUESTS: [(&str, &str, Option<&str>); 59] = [
     ("PATCH", "/config", None),
     ("PATCH", "/config", Some("")),
@@ -130,7 +130,7 @@ const SYNCHRONOUS: [&str; 11] = [
     "/patroni",
 ];
 
-/// In pause.
+/// In maintenance mode.
 const IN_PAUSE: [(&str, &str, Option<&str>); 5] = [
     ("POST", "/restart", Some(r#"{"schedule": "2099-01-01T00:00Z"}"#)),
     ("POST", "/switchover", Some(r#"{"leader": "LEADER"}"#)),
@@ -172,7 +172,7 @@ fn send(node: &Node, method: &str, path: &str, body: Option<&str>, header: &str)
     }
 }
 
-/// What differs between two members and two moments is taken out: names, ports, numbers.
+/// Masks what differs between members or over time: names, ports and numbers.
 struct Plain<'a> {
     own: &'a Node,
     other: &'a Node,
@@ -193,7 +193,7 @@ impl Plain<'_> {
             Value::Number(_) => json!(0),
             Value::String(text) => {
                 let text = self.text(text);
-                // Positions have any number of digits, times have always the same; whole seconds show no fraction.
+                // Positions vary in length and times do not. Whole seconds have no fraction.
                 let is_position =
                     text.split_once('/').is_some_and(|(a, b)| !a.is_empty() && b.len() < 9 && !b.contains('/'));
                 let masked: String = text.chars().map(|c| if c.is_ascii_digit() { '9' } else { c }).collect();
@@ -201,7 +201,7 @@ impl Plain<'_> {
             }
             Value::Array(items) => items.iter().map(|i| self.value(i)).collect(),
             Value::Object(map) => {
-                // Lines of the log that wait are told of while there are any.
+                // The logger's queue is reported only while it is not empty.
                 let kept = map.iter().filter(|(k, _)| !k.starts_with("logger_"));
                 Value::Object(kept.map(|(k, v)| (k.clone(), self.value(v))).collect::<Map<_, _>>())
             }
@@ -216,7 +216,7 @@ impl Plain<'_> {
                 self.value(&lines[0]).to_string().replace("SELF", "NAME").replace("OTHER", "NAME")
             }
             Ok(Value::Object(mut status)) if path.split('?').next() == Some("/patroni") => {
-                // What ours tells besides.
+                // Fields that only our agent reports.
                 for own in ["newest_timeline", "timeline_start", "guard"] {
                     status.shift_remove(own);
                 }
@@ -229,7 +229,7 @@ impl Plain<'_> {
     }
 }
 
-/// A page for a body that cannot be used: ours says what is wrong with it, Python's that something is.
+/// The error page for an invalid body. Ours adds the reason.
 fn explained(page: &str) -> String {
     let Some((before, reason)) = page.split_once("Error code explanation: 400 - The ") else { return page.to_owned() };
     let (reason, after) = reason.split_once("</p>").unwrap();
@@ -266,7 +266,7 @@ fn sweep(own: &Node, other: &Node, leads: bool) -> Vec<(String, Answer)> {
         ask("POST", "/reinitialize", Some(r#"{"force": true}"#), PASSWORD);
     }
     let (leader, replica) = if leads { (own, other) } else { (other, own) };
-    // The server's own list follows the keys a moment later.
+    // PostgreSQL's list lags slightly behind the DCS keys.
     let listed = |state: &str| {
         wait_for(&format!("a standby that is {state}"), 15, || {
             leader.get("/patroni").json()["replication"][0]["sync_state"] == state
@@ -294,7 +294,7 @@ fn shows(node: &Node, flag: &str) -> bool {
     node.get("/patroni").json()[flag] == true
 }
 
-/// Sets a key of the dynamic configuration, and waits until that is seen.
+/// Sets a key of the dynamic configuration and waits until it takes effect.
 fn set(node: &Node, key: &str, value: &Value, seen: impl FnMut() -> bool) {
     let body = json!({ key: value }).to_string();
     assert_eq!(send(node, "PATCH", "/config", Some(&body), PASSWORD).code, 200);
@@ -307,13 +307,13 @@ fn compare(role: &str, ours: Vec<(String, Answer)>, theirs: Vec<(String, Answer)
     differ.map(|(ours, theirs)| format!("{role}: {}\n  ours   {:?}\n  theirs {:?}", ours.0, ours.1, theirs.1)).collect()
 }
 
-/// What the store holds is shown alike by both, at the same moment and to the byte.
+/// Both members show the content of the DCS identically, byte for byte.
 fn views_are_the_same(cluster: &Cluster) -> Vec<String> {
     let get = |n: usize, path| send(&cluster.nodes[n], "GET", path, None, "");
     let mut differ = Vec::new();
     for path in ["/cluster", "/history", "/config"] {
         let mut last = None;
-        // Positions move between two requests: the same moment has to be met once.
+        // WAL positions move between two requests, so one match is enough.
         for _ in 0..20 {
             let (ours, theirs) = (get(0, path), get(1, path));
             if ours == theirs {
@@ -328,9 +328,6 @@ fn views_are_the_same(cluster: &Cluster) -> Vec<String> {
     differ
 }
 
-// rows: API-02, API-03, API-05, API-06, API-07, API-08, API-09, API-10, API-11, API-12, API-13, API-15, API-16, API-17
-// rows: API-18, API-19, API-20, API-21, API-22, API-23, API-24, API-25, API-26, API-27, API-29, API-30, API-32, API-35
-// rows: API-36, API-37, API-38, API-39, API-40, API-41, API-42, API-45, API-52
 #[test]
 fn both_implementations_give_the_same_answers() {
     let Some(bin) = python_bin() else { return };
@@ -359,7 +356,7 @@ fn both_implementations_give_the_same_answers() {
         });
         std::thread::sleep(Duration::from_secs(5));
     };
-    // A history to show.
+    // Create a history entry.
     switch(&cluster, 0, 1);
     let their_leader = sweep(&cluster.nodes[1], &cluster.nodes[0], true);
     let our_replica = sweep(&cluster.nodes[0], &cluster.nodes[1], false);

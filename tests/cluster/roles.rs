@@ -1,11 +1,10 @@
-//! Settings that hold in one role only, through a change of roles.
+//! Role-specific settings across a role change.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
 
 const HBA: [&str; 3] = ["local all all trust", "host replication replicator all md5", "host all all all md5"];
 
-// rows: NEXT-01
 #[test]
 fn each_member_has_the_settings_of_its_role_before_and_after_a_switchover() {
     let Some(mut cluster) = Cluster::new("roles") else { return };

@@ -1,4 +1,4 @@
-//! Passwords stand where they were written, in the password file, and nowhere else (SEC-05).
+//! Passwords appear only in the configuration and the password file.
 
 use super::harness::{Cluster, NodeOptions, shell};
 use serde_json::json;
@@ -19,9 +19,9 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The secrets that stand in some bytes.
+/// The secrets that occur in `bytes`.
 fn secrets_in(bytes: &[u8]) -> Vec<&'static str> {
-    // All begin alike: one search for most of the files.
+    // All secrets share a prefix, so most files need only one search.
     let places = bytes.windows(6).enumerate().filter(|(_, w)| *w == b"Sekret").map(|(at, _)| at);
     let mut found: Vec<&str> =
         places.flat_map(|at| SECRETS.into_iter().filter(move |s| bytes[at..].starts_with(s.as_bytes()))).collect();
@@ -29,7 +29,6 @@ fn secrets_in(bytes: &[u8]) -> Vec<&'static str> {
     found
 }
 
-// rows: SEC-05
 #[test]
 fn passwords_are_in_no_log_key_answer_or_server_file() {
     let Some(mut cluster) = Cluster::new("secrets") else { return };
@@ -42,7 +41,7 @@ fn passwords_are_in_no_log_key_answer_or_server_file() {
                 "replication": {"password": SECRETS[1]},
                 "rewind": {"password": SECRETS[2]},
             },
-            // Whoever asks by TCP for anything but the WAL stream is believed: the test itself knows no password.
+            // TCP connections other than replication are trusted, because the test itself uses no password.
             "pg_hba": ["local all all trust", "host replication replicator all scram-sha-256", "host all all all trust"],
             "parameters": {
                 "log_statement": "all", "log_min_duration_statement": 0, "log_connections": "on",
@@ -59,7 +58,8 @@ fn passwords_are_in_no_log_key_answer_or_server_file() {
     }
     cluster.wait_streaming(1, 60);
 
-    // What goes through many hands: a crash with rewind, a reload, a reinitialization, requests with and without password.
+    // Exercise the paths that handle passwords: a crash with rewind, a reload, a reinitialization, and requests with
+    // and without credentials.
     let old = cluster.leader().unwrap();
     cluster.nodes[old].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
     cluster.nodes[old].agent.signal("KILL");
@@ -89,7 +89,7 @@ fn passwords_are_in_no_log_key_answer_or_server_file() {
             assert_eq!(secrets_in(node.get(path).body.as_bytes()), Vec::<&str>::new(), "{path}");
         }
     }
-    // Wrong values of secrets are named without being shown.
+    // An invalid secret is reported without its value.
     let file = &cluster.nodes[0].config_file;
     let good = std::fs::read_to_string(file).unwrap();
     std::fs::write(file, good.replace(&format!("\"{}\"", SECRETS[1]), &format!("[\"{}\"]", SECRETS[1]))).unwrap();
@@ -97,14 +97,14 @@ fn passwords_are_in_no_log_key_answer_or_server_file() {
     cluster.wait("a word about the bad password", 10, || cluster.nodes[0].log().contains("replication.password"));
     std::fs::write(file, good).unwrap();
 
-    // All keys of the store.
+    // All keys of the DCS.
     let keys = cluster.store.read("/").unwrap();
     assert!(keys.len() >= 6, "{keys:?}");
     for (key, value) in keys {
         assert_eq!(secrets_in(value.as_bytes()), Vec::<&str>::new(), "{key}");
     }
 
-    // Command lines of what runs now, and all files: logs of agents and servers, postgresql.conf, WAL.
+    // All command lines and all files: agent and server logs, `postgresql.conf` and WAL.
     let (_, processes) = shell(&cluster.dir, "cat /proc/[0-9]*/cmdline 2>/dev/null");
     assert_eq!(secrets_in(processes.as_bytes()), Vec::<&str>::new());
     let mut all = Vec::new();
@@ -122,6 +122,6 @@ fn passwords_are_in_no_log_key_answer_or_server_file() {
     }
     assert!(found.is_empty(), "{found:?}");
     assert!(seen >= 4, "{seen}");
-    // The test looks in the right places.
+    // Check that the search finds secrets where they do occur.
     assert_eq!(secrets_in(&std::fs::read(&cluster.nodes[0].config_file).unwrap()).len(), 5);
 }

@@ -1,4 +1,4 @@
-//! The process as its surroundings see it: service manager, signals, exit codes, log, files.
+//! The agent as a service: systemd notifications, signals, exit codes, log and files.
 
 use super::harness::{Cluster, NodeOptions, as_postgres, shell, wait_for};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ impl Manager {
         }
     }
 
-    /// Waits for a message from that place on; the place behind it.
+    /// Waits for a message at index `from` or later. Returns the index after it.
     fn wait(&mut self, cluster: &Cluster, from: usize, what: &str) -> usize {
         let mut found = None;
         for _ in 0..1200 {
@@ -50,16 +50,15 @@ fn monotonic() -> u64 {
     u64::try_from(now.tv_sec).unwrap() * 1_000_000 + u64::try_from(now.tv_nsec).unwrap() / 1000
 }
 
-// rows: PROC-01, PROC-02, PROC-04, PROC-05, DCS-08
 #[test]
-fn the_service_manager_hears_of_start_reload_and_end() {
+fn the_service_manager_is_notified_of_start_reload_and_stop() {
     let Some(mut cluster) = Cluster::new("notify") else { return };
     let mut manager = Manager::listen(&cluster);
     let socket = cluster.dir.join("notify");
     cluster.freeze_store();
     cluster.add(NodeOptions::new(0).with_env("NOTIFY_SOCKET", socket.to_str().unwrap()));
 
-    // Without the store nothing is begun, and nothing is ready.
+    // Without the DCS, the agent starts nothing and does not report readiness.
     manager.wait(&cluster, 0, "STATUS=Can not get cluster from dcs");
     std::thread::sleep(Duration::from_secs(1));
     manager.hear();
@@ -73,7 +72,7 @@ fn the_service_manager_hears_of_start_reload_and_end() {
     assert_eq!(code, 0, "{environment}");
     assert!(!environment.contains("NOTIFY_SOCKET"));
 
-    // A reload is over when it is over, also one that fails.
+    // The end of a reload is reported even if the reload fails.
     let good = std::fs::read_to_string(&cluster.nodes[0].config_file).unwrap();
     for (text, line) in
         [(good.replace("\"8MB\"", "\"9MB\""), "Changed"), ("postgresql: [".to_owned(), "Exception when reloading")]
@@ -90,7 +89,7 @@ fn the_service_manager_hears_of_start_reload_and_end() {
     }
     std::fs::write(&cluster.nodes[0].config_file, good).unwrap();
 
-    // A postmaster that knew the socket says that the service stops: it does not.
+    // A postmaster that inherited the socket would wrongly report that the service is stopping.
     let from = manager.heard.len();
     cluster.nodes[0].kill_postmaster();
     manager.wait(&cluster, from, "READY=1");
@@ -104,7 +103,6 @@ fn the_service_manager_hears_of_start_reload_and_end() {
     assert!(cluster.nodes[0].postmaster().is_none());
 }
 
-// rows: PROC-02
 #[test]
 fn a_signal_while_the_store_is_silent_ends_the_start() {
     let Some(mut cluster) = Cluster::new("early") else { return };
@@ -124,12 +122,11 @@ fn a_signal_while_the_store_is_silent_ends_the_start() {
     }
 }
 
-// rows: LOG-04, LOG-08, PROC-04, PROC-09
 #[test]
-fn a_log_that_hangs_costs_lines_but_no_heartbeat_and_is_told_at_the_end() {
+fn a_blocked_log_loses_lines_but_no_heartbeat_and_reports_it() {
     let Some(mut cluster) = Cluster::new("stuck") else { return };
     let log = json!({"log": {"level": "DEBUG", "max_queue_size": 20}});
-    // The server would hang on the same pipe as the agent's log, and not stop before it is killed.
+    // Otherwise the server would block on the same pipe as the agent's log and would have to be killed.
     let own_log = json!({"postgresql": {"parameters": {"logging_collector": "on"}}});
     let index = cluster.prepare(NodeOptions::new(0).with(log).with(own_log));
     let (reader, writer) = std::io::pipe().unwrap();
@@ -142,7 +139,7 @@ fn a_log_that_hangs_costs_lines_but_no_heartbeat_and_is_told_at_the_end() {
         .stderr(writer)
         .spawn()
         .unwrap();
-    // Its lines are read until it leads, and then no more.
+    // Stop reading the agent's log once it is the leader.
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
     let reading = std::thread::spawn(move || {
         let (mut reader, mut buffer) = (reader, [0; 4096]);
@@ -157,7 +154,7 @@ fn a_log_that_hangs_costs_lines_but_no_heartbeat_and_is_told_at_the_end() {
         node.get("/patroni").json()["logger_records_lost"].as_u64().is_some_and(|lost| lost > 0)
     });
     let _pipe = reading.join().unwrap();
-    // Longer than the lease: the loop goes on.
+    // Longer than the lease, to show that the HA loop keeps running.
     std::thread::sleep(Duration::from_secs(22));
     assert_eq!((node.get("/primary").code, cluster.key("leader").as_deref()), (200, Some("postgres-0")));
     let status = node.get("/patroni").json();
@@ -174,9 +171,8 @@ fn a_log_that_hangs_costs_lines_but_no_heartbeat_and_is_told_at_the_end() {
     assert_eq!(code.unwrap().code(), Some(5));
 }
 
-// rows: PROC-08, LOG-03, LOG-02, LOG-05
 #[test]
-fn files_lie_where_tools_look_for_them() {
+fn files_are_where_tools_expect_them() {
     let Some(mut cluster) = Cluster::new("files") else { return };
     let logs = cluster.dir.join("data");
     let log = json!({"log": {
@@ -218,7 +214,7 @@ fn files_lie_where_tools_look_for_them() {
     let mut newest = String::new();
     cluster.wait("a log that was rotated, with requests", 30, || {
         cluster.nodes[0].get("/replica?to-fill-the-log");
-        // Between two renames there is no first one.
+        // The file is briefly missing during a rotation.
         newest = std::fs::read_to_string(logs.join("patroni.log.1")).unwrap_or_default();
         logs.join("patroni.log.2").exists() && newest.matches("GET /replica?to-fill-the-log").count() > 5
     });
@@ -236,16 +232,14 @@ fn files_lie_where_tools_look_for_them() {
     }
 }
 
-// rows: PROC-07
 #[test]
-fn versions_are_told() {
+fn versions_are_reported() {
     let Some(cluster) = Cluster::new("version") else { return };
     let ask = |arguments: &str| shell(&cluster.dir, &format!("{}/bin/{arguments}", cluster.dir.display()));
     assert_eq!(ask("patroni --version"), (0, "patroni 4.1.5\n".to_owned()));
     assert_eq!(ask("patronictl version"), (0, "patronictl version 4.1.5\n".to_owned()));
 }
 
-// rows: SEC-09, PROC-04
 #[test]
 fn root_may_not_run_a_server() {
     if !rustix::process::geteuid().is_root() {
@@ -268,29 +262,26 @@ fn root_may_not_run_a_server() {
     assert_eq!(cluster.key("initialize").as_deref(), Some(""), "the next one may begin");
 }
 
-/// The unit of deploy/, as systemd reads it.
 #[test]
-fn systemd_takes_the_unit() {
-    let unit = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/systemd/patroni.service")).unwrap();
-    for line in ["Type=notify-reload", "KillMode=process", "ExecStart=/usr/local/bin/patroni /etc/patroni/patroni.yml"]
-    {
-        assert!(unit.lines().any(|l| l == line), "{line}");
+fn systemd_accepts_the_units() {
+    let deploy = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
+    for name in ["systemd/patroni.service", "debian/units/patroni.service", "debian/units/patroni@.service"] {
+        let unit = std::fs::read_to_string(deploy.join(name)).unwrap();
+        // Debian 12 has systemd 252, which does not know notify-reload.
+        for line in ["Type=notify", "KillMode=process", "ExecReload=/bin/kill -s HUP $MAINPID"] {
+            assert!(unit.lines().any(|l| l == line), "{name}: {line}");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join(name.rsplit('/').next().unwrap());
+        let program = format!("ExecStart={}", env!("CARGO_BIN_EXE_patroni"));
+        let unit =
+            unit.replace("ExecStart=/usr/local/bin/patroni", &program).replace("ExecStart=/usr/bin/patroni", &program);
+        std::fs::write(&file, unit).unwrap();
+        let Ok(output) = std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).output()
+        else {
+            return crate::harness::process::skip::without("systemd-analyze");
+        };
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && !said.contains("patroni"), "{name}: {said}");
     }
-    let Ok(told) = std::process::Command::new("systemd-analyze").arg("--version").output() else {
-        eprintln!("skipped in part: no systemd-analyze");
-        return;
-    };
-    let version = String::from_utf8_lossy(&told.stdout).into_owned();
-    let version: u32 = version.split_whitespace().nth(1).unwrap().parse().unwrap();
-    // Older ones get what the file's comment says.
-    let unit = if version < 253 { unit.replace("Type=notify-reload", "Type=notify") } else { unit };
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("patroni.service");
-    let program = env!("CARGO_BIN_EXE_patroni");
-    std::fs::write(&file, unit.replace("/usr/local/bin/patroni", program)).unwrap();
-    let output =
-        std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let ours: Vec<&str> = said.lines().filter(|line| line.contains("patroni")).collect();
-    assert!(output.status.success() && ours.is_empty(), "{said}");
 }

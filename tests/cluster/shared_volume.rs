@@ -1,4 +1,4 @@
-//! Two members with one data directory: containers that share a volume see none of each other's processes.
+//! Two members with one data directory. Containers that share a volume cannot see each other's processes.
 
 use super::harness::process::{can_make_containers, give_to_postgres, missing, without};
 use super::harness::{Cluster, NodeOptions};
@@ -17,7 +17,7 @@ fn a_data_directory_has_one_agent_and_one_server() {
     for number in 0..2 {
         cluster.prepare(NodeOptions::new(number).with(volume.clone()));
     }
-    // The volume is empty: both would make a cluster on it.
+    // The volume is empty, so both members would run initdb on it.
     cluster.nodes[0].start();
     cluster.wait("the first one to begin", 20, || cluster.nodes[0].log().contains("trying to bootstrap"));
     cluster.nodes[1].start_in_container();
@@ -26,10 +26,9 @@ fn a_data_directory_has_one_agent_and_one_server() {
     assert_eq!(cluster.wait_leader(40), 0);
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
 
-    // The agent is gone, and its server goes on until the lease ends.
+    // The agent is killed, and its server keeps running until the lease expires.
     cluster.nodes[0].kill_agent();
-    let refusal =
-        "a PostgreSQL server that is not among the processes of this host or container runs on the data directory";
+    let refusal = "a PostgreSQL server on another host or in another container runs on the data directory";
     cluster.wait("the server to be noticed", 15, || cluster.nodes[1].log().contains(refusal));
     assert!(!cluster.nodes[1].is_writable() && cluster.nodes[0].is_writable(), "{}", cluster.logs());
     cluster.nodes[0].sql("INSERT INTO t VALUES (2)").unwrap();
@@ -37,7 +36,7 @@ fn a_data_directory_has_one_agent_and_one_server() {
     assert_eq!(cluster.nodes[1].sql("SELECT count(*) FROM t").unwrap(), "2");
     assert!(!cluster.nodes[0].is_writable());
 
-    // The first one comes back, and waits in its turn.
+    // The first agent returns and now has to wait.
     let before = cluster.nodes[0].log().len();
     cluster.nodes[0].start();
     cluster.wait("the first one to wait", 30, || {
@@ -48,7 +47,7 @@ fn a_data_directory_has_one_agent_and_one_server() {
     assert_eq!(cluster.nodes[0].stop(), 0);
 }
 
-/// A mount of a folder whose locks no other mount sees, like NFS with `nolock` on one of several hosts.
+/// A mount whose locks are invisible to other mounts, like NFS with `nolock`.
 struct Mount(PathBuf);
 
 impl Mount {

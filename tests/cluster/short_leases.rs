@@ -1,10 +1,10 @@
-//! `short_leases`: in force while all members support it.
+//! `short_leases` takes effect only while all members support it.
 
 use super::harness::{Cluster, NodeOptions};
 use super::python::python_bin;
 use serde_json::json;
 
-/// What is left of the first member's lease, in seconds.
+/// The remaining time of the first member's lease, in seconds.
 fn lease(cluster: &Cluster) -> f64 {
     let metrics = cluster.nodes[0].get("/metrics").body;
     let line = metrics.lines().find(|line| line.starts_with("patroni_leader_lease_seconds"));

@@ -1,4 +1,4 @@
-//! Replication slots of members that are away, and logical slots that outlive a failover.
+//! Replication slots of absent members, and logical slots that survive a failover.
 
 use super::harness::process::free_ports;
 use super::harness::{Cluster, NodeOptions, pg_bin, shell};
@@ -9,7 +9,6 @@ fn slot_names(cluster: &Cluster, node: usize) -> String {
     cluster.nodes[node].sql(sql).unwrap_or_default()
 }
 
-// rows: SLOT-01, SLOT-03, SLOT-15, SLOT-18, SLOT-22
 #[test]
 fn slots_outlive_absence_and_failover() {
     let Some(mut cluster) = Cluster::with_members("slots", 2) else { return };
@@ -17,7 +16,7 @@ fn slots_outlive_absence_and_failover() {
     let new = 1 - old;
     let own = |n: usize| format!("postgres_{n}");
 
-    // The member goes, then the leader's agent is restarted: the slot is still there many cycles later.
+    // The member stops and the leader's agent restarts. The slot still exists many cycles later.
     cluster.nodes[new].stop();
     cluster.nodes[old].kill_agent();
     cluster.nodes[old].start();
@@ -29,7 +28,7 @@ fn slots_outlive_absence_and_failover() {
     cluster.nodes[new].start();
     cluster.wait_streaming(1, 60);
 
-    // A permanent logical slot: made on the primary, copied to the standby, safe there after a while.
+    // A permanent logical slot is created on the primary, copied to the standby, and eventually becomes safe to use.
     let slots = json!({"keep": {"type": "logical", "database": "postgres", "plugin": "test_decoding"}, "files": 0});
     let config = json!({"slots": slots, "postgresql": {"parameters": {"wal_level": "logical"}}});
     assert_eq!(cluster.nodes[old].send("PATCH", "/config", &config).code, 200);
@@ -45,7 +44,7 @@ fn slots_outlive_absence_and_failover() {
     });
     assert_eq!(cluster.nodes[new].sql("SHOW hot_standby_feedback").unwrap(), "on");
 
-    // What its user has read is not read again on the standby; what comes after is, also when the primary is gone.
+    // After a failover, the consumer receives the changes it has not read, and only those.
     let read =
         "SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('keep', NULL, NULL, 'skip-empty-xacts', '1')";
     cluster.nodes[old].sql("CREATE TABLE t (x text)").unwrap();
@@ -59,7 +58,7 @@ fn slots_outlive_absence_and_failover() {
     let count = "SELECT count(*) FROM t";
     cluster.wait("it on the standby", 20, || cluster.nodes[new].sql(count) == Ok("2".to_owned()));
 
-    // The standby is made anew while the reader is away: what it has not read lies in WAL from before the copy.
+    // The standby is reinitialized while the consumer is away, so the unread changes are in WAL from before the copy.
     let proofs = || cluster.nodes[new].log().matches("Logical slot keep is safe to be used after a failover").count();
     let before = proofs();
     cluster.nodes[old].sql("SELECT pg_switch_wal()").unwrap();
@@ -77,7 +76,7 @@ fn slots_outlive_absence_and_failover() {
     assert!(!cluster.nodes[new].log().contains("unsafe to use"), "{}", cluster.logs());
 }
 
-/// A server without an agent that subscribes to a table of the node; its answer to a query comes by `ask`.
+/// An unmanaged server that subscribes to a table of the node. Use `ask` to query it.
 struct Subscriber {
     dir: std::path::PathBuf,
     port: u16,
@@ -114,7 +113,6 @@ impl Subscriber {
     }
 }
 
-// rows: SLOT-03, SLOT-10
 #[test]
 fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     let Some(mut cluster) = Cluster::new("foreign-slots") else { return };
@@ -128,7 +126,7 @@ fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
         status()["retain_slots"] == json!(["postgres_0", "postgres_1"])
     });
 
-    // A subscriber copies a table for longer than a few cycles; somebody keeps a slot of his own.
+    // A subscriber's table copy takes several cycles, and a user creates an unmanaged slot.
     let primary = &cluster.nodes[0];
     primary.sql("CREATE TABLE t AS SELECT generate_series(1, 16) AS x").unwrap();
     primary.sql("CREATE PUBLICATION pub FOR TABLE t").unwrap();
@@ -137,7 +135,7 @@ fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     cluster.wait("the slot of the first copy", 20, || slot_names(&cluster, 0).contains("_sync_"));
     primary.sql("INSERT INTO t VALUES (17)").unwrap();
 
-    // Without retention both names go from the status, and no member that is there is called absent.
+    // Without retention, both names are removed from the status, and no present member is reported as absent.
     assert_eq!(primary.send("PATCH", "/config", &json!({"member_slots_ttl": 0})).code, 200);
     cluster.wait("an empty list", 20, || status()["retain_slots"].is_null() && status()["slots"].is_null());
     cluster.wait("the slot on the standby to go", 20, || slot_names(&cluster, 1).is_empty());
@@ -147,10 +145,10 @@ fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     cluster.nodes[1].stop();
     cluster.wait("the slot of the member that was stopped to go", 20, || slot_names(&cluster, 0) == "capture sub");
 
-    // After a start it goes, as in Patroni, and the log has said so before.
+    // After a restart the slot is dropped, as in Patroni. The log has warned of this.
     let log = cluster.nodes[0].log();
     assert!(log.contains("Replication slot 'capture' is not managed by Patroni"), "{}", cluster.logs());
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].start();
-    cluster.wait("the slot that nobody uses to go", 20, || slot_names(&cluster, 0) == "sub");
+    cluster.wait("the unused slot to be dropped", 20, || slot_names(&cluster, 0) == "sub");
 }

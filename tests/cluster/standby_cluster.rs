@@ -3,7 +3,7 @@
 use super::harness::{Cluster, NodeOptions};
 use serde_json::{Value, json};
 
-/// A member of the scope "far" whose first configuration makes it a standby cluster of the first member.
+/// A member of the scope "far", which bootstraps as a standby cluster of the first member.
 fn far(cluster: &Cluster, number: usize) -> NodeOptions {
     let section = json!({"host": "127.0.0.1", "port": cluster.nodes[0].pg_port, "primary_slot_name": "far",
         "create_replica_methods": ["basebackup"]});
@@ -32,7 +32,6 @@ fn sees(cluster: &Cluster, node: usize, rows: &str) -> bool {
     cluster.nodes[node].sql("SELECT count(*) FROM t").is_ok_and(|n| n == rows)
 }
 
-// rows: STBY-01, STBY-02, STBY-03, STBY-04, STBY-06, STBY-07, STBY-09, BOOT-19, API-04, MET-06, CTL-21
 #[test]
 fn a_standby_cluster_is_made_switched_over_and_promoted() {
     let Some(mut cluster) = Cluster::with_members("far", 1) else { return };
@@ -43,7 +42,7 @@ fn a_standby_cluster_is_made_switched_over_and_promoted() {
         cluster.nodes[0].sql("SELECT count(*) FROM pg_replication_slots").is_ok_and(|n| n == "1")
     });
 
-    // Made: a copy of the primary that streams by the named slot and is nobody's primary.
+    // The standby leader is a copy of the primary, streams through the named slot and stays in recovery.
     let first = cluster.add(far(&cluster, 1));
     cluster.wait("the standby leader", 40, || leads_far(&cluster, first) && streams(&cluster, first, 0));
     let active = "SELECT active FROM pg_replication_slots WHERE slot_name = 'far'";
@@ -52,7 +51,7 @@ fn a_standby_cluster_is_made_switched_over_and_promoted() {
         assert_eq!(cluster.nodes[first].get(path).code, code, "{path}");
     }
     assert_eq!(far_key(&cluster, "initialize"), far_id(&cluster));
-    // Written at the end of the cycle in which the API begins to say so.
+    // Written at the end of the cycle in which the API first reports it.
     cluster.wait("its role in the store", 15, || far_key(&cluster, "members/postgres-1")["role"] == "standby_leader");
     let metric = "patroni_standby_leader{scope=\"far\",name=\"postgres-1\"} 1";
     cluster.wait("its metric", 15, || cluster.nodes[first].get("/metrics").body.contains(metric));
@@ -62,14 +61,14 @@ fn a_standby_cluster_is_made_switched_over_and_promoted() {
     assert!(cluster.ctl(&["list", "far"]).1.contains("Standby Leader"));
     assert_eq!((far_key(&cluster, "sync"), far_key(&cluster, "history")), (json!(""), json!("")));
 
-    // Switched over.
+    // Switch over within the standby cluster.
     let old = &cluster.nodes[first].name;
     cluster.switch_over_by_ctl(&["switchover", "far", "--primary", old, "--force"], || leads_far(&cluster, second));
     cluster.wait("the other to lead", 20, || leads_far(&cluster, second) && streams(&cluster, second, 0));
     cluster.wait("the first below it", 30, || streams(&cluster, first, second));
     assert_eq!(cluster.writable(), [0]);
 
-    // Promoted, without a race.
+    // Promote the cluster, without a leader race.
     assert_eq!(
         cluster.ctl(&["promote-cluster", "batman", "--force"]).1,
         "Error: Cluster is already in the required state\n"
@@ -88,7 +87,6 @@ fn far_id(cluster: &Cluster) -> Value {
     serde_json::from_str(&cluster.key("initialize").unwrap()).unwrap()
 }
 
-// rows: STBY-08, STBY-09, HA-24, CTL-21
 #[test]
 fn a_primary_cluster_changes_places_with_its_standby_cluster_without_rewind() {
     let Some(mut cluster) = Cluster::new("places") else { return };
@@ -119,7 +117,7 @@ fn a_primary_cluster_changes_places_with_its_standby_cluster_without_rewind() {
         cluster.nodes[far].get("/patroni").json()["replication_state"] == "in archive recovery"
     });
 
-    // Demoted: nobody is a primary, the leader is still the leader.
+    // Demote the cluster. It has no primary but keeps its leader.
     let port = cluster.nodes[far].pg_port.to_string();
     let demote =
         ["demote-cluster", "batman", "--force", "--host", "127.0.0.1", "--port", &port, "--restore-command", &restore];
@@ -130,7 +128,7 @@ fn a_primary_cluster_changes_places_with_its_standby_cluster_without_rewind() {
     assert_eq!((cluster.leader(), leads_far(&cluster, old)), (Some(old), true));
     assert!(cluster.nodes[old].log().contains("Demoting self (demote-cluster)"));
 
-    // The other side has everything; what it writes from now on comes back here.
+    // The other cluster has all the data, and its writes are now replicated to this one.
     assert_eq!(cluster.nodes[far].send("PATCH", "/config", &patch(Value::Null)).code, 200);
     cluster.wait("the promotion", 30, || cluster.nodes[far].is_writable());
     cluster.nodes[far].sql("INSERT INTO t VALUES (2)").unwrap();

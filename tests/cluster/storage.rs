@@ -1,4 +1,4 @@
-//! Data directories that are not one plain folder: links, WAL and tablespaces elsewhere, configuration elsewhere.
+//! Data directories with symbolic links, or with WAL, tablespaces or configuration in other locations.
 
 use super::harness::process::give_to_postgres;
 use super::harness::{Cluster, NodeOptions};
@@ -7,13 +7,13 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-/// A directory that PostgreSQL may use as its own.
+/// Creates a directory that is owned by the PostgreSQL user.
 fn make(path: &Path) {
     fs::create_dir_all(path).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
-/// A member with the configuration of its host in a directory of its own.
+/// A member with a separate configuration directory.
 fn with_config_dir(cluster: &Cluster, number: usize) -> NodeOptions {
     let (etc, data) = (cluster.dir.join(format!("etc-{number}")), cluster.dir.join(format!("data/postgres-{number}")));
     make(&etc);
@@ -21,9 +21,8 @@ fn with_config_dir(cluster: &Cluster, number: usize) -> NodeOptions {
     NodeOptions::new(number).with(json!({"postgresql": {"config_dir": etc}}))
 }
 
-// rows: PG-21, PG-33, PG-34, BOOT-17
 #[test]
-fn a_replica_is_made_anew_where_its_links_and_options_lead() {
+fn a_replica_is_recreated_according_to_its_links_and_options() {
     let Some(mut cluster) = Cluster::new("storage") else { return };
     let dir = fs::canonicalize(&cluster.dir).unwrap();
     let (volume, wal, data) = (dir.join("volume/pg"), dir.join("wal-1"), dir.join("data/postgres-1"));
@@ -52,7 +51,7 @@ fn a_replica_is_made_anew_where_its_links_and_options_lead() {
     };
     copied(&cluster);
 
-    // The link chooses the disk for the next copy, too.
+    // The link also determines where the next copy is stored.
     fs::write(volume.join("leftover"), "").unwrap();
     let (code, text) = cluster.ctl(&["reinit", "batman", "postgres-1", "--force", "--wait"]);
     assert_eq!(code, 0, "{text}\n{}", cluster.logs());

@@ -1,9 +1,9 @@
-//! What an agent finds around it: variables for other programs, names that PostgreSQL changes, defaults for all sessions.
+//! A hostile environment: libpq variables, names that PostgreSQL alters, and session defaults.
 
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
 
-/// Variables that libpq would obey before what the configuration says.
+/// Variables that libpq would prefer to the configuration.
 const VARIABLES: [(&str, &str); 6] = [
     ("PGPASSWORD", "wrong"),
     ("PGHOST", "nowhere.invalid"),
@@ -25,7 +25,7 @@ fn member(cluster: &mut Cluster, number: usize, name: &str) {
     cluster.nodes[index].start();
 }
 
-/// The members are copied, follow, are rewound and confirm commits all the same.
+/// Cloning, replication, rewinding and synchronous commits still work.
 #[test]
 fn neither_variables_nor_names_nor_defaults_are_in_the_way() {
     let Some(mut cluster) = Cluster::new("surroundings") else { return };
@@ -37,7 +37,7 @@ fn neither_variables_nor_names_nor_defaults_are_in_the_way() {
     let (old, new) = (0, 1);
     cluster.nodes[old].sql(&write("CREATE TABLE t AS SELECT 'both' AS x")).unwrap();
     cluster.wait("the table", 20, || cluster.nodes[new].sql("SELECT x FROM t").is_ok_and(|r| r == "both"));
-    // The old primary, which nobody guards, writes on beside the new one.
+    // The unguarded old primary keeps writing alongside the new one.
     cluster.nodes[old].kill_agent();
     cluster.wait_other_leader(old, 60);
     cluster.nodes[old].sql(&write("INSERT INTO t VALUES ('old')")).unwrap();

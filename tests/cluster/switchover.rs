@@ -1,9 +1,8 @@
-//! Leadership handed over on request.
+//! Switchovers.
 
 use super::harness::Cluster;
 use serde_json::json;
 
-// rows: HA-32, HA-38, RACE-15, RACE-21
 #[test]
 fn there_and_back_by_rest_and_by_patronictl() {
     let Some(cluster) = Cluster::with_members("switch", 3) else { return };
@@ -24,7 +23,7 @@ fn there_and_back_by_rest_and_by_patronictl() {
     assert_eq!(cluster.nodes[first].sql("SELECT count(*) FROM t"), Ok("2".to_owned()));
     assert_eq!(cluster.writable(), [first]);
 
-    // Two changes of timeline are in the history; the request is used up.
+    // The history has two timeline changes, and the request has been consumed.
     cluster.wait("the history", 15, || {
         cluster.nodes[first].get("/history").json().as_array().is_some_and(|lines| lines.len() == 2)
     });
@@ -49,7 +48,6 @@ fn requests_that_cannot_be_met_are_refused_and_change_nothing() {
     assert_eq!(cluster.writable(), [leader]);
 }
 
-// rows: HA-29, HA-30
 #[test]
 fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
     let Some(mut cluster) = Cluster::new("archive") else { return };
@@ -76,7 +74,6 @@ fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
     assert!(!cluster.nodes[old].log().contains("running pg_rewind from"), "{}", cluster.logs());
 }
 
-// rows: TAG-01
 #[test]
 fn a_member_that_may_not_lead_is_not_taken() {
     let Some(mut cluster) = Cluster::with_members("nofailover", 1) else { return };
@@ -91,19 +88,18 @@ fn a_member_that_may_not_lead_is_not_taken() {
     assert_eq!(reply.code, 412, "{}", reply.body);
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].kill_postmaster();
-    // Longer than the lease: nobody takes over.
+    // Longer than the lease, to show that no member takes over.
     std::thread::sleep(std::time::Duration::from_secs(25));
     assert_eq!(cluster.writable(), Vec::<usize>::new());
     cluster.nodes[0].start();
     assert_eq!(cluster.wait_leader(40), 0);
 }
 
-// rows: HA-34
 #[test]
 fn a_scheduled_switchover_happens_at_its_time() {
     let Some(cluster) = Cluster::with_members("schedule", 2) else { return };
     let old = cluster.leader().unwrap();
-    // A request lapses when the leader comes to it later than 1.5 loop_wait, or the other one is slow to answer then.
+    // A request lapses if the leader processes it more than 1.5 `loop_wait` late, or if the candidate responds slowly.
     assert_eq!(cluster.nodes[old].send("PATCH", "/config", &json!({"loop_wait": 10, "ttl": 30})).code, 200);
     cluster.wait("a request that does not lapse", 60, || {
         let at = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(8);

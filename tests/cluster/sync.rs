@@ -1,22 +1,22 @@
-//! Synchronous replication: what was acknowledged is there after a failover.
+//! Synchronous replication: acknowledged commits survive a failover.
 
 use super::harness::{Cluster, Node};
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Writes one row after the other until it is told to stop, and counts those that were acknowledged.
+/// Inserts rows until `stop` is set, and counts the acknowledged ones.
 fn write_rows(node: &Node, stop: &AtomicBool, acknowledged: &AtomicU64) {
     while !stop.load(Ordering::Relaxed) {
         let next = acknowledged.load(Ordering::Relaxed) + 1;
         match node.sql(&format!("INSERT INTO acknowledged VALUES ({next})")) {
             Ok(said) if said.is_empty() => acknowledged.store(next, Ordering::Relaxed),
-            // A warning: nobody has confirmed it.
+            // A warning means that no standby confirmed the commit.
             Ok(_) | Err(_) => return,
         }
     }
 }
 
-/// kill -9 of primary and agent under a writing client: every acknowledged row is on the new primary.
+/// Kills the primary and its agent while a client writes. Every acknowledged row must be on the new primary.
 fn nothing_is_lost(test: &str, mode: serde_json::Value) {
     let Some(mut cluster) = Cluster::with_members(test, 3) else { return };
     let old = cluster.leader().unwrap();
@@ -52,13 +52,11 @@ fn nothing_is_lost(test: &str, mode: serde_json::Value) {
     });
 }
 
-// rows: SYNC-02
 #[test]
 fn no_acknowledged_row_is_lost_by_priority() {
     nothing_is_lost("sync", json!(true));
 }
 
-// rows: SYNC-12
 #[test]
 fn no_acknowledged_row_is_lost_with_a_quorum() {
     nothing_is_lost("quorum", json!("quorum"));

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::io::Read;
 use std::sync::{Arc, Mutex};
 
-/// Reads the pipe of a member until the agent is gone, and collects what is written.
+/// Collects what a member writes to its pipe until the agent exits.
 fn reader(cluster: &Cluster) -> (Value, Arc<Mutex<String>>) {
     let pipe = cluster.dir.join("watchdog");
     let (code, text) = shell(&cluster.dir, "mkfifo watchdog");
@@ -13,7 +13,7 @@ fn reader(cluster: &Cluster) -> (Value, Arc<Mutex<String>>) {
     let seen = Arc::new(Mutex::new(String::new()));
     let (collected, path) = (Arc::clone(&seen), pipe.clone());
     std::thread::spawn(move || {
-        // A writer of our own keeps the pipe open over the closes of the agent.
+        // Opening the pipe for writing too keeps it open when the agent closes it.
         let mut file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
         let mut bytes = [0; 64];
         while let Ok(count) = file.read(&mut bytes) {
@@ -23,7 +23,6 @@ fn reader(cluster: &Cluster) -> (Value, Arc<Mutex<String>>) {
     (json!({"watchdog": {"driver": "testing", "device": pipe, "mode": "require"}}), seen)
 }
 
-// rows: WD-04, WD-05, WD-06, PAUSE-07
 #[test]
 fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
     let Some(mut cluster) = Cluster::new("watched") else { return };
@@ -43,7 +42,7 @@ fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
     assert_eq!(*seen.lock().unwrap(), "", "nothing is fed in pause");
     assert_eq!(cluster.ctl(&["resume", "batman"]).0, 0);
     cluster.wait("the watch to go on", 20, || has("Ctimeout=20\n11"));
-    // A frozen agent feeds nothing.
+    // A frozen agent does not feed the watchdog.
     cluster.nodes[0].agent.signal("STOP");
     std::thread::sleep(std::time::Duration::from_millis(200));
     seen.lock().unwrap().clear();
@@ -55,7 +54,6 @@ fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
     cluster.wait("the last word", 5, || seen.lock().unwrap().ends_with('V'));
 }
 
-// rows: WD-07, RACE-01
 #[test]
 fn without_its_device_a_member_does_not_lead_and_says_so() {
     let Some(mut cluster) = Cluster::new("unwatched") else { return };
@@ -67,7 +65,7 @@ fn without_its_device_a_member_does_not_lead_and_says_so() {
     cluster.wait("the failure in the status", 15, || {
         cluster.nodes[1].get("/patroni").json()["watchdog_failed"] == json!(true)
     });
-    // Nobody is left who could take over.
+    // No member is left that could take over.
     let (_, text) = cluster.ctl(&["switchover", "batman", "--candidate", "postgres-1", "--force"]);
     assert!(text.contains("no good candidates"), "{text}");
     cluster.nodes[0].stop();
@@ -78,9 +76,8 @@ fn without_its_device_a_member_does_not_lead_and_says_so() {
     assert_eq!(cluster.wait_leader(40), 0);
 }
 
-// rows: WD-04
 #[test]
-fn a_primary_that_is_to_have_one_and_has_none_steps_down() {
+fn a_primary_without_its_required_watchdog_steps_down() {
     let Some(mut cluster) = Cluster::with_members("nodog", 2) else { return };
     let leader = cluster.leader().unwrap();
     let file = cluster.nodes[leader].config_file.clone();

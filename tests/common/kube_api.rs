@@ -1,5 +1,5 @@
-//! A Kubernetes API server as far as the store uses one, for machines that have none: versions, merge patches, conflicts, watches
-//! with a window of events, and requests that are carried out although nobody waits for their answer any more.
+//! A mock Kubernetes API server with the features that the DCS uses: resource versions, merge patches, conflicts,
+//! watches with a limited event window, and requests that complete after the client has disconnected.
 
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{Bytes, Data};
@@ -13,8 +13,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// So many changes are remembered for watches.
+/// The number of changes that are retained for watches.
 const WINDOW: usize = 1000;
+/// The same as on a real server.
+const BODY_LIMIT: usize = 3 << 20;
 /// Longer than clients keep an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A server closes each watch after a while.
@@ -40,13 +42,13 @@ struct State {
     /// Watches from before this version are too old.
     forgotten: u64,
     frozen: bool,
-    /// Watches that were opened before this one hear nothing any more, and stay open.
+    /// Watches opened before this one stay open but receive no events.
     deaf: u64,
     watches: u64,
     /// Watches end as soon as they are opened.
     brief: bool,
     delay: Duration,
-    /// What clients must show; empty: anything will do.
+    /// The required bearer token. If it is empty, any token is accepted.
     token: String,
     /// Requests by method and resource, without watches.
     requests: BTreeMap<String, u64>,
@@ -64,7 +66,7 @@ struct Refusal(u16, &'static str, String);
 
 #[allow(dead_code)]
 impl KubeApi {
-    /// Starts on this port; it ends with the process.
+    /// Starts the server on this port. It runs until the process exits.
     pub fn start(port: u16) -> Self {
         let shared = Arc::new(Shared { state: Mutex::default(), bell: watch::Sender::new(0) });
         // The first version is not 0, which stands for "any" in a watch.
@@ -72,8 +74,11 @@ impl KubeApi {
         let data = Data::from(Arc::clone(&shared));
         std::thread::spawn(move || {
             actix_web::rt::System::new().block_on(async move {
-                let app = move || App::new().app_data(data.clone()).default_service(web::to(serve));
-                // As a real one, it leaves idle connections open: to close one just when a request comes would be an error for the client.
+                let limit = web::PayloadConfig::new(BODY_LIMIT);
+                let app =
+                    move || App::new().app_data(data.clone()).app_data(limit.clone()).default_service(web::to(serve));
+                // Like a real server, it keeps idle connections open. Closing one just as a request arrives would fail
+                // the request.
                 let server = HttpServer::new(app).keep_alive(IDLE_TIMEOUT).client_request_timeout(IDLE_TIMEOUT);
                 let server = server.workers(1).disable_signals().bind(("127.0.0.1", port)).unwrap();
                 server.run().await.unwrap();
@@ -85,7 +90,6 @@ impl KubeApi {
         Self { shared, port }
     }
 
-    /// Writes the file by which clients find it.
     pub fn write_kubeconfig(&self, file: &Path) {
         let text = format!(
             "{{apiVersion: v1, kind: Config, current-context: test, contexts: [{{name: test, context: {{cluster: test, \
@@ -96,7 +100,7 @@ impl KubeApi {
         std::fs::write(file, text).unwrap();
     }
 
-    /// Accepts connections and answers nothing, or answers again and carries out what has come meanwhile.
+    /// While frozen, the server accepts connections but does not respond. Queued requests are executed afterwards.
     pub fn freeze(&self, on: bool) {
         drop(order(&self.shared, if on { "freeze" } else { "thaw" }));
     }
@@ -108,7 +112,7 @@ impl KubeApi {
         self.shared.state.lock().unwrap().write("default/pods", name, Some(pod));
     }
 
-    /// What the objects hold, as the keys of other stores.
+    /// The content of the objects, as the keys of another DCS.
     pub fn keys(&self) -> BTreeMap<String, String> {
         let mut keys = BTreeMap::new();
         for ((resource, name), object) in &self.shared.state.lock().unwrap().objects {
@@ -139,13 +143,13 @@ impl KubeApi {
     }
 }
 
-/// The value of a key that stands in these annotations: one as it is, several as an object of JSON.
+/// The value of a key that is stored in these annotations: a single one verbatim, several as a JSON object.
 pub fn joined(object: &Value, annotations: &[&str]) -> Option<String> {
     let annotation = |name: &str| Some(object["metadata"]["annotations"].get(name)?.as_str()?.to_owned());
     if let [name] = annotations {
         return annotation(name);
     }
-    // Positions, slots and votes are JSON in their texts; names are names.
+    // Positions, slots and votes are stored as JSON, and names as plain strings.
     let read = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
     let found = annotations.iter().filter_map(|name| Some(((*name).to_owned(), read(annotation(name)?))));
     Some(Value::Object(found.collect()).to_string())
@@ -157,7 +161,7 @@ fn order(shared: &Shared, path: &str) -> HttpResponse {
     match path.split('/').collect::<Vec<_>>()[..] {
         ["freeze"] => state.frozen = true,
         ["thaw"] => state.frozen = false,
-        // As a restart does: open watches end, and none can go on.
+        // Like a restart: open watches are closed and cannot resume.
         ["forget"] => {
             state.version += 1;
             state.forgotten = state.version;
@@ -191,7 +195,7 @@ async fn serve(request: HttpRequest, body: Bytes, shared: Data<Shared>) -> HttpR
         return refuse(&Refusal(401, "Unauthorized", "Unauthorized".to_owned()));
     }
     let shared = shared.into_inner();
-    // It is carried out, too, when the client has gone meanwhile.
+    // The request is executed even if the client has disconnected.
     let work = actix_web::rt::spawn(async move {
         let (frozen, delay) = {
             let state = shared.state.lock().unwrap();
@@ -301,7 +305,7 @@ fn answer(
             let mut object = present.clone();
             merge(&mut object, &patch);
             check(&object)?;
-            // What changes nothing makes no version and no event.
+            // A write that changes nothing creates no version and no event.
             let object = if object == present { object } else { state.write(resource, name, Some(object)) };
             Ok(HttpResponse::Ok().json(object))
         }
@@ -309,7 +313,7 @@ fn answer(
     }
 }
 
-/// Annotations and labels are texts, and addresses are not those of the machine itself.
+/// Annotations and labels must be strings, and addresses must not be loopback addresses.
 fn check(object: &Value) -> Result<(), Refusal> {
     for part in ["annotations", "labels"] {
         let entries = object["metadata"][part].as_object().into_iter().flatten();
@@ -372,9 +376,9 @@ impl State {
         object.unwrap_or_default()
     }
 
-    /// What a watch has to be told after `seen`.
+    /// The events of a watch after version `seen`.
     fn events(&self, resource: &str, selector: &str, seen: u64) -> Vec<Value> {
-        // Every change wakes every watch, so what was told before must cost nothing.
+        // Every change wakes every watch, so skipping delivered events must be cheap.
         let begin = self.log.partition_point(|change| change.version <= seen);
         let new = self.log.range(begin..).filter(|change| change.resource == resource);
         let event = |change: &Change| {
@@ -396,7 +400,7 @@ impl State {
     }
 }
 
-/// A stream of events from a version on.
+/// A stream of events that starts at a version.
 fn watch(shared: &Arc<Shared>, resource: String, query: &HashMap<String, String>) -> HttpResponse {
     let selector = query.get("labelSelector").cloned().unwrap_or_default();
     let from: u64 = query.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);

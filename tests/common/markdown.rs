@@ -1,6 +1,6 @@
 //! Reads tables of a Markdown page.
 
-/// Cells of all tables of the page with this header. Panics when there is none.
+/// The cells of all tables with this header. Panics if there is no such table.
 pub fn table(page: &str, header: &str) -> Vec<Vec<String>> {
     let (mut rows, mut inside) = (Vec::new(), false);
     for line in page.lines() {
@@ -13,7 +13,7 @@ pub fn table(page: &str, header: &str) -> Vec<Vec<String>> {
     rows
 }
 
-/// What stands in `backticks` in a cell.
+/// The code spans in a cell.
 pub fn codes(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }

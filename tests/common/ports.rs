@@ -4,14 +4,14 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::sync::Mutex;
 
-/// Ports that nobody listens on, and no other test will before this one has ended: each is kept by a lock on a file.
+/// Unused ports. Each is reserved by a file lock until the test exits.
 pub fn free_ports(count: usize) -> Vec<u16> {
     static KEPT: Mutex<Vec<File>> = Mutex::new(Vec::new());
     let user = rustix::process::geteuid().as_raw();
     let locks = std::env::temp_dir().join(format!("patroni-test-ports-{user}"));
     std::fs::create_dir_all(&locks).unwrap();
-    // Tests run side by side in processes of their own, so each starts at another place.
-    // Two users cannot share locks, so each has ports of its own.
+    // Tests run in parallel processes, so each starts at a different offset. Users cannot share lock files, so each
+    // user has a separate range.
     let base = if user == 0 { 21_000 } else { 12_000 };
     let start = base + u16::try_from(std::process::id() % 180).unwrap() * 50;
     let mut ports = Vec::new();

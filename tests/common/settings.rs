@@ -1,5 +1,4 @@
-//! Settings for tests, as the agent itself makes them of a short configuration file: everything that is not named here
-//! has Patroni's default. Used by tests beside the code and in `tests/`.
+//! Settings for unit and integration tests, parsed from a short configuration file. All other keys have their defaults.
 
 use patroni::config::{Config, Settings};
 
@@ -24,7 +23,7 @@ watchdog:
   mode: 'off'
 ";
 
-/// Member `a` of the cluster `batman`, with what `change` does to it.
+/// The settings of member `a` of the cluster `batman`, modified by `change`.
 pub fn settings(change: impl FnOnce(&mut Settings)) -> Settings {
     let variables = [("PATRONI_CONFIGURATION".to_owned(), FILE.to_owned())];
     let (config, _) = Config::load(None, variables, patroni::dcs::STORES).unwrap();

@@ -1,6 +1,6 @@
-//! Programs that are missing. `make test` installs them all, so there each one is a failure.
+//! Handles missing programs. `make test` installs all of them, so a missing program fails the test there.
 
-/// Says that a test is skipped since this program is not installed; fails where everything should be.
+/// Reports that the test is skipped, or panics if `PATRONI_TEST_COMPLETE` is set.
 #[track_caller]
 pub fn without(program: &str) {
     let complete = std::env::var_os("PATRONI_TEST_COMPLETE").is_some();

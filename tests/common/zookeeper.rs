@@ -1,4 +1,4 @@
-//! ZooKeeper for tests: how its server is started, and a client that knows nothing of the product's.
+//! ZooKeeper for tests: server startup, and a client that is independent of the product's.
 
 use std::io::{Read, Result, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -22,7 +22,7 @@ pub fn arguments(dir: &Path) -> Vec<String> {
 /// Writes `zoo.cfg`.
 pub fn configure(dir: &Path, port: u16) {
     let lines = [
-        // Sessions of a second need a quick pulse.
+        // One-second sessions need a short tick.
         "tickTime=500".to_owned(),
         "maxSessionTimeout=1000000".to_owned(),
         format!("dataDir={}", dir.display()),
@@ -34,7 +34,7 @@ pub fn configure(dir: &Path, port: u16) {
     std::fs::write(dir.join("zoo.cfg"), lines.join("\n")).unwrap();
 }
 
-/// A session for a few requests, one after the other.
+/// A session for sequential requests.
 pub struct Client(TcpStream);
 
 impl Client {
@@ -63,7 +63,7 @@ impl Client {
         Ok(message)
     }
 
-    /// Error and body of the answer.
+    /// Returns the error code and the body of the response.
     fn ask(&mut self, kind: i32, parts: &[&[u8]]) -> Result<(i32, Vec<u8>)> {
         self.send(&[&1_i32.to_be_bytes()[..], &kind.to_be_bytes(), &parts.concat()].concat())?;
         let answer = self.receive()?;
@@ -92,7 +92,7 @@ impl Client {
         Ok((error == 0).then(|| first_text(&mut &body[..])))
     }
 
-    /// The names below a node; none if there is no such node.
+    /// The children of a node. Empty if the node is missing.
     pub fn children(&mut self, path: &str) -> Result<Vec<String>> {
         let (error, body) = self.ask(8, &[&text(path), &[0]])?;
         let Some((count, mut rest)) = body.split_first_chunk::<4>().filter(|_| error == 0) else {
@@ -118,7 +118,7 @@ fn text(text: &str) -> Vec<u8> {
     [&i32::try_from(text.len()).unwrap().to_be_bytes()[..], text.as_bytes()].concat()
 }
 
-/// Takes a text off the beginning. Null has the length -1.
+/// Consumes a leading string. Null has the length -1.
 fn first_text(bytes: &mut &[u8]) -> String {
     let (length, rest) = bytes.split_first_chunk::<4>().unwrap();
     let (text, rest) = rest.split_at(usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0));

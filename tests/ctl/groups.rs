@@ -1,4 +1,4 @@
-//! A Citus cluster of three groups, beside keys that belong to none.
+//! A Citus cluster of three groups, plus keys that belong to no group.
 
 use super::stage::{Play, base, member, play};
 use serde_json::json;
@@ -87,7 +87,7 @@ pub fn plays() -> Vec<Play> {
         configured("restart nosuch --force"),
         configured("list batman").without("0/leader").without("0/members/a").without("0/members/b"),
     ]);
-    // The option is enough where the configuration knows nothing of Citus.
+    // The option works without a `citus` section in the configuration.
     for arguments in [
         "list batman",
         "list batman --group 0",

@@ -1,4 +1,4 @@
-//! What `patronictl` is asked, area by area. What the original does with it is in `plays.json`.
+//! The `patronictl` scenarios, by area. `plays.json` records what Python's patronictl does in each.
 
 use super::stage::{Play, member, play};
 use serde_json::json;
@@ -7,7 +7,7 @@ fn scheduled() -> &'static str {
     r#"{"leader":"a","member":"b","scheduled_at":"2099-01-01T00:00:00+00:00"}"#
 }
 
-/// Members with everything that can be shown.
+/// Members that use every column.
 fn full(play: Play) -> Play {
     let b = json!({"pending_restart": true, "pending_restart_reason": {
             "max_connections": {"old_value": "100", "new_value": "200"},
@@ -24,7 +24,7 @@ fn full(play: Play) -> Play {
         .with("config", r#"{"ttl":30,"loop_wait":1,"pause":true}"#)
 }
 
-/// The rows: list, topology, history, show-config, version, dsn.
+/// list, topology, history, show-config, version, dsn.
 pub fn reading() -> Vec<Play> {
     let mut plays = Vec::new();
     for format in ["pretty", "tsv", "json", "yaml", "yml"] {
@@ -165,7 +165,7 @@ pub fn arguments() -> Vec<Play> {
         play("-c DIR/other.yml -d etcd3://127.0.0.1:ETCDPORT/service list"),
         play("-c DIR/ctl.yml -c DIR/other.yml list"),
         play("list batman").env("PATRONI_CONFIGURATION", "{scope: batman, etcd3: {host: '127.0.0.1:ETCDPORT'}}"),
-        // Nobody says which cluster.
+        // No cluster name is given.
         play("pause"),
         play("dsn"),
         play("history"),

@@ -51,7 +51,7 @@ impl Server {
     }
 }
 
-/// On the scene with the server as `a`.
+/// A scenario in which the server is member `a`.
 fn on_server(arguments: &str) -> Play {
     let a = member("a", json!({"role": "primary", "conn_url": "postgres://127.0.0.1:PGPORT/postgres"}));
     play(arguments).with("members/a", &a).env("PGUSER", "postgres").env("PGDATABASE", "postgres")
@@ -133,7 +133,7 @@ pub fn plays() -> Vec<Play> {
         on_server("query nosuch -c 'select 1'"),
         on_server("query nosuch -c 'select 1' -r any"),
     ]);
-    // What the store says is not always true: the server is asked as well.
+    // The role in the DCS may be stale, so the server is checked too.
     let liar = member("b", json!({"conn_url": "postgres://127.0.0.1:PGPORT/postgres"}));
     for role in ["leader", "primary", "standby-leader", "replica", "standby", "any"] {
         plays.push(on_server(&format!("query batman -r {role} -c 'select 1'")).with("members/b", &liar));
@@ -141,8 +141,8 @@ pub fn plays() -> Vec<Play> {
     plays
 }
 
-/// The last statement's result is shown, as the original does with psycopg2. The one that is asked above has psycopg 3, which
-/// gives the first.
+/// The result of the last statement is shown, as Patroni does with psycopg2. The Python Patroni that is compared above
+/// uses psycopg 3, which returns the first.
 pub fn several(stage: &Stage, program: &str) {
     for (sql, output) in [
         ("select 1; select 2", "?column?\n2\n"),
@@ -153,7 +153,7 @@ pub fn several(stage: &Stage, program: &str) {
     }
 }
 
-/// The same query again and again until Ctrl-C.
+/// Repeats a query until Ctrl-C.
 pub fn watching(stage: &Stage, program: &str) {
     let play = on_server("query batman -w 0.2 -c 'select 5 as five'");
     stage.fill(&play);

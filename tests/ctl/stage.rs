@@ -1,5 +1,4 @@
-//! The stage on which `patronictl` plays: an etcd of its own, a REST API that answers by a script, and a protocol of
-//! all that it did.
+//! The test environment of `patronictl`: a private etcd, a scripted REST API, and a record of all effects.
 
 use base64::Engine as _;
 use serde_json::{Value, json};
@@ -11,16 +10,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// What `patronictl` is run with and what it meets.
+/// A scenario: the arguments of `patronictl` and the state of the cluster.
 #[derive(Clone, Default)]
 pub struct Play {
     pub arguments: String,
     pub answers: String,
-    /// Keys over those of [`base`]; `None`: not there.
+    /// Overrides the keys of [`base`]. `None` removes a key.
     pub keys: Vec<(String, Option<String>)>,
-    /// Request (`POST /restart`), status and body; of several with the same request one after the other.
+    /// Request (`POST /restart`), status and body. Entries for the same request are used in order.
     pub api: Vec<(String, u16, String)>,
-    /// A key that gets a value when this request comes.
+    /// Keys that are written when a request arrives.
     pub reactions: Vec<(String, String, String)>,
     pub environment: Vec<(String, String)>,
 }
@@ -61,7 +60,7 @@ impl Play {
     }
 }
 
-/// A member's key; each has a REST API of its own by its address.
+/// The value of a member key. Each member has its own REST address.
 pub fn member(name: &str, more: Value) -> String {
     let (host, port) = if name == "a" { ("127.0.0.1", 5432) } else { ("127.0.0.2", 5433) };
     let mut member = json!({"conn_url": format!("postgres://127.0.0.1:{port}/postgres"),
@@ -73,7 +72,7 @@ pub fn member(name: &str, more: Value) -> String {
     member.to_string()
 }
 
-/// A cluster of two: `a` leads, `b` follows.
+/// A cluster with the leader `a` and the standby `b`.
 pub fn base() -> BTreeMap<String, String> {
     let keys = [
         ("initialize", "7123456789012345678".to_owned()),
@@ -97,7 +96,7 @@ pub fn base() -> BTreeMap<String, String> {
     keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// The API's usual answers.
+/// The default responses.
 const ANSWERS: [(&str, u16, &str); 10] = [
     ("GET /patroni", 200, r#"{"state":"running","server_version":150018,"patroni":{"version":"4.1.5","name":"x"}}"#),
     ("POST /reload", 202, "reload scheduled"),
@@ -124,7 +123,7 @@ pub struct Stage {
     api_port: u16,
     script: Arc<Mutex<Script>>,
     pub dir: tempfile::TempDir,
-    /// Put for `PGPORT` in keys, and shown as such.
+    /// Replaces `PGPORT` in keys, and is masked as `PGPORT` in the output.
     pub pg_port: u16,
 }
 
@@ -139,7 +138,7 @@ pub fn free_port() -> u16 {
     crate::process::free_ports(1)[0]
 }
 
-/// One HTTP request with a JSON body; the JSON of the answer.
+/// Sends a request with a JSON body and parses the response.
 fn ask(port: u16, path: &str, body: &Value) -> Option<Value> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(60))).ok()?;
@@ -161,7 +160,7 @@ fn put(etcd_port: u16, key: &str, value: &str) {
 }
 
 impl Stage {
-    /// `None`, with a message, where there is no etcd.
+    /// Prints a message and returns `None` if etcd is missing.
     #[allow(clippy::disallowed_methods)]
     pub fn set() -> Option<Self> {
         let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
@@ -202,7 +201,7 @@ impl Stage {
         entries.iter().map(|kv| (text(&kv["key"]).replace("/service/batman/", ""), text(&kv["value"]))).collect()
     }
 
-    /// A command with the store in its environment and no terminal.
+    /// A command with the DCS in its environment and without a terminal.
     pub fn command(&self, program: &str, play: &Play) -> Command {
         let dir = self.dir.path().display().to_string();
         let mut command = Command::new("/usr/bin/setsid");
@@ -228,7 +227,7 @@ impl Stage {
         command
     }
 
-    /// Fills the store as the play wants it; returns what is there.
+    /// Writes the scenario's keys to the DCS and returns its content.
     pub fn fill(&self, play: &Play) -> BTreeMap<String, String> {
         self.clear();
         let mut keys = base();
@@ -245,7 +244,7 @@ impl Stage {
         keys
     }
 
-    /// A line of shell that writes a key.
+    /// A shell command that writes a key.
     pub fn rival(&self, key: &str, value: &str) -> String {
         let endpoint = format!("127.0.0.1:{}", self.etcd_port);
         format!("ETCDCTL_API=3 etcdctl --endpoints {endpoint} put /service/batman/{key} '{value}' >/dev/null")
@@ -255,7 +254,7 @@ impl Stage {
         text.replace("APIPORT", &self.api_port.to_string()).replace("PGPORT", &self.pg_port.to_string())
     }
 
-    /// Runs a program and tells all that is to be the same.
+    /// Runs a program and returns everything that is compared.
     pub fn perform(&self, program: &str, play: &Play) -> Value {
         let before = self.fill(play);
         let mut script = Script { api: play.api.clone(), ..Script::default() };
@@ -263,7 +262,7 @@ impl Stage {
         *self.script.lock().unwrap() = script;
         let mut child = self.command(program, play).spawn().unwrap();
         let mut input = child.stdin.take().unwrap();
-        // A command that asks nothing may have ended already.
+        // A command that does not prompt may have exited already.
         input.write_all(play.answers.as_bytes()).ok();
         drop(input);
         let output = child.wait_with_output().unwrap();
@@ -285,16 +284,16 @@ impl Stage {
         })
     }
 
-    /// Without what differs from run to run.
+    /// Masks what differs between runs.
     fn masked(&self, text: &str) -> String {
         let text = text.replace(&self.dir.path().display().to_string(), "DIR");
         let text = text.replace(&format!("port {}", self.pg_port), "port PGPORT");
         let text =
             regex_lite::Regex::new("failed to get version: .*").unwrap().replace_all(&text, "failed to get version");
-        // Stores that are not supported yet.
+        // DCS types that are not supported.
         let text =
             regex_lite::Regex::new("Available implementations: .*").unwrap().replace_all(&text, "Available: ...");
-        // Times within a day of now; those of the scene are far away.
+        // Mask times within a day of now. The scenario's fixed times are further away.
         #[allow(clippy::disallowed_methods)]
         let now = jiff::Timestamp::now();
         let mut text = text.into_owned();
@@ -308,8 +307,8 @@ impl Stage {
     }
 }
 
-/// What is compared of standard error. A traceback is only known to be there (`true`: something is said); of log lines
-/// only those count whose words are the tool's own.
+/// The part of standard error that is compared. A traceback becomes `true`. Log lines count only if patronictl itself
+/// wrote their text.
 fn errors_of(text: &str) -> Value {
     if text.contains("Traceback (most recent call last)") {
         return json!(true);
@@ -317,7 +316,7 @@ fn errors_of(text: &str) -> Value {
     let own = ["is not accessible", "Failing over to DCS", "Listing members"];
     let logged = regex_lite::Regex::new("^<time of 23 letters> - [A-Z]+ - ").unwrap();
     let lines = text.lines().filter(|l| !logged.is_match(l) || own.iter().any(|o| l.contains(o)));
-    // How a password is asked for without a terminal.
+    // The password prompt without a terminal.
     if !text.contains("Password: ") {
         return json!(lines.collect::<Vec<_>>());
     }
@@ -344,7 +343,7 @@ pub fn start_etcd(dir: &Path, name: &str, port: u16, peer_port: u16, cluster: &s
     spawned.ok()
 }
 
-/// Reads a request: its first line, its header in lower case, its body.
+/// Reads a request. Returns the request line, the headers in lower case and the body.
 pub fn read_request(stream: &mut impl Read) -> Option<(String, String, String)> {
     let mut reader = BufReader::new(stream);
     let (mut first, mut head) = (String::new(), String::new());

@@ -1,10 +1,10 @@
-//! `patronictl` at a terminal, which `script` makes.
+//! `patronictl` on a pseudo-terminal provided by `script`.
 
 use super::stage::{Play, Stage};
 use std::io::{Read as _, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-/// A running program; what it has shown so far.
+/// A running program and its output so far.
 pub struct Session {
     child: Child,
     input: ChildStdin,
@@ -17,7 +17,7 @@ impl Session {
         stage.fill(play);
         let inner = stage.command(program, play);
         let words: Vec<&str> = inner.get_args().skip(1).map(|a| a.to_str().unwrap()).collect();
-        // Without a shell in between, which Ctrl-C would end first.
+        // `exec` removes the shell, which Ctrl-C would otherwise kill first.
         let line = format!("exec {}", shlex::try_join(words).unwrap());
         let mut command = std::process::Command::new("/usr/bin/script");
         command.args(["-qefc", &line, "/dev/null"]).env_clear();
@@ -32,7 +32,7 @@ impl Session {
         Self { child, input, output, shown: String::new() }
     }
 
-    /// Reads until this is shown so many times, or to the end.
+    /// Reads until `text` has appeared `times` times, or until end of file.
     pub fn until(&mut self, text: &str, times: usize) -> &mut Self {
         let mut buffer = [0; 4096];
         while self.shown.matches(text).count() < times {
@@ -50,10 +50,10 @@ impl Session {
         self
     }
 
-    /// Reads to the end; the exit code and all that was shown.
+    /// Reads until end of file. Returns the exit code and the output.
     pub fn end(mut self) -> (Option<i32>, String) {
         let mut rest = Vec::new();
-        // The terminal goes away with the program.
+        // The terminal closes when the program exits.
         self.output.read_to_end(&mut rest).ok();
         let code = self.child.wait().unwrap().code();
         (code, self.shown + &String::from_utf8_lossy(&rest))

@@ -1,4 +1,4 @@
-//! A REST API that wants a client certificate and a password.
+//! A REST API that requires a client certificate and a password.
 
 use super::stage::{answer, read_request};
 use openssl::asn1::Asn1Time;
@@ -14,7 +14,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 
-/// Writes `NAME.crt`, `NAME.key` and `NAME.locked` (password `secret`): an authority, server and client at once.
+/// Writes `NAME.crt`, `NAME.key` and `NAME.locked` (password `secret`). The certificate serves as CA, server and
+/// client.
 pub fn certificate(dir: &Path, name: &str) {
     let key = PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap();
     let mut subject = X509NameBuilder::new().unwrap();
@@ -38,7 +39,8 @@ pub fn certificate(dir: &Path, name: &str) {
     write("locked", key.private_key_to_pem_pkcs8_passphrase(Cipher::aes_256_cbc(), b"secret").unwrap());
 }
 
-/// Answers every request of clients that `ours` vouches for (or of all) with 200; tells port and heads of requests.
+/// Responds with 200 to all clients, or only to those with a certificate signed by `ours`. Returns the port and the
+/// request heads.
 pub fn serve(dir: &Path, with_clients: bool) -> (u16, Receiver<String>) {
     let mut acceptor = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls_server()).unwrap();
     acceptor.set_certificate_file(dir.join("ours.crt"), SslFiletype::PEM).unwrap();

@@ -1,4 +1,4 @@
-//! What the cases need of a store, for each store.
+//! The interface between the cases and each DCS.
 
 use crate::{cases, etcd, group_cases, watch_cases};
 use futures_util::FutureExt;
@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Enough for any request to a store that works.
+/// Enough for any request to a healthy DCS.
 pub const BUDGET: Duration = Duration::from_secs(10);
 /// Short, but not so short that a busy machine misses it.
 pub const TTL: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ pub trait Bench: Send + Sync {
     fn clock(&self) -> Clock;
     fn session(&self, scope: &str, name: &str, ttl: Duration) -> Arc<dyn Dcs>;
     fn without_session(&self, scope: &str) -> Arc<dyn Dcs>;
-    /// By which [`Bench::in_group`] and [`Bench::groups`] connect.
+    /// The settings that [`Bench::in_group`] and [`Bench::groups`] connect with.
     fn settings(&self, scope: &str, name: &str) -> Settings;
     /// A member of a group of a Citus cluster.
     fn in_group(&self, scope: &str, name: &str, group: u32, ttl: Duration) -> Arc<dyn Dcs> {
@@ -38,7 +38,7 @@ pub trait Bench: Send + Sync {
         let (namespace, scope) = (&settings.namespace, &settings.scope);
         patroni::dcs::connect_to_groups(&settings.store, namespace, scope, &Clock::system()).unwrap()
     }
-    /// Writes a key as somebody outside would.
+    /// Writes a key as an external client.
     fn put<'a>(&'a self, key: &'a str, value: &'a str) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
     fn delete<'a>(&'a self, key: &'a str) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
     fn get<'a>(&'a self, key: &'a str) -> Pin<Box<dyn Future<Output = Option<String>> + 'a>>;
@@ -46,7 +46,7 @@ pub trait Bench: Send + Sync {
     fn has_sessions(&self) -> bool {
         true
     }
-    /// Names of cases that cannot hold for this store.
+    /// Names of the cases that do not apply to this DCS.
     fn exceptions(&self) -> &'static [&'static str] {
         &[]
     }
@@ -58,19 +58,19 @@ pub fn of_group(mut settings: Settings, group: u32, ttl: Duration) -> Settings {
     settings
 }
 
-/// One case's view of the bench: a cluster of its own.
+/// A separate cluster for one case.
 pub struct Case<'a> {
     pub bench: &'a dyn Bench,
     pub scope: String,
 }
 
 impl Case<'_> {
-    /// Its session outlasts any case.
+    /// A member whose session outlasts any case.
     pub fn member(&self, name: &str) -> Arc<dyn Dcs> {
         self.bench.session(&self.scope, name, TTL * 12)
     }
 
-    /// Its session ends after [`TTL`] without a request.
+    /// A member whose session expires after [`TTL`] without a request.
     pub fn brief(&self, name: &str) -> Arc<dyn Dcs> {
         self.bench.session(&self.scope, name, TTL)
     }
@@ -99,7 +99,7 @@ impl Case<'_> {
         self.bench.get(&self.key(name)).await
     }
 
-    /// Reads until the view is as wanted.
+    /// Reads until the cluster satisfies `wanted`.
     pub async fn until(&self, dcs: &dyn Dcs, wanted: impl Fn(&Cluster) -> bool) -> Cluster {
         let watch = async {
             loop {
@@ -122,14 +122,14 @@ pub fn conflict<T: std::fmt::Debug>(result: Result<T, DcsError>) {
     assert!(matches!(result, Err(DcsError::Conflict(_))), "{result:?}");
 }
 
-/// Within its patience.
+/// Fails the test after [`TIMEOUT`].
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, what).await.expect("it takes too long")
 }
 
 pub type CaseFn = for<'a> fn(&'a Case<'a>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// Runs all cases side by side, each on a cluster of its own, and names those that fail.
+/// Runs all cases concurrently, each on its own cluster, and reports the failures.
 pub async fn run_all(bench: &dyn Bench) {
     let cases = cases::ALL
         .iter()

@@ -1,4 +1,4 @@
-//! The verbs: what they do, and what they refuse.
+//! The DCS operations: their effects and their conflicts.
 
 use crate::bench::{BUDGET, Case, CaseFn, TTL, conflict, data, soon};
 use patroni::cluster::{History, Member, Revision, Status, SyncState};
@@ -101,7 +101,7 @@ async fn touching_keeps_the_session_alive(case: &Case<'_>) {
     for _ in 0..8 {
         a.touch_member(&data("x"), BUDGET).await.unwrap();
         assert_eq!(b.load(BUDGET).await.unwrap().members.len(), 1);
-        // Twice the time to live in all.
+        // Twice the TTL in total.
         tokio::time::sleep(TTL / 4).await;
     }
 }
@@ -128,7 +128,7 @@ async fn one_of_two_wins_the_race_for_the_lock(case: &Case<'_>) {
 async fn the_lock_is_not_acquired_twice(case: &Case<'_>) {
     let (a, again) = (case.member("a"), case.member("a"));
     a.acquire_leader(BUDGET).await.unwrap();
-    // Another process of the same name must go the way of renewal.
+    // Another process with the same name must renew the lock, not acquire it.
     conflict(again.acquire_leader(BUDGET).await);
     let leader = again.load(BUDGET).await.unwrap().leader.clone().unwrap();
     assert!(leader.name == "a" && !leader.own_session);
@@ -169,7 +169,7 @@ async fn renewing_takes_over_the_key_of_an_earlier_session(case: &Case<'_>) {
     old.acquire_leader(BUDGET).await.unwrap();
     new.renew_leader(BUDGET).await.unwrap();
     assert!(new.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
-    // The end of the old session takes nothing away.
+    // The expiry of the old session deletes nothing.
     for _ in 0..8 {
         tokio::time::sleep(TTL / 4).await;
         new.renew_leader(BUDGET).await.unwrap();
@@ -181,7 +181,7 @@ async fn renewing_when_another_holds_the_lock_is_a_conflict(case: &Case<'_>) {
     a.acquire_leader(BUDGET).await.unwrap();
     conflict(b.renew_leader(BUDGET).await);
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.name == "a"));
-    // Also for one that held it and lost it meanwhile.
+    // The same applies to a member that has since lost the lock.
     case.put("leader", "c").await;
     conflict(a.renew_leader(BUDGET).await);
 }
@@ -196,7 +196,7 @@ async fn renewing_without_a_key_creates_it(case: &Case<'_>) {
 
 async fn releasing_deletes_the_own_lock_only(case: &Case<'_>) {
     let (a, b) = (case.member("a"), case.member("b"));
-    // There is nothing to release: that is as good as released.
+    // Releasing a lock that does not exist succeeds.
     a.release_leader(BUDGET).await.unwrap();
     a.acquire_leader(BUDGET).await.unwrap();
     conflict(b.release_leader(BUDGET).await);
@@ -212,7 +212,7 @@ async fn releasing_one_version_spares_a_later_one(case: &Case<'_>) {
     let first = version().await;
     a.renew_leader(BUDGET).await.unwrap();
     conflict(b.release_leader_at(first, BUDGET).await);
-    // As it is for a program of the same name without that session.
+    // The same applies to a process with the same name but another session.
     let again = case.member("a");
     again.renew_leader(BUDGET).await.unwrap();
     let second = version().await;
@@ -259,7 +259,7 @@ async fn the_race_for_initialize_has_one_winner(case: &Case<'_>) {
     let (mut first, mut second) = race().await;
     for _ in 0..5 {
         assert!(first.is_err() || second.is_err());
-        // A try that a busy machine left without an answer: nobody can tell whose empty value it is.
+        // If an attempt timed out on a busy machine, the owner of the empty value is unknown.
         if is_open(&first) || is_open(&second) {
             a.cancel_initialize(BUDGET).await.unwrap();
             (first, second) = race().await;
@@ -335,7 +335,7 @@ async fn status_is_throttled_and_filled_up(case: &Case<'_>) {
     let full = Status { slots: Some([("s".to_owned(), Lsn(1))].into()), retain_slots: Some(vec!["s".into()]), ..at(5) };
     a.write_status(&full, BUDGET).await.unwrap();
     assert_eq!(case.get("status").await.as_deref(), Some(r#"{"optime":5,"slots":{"s":1},"retain_slots":["s"]}"#));
-    // The same again is not written: what somebody else put there stays.
+    // An unchanged value is not rewritten, so another client's value stays.
     case.put("status", "{}").await;
     a.write_status(&full, BUDGET).await.unwrap();
     assert_eq!(case.get("status").await.as_deref(), Some("{}"));
@@ -421,7 +421,7 @@ async fn removing_a_cluster_removes_all_of_it_and_nothing_else(case: &Case<'_>) 
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     a.acquire_leader(BUDGET).await.unwrap();
     a.initialize(Some(ID), true, BUDGET).await.unwrap();
-    // The name of the neighbour begins with ours.
+    // The other cluster's name has ours as a prefix.
     let neighbour = format!("/service/{}x/initialize", case.scope);
     case.bench.put(&neighbour, "1").await;
     case.ctl().delete_cluster(BUDGET).await.unwrap();

@@ -1,4 +1,4 @@
-//! A Consul of our own, in a temporary directory, on free ports: restarts, logins, TLS, the services of members.
+//! Tests on a private Consul: restarts, tokens, TLS and service registration.
 
 use crate::bench::{BUDGET, Bench, TTL, data, soon};
 use crate::etcd_faults::certificate;
@@ -31,7 +31,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` when there is no Consul to start.
+    /// `None` if Consul is not installed.
     pub async fn start(options: Value) -> Option<Self> {
         if Command::new("consul").arg("version").output().is_err() {
             crate::skip::without("consul");
@@ -60,7 +60,7 @@ impl Server {
         Some(server)
     }
 
-    /// Until it knows itself: sessions belong to a node.
+    /// Waits until Consul has registered its own node, which sessions belong to.
     async fn ready(&self) {
         let known = async {
             while self
@@ -140,7 +140,7 @@ fn settings(section: &Value, scope: &str, member: Option<(&str, Duration)>) -> S
     })
 }
 
-/// A member's access, or one without session, with this section.
+/// Connects with this section, as a member or without a session.
 fn connect(section: &Value, scope: &str, member: Option<(&str, Duration)>) -> Arc<dyn Dcs> {
     let settings = settings(section, scope, member);
     let connect = if member.is_some() { patroni::dcs::connect } else { patroni::dcs::connect_without_session };
@@ -188,7 +188,6 @@ impl Bench for ConsulBench {
 }
 
 /// The lock must not pass to another member while a lease lasts.
-// rows: DCS-22
 #[tokio::test]
 async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
     let Some(server) = Server::start(json!({})).await else { return };
@@ -203,7 +202,6 @@ async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
     assert!(Clock::system().mono() >= lease.until && late < TTL, "{late:?}");
 }
 
-// rows: DCS-22
 #[tokio::test]
 async fn a_time_to_live_below_the_minimum_is_raised() {
     let Some(server) = Server::start(json!({"session_ttl_min": "10s"})).await else { return };
@@ -217,7 +215,6 @@ async fn a_time_to_live_below_the_minimum_is_raised() {
     assert_eq!(session["NodeChecks"], json!([]));
 }
 
-// rows: DCS-22
 #[tokio::test]
 async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     let Some(mut server) = Server::start(json!({})).await else { return };
@@ -232,7 +229,7 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     assert!(matches!(silent, Err(DcsError::Unknown(_))), "{silent:?}");
     server.signal("CONT");
     a.renew_leader(BUDGET).await.unwrap();
-    // Opens the watch. The write that was given up may be carried out late, and is news then.
+    // Opens the watch. The abandoned write may be applied late and then counts as a change.
     let quiet = async {
         a.load(BUDGET).await.unwrap();
         while tokio::time::timeout(Duration::from_millis(300), a.changed()).await.is_ok() {
@@ -252,14 +249,13 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
-/// Consul forgets a node whose agent leaves, and a server that the others cannot reach.
-// rows: DCS-22
+/// Consul deregisters a node whose agent leaves, and a server that the others cannot reach.
 #[tokio::test]
 async fn a_node_that_consul_forgets_costs_no_lock() {
     let Some(server) = Server::start(json!({})).await else { return };
     let a = server.member("far away", "a", Duration::from_secs(60));
     a.acquire_leader(BUDGET).await.unwrap();
-    // With checks it is bound to the node that has them.
+    // With checks, the session is bound to the node that has them.
     let b = connect(&json!({"host": server.host(), "checks": ["serfHealth"]}), "checked", Some(("b", TTL * 30)));
     b.acquire_leader(BUDGET).await.unwrap();
     let sessions = server.json("GET", "/v1/session/list", &Value::Null).await;
@@ -271,7 +267,6 @@ async fn a_node_that_consul_forgets_costs_no_lock() {
     assert!(b.load(BUDGET).await.unwrap().leader.is_none());
 }
 
-// rows: DCS-22
 #[tokio::test]
 async fn an_answer_that_was_lost_is_found_out() {
     let Some(server) = Server::start(json!({})).await else { return };
@@ -286,7 +281,7 @@ async fn an_answer_that_was_lost_is_found_out() {
     proxy.swallow(false);
     assert!(a.load(BUDGET).await.unwrap().system_id().is_some());
     a.delete_cluster(BUDGET).await.unwrap();
-    // The way is open again before the patience is over.
+    // The connection is restored before the timeout.
     for _ in 0..3 {
         proxy.swallow(true);
         let heal = async {
@@ -301,7 +296,7 @@ async fn an_answer_that_was_lost_is_found_out() {
     }
 }
 
-/// A Consul without keys that turns so many requests away first.
+/// A mock Consul without keys that rejects the first `refusals` requests.
 fn busy(refusals: usize) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -316,9 +311,8 @@ fn busy(refusals: usize) -> u16 {
     port
 }
 
-// rows: DCS-22
 #[tokio::test]
-async fn a_busy_consul_is_asked_again_and_has_surely_done_nothing() {
+async fn a_request_that_a_busy_consul_rejected_is_retried() {
     let load = async |refusals: usize, budget| {
         let section = json!({"port": busy(refusals)});
         connect(&section, "busy", None).load(budget).await
@@ -337,7 +331,6 @@ fn serving(role: Role, state: PgState) -> MemberData {
     }
 }
 
-// rows: DCS-23, DCS-24
 #[tokio::test]
 async fn members_are_services() {
     let Some(server) = Server::start(json!({})).await else { return };
@@ -356,7 +349,7 @@ async fn members_are_services() {
     assert_eq!(checks["service:My_Cluster/a"]["Status"], "critical", "{check}");
     a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
     assert_eq!(tags().await, json!(["own", "primary", "master"]));
-    // Settings are taken up with the next cycle.
+    // New settings take effect in the next cycle.
     let with = |change: Value| {
         let mut section = section.as_object().cloned().unwrap();
         section.extend(change.as_object().cloned().unwrap());
@@ -375,9 +368,8 @@ async fn members_are_services() {
     assert_eq!(services().await, json!({}));
 }
 
-// rows: DCS-21, SEC-04
 #[tokio::test]
-async fn tokens_and_certificates_are_shown_and_taken_up_anew() {
+async fn tokens_and_certificates_are_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
     let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
@@ -401,7 +393,7 @@ async fn tokens_and_certificates_are_shown_and_taken_up_anew() {
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     a.acquire_leader(BUDGET).await.unwrap();
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
-    // A list without the keys that a token may not read is not an empty cluster.
+    // A list that omits keys the token cannot read must not be taken for an empty cluster.
     for (token, scope) in [(&Value::Null, "secure"), (&json!("unknown"), "secure"), (&token, "other")] {
         let refused = connect(&section(token), scope, None).load(BUDGET).await;
         assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
@@ -409,11 +401,11 @@ async fn tokens_and_certificates_are_shown_and_taken_up_anew() {
     let config = serde_json::Map::new();
     let refused = connect(&section(&token), "other", None).write_config(&config, None, BUDGET).await;
     assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
-    // Whoever shows no certificate gets no connection, so surely nothing was done.
+    // Without a certificate there is no connection, so the write certainly did not happen.
     let anonymous = json!({"url": section(&token)["url"], "verify": false, "token": token});
     let refused = connect(&anonymous, "secure", None).load(Duration::from_secs(2)).await;
     assert!(matches!(refused, Err(DcsError::Unreachable(_))), "{refused:?}");
-    // Another token is taken up when Consul takes it, and the former one may go then.
+    // A new token is adopted once Consul accepts it. The old one can then be deleted.
     let next = new_token().await["SecretID"].clone();
     a.adopt(&store(&section(&json!("unknown"))));
     a.renew_leader(BUDGET).await.unwrap();
@@ -422,4 +414,28 @@ async fn tokens_and_certificates_are_shown_and_taken_up_anew() {
     let former = format!("/v1/acl/token/{}", first["AccessorID"].as_str().unwrap());
     assert_eq!(server.ask("DELETE", &former, &Value::Null).await.unwrap().status, 200);
     a.renew_leader(BUDGET).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_member_leads_in_another_datacenter_than_its_agent() {
+    let wan = free_ports(2);
+    let options = |name: &str, own: u16, other: u16| {
+        json!({"datacenter": name, "ports": {"serf_wan": own}, "retry_join_wan": [format!("127.0.0.1:{other}")],
+            "retry_interval_wan": "200ms"})
+    };
+    let servers =
+        tokio::join!(Server::start(options("near", wan[0], wan[1])), Server::start(options("far", wan[1], wan[0])));
+    let (Some(near), Some(far)) = servers else { return };
+    soon(async {
+        while near.json("GET", "/v1/catalog/node/n?dc=far", &Value::Null).await.is_null() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+    let a = connect(&json!({"host": near.host(), "dc": "far"}), "remote", Some(("a", TTL * 12)));
+    a.touch_member(&data("x"), BUDGET).await.unwrap();
+    a.acquire_leader(BUDGET).await.unwrap();
+    a.renew_leader(BUDGET).await.unwrap();
+    assert_eq!(far.json("GET", "/v1/session/list", &Value::Null).await[0]["Node"], "patroni-remote");
+    assert_eq!(near.json("GET", "/v1/catalog/node/patroni-remote", &Value::Null).await, Value::Null);
 }

@@ -1,4 +1,4 @@
-//! An etcd of our own, in a temporary directory, on free ports.
+//! A private etcd in a temporary directory, on free ports.
 
 use crate::ports::free_ports;
 use crate::test_settings;
@@ -18,7 +18,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` when there is no etcd to start. `args` beginning with `--cert-file` make it speak TLS.
+    /// `None` if etcd is not installed. If `args` start with `--cert-file`, the server uses TLS.
     pub async fn start(args: &[&str]) -> Option<Self> {
         if !is_installed() {
             return None;
@@ -29,14 +29,14 @@ impl Server {
         Some(server)
     }
 
-    /// One that speaks TLS with the certificate in this folder, which is its authority, too, and wants to see one of it.
+    /// A TLS server that requires client certificates. The certificate in `dir` is also the CA.
     pub async fn with_certificates(dir: &Path, args: &[&str]) -> Option<Self> {
         let file = |option: &str, name: &str| format!("--{option}={}", dir.join(name).display());
         let files = [file("cert-file", "cert.pem"), file("key-file", "key.pem"), file("trusted-ca-file", "cert.pem")];
         Self::start(&[&files.each_ref().map(String::as_str)[..], &["--client-cert-auth"], args].concat()).await
     }
 
-    /// Three of them that form a cluster.
+    /// A cluster of three servers.
     pub async fn start_three() -> Option<Vec<Self>> {
         if !is_installed() {
             return None;
@@ -65,13 +65,13 @@ impl Server {
             ("--listen-peer-urls", &peer_url),
             ("--initial-advertise-peer-urls", &peer_url),
             ("--initial-cluster", cluster),
-            // Leases of a second need a quick pulse.
+            // One-second leases need a short heartbeat.
             ("--heartbeat-interval", "50"),
             ("--election-timeout", "500"),
         ] {
             all.extend([option.to_owned(), value.to_owned()]);
         }
-        // The disk has other things to do.
+        // Reduces the load on the disk.
         all.push("--unsafe-no-fsync".to_owned());
         all.extend(args.iter().map(|a| (*a).to_owned()));
         Self { child: spawn(&all), dir, args: all, scheme, client_port }
@@ -112,7 +112,7 @@ impl Server {
         self.child.wait().unwrap();
     }
 
-    /// Loses its data after [`Self::kill`].
+    /// Deletes the data. Call it after [`Self::kill`].
     pub fn forget(&self) {
         std::fs::remove_dir_all(self.dir.path().join("data")).unwrap();
     }
@@ -173,7 +173,7 @@ pub fn settings(scope: &str, name: &str, store: EtcdSettings) -> Settings {
     })
 }
 
-/// The section that gives these settings.
+/// The configuration section for these settings.
 pub fn section(name: &'static str, etcd: &EtcdSettings) -> Store {
     let login = etcd.authentication.as_ref();
     let section = json!({

@@ -1,4 +1,4 @@
-//! etcd by its version 2 API.
+//! etcd through its API v2.
 
 use crate::bench::{BUDGET, Bench, soon};
 use crate::etcd::{self, Server};
@@ -19,7 +19,7 @@ pub struct Etcd2Bench {
 }
 
 impl Etcd2Bench {
-    /// `None` when there is no etcd to start.
+    /// `None` if etcd is not installed.
     pub async fn start() -> Option<Self> {
         let server = Server::start(&["--enable-v2"]).await?;
         Some(Self { server, http: HttpClient::new(HttpOptions::default()) })
@@ -74,9 +74,10 @@ impl Bench for Etcd2Bench {
     }
 }
 
-/// No version of the key tells the lock of a lost agent from that of the next one, which two primaries may come of.
+/// The key's version does not distinguish a lost agent's lock from its successor's. Releasing it could lead to two
+/// primaries.
 #[tokio::test]
-async fn nobody_releases_the_lock_in_the_place_of_a_lost_agent() {
+async fn the_lock_of_a_lost_agent_is_not_released() {
     let Some(bench) = Etcd2Bench::start().await else { return };
     let settings = bench.settings("lost", "a");
     let agent = patroni::dcs::connect(&settings, Clock::system()).unwrap();
@@ -91,9 +92,8 @@ async fn nobody_releases_the_lock_in_the_place_of_a_lost_agent() {
     assert!(next.load(BUDGET).await.unwrap().leader.is_some());
 }
 
-// rows: DCS-14
 #[tokio::test]
-async fn logins_and_certificates_are_shown_and_taken_up_anew() {
+async fn logins_and_certificates_are_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
     let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
@@ -129,7 +129,7 @@ async fn logins_and_certificates_are_shown_and_taken_up_anew() {
         settings.global.ttl = Duration::from_secs(60);
         patroni::dcs::connect(&settings, Clock::system()).unwrap()
     };
-    // A login that is not wanted does no harm.
+    // Credentials are harmless if authentication is disabled.
     let a = member("a", &access("one", "first"));
     a.acquire_leader(BUDGET).await.unwrap();
     for (user, password) in [("root", "secret"), ("one", "first"), ("two", "second")] {
@@ -145,7 +145,7 @@ async fn logins_and_certificates_are_shown_and_taken_up_anew() {
         let refused = member("b", &access(user, password)).load(BUDGET).await;
         assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
     }
-    // Another login is taken up when etcd takes it, and the former one may go then.
+    // New credentials are adopted once etcd accepts them. The old ones can then be deleted.
     a.adopt(&etcd::section("etcd", &access("two", "wrong")));
     a.renew_leader(BUDGET).await.unwrap();
     a.adopt(&etcd::section("etcd", &access("two", "second")));
@@ -155,7 +155,6 @@ async fn logins_and_certificates_are_shown_and_taken_up_anew() {
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
-// rows: DCS-20
 #[tokio::test]
 async fn an_answer_that_was_lost_is_found_out() {
     let Some(bench) = Etcd2Bench::start().await else { return };

@@ -1,4 +1,4 @@
-//! When a member of an etcd v3 cluster reads the store, and when its watch answers for it.
+//! When an etcd v3 member reads the DCS, and when it uses the cache that its watch maintains.
 
 use crate::bench::{BUDGET, data, soon};
 use crate::etcd::{Server, settings, store};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const BRIEF: Duration = Duration::from_millis(500);
 
-/// A leader whose watch is open, and that has read the store since.
+/// A leader that has opened its watch and then read the DCS.
 async fn leader(proxy: &Proxy, other: &dyn Dcs, ttl: u64) -> Arc<dyn Dcs> {
     let dcs = member(proxy.host(), "a", ttl);
     dcs.acquire_leader(BUDGET).await.unwrap();
@@ -66,4 +66,18 @@ async fn a_member_reads_what_it_has_written() {
     }
     dcs.release_leader(BUDGET).await.unwrap();
     assert!(dcs.load(BUDGET).await.unwrap().is_unlocked());
+}
+
+#[tokio::test]
+async fn a_standby_sees_the_end_of_the_lock_without_an_event() {
+    let Some(server) = Server::start(&[]).await else { return };
+    let (leader, standby) = (member(server.host(), "a", 60), member(server.host(), "b", 60));
+    standby.touch_member(&data("x"), BUDGET).await.unwrap();
+    standby.load(BUDGET).await.unwrap();
+    leader.acquire_leader(BUDGET).await.unwrap();
+    // The watch stays open, but its events are no longer applied.
+    soon(standby.changed()).await;
+    assert!(!standby.load(BUDGET).await.unwrap().is_unlocked());
+    leader.release_leader(BUDGET).await.unwrap();
+    assert!(standby.load(BUDGET).await.unwrap().is_unlocked());
 }

@@ -1,4 +1,4 @@
-//! etcd dead, mute, stopped, behind a login, behind TLS; answers that get lost.
+//! etcd that is dead, unresponsive or frozen, with authentication or TLS, and with lost responses.
 
 use crate::bench::{BUDGET, TTL, data, soon};
 use crate::etcd::{Server, free_port, settings, store};
@@ -51,7 +51,7 @@ async fn a_dead_endpoint_beside_a_living_one_costs_nothing() {
 #[tokio::test]
 async fn a_mute_endpoint_beside_a_living_one_costs_one_wait() {
     let Some(server) = Server::start(&[]).await else { return };
-    // The kernel accepts connections, nobody reads.
+    // The kernel accepts connections, but nothing reads from them.
     let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mute_host = mute.local_addr().unwrap().to_string();
     for name in ["a", "b"] {
@@ -62,12 +62,11 @@ async fn a_mute_endpoint_beside_a_living_one_costs_one_wait() {
         for _ in 0..5 {
             full_round(&*dcs, Duration::from_secs(4)).await;
         }
-        // A wait for each of the 35 requests would be far more.
+        // A timeout for each of the 35 requests would take far longer.
         assert!(clock.mono().since(before) < Duration::from_secs(15));
     }
 }
 
-// rows: DCS-09, DCS-15
 #[tokio::test]
 async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
     let dcs = member("a", store(&[format!("127.0.0.1:{}", free_port())]));
@@ -86,7 +85,7 @@ async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
 }
 
 #[tokio::test]
-async fn a_stopped_etcd_is_silent_and_works_again_when_it_goes_on() {
+async fn a_frozen_etcd_times_out_and_works_again_when_it_resumes() {
     let Some(server) = Server::start(&[]).await else { return };
     let dcs = member("a", store(&[server.host()]));
     dcs.acquire_leader(BUDGET).await.unwrap();
@@ -101,7 +100,7 @@ async fn a_stopped_etcd_is_silent_and_works_again_when_it_goes_on() {
             2 => unanswered(dcs.write_config(&serde_json::Map::new(), None, budget).await),
             _ => unanswered(dcs.release_leader(budget).await),
         }
-        // A busy machine adds to it; what has no end would last far longer.
+        // The margin is for a busy machine. A request without a timeout would take far longer.
         assert!(clock.mono().since(before) < budget + Duration::from_secs(20), "turn {turn}");
     }
     server.signal("CONT");
@@ -126,9 +125,9 @@ async fn the_return_of_etcd_wakes_and_nothing_was_lost() {
     assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
-/// At its old addresses an etcd without its data has the old cluster id, and counts terms and revisions from the start.
+/// An etcd that is recreated at the same addresses has the old cluster ID, but its terms and revisions start over.
 #[tokio::test]
-async fn an_etcd_that_was_made_anew_is_worked_with() {
+async fn a_recreated_etcd_is_used() {
     let Some(mut server) = Server::start(&[]).await else { return };
     for _ in 0..2 {
         // Each start is an election.
@@ -179,7 +178,7 @@ async fn a_lost_answer_is_unknown_and_with_a_second_endpoint_found_out() {
     proxy.swallow(false);
     assert!(a.load(BUDGET).await.unwrap().system_id().is_some());
     a.delete_cluster(BUDGET).await.unwrap();
-    // Now the same with another way to etcd. Which of the two comes first depends on the name.
+    // Repeat with a second endpoint. The member name determines which one is tried first.
     for (name, hosts) in [("b", [proxy.host(), server.host()]), ("c", [server.host(), proxy.host()])] {
         let dcs = member(name, EtcdSettings { use_proxies: true, ..store(&hosts) });
         dcs.touch_member(&data("x"), BUDGET).await.unwrap();
@@ -194,7 +193,6 @@ async fn a_lost_answer_is_unknown_and_with_a_second_endpoint_found_out() {
     }
 }
 
-// rows: DCS-12
 #[tokio::test]
 async fn the_members_of_etcd_are_found_out() {
     let Some(server) = Server::start(&[]).await else { return };
@@ -202,11 +200,11 @@ async fn the_members_of_etcd_are_found_out() {
     let dcs = member("a", store(&[proxy.host()]));
     dcs.load(BUDGET).await.unwrap();
     let found = async {
-        // The list comes beside the first read.
+        // The member list is requested concurrently with the first read.
         while !proxy.has_carried(&server.host()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        // The end of that answer may come apart from it.
+        // The end of that response may arrive separately.
         tokio::time::sleep(Duration::from_millis(500)).await;
         proxy.swallow(true);
         // A request that began before the list was read knows only the proxy.
@@ -216,15 +214,14 @@ async fn the_members_of_etcd_are_found_out() {
     soon(found).await;
 }
 
-// rows: DCS-38
 #[tokio::test]
-async fn a_watch_whose_server_is_gone_without_a_word_is_noticed_within_the_least_ttl() {
+async fn a_dead_watch_is_detected_within_the_minimum_ttl() {
     let Some(server) = Server::start(&[]).await else { return };
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) });
     dcs.load(BUDGET).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(300), dcs.changed()).await.is_err());
-    // Connections stay open and nothing comes through; new ones work.
+    // Existing connections stay open but carry nothing. New ones work.
     proxy.swallow(true);
     let mut client = server.client().await;
     client.put("/service/demo/config", "{\"ttl\":20}", None).await.unwrap();
@@ -234,7 +231,6 @@ async fn a_watch_whose_server_is_gone_without_a_word_is_noticed_within_the_least
     assert!(noticed.is_ok(), "a dead connection has to be given up within 20 s");
 }
 
-// rows: DCS-38
 #[tokio::test]
 async fn a_watch_follows_when_requests_beside_it_fail() {
     let Some(server) = Server::start(&[]).await else { return };
@@ -246,7 +242,7 @@ async fn a_watch_follows_when_requests_beside_it_fail() {
     let mut client = server.client().await;
     client.put("/service/demo/config", "{\"ttl\":20}", None).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(300), dcs.changed()).await.is_err());
-    // The watch goes on while this fails, as it does beside a cycle.
+    // The watch is polled while this request fails, as it is during a cycle.
     let failing = async {
         assert!(dcs.load(Duration::from_secs(1)).await.is_err());
         proxy.swallow(false);
@@ -255,17 +251,16 @@ async fn a_watch_follows_when_requests_beside_it_fail() {
     assert!(tokio::time::timeout(Duration::from_secs(9), both).await.is_ok(), "the watch hangs on a dead connection");
 }
 
-// rows: DCS-38
 #[tokio::test]
 async fn a_watch_on_a_quiet_server_is_left_in_peace() {
     let Some(server) = Server::start(&[]).await else { return };
     let dcs = member("a", store(&[server.host()]));
     dcs.load(BUDGET).await.unwrap();
-    // Longer than it takes to ask for a sign of life: opened anew, it would wake.
+    // Longer than the keep-alive interval. A reopened watch would report a change.
     assert!(tokio::time::timeout(Duration::from_secs(14), dcs.changed()).await.is_err());
 }
 
-/// The one that leads, when all are at rest.
+/// The etcd leader, once the cluster is stable.
 async fn leading(servers: &[Server]) -> usize {
     let finding = async {
         loop {
@@ -281,7 +276,6 @@ async fn leading(servers: &[Server]) -> usize {
     soon(finding).await
 }
 
-// rows: DCS-18
 #[tokio::test]
 async fn the_lock_outlives_elections_within_etcd() {
     let Some(servers) = Server::start_three().await else { return };
@@ -294,7 +288,7 @@ async fn the_lock_outlives_elections_within_etcd() {
         servers[index].signal("STOP");
         let mut lease = dcs.renew_leader(BUDGET).await;
         if lease.is_err() {
-            // Those that are left may have been slow to agree on another one.
+            // The remaining servers may be slow to elect a leader.
             lease = dcs.renew_leader(BUDGET).await;
         }
         let seen = dcs.load(BUDGET).await;
@@ -311,13 +305,12 @@ async fn the_lock_outlives_elections_within_etcd() {
     servers[1].signal("CONT");
     assert!(matches!(renewed, Err(DcsError::Unknown(_) | DcsError::Unreachable(_))), "{renewed:?}");
     assert!(matches!(seen, Err(DcsError::Unreachable(_))), "{seen:?}");
-    // They have to agree on one of them first.
+    // The servers have to elect a leader first.
     soon(async { while dcs.renew_leader(BUDGET).await.is_err() {} }).await;
 }
 
-/// A leader of etcd that was replaced while its disk hung ends, when it goes on, the leases that it believes to have run out:
-/// etcd before 3.4.31 and 3.5.13 does so (its issue 15247). Here it is ended by hand.
-// rows: DCS-18
+/// An etcd leader that was replaced while its disk stalled revokes, when it resumes, the leases that it considers
+/// expired. This affects etcd before 3.4.31 and 3.5.13 (etcd issue 15247). The test revokes the lease explicitly.
 #[tokio::test]
 async fn the_lock_outlives_the_end_of_a_lease_from_before_an_election() {
     let Some(servers) = Server::start_three().await else { return };
@@ -340,14 +333,13 @@ async fn the_lock_outlives_the_end_of_a_lease_from_before_an_election() {
     assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.len() == 1);
 }
 
-/// A member of etcd that does not lead.
+/// An etcd member that is not the leader.
 async fn other_than(client: &mut etcd_client::Client) -> u64 {
     let leader = client.status().await.unwrap().leader();
     let list = client.member_list().await.unwrap();
     list.members().iter().map(etcd_client::Member::id).find(|id| *id != leader).unwrap()
 }
 
-// rows: DCS-15
 #[tokio::test]
 async fn the_watch_survives_compaction() {
     let Some(server) = Server::start(&[]).await else { return };
@@ -360,14 +352,13 @@ async fn the_watch_survives_compaction() {
         revision = put.header().unwrap().revision();
     }
     client.compact(revision, Some(CompactionOptions::new().with_physical())).await.unwrap();
-    // What the watch was to begin with is gone: that counts as a change, once.
+    // The watch's start revision has been compacted, which counts as one change.
     soon(dcs.changed()).await;
     dcs.load(BUDGET).await.unwrap();
     let put = async { drop(client.put("/service/demo/config", "{}", None).await.unwrap()) };
     soon(async { tokio::join!(dcs.changed(), put) }).await;
 }
 
-// rows: DCS-17, DCS-18
 #[tokio::test]
 async fn a_revoked_lease_is_replaced() {
     let Some(server) = Server::start(&[]).await else { return };
@@ -377,7 +368,7 @@ async fn a_revoked_lease_is_replaced() {
     let mut client = server.client().await;
     let lease = client.get("/service/demo/leader", None).await.unwrap().kvs()[0].lease();
     client.lease_revoke(lease).await.unwrap();
-    // The session believes in its lease still.
+    // The session still considers its lease valid.
     dcs.touch_member(&data("y"), BUDGET).await.unwrap();
     dcs.renew_leader(BUDGET).await.unwrap();
     let cluster = dcs.load(BUDGET).await.unwrap();
@@ -390,12 +381,11 @@ pub fn with_login(hosts: &[String], username: &str, password: &str) -> EtcdSetti
     EtcdSettings { authentication: Some(login), ..store(hosts) }
 }
 
-// rows: DCS-14
 #[tokio::test]
 async fn a_login_is_made_and_made_again() {
     let Some(mut server) = Server::start(&[]).await else { return };
     let good = with_login(&[server.host()], "root", "secret");
-    // A login that is not wanted does no harm.
+    // Credentials are harmless if authentication is disabled.
     full_round(&*member("a", good.clone()), BUDGET).await;
     let mut admin = server.client().await;
     admin.user_add("root", "secret", None).await.unwrap();
@@ -413,7 +403,7 @@ async fn a_login_is_made_and_made_again() {
     server.kill();
     server.restart().await;
     full_round(&*dcs, BUDGET).await;
-    // A change of users makes tokens old.
+    // Changing the users invalidates tokens.
     let options = etcd_client::ConnectOptions::new().with_user("root", "secret");
     let mut admin = etcd_client::Client::connect([server.host()], Some(options)).await.unwrap();
     admin.role_add("r").await.unwrap();
@@ -422,7 +412,7 @@ async fn a_login_is_made_and_made_again() {
     full_round(&*dcs, BUDGET).await;
 }
 
-/// A certificate for 127.0.0.1 that is its own authority.
+/// A self-signed certificate for 127.0.0.1.
 pub fn certificate(dir: &Path) {
     let status = std::process::Command::new("openssl")
         .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=etcd"])
@@ -433,10 +423,10 @@ pub fn certificate(dir: &Path) {
     assert!(status.unwrap().success());
 }
 
-/// Whoever shows a certificate is somebody for etcd also without a login: it says "permission denied", not that one is missing.
-// rows: DCS-14
+/// etcd identifies a client by its certificate even without a login, so it returns "permission denied" instead of
+/// requesting one.
 #[tokio::test]
-async fn behind_client_certificates_a_login_is_made_when_etcd_begins_to_want_one() {
+async fn a_client_with_a_certificate_logs_in_once_etcd_requires_it() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
     let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
@@ -467,12 +457,11 @@ async fn behind_client_certificates_a_login_is_made_when_etcd_begins_to_want_one
     dcs.renew_leader(BUDGET).await.unwrap();
     assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
     full_round(&*dcs, BUDGET).await;
-    // Who has no login is refused.
+    // A client without credentials is refused.
     let refused = member("b", tls(store(&[server.host()]))).load(BUDGET).await;
     assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
 }
 
-// rows: DCS-14
 #[tokio::test]
 async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
     let (ours, others) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -490,7 +479,7 @@ async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
     full_round(&*member("a", tls.clone()), BUDGET).await;
     let budget = Duration::from_secs(2);
     let stranger = EtcdSettings { cacert: Some(others.path().join("cert.pem")), ..tls.clone() };
-    // No connection, so surely nothing was written.
+    // There was no connection, so the write certainly did not happen.
     let unconnected = member("a", stranger).write_config(&serde_json::Map::new(), None, budget).await;
     assert!(matches!(unconnected, Err(DcsError::Unreachable(_))), "{unconnected:?}");
     let anonymous = EtcdSettings { cert: None, key: None, ..tls.clone() };
@@ -500,7 +489,7 @@ async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
 }
 
 #[test]
-fn what_cannot_work_is_said_at_once() {
+fn unusable_settings_are_reported_at_once() {
     let failure = |etcd| match connect(&settings("demo", "a", etcd), Clock::system()) {
         Ok(_) => panic!("it was taken"),
         Err(error) => error,

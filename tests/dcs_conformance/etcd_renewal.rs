@@ -1,4 +1,4 @@
-//! Other logins and certificates for etcd while a session goes on.
+//! Changing etcd credentials and certificates during a session.
 
 use crate::bench::{BUDGET, TTL, data, soon};
 use crate::etcd::{Server, section, store};
@@ -16,7 +16,7 @@ async fn admin(server: &Server, password: &str) -> Client {
     Client::connect([server.host()], Some(options)).await.unwrap()
 }
 
-/// A user who may do whatever a member does.
+/// Adds a user with all the permissions that a member needs.
 async fn add_user(admin: &mut Client, name: &str, password: &str) {
     admin.user_add(name, password, None).await.unwrap();
     admin.role_add(name).await.unwrap();
@@ -37,7 +37,8 @@ async fn goes_on(dcs: &dyn Dcs, revision: Revision) {
     assert_eq!(held(dcs).await, revision);
 }
 
-/// The lock is held, and renewed. After a restart of etcd, which is an election, it is bound to another lease: the version is new.
+/// Checks that the lock is held and renews it. A restart of etcd is an election, after which the lock has a new lease
+/// and version.
 async fn held(dcs: &dyn Dcs) -> Revision {
     dcs.renew_leader(BUDGET).await.unwrap();
     dcs.touch_member(&data("x"), BUDGET).await.unwrap();
@@ -46,7 +47,7 @@ async fn held(dcs: &dyn Dcs) -> Revision {
     leader.revision
 }
 
-/// The member is let in again, with what it takes up beside everything else: on a busy machine that takes its time.
+/// Waits until the member has access again. Credentials are adopted in the background, which is slow on a busy machine.
 async fn let_in(dcs: &dyn Dcs) {
     soon(async { while dcs.renew_leader(BUDGET).await.is_err() {} }).await;
 }
@@ -55,7 +56,7 @@ async fn pass(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// All connections end, and new ones are made.
+/// Forces all connections to be reopened.
 async fn reconnected(server: &mut Server, dcs: &dyn Dcs) {
     server.kill();
     assert!(dcs.load_now(Duration::from_millis(500)).await.is_err());
@@ -63,7 +64,6 @@ async fn reconnected(server: &mut Server, dcs: &dyn Dcs) {
     let_in(dcs).await;
 }
 
-// rows: DCS-14
 #[tokio::test]
 async fn another_login_counts_as_soon_as_etcd_takes_it() {
     let Some(server) = Server::start(&[]).await else { return };
@@ -76,10 +76,10 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     let dcs = member("a", login("one", "old"));
     dcs.acquire_leader(BUDGET).await.unwrap();
     let revision = dcs.load_now(BUDGET).await.unwrap().leader.clone().unwrap().revision;
-    // Opens the watch, which goes on over all that follows.
+    // Opens the watch, which stays open for the rest of the test.
     assert!(tokio::time::timeout(Duration::from_millis(200), dcs.changed()).await.is_err());
 
-    // The file is first: the former password is used until the new one is right.
+    // The file changes first. The old password is used until the new one is valid.
     dcs.adopt(&section("etcd3", &login("one", "new")));
     pass(Duration::from_millis(1500)).await;
     goes_on(&*dcs, revision).await;
@@ -88,7 +88,7 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     root.user_change_password("one", "new").await.unwrap();
     goes_on(&*dcs, revision).await;
 
-    // Another user, and the former one is gone.
+    // Switch to another user and delete the old one.
     dcs.adopt(&section("etcd3", &login("two", "other")));
     let taken = async {
         loop {
@@ -107,7 +107,7 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     };
     soon(async { tokio::join!(dcs.changed(), put) }).await;
 
-    // Without a login nobody is let in: the present one is kept.
+    // etcd refuses clients without credentials, so the current ones are kept.
     dcs.adopt(&section("etcd3", &store(&[server.host()])));
     pass(TTL / 5).await;
     goes_on(&*dcs, revision).await;
@@ -121,7 +121,7 @@ fn openssl(dir: &Path, args: &[&str]) {
     assert!(status.unwrap().success(), "{args:?}");
 }
 
-/// `client.pem` and `client.key` of this name, signed by the authority in the same folder.
+/// Writes `client.pem` and `client.key` for this name, signed by the CA in `dir`.
 fn client_certificate(dir: &Path, name: &str) {
     let subject = format!("/CN={name}");
     openssl(
@@ -134,7 +134,6 @@ fn client_certificate(dir: &Path, name: &str) {
     std::fs::rename(dir.join("new.pem"), dir.join("client.pem")).unwrap();
 }
 
-// rows: DCS-14
 #[tokio::test]
 async fn renewed_certificates_are_taken_up() {
     if Command::new("etcdctl").arg("version").output().is_err() {
@@ -144,7 +143,7 @@ async fn renewed_certificates_are_taken_up() {
     certificate(dir.path());
     let path = |name: &str| dir.path().join(name);
     let Some(mut server) = Server::with_certificates(dir.path(), &[]).await else { return };
-    // Who somebody is, is the name in his certificate.
+    // The user is the common name of the certificate.
     client_certificate(dir.path(), "root");
     std::fs::copy(path("client.pem"), path("root.pem")).unwrap();
     std::fs::copy(path("client.key"), path("root.key")).unwrap();
@@ -174,7 +173,7 @@ async fn renewed_certificates_are_taken_up() {
     };
     let dcs = member("a", settings.clone());
     dcs.acquire_leader(BUDGET).await.unwrap();
-    // What cannot be used leaves all as it is.
+    // Unusable files change nothing.
     let key = std::fs::read(path("client.key")).unwrap();
     std::fs::write(path("client.key"), "half written").unwrap();
     dcs.adopt(&section("etcd3", &settings));
@@ -182,7 +181,7 @@ async fn renewed_certificates_are_taken_up() {
     reconnected(&mut server, &*dcs).await;
     held(&*dcs).await;
     std::fs::write(path("client.key"), key).unwrap();
-    // So does what etcd refuses, even when all connections are made anew.
+    // Neither does a certificate that etcd refuses, even after reconnecting.
     client_certificate(dir.path(), "nobody");
     dcs.adopt(&section("etcd3", &settings));
     pass(Duration::from_millis(1500)).await;
@@ -197,19 +196,19 @@ async fn renewed_certificates_are_taken_up() {
     let_in(&*dcs).await;
     goes_on(&*dcs, revision).await;
 
-    // Without a reload, and over a connection that was made with the old ones.
+    // Without a reload, on a connection that was opened with the old certificate.
     client_certificate(dir.path(), "three");
     goes_on(&*dcs, revision).await;
     root("user revoke-role two two");
     let_in(&*dcs).await;
     goes_on(&*dcs, revision).await;
 
-    // Nobody may think of a reload until the old ones have run out.
+    // The old certificate may expire before the operator reloads.
     client_certificate(dir.path(), "four");
     server.kill();
     assert!(dcs.load_now(Duration::from_millis(500)).await.is_err());
     server.restart().await;
-    // While etcd elects a leader nothing new is taken up, and the old ones are used once more.
+    // During an etcd election, no new certificate is adopted and the old one is used again.
     root("get /service");
     let revision = held(&*dcs).await;
     root("user revoke-role three three");

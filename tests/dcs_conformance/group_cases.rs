@@ -1,4 +1,4 @@
-//! Groups of a Citus cluster: each is a cluster of its own, and all can be read at once.
+//! Citus groups: each is a separate cluster, and all can be read at once.
 
 use crate::bench::{BUDGET, Case, CaseFn, TTL, data};
 use crate::cases::cases;
@@ -28,7 +28,7 @@ async fn groups_are_apart_and_are_read_together(case: &Case<'_>) {
     let (of_a, of_c) = (Some("a".to_owned()), Some("c".to_owned()));
     assert_eq!(found, [(0, (of_a.clone(), "a b".to_owned(), false)), (12, (of_c, "c".to_owned(), true))]);
     assert_eq!(names(&b.load(BUDGET).await.unwrap()), (of_a, "a b".to_owned(), false));
-    // The end of one group leaves the others.
+    // Deleting one group leaves the others.
     c.delete_cluster(BUDGET).await.unwrap();
     let groups = all.load(BUDGET).await.unwrap();
     assert!(groups[&0].leader.is_some() && groups.get(&12).is_none_or(|cluster| cluster.leader.is_none()));

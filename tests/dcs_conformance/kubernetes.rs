@@ -1,7 +1,9 @@
-//! Kubernetes: the real API server that `KUBECONFIG` names, or else one of our own that speaks as it does.
+//! Kubernetes: the real API server in `KUBECONFIG`, or else our mock.
 //!
-//! A process has one `KUBECONFIG`, so the tests with our own server run in a second one.
+//! A process has only one `KUBECONFIG`, so tests on the mock run in a second process.
 
+#[path = "kubernetes_history.rs"]
+mod history;
 #[path = "kubernetes_services.rs"]
 mod services;
 
@@ -10,7 +12,7 @@ use crate::kube_api::{KubeApi, joined};
 use crate::{cases, group_cases, test_settings, watch_cases};
 use async_trait::async_trait;
 use patroni::clock::Clock;
-use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
+use patroni::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use patroni::config::{Settings, Store};
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
 use patroni::types::{SystemId, Wall};
@@ -24,7 +26,8 @@ use std::time::Duration;
 /// Set for the second process.
 const INNER: &str = "PATRONI_TEST_KUBERNETES";
 
-/// What does not hold here, because pods outlive sessions and are not the cluster's to delete, and positions have one place.
+/// Cases that do not apply: pods outlive sessions, the cluster cannot delete them, and positions are stored in one
+/// location.
 const EXCEPTIONS: &[&str] = &[
     "an_expired_session_takes_member_and_leader_keys_along",
     "old_members_get_their_own_position_key",
@@ -38,7 +41,7 @@ pub struct KubernetesBench {
     client: kube::Client,
 }
 
-/// Runs the test of this name in a process that finds our own API server; `true`: it has done so.
+/// Runs the named test in a process that uses the mock. Returns `true` if it did.
 fn has_run_elsewhere(name: &str) -> bool {
     if std::env::var_os("KUBECONFIG").is_some() {
         return false;
@@ -56,7 +59,7 @@ fn has_run_elsewhere(name: &str) -> bool {
     true
 }
 
-/// Has our own API server do something, if it is ours.
+/// Sends a control request to the API server if it is the mock.
 async fn order(what: &str) -> Vec<u8> {
     let server = std::env::var(INNER).unwrap();
     let http = patroni::net::HttpClient::new(patroni::net::HttpOptions::default());
@@ -71,7 +74,6 @@ fn in_runtime(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
 }
 
-// rows: K8S-01, K8S-02, K8S-03, K8S-04, K8S-05, K8S-08, K8S-13, K8S-14, DCS-30
 #[test]
 fn config_maps_keep_the_contract() {
     if !has_run_elsewhere("config_maps_keep_the_contract") {
@@ -86,13 +88,13 @@ fn endpoints_keep_the_contract() {
     }
 }
 
-/// A test of what only our own server can be told to do: two members of one cluster, whose lock has a time to live of [`TTL`].
+/// Runs a test that needs the mock, with two members of one cluster whose lock has a TTL of [`TTL`].
 fn with_members(name: &'static str, test: impl AsyncFnOnce(Arc<dyn Dcs>, Arc<dyn Dcs>)) {
     if has_run_elsewhere(name) {
         return;
     }
     if std::env::var_os(INNER).is_none() {
-        return println!("skipped: the API server of KUBECONFIG is not ours to disturb");
+        return println!("skipped: this test needs the mock API server, but KUBECONFIG is set");
     }
     in_runtime(async {
         let bench = KubernetesBench::new(true).await;
@@ -106,8 +108,7 @@ fn with_members(name: &'static str, test: impl AsyncFnOnce(Arc<dyn Dcs>, Arc<dyn
     });
 }
 
-/// A write that was given up is carried out when the server comes back. The others give the lock its whole time from then on.
-// rows: K8S-07, K8S-08
+/// An abandoned write is applied when the server returns. The other members count the full TTL from then.
 #[test]
 fn a_late_renewal_counts_from_when_it_came() {
     with_members("a_late_renewal_counts_from_when_it_came", async |a, b| {
@@ -130,7 +131,7 @@ fn a_late_renewal_counts_from_when_it_came() {
     });
 }
 
-/// What a member comes to know when the server is back: that the lock is held, by the late write.
+/// When the server returns, the member learns that the late write holds the lock.
 async fn until_acquired_or_locked(dcs: &dyn Dcs) -> Result<Lease, DcsError> {
     while dcs.load(BUDGET).await.is_ok_and(|cluster| cluster.is_unlocked()) {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -138,11 +139,10 @@ async fn until_acquired_or_locked(dcs: &dyn Dcs) -> Result<Lease, DcsError> {
     dcs.acquire_leader(BUDGET).await
 }
 
-/// A watch that has gone silent hides a change of `sync`; who takes over must have seen it.
-// rows: K8S-12
+/// A silent watch hides a change of `sync`, which a member must see before it takes over.
 #[test]
-fn whoever_races_has_read_the_objects_as_they_are() {
-    with_members("whoever_races_has_read_the_objects_as_they_are", async |a, b| {
+fn a_candidate_has_read_the_current_objects() {
+    with_members("a_candidate_has_read_the_current_objects", async |a, b| {
         a.acquire_leader(BUDGET).await.unwrap();
         let state = |names: &[&str], revision| SyncState {
             revision,
@@ -167,8 +167,7 @@ fn whoever_races_has_read_the_objects_as_they_are() {
     });
 }
 
-/// A leader hears of a silent watch by his own renewals, and has it opened anew.
-// rows: K8S-12
+/// The leader detects a silent watch through its own renewals and reopens it.
 #[test]
 fn a_silent_watch_is_replaced() {
     with_members("a_silent_watch_is_replaced", async |a, b| {
@@ -184,8 +183,7 @@ fn a_silent_watch_is_replaced() {
     });
 }
 
-/// A login that has changed counts after a reload; until the API accepts the new one the former one is used.
-// rows: K8S-11
+/// Changed credentials take effect after a reload. The old ones are used until the API accepts the new ones.
 #[test]
 fn a_reload_takes_up_another_login() {
     with_members("a_reload_takes_up_another_login", async |a, _| {
@@ -208,11 +206,10 @@ fn a_reload_takes_up_another_login() {
     });
 }
 
-/// After a restart the server knows none of the versions at which watches stood.
-// rows: K8S-12
+/// After a restart, the server no longer has the versions that the watches had reached.
 #[test]
-fn watches_begin_anew_when_their_version_is_forgotten() {
-    with_members("watches_begin_anew_when_their_version_is_forgotten", async |a, b| {
+fn watches_restart_when_their_version_has_expired() {
+    with_members("watches_restart_when_their_version_has_expired", async |a, b| {
         a.load(BUDGET).await.unwrap();
         order("forget").await;
         let config = json!({"ttl": 5}).as_object().cloned().unwrap();
@@ -223,8 +220,7 @@ fn watches_begin_anew_when_their_version_is_forgotten() {
     });
 }
 
-/// A proxy may end each watch at once: it is not asked for the next one without a pause.
-// rows: K8S-12
+/// A proxy may close every watch immediately, so reopening needs a delay.
 #[test]
 fn watches_that_end_at_once_are_opened_with_pauses() {
     with_members("watches_that_end_at_once_are_opened_with_pauses", async |a, _| {
@@ -237,8 +233,7 @@ fn watches_that_end_at_once_are_opened_with_pauses() {
     });
 }
 
-/// Answers that take their time shorten what is left of a lease, and nothing else.
-// rows: K8S-08
+/// Slow responses only shorten the remaining lease.
 #[test]
 fn a_slow_server_costs_no_lock() {
     with_members("a_slow_server_costs_no_lock", async |a, b| {
@@ -256,8 +251,7 @@ fn a_slow_server_costs_no_lock() {
     });
 }
 
-/// The budget has three tries, and the answer takes longer than any of them.
-// rows: K8S-08
+/// The budget allows three attempts, and the response takes longer than each of them.
 #[test]
 fn an_answer_counts_after_the_next_try_has_begun() {
     with_members("an_answer_counts_after_the_next_try_has_begun", async |a, _| {
@@ -286,7 +280,7 @@ impl KubernetesBench {
     async fn make_namespace(&self, scope: &str) {
         let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.namespace(scope)}});
         let request = hyper::Request::post("/api/v1/namespaces").header("content-type", "application/json");
-        // It may be there from the last time. Our own API server knows all namespaces.
+        // The namespace may be left from an earlier run. The mock accepts all namespaces.
         drop(self.client.request_text(request.body(body.to_string().into_bytes()).unwrap()).await);
     }
 
@@ -294,13 +288,13 @@ impl KubernetesBench {
         ask(&self.client, &self.namespace(scope), "GET", path, Value::Null).await
     }
 
-    /// Each case has pods of its own; the neighbour `SCOPEx` is in the same namespace.
+    /// Each case has its own pods. The neighbouring cluster `SCOPEx` is in the same namespace.
     fn namespace(&self, scope: &str) -> String {
         format!("{}-{}", dns(scope).trim_end_matches('x'), if self.use_endpoints { "e" } else { "c" })
     }
 
-    /// The object that a key of other stores stands in, and its annotations. `None`: there is no such key here.
-    fn place(&self, key: &str) -> Option<Place> {
+    /// The object and annotations that hold a key. `None` if Kubernetes has no such key.
+    fn place(&self, key: &str) -> Option<Fixture> {
         let (scope, name) = key.trim_start_matches("/service/").split_once('/')?;
         let (cluster, kind) = (dns(scope), if self.use_endpoints { "endpoints" } else { "configmaps" });
         let leader = if self.use_endpoints { cluster.clone() } else { format!("{cluster}-leader") };
@@ -318,10 +312,10 @@ impl KubernetesBench {
                 ("pods", member.to_owned(), &["status"])
             }
         };
-        Some(Place { namespace: self.namespace(scope), cluster, kind, object, fields })
+        Some(Fixture { namespace: self.namespace(scope), cluster, kind, object, fields })
     }
 
-    async fn annotate(&self, place: &Place, annotations: Value) {
+    async fn annotate(&self, place: &Fixture, annotations: Value) {
         let path = format!("{}/{}", place.kind, place.object);
         let metadata = json!({"name": place.object, "labels": labels(&place.cluster), "annotations": annotations});
         let patch = json!({"metadata": metadata});
@@ -337,7 +331,7 @@ impl KubernetesBench {
     }
 }
 
-struct Place {
+struct Fixture {
     namespace: String,
     cluster: String,
     kind: &'static str,
@@ -345,7 +339,7 @@ struct Place {
     fields: &'static [&'static str],
 }
 
-/// Of a cluster, or of a group of one: "demo/1".
+/// The labels of a cluster, or of a group such as "demo/1".
 fn labels(cluster: &str) -> Value {
     match cluster.split_once('/') {
         Some((cluster, group)) => json!({"application": "patroni", "cluster-name": cluster, "citus-group": group}),
@@ -362,7 +356,7 @@ fn dns(scope: &str) -> String {
     scope.replace('_', "-")
 }
 
-/// The answer's object; `None`: there is none, or there is one already.
+/// The object in the response. `None` if it is missing or already exists.
 async fn ask(client: &kube::Client, namespace: &str, method: &str, path: &str, body: Value) -> Option<Value> {
     let content = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let request = hyper::Request::builder()
@@ -454,7 +448,7 @@ impl Bench for KubernetesBench {
     }
 }
 
-/// A member whose pod is there when it is needed, and who reads what is there now: a cycle may see what the watch has told last.
+/// A member that creates its pod on demand and always reads the current state, not the watch's cache.
 struct InPod {
     dcs: Arc<dyn Dcs>,
     client: kube::Client,
@@ -535,6 +529,10 @@ impl Dcs for InPod {
         self.dcs.write_sync(state, budget).await
     }
 
+    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_operation(operation, budget).await
+    }
+
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
         self.dcs.write_timeline(state, budget).await
     }
@@ -573,6 +571,10 @@ impl Dcs for InPod {
 
     fn last_seen(&self) -> Option<Wall> {
         self.dcs.last_seen()
+    }
+
+    async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
+        self.dcs.check_write(budget).await
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

@@ -1,4 +1,4 @@
-//! What members on Endpoints do for the services of Kubernetes.
+//! How members that use Endpoints maintain the Kubernetes services.
 
 use super::{KubernetesBench, has_run_elsewhere, in_runtime};
 use crate::bench::{BUDGET, Bench, data};
@@ -6,7 +6,6 @@ use patroni::clock::Clock;
 use patroni::config::Store;
 use serde_json::{Value, json};
 
-// rows: K8S-09
 #[test]
 fn the_endpoints_lead_to_the_leader() {
     if has_run_elsewhere("services::the_endpoints_lead_to_the_leader") {
@@ -40,7 +39,6 @@ fn the_endpoints_lead_to_the_leader() {
     });
 }
 
-// rows: K8S-10
 #[test]
 fn a_headless_service_keeps_the_endpoints_of_the_configuration() {
     if has_run_elsewhere("services::a_headless_service_keeps_the_endpoints_of_the_configuration") {
@@ -50,7 +48,7 @@ fn a_headless_service_keeps_the_endpoints_of_the_configuration() {
         for use_endpoints in [true, false] {
             let bench = KubernetesBench::new(use_endpoints).await;
             bench.make_namespace("kept").await;
-            // The second member finds it made.
+            // The second member finds that it already exists.
             for name in ["a", "b"] {
                 bench.session("kept", name, BUDGET).touch_member(&data("x"), BUDGET).await.unwrap();
                 let service = bench.object("kept", "services/kept-config").await;

@@ -1,4 +1,4 @@
-//! A way to a store on which answers can be lost.
+//! A TCP proxy to a DCS that can drop responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,9 +8,9 @@ use tokio::net::{TcpListener, TcpStream};
 #[derive(Default)]
 struct Shared {
     swallow: AtomicBool,
-    /// A text in the next request whose answer is lost.
+    /// The response to the next request that contains this string is dropped.
     marker: Mutex<Option<&'static str>>,
-    /// Everything that the server has answered and the client received.
+    /// All response bytes that were delivered to the client.
     answers: Mutex<Vec<u8>>,
 }
 
@@ -38,22 +38,22 @@ impl Proxy {
         self.host.clone()
     }
 
-    /// From now on requests arrive, but no answer does.
+    /// While on, requests are forwarded and responses are dropped.
     pub fn swallow(&self, on: bool) {
         self.shared.swallow.store(on, Ordering::SeqCst);
     }
 
-    /// The next request with this text arrives, and its connection ends in the place of the answer.
+    /// Forwards the next request that contains `text`, then closes the connection instead of responding.
     pub fn lose_answer_to(&self, text: &'static str) {
         *self.shared.marker.lock().unwrap() = Some(text);
     }
 
-    /// Whether that request has come.
+    /// Whether that request has arrived.
     pub fn has_lost_it(&self) -> bool {
         self.shared.marker.lock().unwrap().is_none()
     }
 
-    /// Whether this text was part of an answer.
+    /// Whether a response contained `text`.
     pub fn has_carried(&self, text: &str) -> bool {
         self.shared.answers.lock().unwrap().windows(text.len()).any(|part| part == text.as_bytes())
     }
@@ -77,7 +77,7 @@ async fn carry(client: TcpStream, server: TcpStream, shared: Arc<Shared>) {
         let mut chunk = vec![0; 16384];
         let mut broken = false;
         while let Ok(n) = from_server.read(&mut chunk).await {
-            // A stream that lost a part is of no use any more.
+            // A stream that has lost data is unusable.
             broken |= shared.swallow.load(Ordering::SeqCst);
             if n == 0 || is_marked.load(Ordering::SeqCst) || !broken && to_client.write_all(&chunk[..n]).await.is_err()
             {

@@ -33,7 +33,6 @@ dcs.set_config_value(json.dumps({'ttl': 31}), c.config.version)
 dcs.write_sync_state('a', {'py'}, 1, c.sync.version)
 "#;
 
-// rows: DCS-02, DCS-03, DCS-06, DCS-07
 #[tokio::test]
 async fn python_members_and_we_understand_each_other() {
     let Ok(python) = std::env::var("PATRONI_PYTHON") else {

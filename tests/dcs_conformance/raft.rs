@@ -8,7 +8,7 @@ use patroni::config::Settings;
 use patroni::config::Store;
 use patroni::config::settings::Secret;
 use patroni::dcs::Dcs;
-use patroni::dcs::failover::Patience;
+use patroni::dcs::failover::Retries;
 use patroni::dcs::raft::protocol::{Action, Answer, Command, Expect, Request};
 use patroni::dcs::raft::{Client, Security, Wire};
 use patroni::dcs::raft::{RaftPace, RaftSettings};
@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A store of some nodes. They end with the process; their files are removed with this.
+/// The nodes run until the process exits. Dropping this value removes their files.
 pub struct RaftBench {
     addresses: Vec<String>,
     directory: tempfile::TempDir,
@@ -26,10 +26,10 @@ pub struct RaftBench {
 }
 
 impl RaftBench {
-    /// With so many nodes, one of which leads.
+    /// Starts the nodes and waits for a leader.
     pub async fn new(nodes: usize) -> Self {
         let addresses: Vec<String> = free_ports(nodes).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        // In memory, where there is such a place: a slow disk would silence a node.
+        // Use tmpfs if possible, because a slow disk would stall a node.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let clock = Clock::system();
         let raft = raft(None, &addresses, &directory);
@@ -39,13 +39,13 @@ impl RaftBench {
         for number in 0..nodes {
             drop(patroni::dcs::connect(&bench.settings(number, "first", ""), Clock::system()).unwrap());
         }
-        // The first elections may take longer than a request has.
+        // The first election may take longer than the request timeout.
         let first = || Request::Read { prefix: "/".to_owned() };
-        soon(async { while bench.client.ask(first(), Patience::Budget, BUDGET).await.is_err() {} }).await;
+        soon(async { while bench.client.ask(first(), Retries::Budget, BUDGET).await.is_err() {} }).await;
         bench
     }
 
-    /// Of a member whose agent keeps this node.
+    /// The settings of a member whose agent runs this node.
     fn settings(&self, number: usize, scope: &str, name: &str) -> Settings {
         let own = self.addresses.get(number % self.addresses.len());
         test_settings::settings(|settings| {
@@ -57,7 +57,7 @@ impl RaftBench {
 
     async fn write(&self, action: Action) {
         let command = Command { id: fastrand::u64(1..), writer: 0, session: None, action };
-        let answer = self.client.ask(Request::Write(command), Patience::Budget, BUDGET).await;
+        let answer = self.client.ask(Request::Write(command), Retries::Budget, BUDGET).await;
         assert!(matches!(answer, Ok(Answer::Applied(Ok(_)))), "{answer:?}");
     }
 }
@@ -72,7 +72,7 @@ fn raft(own: Option<String>, all: &[String], directory: &tempfile::TempDir) -> R
         cacert: None,
         cert: None,
         key: None,
-        // A node that hears nothing of its leader for so long ends its watches. A busy machine needs more than usual.
+        // A node closes its watches if its leader is silent for this long. A busy machine needs more than the default.
         pace: RaftPace {
             min_timeout: Duration::from_secs(4),
             max_timeout: Duration::from_secs(5),
@@ -82,7 +82,7 @@ fn raft(own: Option<String>, all: &[String], directory: &tempfile::TempDir) -> R
     }
 }
 
-/// The section that gives these settings.
+/// The configuration section for these settings.
 pub fn section(raft: &RaftSettings) -> Store {
     let section = json!({
         "self_addr": raft.self_addr,
@@ -102,7 +102,7 @@ impl Bench for RaftBench {
     }
 
     fn session(&self, scope: &str, name: &str, ttl: Duration) -> Arc<dyn Dcs> {
-        // Members of one cluster live on different nodes.
+        // Members of one cluster use different nodes.
         let mut settings = self.settings(name.bytes().map(usize::from).sum(), scope, name);
         settings.global.ttl = ttl;
         patroni::dcs::connect(&settings, Clock::system()).unwrap()
@@ -128,7 +128,7 @@ impl Bench for RaftBench {
     fn get<'a>(&'a self, key: &'a str) -> Pin<Box<dyn Future<Output = Option<String>> + 'a>> {
         Box::pin(async move {
             let request = Request::Read { prefix: key.to_owned() };
-            let answer = self.client.ask(request, Patience::Budget, BUDGET).await;
+            let answer = self.client.ask(request, Retries::Budget, BUDGET).await;
             let Ok(Answer::Items { items, .. }) = answer else { panic!("{answer:?}") };
             items.into_iter().find(|item| item.key == key).map(|item| item.value)
         })

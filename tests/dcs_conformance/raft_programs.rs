@@ -1,4 +1,4 @@
-//! The embedded store kept by programs of their own: `patroni_raft_controller`, looked after by `patronictl raft`.
+//! The embedded store in separate processes: `patroni_raft_controller`, managed with `patronictl raft`.
 
 use crate::bench::{BUDGET, TIMEOUT};
 use crate::ports::free_ports;
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Three controllers, killed with this.
+/// Three controllers, which are killed on drop.
 struct Controllers {
     addresses: Vec<String>,
     directory: tempfile::TempDir,
@@ -36,7 +36,7 @@ impl Controllers {
         all
     }
 
-    /// The section `raft` of the node at this place.
+    /// The `raft` section of this node.
     fn section(&self, number: usize) -> Value {
         json!({"self_addr": self.addresses[number], "partner_addrs": self.addresses, "password": "open sesame",
             "data_dir": self.directory.path()})
@@ -56,7 +56,7 @@ impl Controllers {
         self.directory.path().join(format!("{number}.log"))
     }
 
-    /// Access as a member that keeps no node.
+    /// Connects as a member that runs no node.
     fn member(&self, name: &str) -> Arc<dyn Dcs> {
         let settings = test_settings::settings(|settings| {
             name.clone_into(&mut settings.name);
@@ -108,7 +108,6 @@ fn terminate(child: &Child) {
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
 }
 
-// rows: EXT-04, DCS-29
 #[tokio::test]
 async fn voters_without_postgresql_keep_the_store() {
     let mut all = Controllers::start();
@@ -116,7 +115,7 @@ async fn voters_without_postgresql_keep_the_store() {
     let member = all.member("a");
     member.acquire_leader(BUDGET).await.unwrap();
 
-    // One is killed: its file is fit for use, and the others go on meanwhile.
+    // One node is killed. Its file stays usable, and the others keep working.
     all.children[2].kill().unwrap();
     all.children[2].wait().unwrap();
     member.renew_leader(BUDGET).await.unwrap();
@@ -140,7 +139,7 @@ async fn voters_without_postgresql_keep_the_store() {
     assert!(released.status.success(), "{released:?}");
     assert!(member.load(BUDGET).await.unwrap().is_unlocked());
 
-    // Ended for good, and in good order.
+    // Stop it cleanly and permanently.
     terminate(&all.children[2]);
     assert_eq!(all.children[2].wait().unwrap().code(), Some(0));
     let gone = all.addresses[2].clone();
@@ -161,7 +160,7 @@ async fn a_node_with_another_address_says_what_may_have_to_be_removed() {
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     let former = std::mem::replace(&mut all.addresses[2], address);
     all.children[2] = all.spawn(2);
-    // The file of the former one lies beside its own, and may be that of a neighbour.
+    // The old node's file is in the same directory, and could belong to another node.
     all.until("it is one more", || has(&all.nodes(), 1, 3)).await;
     let advice = format!("patronictl raft remove {former}");
     all.until("it says so", || std::fs::read_to_string(all.log(2)).unwrap().contains(&advice)).await;
@@ -170,7 +169,6 @@ async fn a_node_with_another_address_says_what_may_have_to_be_removed() {
     all.until("three are left", || has(&all.nodes(), 1, 2)).await;
 }
 
-// rows: EXT-04
 #[test]
 fn a_controller_says_what_it_is_and_what_it_needs() {
     let run = |arguments: &[&str], configuration: &str| {
@@ -182,4 +180,38 @@ fn a_controller_says_what_it_is_and_what_it_needs() {
     assert_eq!(run(&["--version"], ""), (Some(0), format!("patroni_raft_controller {}\n", patroni::PATRONI_VERSION)));
     let (code, text) = run(&[], "raft: {partner_addrs: ['a:1']}");
     assert!(code == Some(1) && text.contains("raft.self_addr"), "{text}");
+}
+
+/// A REST API that responds to every request with the status of the named member. Returns its URL.
+fn rest_api(name: &'static str) -> String {
+    use std::io::{Read, Write};
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/patroni", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _read = stream.read(&mut [0; 4096]);
+            let body = json!({"patroni": {"scope": "batman", "name": name}}).to_string();
+            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+            drop(stream.write_all(format!("{head}{body}").as_bytes()));
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn the_doctor_names_a_dead_voter() {
+    let mut all = Controllers::start();
+    all.until("one leads", || has(&all.nodes(), 1, 2)).await;
+    let member = all.member("a");
+    member.set_ttl(Duration::from_secs(300));
+    member.touch_member(&crate::bench::data(&rest_api("a")), BUDGET).await.unwrap();
+    let finds = |all: &Controllers, grade: &str, words: &str| {
+        let report: Value = serde_json::from_slice(&all.ctl(&["doctor", "batman", "-f", "json"]).stdout).unwrap();
+        let is_it = |found: &Value| found["grade"] == grade && found["text"].as_str().unwrap().contains(words);
+        report["checks"].as_array().unwrap().iter().any(|found| found["check"] == "store voters" && is_it(found))
+    };
+    all.until("all voters work", || finds(&all, "ok", "3 of 3 voters are up; the DCS can lose 1 more")).await;
+    all.children[2].kill().unwrap();
+    let words = format!("2 of 3 voters are up; the DCS can lose 0 more; {}", all.addresses[2]);
+    all.until("one is missed", || finds(&all, "warning", &words)).await;
 }

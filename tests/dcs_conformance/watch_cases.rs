@@ -2,8 +2,8 @@
 
 use crate::bench::{BUDGET, Case, CaseFn, TTL, data, soon};
 use crate::cases::cases;
-use patroni::cluster::Status;
-use patroni::dcs::{Dcs, FailoverRequest};
+use patroni::cluster::{Operation, Status};
+use patroni::dcs::{Dcs, DcsError, FailoverRequest};
 use patroni::types::Lsn;
 use serde_json::json;
 use std::future::Future;
@@ -13,6 +13,7 @@ cases![
     a_change_of_the_lock_wakes,
     the_end_of_the_leaders_session_wakes,
     config_and_failover_wake,
+    an_operation_is_changed_over_its_version_only_and_wakes,
     status_wakes_replicas_but_not_the_leader,
     members_wake_by_coming_and_going_only,
     own_writes_do_not_wake,
@@ -20,6 +21,7 @@ cases![
     a_change_that_was_read_does_not_wake,
     an_abandoned_watch_loses_nothing,
     other_clusters_do_not_wake,
+    the_test_of_a_write_wakes_nobody_and_changes_no_key,
 ];
 
 /// Runs `act` while `dcs` waits: it must wake.
@@ -28,7 +30,7 @@ async fn wakes(dcs: &dyn Dcs, act: impl Future<Output = ()>) {
     soon(async { tokio::join!(dcs.changed(), act) }).await;
 }
 
-/// Runs `act`, then a change that does wake: the former must not have.
+/// Runs `act`, which must not wake the member, and then a change that must.
 async fn sleeps(case: &Case<'_>, dcs: &dyn Dcs, act: impl Future<Output = ()>) {
     dcs.load(BUDGET).await.unwrap();
     // A watch that opens late must not hide an early wake-up.
@@ -47,7 +49,7 @@ async fn a_change_of_the_lock_wakes(case: &Case<'_>) {
 async fn the_end_of_the_leaders_session_wakes(case: &Case<'_>) {
     let (a, b) = (case.brief("a"), case.member("b"));
     a.acquire_leader(BUDGET).await.unwrap();
-    // A store that was silent for a moment wakes too.
+    // A brief DCS outage also wakes the member.
     while !b.load(BUDGET).await.unwrap().is_unlocked() {
         soon(b.changed()).await;
     }
@@ -101,7 +103,7 @@ async fn a_change_between_read_and_watch_is_not_missed(case: &Case<'_>) {
 
 async fn a_change_that_was_read_does_not_wake(case: &Case<'_>) {
     let a = case.member("a");
-    // The watch is open and has heard of the change when it is read.
+    // The watch is open and has received the change before the read.
     wakes(&*a, case.put("config", "{}")).await;
     case.put("config", r#"{"ttl":30}"#).await;
     sleeps(case, &*a, async {}).await;
@@ -119,4 +121,33 @@ async fn other_clusters_do_not_wake(case: &Case<'_>) {
     let a = case.member("a");
     let neighbour = format!("/service/{}x/leader", case.scope);
     sleeps(case, &*a, case.bench.put(&neighbour, "b")).await;
+}
+
+async fn the_test_of_a_write_wakes_nobody_and_changes_no_key(case: &Case<'_>) {
+    let (a, ctl) = (case.member("a"), case.ctl());
+    case.put("config", "{}").await;
+    let before = ctl.load(BUDGET).await.unwrap();
+    sleeps(case, &*a, async {
+        for _ in 0..2 {
+            assert_eq!(ctl.check_write(BUDGET).await, Some(Ok(())));
+        }
+        assert_eq!(ctl.load(BUDGET).await.unwrap(), before);
+    })
+    .await;
+}
+
+async fn an_operation_is_changed_over_its_version_only_and_wakes(case: &Case<'_>) {
+    let (a, b) = (case.member("a"), case.member("b"));
+    let record = json!({"id": "1", "requested_by": "ann", "started_at": "2030-01-01T00:00:00Z", "state": "running",
+        "kind": "restart", "pending_only": false, "timeout": 9, "turns": [], "done": 0});
+    let first: Operation = serde_json::from_value(record).unwrap();
+    wakes(&*b, async { assert!(a.write_operation(&first, BUDGET).await.is_ok()) }).await;
+    let read = b.load_now(BUDGET).await.unwrap().operation.clone().unwrap();
+    assert_eq!(read.to_json(), first.to_json());
+    let second = Operation { id: "2".to_owned(), ..(*read).clone() };
+    wakes(&*b, async { assert!(a.write_operation(&second, BUDGET).await.is_ok()) }).await;
+    for stale in [&first, &read] {
+        assert!(matches!(b.write_operation(stale, BUDGET).await, Err(DcsError::Conflict(_))));
+    }
+    assert_eq!(b.load_now(BUDGET).await.unwrap().operation.as_ref().unwrap().id, "2");
 }

@@ -1,4 +1,4 @@
-//! A server of ZooKeeper, and a client of the tests' own that knows nothing of the product's.
+//! Tests on a private ZooKeeper, with a client that is independent of the product's.
 
 #[path = "../common/zookeeper.rs"]
 #[allow(dead_code, reason = "shared with other tests")]
@@ -27,13 +27,18 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` when there is no ZooKeeper to start.
+    /// `None` if ZooKeeper is not installed.
     pub fn start() -> Option<Self> {
         Self::with(&[])
     }
 
-    /// The same with more lines in `zoo.cfg`. In an ensemble it is server 1.
+    /// Starts with additional lines in `zoo.cfg`. In an ensemble, this is server 1.
     pub fn with(lines: &[String]) -> Option<Self> {
+        Self::with_jaas(lines, None)
+    }
+
+    /// Starts with a JAAS configuration.
+    pub fn with_jaas(lines: &[String], jaas: Option<&str>) -> Option<Self> {
         if !std::path::Path::new(JAR).exists() {
             crate::skip::without("zookeeper");
             return None;
@@ -44,6 +49,9 @@ impl Server {
         let mut file = std::fs::File::options().append(true).open(dir.path().join("zoo.cfg")).unwrap();
         write!(file, "\n{}", lines.join("\n")).unwrap();
         std::fs::write(dir.path().join("myid"), "1").unwrap();
+        if let Some(jaas) = jaas {
+            std::fs::write(dir.path().join("jaas.conf"), jaas).unwrap();
+        }
         let server = Self { child: spawn(dir.path()), dir, port };
         server.wait_until_ready();
         Some(server)
@@ -99,6 +107,8 @@ impl Drop for Server {
 
 fn spawn(dir: &std::path::Path) -> Child {
     let mut command = Command::new("java");
+    let jaas = Some(dir.join("jaas.conf")).filter(|file| file.exists());
+    command.args(jaas.map(|file| format!("-Djava.security.auth.login.config={}", file.display())));
     command.arg("-Dreadonlymode.enabled=true").args(client::arguments(dir));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
@@ -114,7 +124,7 @@ fn settings(name: &'static str, section: &Value, scope: &str, member: Option<(&s
     })
 }
 
-/// A member's access, or one without session, with this section.
+/// Connects with this section, as a member or without a session.
 fn connect(name: &'static str, section: &Value, scope: &str, member: Option<(&str, Duration)>) -> Arc<dyn Dcs> {
     let settings = settings(name, section, scope, member);
     let connect = if member.is_some() { patroni::dcs::connect } else { patroni::dcs::connect_without_session };
@@ -158,7 +168,7 @@ impl Bench for ZooKeeperBench {
     }
 }
 
-/// Exhibitor, which answers so many questions and is silent then.
+/// A mock Exhibitor that responds `answers` times and then hangs.
 fn exhibitor(zookeeper: u16, answers: usize) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -178,7 +188,6 @@ fn exhibitor(zookeeper: u16, answers: usize) -> u16 {
     port
 }
 
-// rows: DCS-25, DCS-28
 #[tokio::test]
 async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
     let Some(server) = Server::start() else { return };
@@ -187,7 +196,7 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
     let a = connect("exhibitor", &section, "named", Some(("a", ttl)));
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     assert!(Client::connect(server.port).unwrap().get("/service/named/members/a").unwrap().is_some());
-    // Nobody waits for the second answer.
+    // The second response is not awaited.
     tokio::time::sleep(Duration::from_millis(1100)).await;
     for _ in 0..3 {
         a.load(Duration::from_secs(1)).await.unwrap();
@@ -208,9 +217,8 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
     soon(async { tokio::join!(b.changed(), write) }).await;
 }
 
-// rows: DCS-26
 #[tokio::test]
-async fn whoever_takes_the_lock_after_a_quiet_time_gets_the_whole_lease() {
+async fn a_lock_acquired_after_an_idle_period_has_the_full_lease() {
     let Some(server) = Server::start() else { return };
     let a = connect("zookeeper", &json!({"hosts": server.host()}), "quiet", Some(("a", TTL)));
     a.touch_member(&data("x"), BUDGET).await.unwrap();
@@ -220,7 +228,6 @@ async fn whoever_takes_the_lock_after_a_quiet_time_gets_the_whole_lease() {
     assert!(a.load(BUDGET).await.unwrap().members.iter().all(|member| member.own_session));
 }
 
-// rows: DCS-26
 #[tokio::test]
 async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     let Some(mut server) = Server::start() else { return };
@@ -233,14 +240,13 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     assert!(matches!(silent, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))), "{silent:?}");
     server.signal("CONT");
     assert!(a.renew_leader(BUDGET).await.unwrap().until >= lease.until);
-    // The session goes on over another connection, and the watch wakes for what it may have missed.
+    // The session continues on a new connection, and the watch wakes because it may have missed events.
     server.restart();
     soon(a.changed()).await;
     a.renew_leader(BUDGET).await.unwrap();
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
-// rows: DCS-25, DCS-26
 #[tokio::test]
 async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
     let Some(server) = Server::start() else { return };
@@ -255,7 +261,7 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let others = [format!("127.0.0.1:{}", ports[0]), silent.local_addr().unwrap().to_string(), read_only.host()];
     for (number, other) in others.iter().enumerate() {
-        // The name decides at which server a member begins.
+        // The member name determines which server is tried first.
         for name in ["a", "b"] {
             let dcs = member(&json!({"hosts": [other, server.host()]}), &format!("{name}{number}"), name);
             dcs.acquire_leader(BUDGET).await.unwrap();
@@ -264,7 +270,6 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
     }
 }
 
-// rows: DCS-26
 #[tokio::test]
 async fn an_answer_that_was_lost_is_found_out() {
     let Some(server) = Server::start() else { return };
@@ -279,4 +284,43 @@ async fn an_answer_that_was_lost_is_found_out() {
     assert!(proxy.has_lost_it());
     let cluster = a.load(BUDGET).await.unwrap();
     assert!(cluster.system_id().is_some() && cluster.leader.as_ref().is_some_and(|leader| leader.own_session));
+}
+
+/// Cycles of a member with a `loop_wait` of 20 s, for longer than its session timeout.
+async fn cycles(dcs: &dyn Dcs, mut renew: impl AsyncFnMut()) {
+    let end = Clock::system().mono() + Duration::from_secs(11);
+    while Clock::system().mono() < end {
+        dcs.load(BUDGET).await.unwrap();
+        renew().await;
+        dcs.touch_member(&data("x"), BUDGET).await.unwrap();
+        drop(tokio::time::timeout(Duration::from_secs(20), dcs.changed()).await);
+    }
+}
+
+#[tokio::test]
+async fn members_renew_by_the_session_timeout_that_the_server_grants() {
+    let Some(server) = Server::with(&["maxSessionTimeout=8000".to_owned()]) else { return };
+    let section = json!({"hosts": server.host()});
+    let (a, b) = (member(&section, "capped", "a"), member(&section, "capped", "b"));
+    let mut lease = a.acquire_leader(BUDGET).await.unwrap();
+    let margin = patroni::types::lease::margin(Duration::from_secs(300));
+    let leading = cycles(&*a, async || {
+        assert!(Clock::system().mono() + margin < lease.until, "the primary is fenced before its next cycle");
+        lease = a.renew_leader(BUDGET).await.unwrap();
+        assert!(lease.until <= Clock::system().mono() + Duration::from_secs(8));
+    });
+    tokio::join!(leading, cycles(&*b, async || {}));
+    for (dcs, name) in [(a, "a"), (b, "b")] {
+        let cluster = dcs.load(BUDGET).await.unwrap();
+        assert!(cluster.member(name).is_some_and(|member| member.own_session) && !cluster.is_unlocked(), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_session_timeout_that_is_too_short_to_lead_is_named() {
+    let Some(server) = Server::with(&["maxSessionTimeout=4000".to_owned()]) else { return };
+    let refused = member(&json!({"hosts": server.host()}), "short", "a").acquire_leader(BUDGET).await;
+    let is_named = |text: &str| text.contains("timeout of 4 s") && text.contains("maxSessionTimeout to 300000");
+    assert!(matches!(&refused, Err(DcsError::Refused(text)) if is_named(text)), "{refused:?}");
+    assert_eq!(server.client().get("/service/short/leader").unwrap(), None);
 }

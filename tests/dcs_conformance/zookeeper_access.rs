@@ -46,7 +46,6 @@ fn give_to(server: &Server, scope: &str, scheme: &str, id: &str) {
     }
 }
 
-// rows: SEC-04, NEXT-06
 #[tokio::test]
 async fn a_login_counts_when_it_has_permission() {
     let Some(server) = Server::start() else { return };
@@ -70,7 +69,19 @@ async fn a_login_counts_when_it_has_permission() {
     }
 }
 
-// rows: NEXT-06
+#[tokio::test]
+async fn a_sasl_login_gives_its_permissions() {
+    let jaas = r#"Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_one="fü:nf"; };"#;
+    let provider = "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider".to_owned();
+    let Some(server) = Server::with_jaas(&[provider], Some(jaas)) else { return };
+    let section = |login: Value| json!({"hosts": server.host(), "set_acls": {"sasl:one": ["all"]}, "auth_data": login});
+    let a = member(&section(json!({"sasl": "one:fü:nf"})), "sasl", "a");
+    a.acquire_leader(BUDGET).await.unwrap();
+    leads(&*a).await;
+    refused(member(&section(json!({})), "sasl", "b").load(BUDGET).await, "no permission");
+    refused(member(&section(json!({"sasl": "one:typo"})), "sasl", "b").load(BUDGET).await, "credential for sasl");
+}
+
 #[tokio::test]
 async fn permissions_that_the_server_rejects_are_named() {
     let Some(server) = Server::start() else { return };
@@ -79,7 +90,6 @@ async fn permissions_that_the_server_rejects_are_named() {
     refused(a.acquire_leader(BUDGET).await, "set_acls");
 }
 
-// rows: SEC-04
 #[tokio::test]
 async fn a_namespace_without_permission_is_a_refusal() {
     let Some(server) = Server::start() else { return };
@@ -88,7 +98,7 @@ async fn a_namespace_without_permission_is_a_refusal() {
     let a = member(&json!({"hosts": server.host()}), "new", "a");
     refused(a.touch_member(&data("x"), BUDGET).await, "no permission");
     refused(a.initialize(None, true, BUDGET).await, "no permission");
-    // The folders above one that it may use need not be open to a member.
+    // A member needs no access to the parents of its own path.
     server.client().set_acl("/", 1, "world", "anyone").unwrap();
     let b = member(&json!({"hosts": server.host(), "auth_data": {"digest": "one:first"}}), "new", "b");
     b.touch_member(&data("x"), BUDGET).await.unwrap();
@@ -105,9 +115,8 @@ fn certificate(dir: &Path, name: &str, protection: &str) -> String {
     std::fs::read_to_string(dir.join(format!("{name}.crt"))).unwrap()
 }
 
-// rows: SEC-04, DCS-25
 #[tokio::test]
-async fn certificates_are_checked_shown_and_taken_up_anew() {
+async fn certificates_are_checked_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
     let own = certificate(dir.path(), "server", "-nodes") + &std::fs::read_to_string(file("server.key")).unwrap();
@@ -143,7 +152,7 @@ async fn certificates_are_checked_shown_and_taken_up_anew() {
     }
     other_ca["verify"] = json!(false);
     member(&other_ca, "tls", "b").load(BUDGET).await.unwrap();
-    // The files are replaced under their names.
+    // The files are replaced in place.
     for name in ["unknown", "two"] {
         for kind in ["crt", "key"] {
             std::fs::copy(file(&format!("{name}.{kind}")), file(&format!("one.{kind}"))).unwrap();
@@ -156,7 +165,6 @@ async fn certificates_are_checked_shown_and_taken_up_anew() {
 }
 
 /// Servers from 3.9 on refuse the watch itself. Each wake-up costs a connection and a cycle.
-// rows: SEC-04
 #[tokio::test]
 async fn a_watch_without_permission_is_tried_with_pauses() {
     let Some(server) = Server::start() else { return };

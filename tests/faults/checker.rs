@@ -1,4 +1,4 @@
-//! Judges a record: pure functions.
+//! Pure functions that check a recorded history.
 
 use super::record::{Accepted, Done, Moment, Reign, Step};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -9,16 +9,16 @@ use std::time::Duration;
 pub struct Overlap {
     pub old: Reign,
     pub new: Reign,
-    /// How many writes that were sent to the old one after the new one had acknowledged its first.
+    /// Writes that were sent to the old primary after the new one acknowledged its first.
     pub sent_after: usize,
-    /// How many more were sent before that, and acknowledged by the old one after it.
+    /// Writes that were sent before that moment and acknowledged by the old primary after it.
     pub acknowledged_after: usize,
-    /// From the first write that the new one acknowledged to the last that the old one did.
+    /// From the new primary's first acknowledged write to the old primary's last.
     pub lasted: Duration,
 }
 
-/// Two primaries at a time: each pair of reigns of which the older went on after the newer had begun. A reign begins with
-/// the first write that it acknowledges.
+/// Finds split brain: each pair of reigns in which the older continued after the newer began. A reign begins with its
+/// first acknowledged write.
 pub fn overlaps(accepted: &[Accepted]) -> Vec<Overlap> {
     let mut reigns: BTreeMap<Reign, Vec<&Accepted>> = BTreeMap::new();
     for write in accepted {
@@ -29,7 +29,7 @@ pub fn overlaps(accepted: &[Accepted]) -> Vec<Overlap> {
     for (old, writes) in &reigns {
         for (new, others) in reigns.iter().filter(|(new, _)| *new != old) {
             let (Some(first), Some(second)) = (begin(writes), begin(others)) else { continue };
-            // Of two that begin with the same moment the one with the lower timeline counts as the older.
+            // If two begin at the same moment, the one with the lower timeline is the older.
             if (first, old.timeline) >= (second, new.timeline) {
                 continue;
             }
@@ -43,7 +43,7 @@ pub fn overlaps(accepted: &[Accepted]) -> Vec<Overlap> {
     found
 }
 
-/// Each reign with its first acknowledged write, in the order of time.
+/// Each reign with its first acknowledged write, in chronological order.
 pub fn takeovers(accepted: &[Accepted]) -> Vec<(Moment, Reign)> {
     let mut first: BTreeMap<Reign, Moment> = BTreeMap::new();
     for write in accepted {
@@ -55,18 +55,18 @@ pub fn takeovers(accepted: &[Accepted]) -> Vec<(Moment, Reign)> {
     takeovers
 }
 
-/// What a database holds of the workload.
+/// The workload's data as found in a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Rows of unique inserts.
     pub inserts: HashSet<(u32, i64)>,
-    /// Each value that a register was given, as the transactions noted it.
+    /// Each value that a register was set to, as recorded by the transactions.
     pub increments: HashSet<(i32, i64)>,
-    /// What the registers hold.
+    /// The final values of the registers.
     pub registers: HashMap<i32, i64>,
 }
 
-/// Steps that were acknowledged and are not there, or were overwritten by another that did not know of them.
+/// Acknowledged steps that are missing, or that a lost update overwrote.
 pub fn lost(done: &[Done], found: &Found) -> Vec<Done> {
     let mut seen: HashSet<Step> = HashSet::new();
     done.iter()
@@ -112,13 +112,13 @@ mod tests {
     fn one_reign_after_the_other_is_as_it_should_be() {
         let record = [write(A1, 0, 5), write(A1, 10, 15), write(B2, 20, 25), write(B2, 30, 35), write(A1, 12, 14)];
         assert_eq!(overlaps(&record), []);
-        // The same server may go on after a while without writes.
+        // The same server may continue after a period without writes.
         assert_eq!(overlaps(&[write(A1, 0, 5), write(A1, 9000, 9005)]), []);
         assert_eq!(overlaps(&[]), []);
     }
 
     #[test]
-    fn an_old_primary_that_goes_on_is_found() {
+    fn an_old_primary_that_keeps_writing_is_found() {
         let record = [write(A1, 0, 5), write(B2, 20, 25), write(A1, 26, 31), write(A1, 24, 27), write(A1, 40, 45)];
         let lasted = Duration::from_millis(20);
         assert_eq!(overlaps(&record), [Overlap { old: A1, new: B2, sent_after: 2, acknowledged_after: 1, lasted }]);
@@ -135,7 +135,7 @@ mod tests {
     fn two_on_a_timeline_of_the_same_number_are_found() {
         let record = [write(B2, 0, 5), write(C2, 10, 15), write(B2, 20, 25)];
         assert_eq!(overlaps(&record).len(), 1);
-        // A timeline that was lost, and its number used again by another: no overlap.
+        // Another member reuses the number of a lost timeline. That is not an overlap.
         assert_eq!(overlaps(&[write(B2, 0, 5), write(C2, 10, 15), write(C2, 20, 25)]), []);
     }
 
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(lost(&record, &rolled_back), [record[1]]);
         let not_noted = Found { increments: [(3, 2)].into(), ..whole.clone() };
         assert_eq!(lost(&record, &not_noted), [record[0]]);
-        // Two clients were told that they had made the same value: one of them is forgotten.
+        // Two clients were acknowledged for the same value, so one update is lost.
         let twice = [record[0], record[1], record[1]];
         assert_eq!(lost(&twice, &whole), [record[1]]);
     }

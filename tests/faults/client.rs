@@ -1,4 +1,4 @@
-//! A connection to a server that can be given up at any moment.
+//! A PostgreSQL connection that can be abandoned at any time.
 
 use super::record::Reign;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ pub const PORT: u16 = 5432;
 /// The timeline that a primary writes on, for `RETURNING`.
 pub const TIMELINE: &str = "substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)";
 
-/// The way to a server.
+/// How to connect to a server.
 #[derive(Clone, Debug)]
 pub enum Way {
     /// Over the network.
@@ -22,24 +22,24 @@ pub enum Way {
     Socket(PathBuf),
 }
 
-/// A connection; dropping it abandons what is under way.
+/// Dropping a connection abandons its running statement.
 pub struct Connection {
     pub client: Client,
     driver: JoinHandle<()>,
 }
 
 impl Connection {
-    /// Connects within `patience`. `options`: settings of the session, as in `-c name=value`.
-    pub async fn open(way: &Way, options: &str, patience: Duration) -> Option<Self> {
+    /// Connects within `time_limit`. `options`: settings of the session, as in `-c name=value`.
+    pub async fn open(way: &Way, options: &str, time_limit: Duration) -> Option<Self> {
         let mut config = Config::new();
         match way {
             Way::Address(address) => config.hostaddr(*address),
             Way::Socket(dir) => config.host_path::<&Path>(dir),
         };
         config.port(PORT).user("postgres").password("super").dbname("postgres").options(options);
-        let (client, connection) = tokio::time::timeout(patience, config.connect(NoTls)).await.ok()?.ok()?;
+        let (client, connection) = tokio::time::timeout(time_limit, config.connect(NoTls)).await.ok()?.ok()?;
         let driver = tokio::spawn(async move {
-            // Its end shows in the client.
+            // A connection error is reported through the client.
             connection.await.ok();
         });
         Some(Self { client, driver })
@@ -52,7 +52,7 @@ impl Drop for Connection {
     }
 }
 
-/// Who accepted a write, by what [`TIMELINE`] returned.
+/// The reign that accepted a write, from the result of [`TIMELINE`].
 pub fn reign(node: usize, timeline: &str) -> Reign {
     Reign { node, timeline: u32::from_str_radix(timeline, 16).unwrap() }
 }

@@ -1,4 +1,4 @@
-//! Three nodes, each with an agent, PostgreSQL and a part of the store, in a network of their own.
+//! Three nodes on a private network. Each runs an agent, PostgreSQL and a DCS node.
 
 use super::client::{PORT, Way};
 use super::harness::{is_embedded, programs};
@@ -33,29 +33,29 @@ impl Mode {
     }
 }
 
-/// What the cluster is made of.
+/// The configuration of the cluster.
 #[derive(Clone, Debug)]
 pub struct Make {
     pub mode: Mode,
-    /// Whether the guard watches over the agent.
+    /// Whether the guard is enabled.
     pub guard: bool,
     pub failsafe: bool,
     /// Whether a member that pg_rewind cannot repair is copied again.
     pub copies_diverged: bool,
     /// Seconds; below 20 with `short_leases`.
     pub ttl: u64,
-    /// The agent's program when it is not ours: it gets no settings that only ours knows.
+    /// Another agent binary. It gets none of our additional settings.
     pub program: Option<PathBuf>,
 }
 
 impl Make {
-    /// Our agent as it is recommended. `PATRONI_FAULTS_TTL` may name a short lease.
+    /// Our agent with the recommended settings. `PATRONI_FAULTS_TTL` selects a short lease.
     pub fn ours(mode: Mode) -> Self {
         let ttl = std::env::var("PATRONI_FAULTS_TTL").map_or(20, |text| text.parse().unwrap());
         Self { mode, guard: true, failsafe: false, copies_diverged: true, ttl, program: None }
     }
 
-    /// Ours without anything that watches over it.
+    /// Our agent without the guard.
     pub fn unguarded(mode: Mode) -> Self {
         Self { guard: false, ..Self::ours(mode) }
     }
@@ -73,7 +73,7 @@ struct Node {
     config_file: PathBuf,
     log_file: PathBuf,
     agent: Option<Program>,
-    /// Of the store; the embedded one has none.
+    /// The DCS server. The embedded store has none.
     server: Option<Program>,
     _disks: [disk::Small; 2],
 }
@@ -81,9 +81,9 @@ struct Node {
 /// The small disks of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disk {
-    /// Of PostgreSQL.
+    /// PostgreSQL's data directory.
     Data,
-    /// Of the node's part of the embedded store.
+    /// The node's file of the embedded store.
     Store,
 }
 
@@ -102,7 +102,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A healthy cluster with the tables of the workload. `None` (with a message) where it cannot be made.
+    /// Starts a healthy cluster with the workload's tables. Prints a message and returns `None` if that is not possible
+    /// here.
     pub fn start(test: &str, make: Make) -> Option<Self> {
         if let Some(program) = process::missing(&[programs(), &["ip", "nft", "tc", "unshare"]].concat()) {
             process::without(program);
@@ -111,7 +112,7 @@ impl Cluster {
         let network = Network::new(NODES)?;
         let dir = std::env::temp_dir().join(format!("patroni-test-{test}-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        // A copy, because the checkout may lie where the user postgres must not look.
+        // Copied, because the user postgres may have no access to the checkout.
         let own = dir.join("patroni");
         std::fs::copy(env!("CARGO_BIN_EXE_patroni"), &own).unwrap();
         give_to_postgres(&dir);
@@ -128,7 +129,7 @@ impl Cluster {
         }
         for n in 0..NODES {
             cluster.start_agent(n);
-            // The embedded store takes all of them.
+            // The embedded store needs all nodes to start.
             if n == 0 && !is_embedded() {
                 cluster.wait("a leader", 60, || cluster.leader().is_some());
             }
@@ -143,7 +144,7 @@ impl Cluster {
         let name = name(number);
         let dir = self.dir.join(&name);
         let mount = |disk: Disk, size: &str| disk::Small::mount(&disk.below(&dir), size);
-        // Room for a database with its WAL and for a second copy of it while it is rewound or copied anew.
+        // Room for the database with its WAL, and for a second copy during a rewind or reinitialization.
         let disks = [mount(Disk::Data, "400m")?, mount(Disk::Store, "16m")?];
         give_to_postgres(&dir);
         let data_dir = dir.join("disk/data");
@@ -200,7 +201,7 @@ impl Cluster {
         Some(Node { name, data_dir, config_file, log_file, agent: None, server: None, _disks: disks, dir })
     }
 
-    /// Starts the store's server of a node (again); the embedded one has none.
+    /// Starts the DCS server of a node. The embedded store has none.
     fn start_server(&mut self, node: usize) {
         if !is_embedded() {
             let dir = &self.nodes[node].dir;
@@ -209,18 +210,17 @@ impl Cluster {
         }
     }
 
-    /// Starts all that runs on a node (again).
+    /// Starts all processes of a node.
     pub fn start_node(&mut self, node: usize) {
         self.start_server(node);
         self.start_agent(node);
     }
 
-    /// Starts what keeps the store on a node (again).
+    /// Starts the process that runs the DCS on a node.
     pub fn start_store(&mut self, node: usize) {
         if is_embedded() { self.start_agent(node) } else { self.start_server(node) }
     }
 
-    /// Starts the agent of a node (again).
     pub fn start_agent(&mut self, node: usize) {
         let at = &self.nodes[node];
         let mut command = as_postgres(self.make.program.as_ref().unwrap().to_str().unwrap());
@@ -229,24 +229,24 @@ impl Cluster {
         self.nodes[node].agent = Some(self.network.within(node, || Program::start(command, &log)));
     }
 
-    /// kill -9 of the agent of a node.
+    /// Kills the agent with SIGKILL.
     pub fn kill_agent(&mut self, node: usize) {
         // Dropping a program kills it.
         self.nodes[node].agent = None;
     }
 
-    /// kill -9 of what keeps the store on a node: its server, or its agent.
+    /// Kills the process that runs the DCS on a node: its server, or its agent.
     pub fn kill_store(&mut self, node: usize) {
         if is_embedded() { self.kill_agent(node) } else { self.nodes[node].server = None }
     }
 
-    /// Sends a signal to all servers of the store.
+    /// Sends a signal to all DCS servers.
     pub fn signal_store(&self, signal: &str) {
         let pids: Vec<u32> = self.nodes.iter().filter_map(|node| Some(node.server.as_ref()?.pid())).collect();
         signal_all(&pids, signal);
     }
 
-    /// For so long each order of etcd to put its data on the disk takes as long.
+    /// For the given time, each fsync of etcd takes that long.
     pub fn hang_disk_of_etcd(&mut self, node: usize, time: Duration) {
         let pid = self.nodes[node].server.as_ref().unwrap().pid().to_string();
         let slow = format!("inject=fdatasync:delay_enter={}", time.as_micros());
@@ -278,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// kill -9 of the postmaster of a node, if there is one; its backends are left.
+    /// Kills the postmaster with SIGKILL, if it runs. Its backends are left.
     pub fn kill_postmaster(&self, node: usize) {
         if let Some(pid) = self.postmaster(node).filter(|pid| self.network.pids(node).contains(pid)) {
             kill("KILL", pid);
@@ -304,9 +304,9 @@ impl Cluster {
         signal_all(&self.network.pids(node), signal);
     }
 
-    /// The end of a node: kill -9 of everything that runs on it.
+    /// Kills every process of a node with SIGKILL.
     pub fn kill_node(&mut self, node: usize) {
-        // Some may be born while others die.
+        // New processes may be forked in the meantime.
         for _ in 0..3 {
             self.signal_node(node, "KILL");
         }
@@ -322,12 +322,20 @@ impl Cluster {
         disk::fill(&disk.below(&self.nodes[node].dir).join("ballast"));
     }
 
-    /// Takes back what filled it.
+    /// Fills the data disk until this many bytes are free.
+    pub fn fill_disk_but(&self, node: usize, bytes: u64) {
+        let disk = Disk::Data.below(&self.nodes[node].dir);
+        let space = rustix::fs::statvfs(&disk).unwrap();
+        let size = usize::try_from(space.f_bavail * space.f_frsize - bytes).unwrap();
+        std::fs::write(disk.join("ballast"), vec![0; size]).unwrap();
+    }
+
+    /// Removes the file that filled the disk.
     pub fn empty_disk(&self, node: usize, disk: Disk) {
         std::fs::remove_file(disk.below(&self.nodes[node].dir).join("ballast")).unwrap();
     }
 
-    /// The ways to the server of a node.
+    /// How to connect to the server of a node.
     pub fn ways(&self, node: usize) -> Ways {
         Ways { network: Way::Address(address(node)), socket: Way::Socket(self.nodes[node].dir.clone()) }
     }
@@ -338,13 +346,13 @@ impl Cluster {
         self.nodes.iter().position(|node| node.name == name)
     }
 
-    /// What the agent of a node says of itself.
+    /// The status that a node's agent reports.
     pub fn status(&self, node: usize) -> Value {
         call(node, API_PORT, "GET", "/patroni", None)
     }
 
-    /// Asks for a switchover to any other member, and does not wait for it. Asked again where it is refused: the others have
-    /// only two seconds to answer.
+    /// Requests a switchover to any other member without waiting for it. A refused request is retried, because the
+    /// candidates have only two seconds to respond.
     pub fn switch_over(&self, node: usize) {
         let body = json!({"leader": self.nodes[node].name});
         std::thread::spawn(move || {
@@ -359,13 +367,13 @@ impl Cluster {
         });
     }
 
-    /// What is missing for a cluster that is whole: a primary, all others streaming from it, the store complete, the mode and
-    /// the guard in force.
+    /// Why the cluster is not healthy, if it is not. A healthy cluster has a primary, streaming standbys, a complete
+    /// DCS, and the configured mode and guard in effect.
     pub fn ailment(&self) -> Option<String> {
         if let Some(reason) = store::ailment() {
             return Some(reason);
         }
-        let Some(leader) = self.leader() else { return Some("nobody leads".to_owned()) };
+        let Some(leader) = self.leader() else { return Some("no leader".to_owned()) };
         let sql = "SELECT count(*) FILTER (WHERE state = 'streaming' AND application_name ~ '^postgres-') FROM pg_stat_replication";
         let socket = self.ways(leader).socket;
         let streaming = workload::ask(&socket, sql);
@@ -390,16 +398,15 @@ impl Cluster {
         (self.make.guard && guard != "armed").then(|| format!("guard of node {leader}: {guard}"))
     }
 
-    /// Waits until the cluster is whole.
     pub fn wait_healthy(&self, seconds: u64) {
         let end = process::deadline(seconds);
         while let Some(reason) = self.ailment() {
-            assert!(Instant::now() < end, "not whole in time ({seconds} s): {reason}\n{}", self.logs());
+            assert!(Instant::now() < end, "not healthy in time ({seconds} s): {reason}\n{}", self.logs());
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
-    /// Waits for a condition; fails the test, with the ends of all logs, when it does not come.
+    /// Waits for a condition. On timeout, fails the test and prints the tails of all logs.
     pub fn wait(&self, what: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
         let end = process::deadline(seconds);
         while !condition() {
@@ -408,13 +415,13 @@ impl Cluster {
         }
     }
 
-    /// The nodes whose log contains a text.
+    /// The nodes whose log contains `text`.
     pub fn nodes_that_logged(&self, text: &str) -> Vec<usize> {
         let log = |node: usize| std::fs::read(&self.nodes[node].log_file).unwrap();
         (0..NODES).filter(|node| String::from_utf8_lossy(&log(*node)).contains(text)).collect()
     }
 
-    /// The ends of all logs.
+    /// The tails of all logs.
     pub fn logs(&self) -> String {
         let tail = |file: &Path| process::tail(file, 120);
         self.nodes.iter().map(|node| format!("--- {} ---\n{}\n", node.name, tail(&node.log_file))).collect()
@@ -426,7 +433,7 @@ pub fn name(node: usize) -> String {
     format!("postgres-{node}")
 }
 
-/// Calls a node; null when there is no answer within some seconds.
+/// Sends a request to a node. Returns null if there is no response within a few seconds.
 pub fn call(node: usize, port: u16, method: &str, path: &str, body: Option<&Value>) -> Value {
     let reply = http::request_at((address(node), port).into(), method, path, body, Duration::from_secs(5));
     reply.map(|reply| reply.json()).unwrap_or_default()
@@ -436,7 +443,7 @@ fn signal_all(pids: &[u32], signal: &str) {
     if !pids.is_empty() {
         let mut command = Command::new("kill");
         command.arg(format!("-{signal}")).args(pids.iter().map(u32::to_string));
-        // Some may have ended meanwhile.
+        // Some processes may have exited already.
         command.stderr(std::process::Stdio::null()).status().unwrap();
     }
 }
@@ -454,7 +461,7 @@ impl Drop for Cluster {
         if keep {
             eprintln!("kept: {}", self.dir.display());
             for node in &self.nodes {
-                // What lies on the small disks goes with them.
+                // The content of the small disks disappears when they are unmounted.
                 std::fs::remove_dir_all(&node.data_dir).ok();
             }
         }

@@ -1,4 +1,4 @@
-//! A small disk for what one node keeps: a file system in memory that can be filled without harm to others.
+//! A small tmpfs for one node, which can be filled without affecting the others.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -11,7 +11,7 @@ pub struct Small {
 }
 
 impl Small {
-    /// `size` as mount wants it. `None` (with a message) where mounting is not permitted.
+    /// `size` has the syntax of mount. Prints a message and returns `None` if mounting is not permitted.
     pub fn mount(at: &Path, size: &str) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let size = format!("size={size}");
@@ -33,7 +33,7 @@ impl Drop for Small {
     }
 }
 
-/// Writes to a file until nothing more fits on its file system.
+/// Writes to a file until its file system is full.
 pub fn fill(file: &Path) {
     let mut file = File::create(file).unwrap();
     for size in [1 << 20, 4096, 1] {
@@ -42,7 +42,7 @@ pub fn fill(file: &Path) {
     }
 }
 
-/// Writes something else over all of a file but its beginning.
+/// Overwrites all of a file except its beginning.
 pub fn damage(file: &Path) {
     let length = usize::try_from(file.metadata().unwrap().len()).unwrap();
     let beginning = std::fs::read(file).unwrap().into_iter().take(4096);

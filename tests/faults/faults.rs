@@ -1,4 +1,4 @@
-//! The faults: how each is brought about, how it is mended, and what is waited for in between.
+//! The faults: how each is injected, how long it lasts, and how it is repaired.
 
 use super::cluster::{Cluster, Disk, NODES};
 use super::harness::is_embedded;
@@ -45,11 +45,10 @@ pub enum Fault {
 /// How long a fault lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lasts {
-    /// Until another member accepts writes, which has to come.
+    /// Until another member accepts writes, which must happen.
     UntilTakeover,
-    /// Until another member accepts writes, or so many seconds.
+    /// Until another member accepts writes, but at most this many seconds.
     AtMost(u64),
-    /// So many seconds.
     Seconds(u64),
 }
 
@@ -77,9 +76,9 @@ impl Fault {
         Self::StoreLeaderKilled,
         Self::StoreStopped,
     ];
-    /// Those that need etcd, and have tests of their own.
+    /// Faults that need etcd and have their own tests.
     const SPECIAL: [Self; 3] = [Self::StoreDiskHangs, Self::PowerLost, Self::PowerLostWithStoreLeader];
-    /// Those that are about agents that keep the store themselves.
+    /// Faults that apply only to the embedded store.
     const EMBEDDED: [Self; 5] = [
         Self::StandbyAgentsKilled,
         Self::AllAgentsKilled,
@@ -88,18 +87,18 @@ impl Fault {
         Self::StoreDiskFull,
     ];
 
-    /// All that there are.
+    /// All faults, for any DCS.
     pub fn every() -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().chain(Self::EMBEDDED).chain(Self::SPECIAL)
     }
 
-    /// All that can befall a cluster on the store that was chosen.
+    /// The faults that apply to the DCS under test.
     pub fn all() -> Vec<Self> {
         let embedded = if is_embedded() { &Self::EMBEDDED[..] } else { &[] };
         [&Self::ALL[..], embedded].concat()
     }
 
-    /// What it is called in reports.
+    /// The name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::AgentKilled => "agent killed",
@@ -163,7 +162,7 @@ impl Fault {
         }
     }
 
-    /// Whether mending one would undo the other while it lasts, or both need the same thing.
+    /// Whether repairing one fault would undo the other, or both need the same resource.
     pub fn conflicts(self, other: Self) -> bool {
         let disturbs_network = |fault: Self| {
             let lossy = matches!(fault, Self::Lossy | Self::Slow | Self::CutFromStandby | Self::StandbyCutOff);
@@ -171,16 +170,16 @@ impl Fault {
             let cut = matches!(fault, Self::CutFromStore | Self::CutOff | Self::CutFromMembers);
             lossy || stops || cut || matches!(fault, Self::Mute | Self::Deaf)
         };
-        // A majority of the files has to be left.
+        // A majority of the files must remain.
         let loses_file = |fault: Self| matches!(fault, Self::StoreFileLost | Self::StoreFileDamaged);
         let both = |is: fn(Self) -> bool| is(self) && is(other);
         self == other || both(disturbs_network) || both(loses_file)
     }
 
-    /// Brings it about in a cluster that `leader` leads; the node that it befell.
+    /// Injects the fault into a cluster with this leader. Returns the affected node.
     pub fn inject(self, cluster: &mut Cluster, leader: usize) -> usize {
         let standby = (leader + 1) % NODES;
-        // Another fault may have left it without.
+        // Another fault may have left the DCS without a leader.
         let store_leader = || store::leader().unwrap_or(leader);
         match self {
             Self::AgentKilled => cluster.kill_agent(leader),
@@ -193,7 +192,8 @@ impl Fault {
             Self::NodeKilled => cluster.kill_node(leader),
             Self::PowerLost | Self::PowerLostWithStoreLeader => {
                 store::lead_at(if self == Self::PowerLost { standby } else { leader });
-                // An election prolongs all leases until their next renewal. The rest is a random moment of the cycle.
+                // An election extends all leases until their next renewal. The random part varies the point in the
+                // cycle.
                 std::thread::sleep(Duration::from_millis(fastrand::u64(3000..4000)));
                 // A host without power resets no connection of the other nodes.
                 cluster.network.cut(leader, Cut::Nodes);
@@ -217,7 +217,7 @@ impl Fault {
                 cluster.kill_store(victim);
                 return victim;
             }
-            // The agents live on.
+            // The agents keep running.
             Self::StoreStopped if is_embedded() => (0..NODES).for_each(|node| cluster.network.cut(node, Cut::Store)),
             Self::StoreStopped => (0..NODES).for_each(|node| cluster.kill_store(node)),
             Self::StandbyAgentsKilled => {
@@ -242,7 +242,7 @@ impl Fault {
                 cluster.fill_disk(victim, Disk::Store);
                 return victim;
             }
-            // Ends by itself.
+            // Needs no repair.
             Self::StoreDiskHangs => {
                 let victim = store::lead_elsewhere(leader);
                 cluster.hang_disk_of_etcd(victim, HANG);
@@ -253,7 +253,7 @@ impl Fault {
         if matches!(self, Self::StandbyCutOff | Self::StandbyKilled) { standby } else { leader }
     }
 
-    /// Mends it.
+    /// Repairs the fault.
     pub fn mend(self, cluster: &mut Cluster, node: usize) {
         match self {
             Self::AgentKilled | Self::AgentAndPostmasterKilled | Self::StoreFileLost => cluster.start_agent(node),
@@ -282,7 +282,7 @@ impl Fault {
                 (0..NODES).filter(|n| *n != node).for_each(|n| cluster.start_agent(n));
             }
             Self::AllAgentsKilled => (0..NODES).for_each(|n| cluster.start_agent(n)),
-            // As an operator would: the agent makes a new one.
+            // Remove the file as an operator would. The agent creates a new one.
             Self::StoreFileDamaged => std::fs::remove_file(cluster.store_file(node)).unwrap(),
             Self::StoreDiskFull => cluster.empty_disk(node, Disk::Store),
             Self::PostmasterKilled | Self::Switchover | Self::StoreDiskHangs => {}

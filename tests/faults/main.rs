@@ -1,10 +1,10 @@
-//! Faults on real clusters: three nodes in a network of their own, under load, and a checker that looks for two
-//! primaries and for lost writes.
+//! Fault injection on real clusters: three nodes on a private network, under load, with a checker for split brain and
+//! lost writes. The tests need root on Linux and are skipped with a message otherwise.
 //!
-//! As root on Linux only; skipped with a message elsewhere. `PATRONI_TEST_FULL` runs everything, which takes an hour.
-//! `PATRONI_FAULTS_ONLY` names faults (with commas between them), `PATRONI_FAULTS_REPORT` a file for the results.
-//! `PATRONI_FAULTS_SEED` and `PATRONI_FAULTS_MINUTES` set the seed and the length of the random mixes.
-//! `PATRONI_TEST_DCS` names the store: `etcd3` (as without it), `etcd`, `consul`, `zookeeper`, or `raft` for the embedded one.
+//! - `PATRONI_TEST_FULL` runs everything, which takes an hour.
+//! - `PATRONI_FAULTS_ONLY` is a comma-separated list of faults, and `PATRONI_FAULTS_REPORT` a file for the results.
+//! - `PATRONI_FAULTS_SEED` and `PATRONI_FAULTS_MINUTES` set the seed and the duration of the random mixes.
+//! - `PATRONI_TEST_DCS` selects the DCS: `etcd3` (the default), `etcd`, `consul`, `zookeeper` or `raft`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
 

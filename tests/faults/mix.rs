@@ -68,11 +68,11 @@ struct Failover {
 struct Mix {
     stage: Stage,
     rng: fastrand::Rng,
-    /// Each with the moment of its repair.
+    /// Each with the time of its repair.
     damages: Vec<(Moment, Damage)>,
     requests: Vec<JoinHandle<Option<u16>>>,
     failovers: Vec<Failover>,
-    /// When the DCS took the mode in `stage.cluster.make`. `None`: not yet.
+    /// When the DCS accepted the mode in `stage.cluster.make`, if it has.
     mode_set: Option<Moment>,
     /// When no synchronous mode was in force. The last period may be open.
     asynchronous: Vec<Range<Moment>>,
@@ -287,6 +287,22 @@ impl Mix {
         eprintln!("{} writes since {:.1?} are present; timelines {timelines:?}", done.len(), self.promised_since);
     }
 
+    /// Each promotion leaves a copy of the current WAL segment. Those would fill the small disks after 20 timelines.
+    fn recycle_wal(&self) {
+        let stage = &self.stage;
+        let run = |node, sql: &str| {
+            stage.until(sql, || workload::ask(&stage.cluster.ways(node).socket, &format!("{sql}; SELECT 1")))
+        };
+        let leader = stage.until("a leader", || stage.cluster.leader());
+        for _ in 0..6 {
+            run(leader, "SELECT txid_current(), pg_switch_wal()");
+        }
+        run(leader, "CHECKPOINT");
+        stage.steady();
+        stage.rows();
+        (0..NODES).for_each(|node| drop(run(node, "CHECKPOINT")));
+    }
+
     fn evidence(&self) -> String {
         let cluster = &self.stage.cluster;
         format!("{}\nnot healthy: {:?}\n{}", self.events.join("\n"), cluster.ailment(), cluster.logs())
@@ -317,6 +333,7 @@ fn faults_and_operator_actions_in_a_row_lose_nothing() {
     };
     mix.round();
     while mix.now() < Duration::from_secs(60 * minutes.unwrap_or(0)) {
+        mix.recycle_wal();
         mix.round();
     }
 }

@@ -1,7 +1,7 @@
-//! A network of its own on one machine: a hub with a bridge, and nodes that hang on it.
+//! A private network on one machine: a hub with a bridge, and nodes attached to it.
 //!
-//! The namespaces have no names: they live as long as a descriptor or a process holds them, so nothing of them is left
-//! when the test ends, however it ends. Programs of Linux (`unshare`, `ip`, `nft`, `tc`) do the work.
+//! The namespaces are unnamed. They exist only while a descriptor or a process refers to them, so they disappear
+//! however the test exits. The module runs `unshare`, `ip`, `nft` and `tc`.
 
 use rustix::fd::{AsFd as _, OwnedFd};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
 
-/// The port of the store on every node.
+/// The DCS port on every node.
 pub const STORE_PORT: u16 = 2379;
 
 /// A network namespace.
@@ -21,9 +21,9 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// A new one with nothing but a loopback device. `None` where that is not permitted.
+    /// Creates a namespace with only a loopback device. `None` if that is not permitted.
     fn new() -> Option<Self> {
-        // A process has to make it; `cat` waits until its input is closed.
+        // A process has to create it. `cat` waits until its input is closed.
         let mut maker = Command::new("unshare");
         maker.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec cat >/dev/null"]);
         let mut maker = maker.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
@@ -37,12 +37,12 @@ impl Namespace {
         Some(Self { fd: file.into(), link })
     }
 
-    /// Moves the calling thread into it; threads and processes that it starts from now on are there too.
+    /// Moves the calling thread into the namespace. Threads and processes that it starts inherit it.
     fn enter(&self) {
         move_into_link_name_space(self.fd.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     }
 
-    /// The processes in it. Threads of the test may be in it as well; the test itself is never named.
+    /// The processes in the namespace, except the test itself.
     pub fn pids(&self) -> Vec<u32> {
         let all = std::fs::read_dir("/proc").unwrap().flatten();
         let all = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -57,7 +57,7 @@ fn link(path: &str) -> Option<String> {
     Some(std::fs::read_link(path).ok()?.to_str()?.to_owned())
 }
 
-/// How the way to or from a node is disturbed. Everything is silent: packets vanish, nobody is told.
+/// A network fault of one node. Packets are dropped silently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     /// Between a node and everything else.
@@ -66,13 +66,13 @@ pub enum Cut {
     Sending,
     /// What a node would receive.
     Receiving,
-    /// Between a node and the store, its own member of it included; the members of the store reach each other.
+    /// Between a node and all DCS servers, including its own. The DCS servers still reach each other.
     Store,
-    /// Between a node and all other nodes; the hub, where the clients are, reaches it.
+    /// Between a node and all other nodes. The clients in the hub still reach it.
     Nodes,
     /// Between a node and one other node.
     Peer(usize),
-    /// Of every hundred packets that a node receives this many are lost.
+    /// This percentage of incoming packets is dropped.
     Lossy(u32),
 }
 
@@ -83,11 +83,11 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network with `count` nodes; the calling thread is in its hub from now on. `None` (with a message) where it
-    /// cannot be made.
+    /// Creates a network with `count` nodes and moves the calling thread into its hub. Prints a message and returns
+    /// `None` if that is not possible here.
     pub fn new(count: usize) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: network namespaces take root");
+            eprintln!("skipped: network namespaces require root");
             return None;
         }
         let namespaces: Option<Vec<Namespace>> = (0..=count).map(|_| Namespace::new()).collect();
@@ -99,7 +99,7 @@ impl Network {
         hub.enter();
         let network = Self { hub, nodes };
         if let Err(error) = network.connect() {
-            eprintln!("skipped: the kernel has not all that a network in namespaces takes: {error}");
+            eprintln!("skipped: the kernel lacks a feature that the test network needs: {error}");
             return None;
         }
         Some(network)
@@ -119,21 +119,21 @@ impl Network {
             self.within(n, || {
                 run("ip", &["address", "add", &format!("{}/24", address(n)), "dev", "way"], "")?;
                 run("ip", &["link", "set", "way", "up"], "")?;
-                // Rules are changed under load later: whether the kernel has them shows here.
+                // Check now that the kernel supports the rules that are installed later.
                 run("nft", &["-f", "-"], "table inet faults { chain c { numgen random mod 100 < 1 drop; }; }")
             })?;
         }
         Ok(())
     }
 
-    /// A process in the namespace of a node, for programs that want to be told one by a pid.
+    /// A process in the namespace of a node, for commands that identify a namespace by PID.
     fn holder(&self, node: usize) -> Result<Holder, String> {
         let mut command = Command::new("cat");
         command.stdin(Stdio::piped()).stdout(Stdio::null());
         self.within(node, || command.spawn()).map(Holder).map_err(|e| e.to_string())
     }
 
-    /// Runs something in the namespace of a node: processes that it starts stay there.
+    /// Runs `what` in the namespace of a node. Processes that it starts stay there.
     pub fn within<T>(&self, node: usize, what: impl FnOnce() -> T) -> T {
         self.nodes[node].enter();
         let result = what();
@@ -146,7 +146,7 @@ impl Network {
         self.nodes[node].pids()
     }
 
-    /// Disturbs the way of a node, in place of what disturbed it before.
+    /// Replaces the network fault of a node.
     pub fn cut(&self, node: usize, cut: Cut) {
         let store = STORE_PORT;
         let (input, output) = match cut {
@@ -172,11 +172,11 @@ impl Network {
         );
     }
 
-    /// Ends every disturbance of a node.
+    /// Removes all network faults of a node.
     pub fn heal(&self, node: usize) {
         self.rules(node, "");
         self.within(node, || {
-            // Fails where nothing was slow.
+            // Fails if there was no delay.
             let mut command = Command::new("tc");
             command.args(["qdisc", "del", "dev", "way", "root"]).stderr(Stdio::null()).status().unwrap();
         });
@@ -187,8 +187,8 @@ impl Network {
         self.within(node, || run("nft", &["-f", "-"], &rules)).unwrap();
     }
 
-    /// Delays what a node sends by this many milliseconds; where the kernel cannot, its link gets thin instead, so that
-    /// packets queue for about as long.
+    /// Delays a node's outgoing packets. If the kernel lacks netem, limits the bandwidth so that packets queue for
+    /// about as long.
     pub fn slow(&self, node: usize, milliseconds: u32) {
         let delay = format!("{milliseconds}ms");
         let thin = ["qdisc", "add", "dev", "way", "root", "tbf", "rate", "200kbit", "burst", "4kb", "latency"];
@@ -202,7 +202,7 @@ impl Network {
     }
 }
 
-/// Ends with its input.
+/// Exits when its input is closed.
 struct Holder(std::process::Child);
 
 impl Holder {
@@ -227,7 +227,7 @@ fn hub_address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 77, 0, 254))
 }
 
-/// Runs a program with this input; what it complained about when it failed.
+/// Runs a program with this input. The error contains its standard error.
 fn run(program: &str, arguments: &[&str], input: &str) -> Result<(), String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());

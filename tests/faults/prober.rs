@@ -1,23 +1,23 @@
-//! Tries to write to every node all the time, and notes which of them accepted it.
+//! Continuously tries to write to every node and records which ones accept.
 //!
-//! It goes through the servers' sockets, so that a node that is cut off is asked as well, and waits for no standby: the
-//! question is whether the server is writable.
+//! The prober uses Unix sockets, so it also reaches partitioned nodes. It does not wait for standbys, because it only
+//! tests whether a server is writable.
 
 use super::client::{Connection, TIMELINE, Way, reign};
 use super::record::{Accepted, Record, Reign};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Between two tries on the same connection, and between two connections.
+/// The pause between two attempts or connections.
 const GAP: Duration = Duration::from_millis(10);
 const NEW_CONNECTION: Duration = Duration::from_millis(100);
-/// A connection that a server has accepted answers some day, or ends.
+/// An accepted connection eventually responds or closes.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Errors of standbys would fill the logs; a hundred times a second they are no news.
+/// Without this, a hundred errors per second would fill the logs of the standbys.
 const OPTIONS: &str = "-c synchronous_commit=local -c log_min_messages=panic -c application_name=prober";
 
-/// Asks one node on a connection that is kept.
+/// Probes one node on a persistent connection.
 pub async fn keep_asking(node: usize, way: Way, record: Record, newest: watch::Sender<Option<Reign>>) {
     loop {
         if let Some(connection) = Connection::open(&way, OPTIONS, TIMEOUT).await {
@@ -30,7 +30,7 @@ pub async fn keep_asking(node: usize, way: Way, record: Record, newest: watch::S
     }
 }
 
-/// Asks one node on a new connection each time: a hanging one does not hide whether others are served.
+/// Probes one node on a new connection each time, so that a hanging connection cannot hide a writable server.
 pub async fn ask_anew(node: usize, way: Way, record: Record, newest: watch::Sender<Option<Reign>>) {
     loop {
         let once = async {
@@ -38,7 +38,7 @@ pub async fn ask_anew(node: usize, way: Way, record: Record, newest: watch::Send
                 ask(node, &connection, &record, &newest).await;
             }
         };
-        // Given up after a while, so that hanging ones do not take all places of the server.
+        // The timeout keeps hanging connections from using up `max_connections`.
         tokio::time::timeout(Duration::from_secs(5), once).await.ok();
         tokio::time::sleep(NEW_CONNECTION).await;
     }
@@ -47,7 +47,7 @@ pub async fn ask_anew(node: usize, way: Way, record: Record, newest: watch::Send
 async fn ask(node: usize, connection: &Connection, record: &Record, newest: &watch::Sender<Option<Reign>>) {
     let sql = format!("INSERT INTO probes VALUES ({node}) RETURNING {TIMELINE}");
     let sent = record.now();
-    // An error is a refusal: of a standby, of a server that stops, of one that is gone.
+    // An error means that the server is a standby, is stopping or is down.
     let Ok(messages) = connection.client.simple_query(&sql).await else { return };
     let acknowledged = record.now();
     let timeline = messages.iter().find_map(|message| match message {

@@ -1,12 +1,12 @@
-//! What clients saw: each try to write with its times. The checker judges it.
+//! The history that the checker judges: every write attempt with its times.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// A moment of the test: one machine, one monotonic clock for all nodes.
+/// A point in time on the monotonic clock that all nodes share.
 pub type Moment = Duration;
 
-/// A server that was writable, as the one that accepted a write says it: its node and its timeline.
+/// A writable server, identified by its node and the timeline that it reported for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Reign {
     pub node: usize,
@@ -24,20 +24,20 @@ pub struct Accepted {
 /// What a client of the workload did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// A row that nobody else inserts.
+    /// A unique row.
     Insert { client: u32, number: i64 },
-    /// A value read from a register and written back as this value, which is greater by one.
+    /// A register was read, incremented and written back as this value.
     Increment { register: i32, value: i64 },
 }
 
-/// A step that was acknowledged, with waiting for synchronous standbys where there are any.
+/// A step that was acknowledged, after waiting for any synchronous standbys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done {
     pub step: Step,
     pub accepted: Accepted,
 }
 
-/// All that was seen so far. Clones share it.
+/// The history so far. Clones share it.
 #[derive(Clone)]
 pub struct Record {
     began: Instant,
@@ -54,7 +54,7 @@ impl Record {
         self.began.elapsed()
     }
 
-    /// A server took a write of the prober, which waits for no standby.
+    /// Records a write of the prober, which does not wait for standbys.
     pub fn probe(&self, accepted: Accepted) {
         self.probes.lock().unwrap().push(accepted);
     }
@@ -63,7 +63,7 @@ impl Record {
         self.done.lock().unwrap().push(done);
     }
 
-    /// Every accepted write from a moment on, of the prober and of the workload.
+    /// All accepted writes of the prober and the workload since `from`.
     pub fn accepted_since(&self, from: Moment) -> Vec<Accepted> {
         let mut all: Vec<Accepted> = self.probes.lock().unwrap().clone();
         all.extend(self.done.lock().unwrap().iter().map(|done| done.accepted));
@@ -71,7 +71,7 @@ impl Record {
         all
     }
 
-    /// What the workload got acknowledged from a moment on.
+    /// The workload's acknowledged steps since `from`.
     pub fn done_since(&self, from: Moment) -> Vec<Done> {
         let all = self.done.lock().unwrap();
         all.iter().filter(|done| done.accepted.acknowledged >= from).copied().collect()

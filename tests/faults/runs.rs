@@ -1,6 +1,6 @@
 //! The tests: which faults in which clusters.
 
-use super::cluster::{Make, Mode};
+use super::cluster::{Make, Mode, NODES};
 use super::faults::{Fault, HANG, Lasts};
 use super::harness::is_embedded;
 use super::process::missing;
@@ -9,7 +9,7 @@ use super::servers;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// One fault after the other in one cluster, none of which may show two primaries or (in a synchronous mode) lose anything.
+/// Injects the faults one after another. None may cause split brain or, in a synchronous mode, lose a write.
 fn none_does_harm(test: &str, make: Make, faults: &[Fault]) {
     let mode = make.mode;
     let Some(mut stage) = Stage::set(test, make) else { return };
@@ -23,7 +23,7 @@ fn judge(stage: Stage, mode: Mode, outcomes: &[Outcome]) {
     assert_eq!(stage.end(), []);
 }
 
-/// Those that `PATRONI_FAULTS_ONLY` names; all without it.
+/// The faults in `PATRONI_FAULTS_ONLY`, or all of them.
 fn chosen() -> Vec<Fault> {
     let only = std::env::var("PATRONI_FAULTS_ONLY").unwrap_or_default();
     for name in only.split(',').filter(|name| !name.is_empty()) {
@@ -44,13 +44,13 @@ fn full() -> bool {
 #[test]
 fn a_few_faults_do_no_harm() {
     let faults = [Fault::AgentAndPostmasterKilled, Fault::Switchover, Fault::AgentFrozen, Fault::CutOff];
-    // What only the embedded store has to stand.
+    // Faults that apply only to the embedded store.
     let embedded = [Fault::StoreLeaderKilled, Fault::AllAgentsKilled];
     let faults = if is_embedded() { &embedded[..] } else { &faults[..] };
     none_does_harm("faults", Make::ours(Mode::Synchronous), faults);
 }
 
-/// What ends with a lease, where that lasts 3 s. Without `PATRONI_TEST_FULL` in one mode.
+/// The faults that end in lease expiry, with a lease of 3 s. Only one mode is tested without `PATRONI_TEST_FULL`.
 #[test]
 fn the_shortest_lease_gives_no_second_primary() {
     if is_embedded() || !servers::have_leases() {
@@ -63,6 +63,20 @@ fn the_shortest_lease_gives_no_second_primary() {
     for mode in modes.into_iter().take(count) {
         none_does_harm(&format!("faults-short-{mode:?}"), Make { ttl: 3, ..Make::ours(mode) }, &faults);
     }
+}
+
+/// The promotion copies a WAL segment. Without space for it, the server would crash in each attempt and keep the lock.
+#[test]
+fn a_standby_without_space_for_a_wal_segment_leaves_the_promotion_to_another() {
+    let Some(mut stage) = Stage::set("faults-segment", Make::ours(Mode::Quorum)) else { return };
+    stage.steady();
+    let leader = stage.until("a leader", || stage.cluster.leader());
+    let (tight, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    stage.cluster.fill_disk_but(tight, 8 << 20);
+    stage.cluster.wait("the report of a full disk", 30, || stage.cluster.status(tight)["disk_full"] == true);
+    stage.cluster.kill_agent(leader);
+    stage.cluster.kill_postmaster(leader);
+    stage.cluster.wait("a failover to the other standby", 90, || stage.cluster.leader() == Some(other));
 }
 
 #[test]
@@ -87,7 +101,7 @@ fn no_fault_does_harm_with_a_quorum() {
 }
 
 #[test]
-fn without_the_store_fail_safe_mode_leaves_the_primary_in_the_lead() {
+fn failsafe_mode_keeps_the_primary_without_the_dcs() {
     if !full() {
         return;
     }
@@ -100,10 +114,10 @@ fn without_the_store_fail_safe_mode_leaves_the_primary_in_the_lead() {
     judge(stage, Mode::Synchronous, &outcomes);
 }
 
-/// A server of etcd before 3.4.31 and 3.5.13 that led until its disk hung ends, when it goes on, leases that were renewed
-/// meanwhile. The primary whose key would vanish so cannot hear of it: it has just been cut off from everything.
+/// Before 3.4.31 and 3.5.13, an etcd leader whose disk stalled revokes, when it resumes, leases that were renewed in
+/// the meantime. The primary that would lose its key cannot notice, because it has just been isolated.
 #[test]
-fn a_server_of_etcd_that_was_slow_gives_nobody_the_lead_of_a_primary_whose_lease_runs() {
+fn a_stalled_etcd_leader_causes_no_takeover_during_a_lease() {
     if !full() || is_embedded() || !servers::have_leases() {
         return;
     }
@@ -117,7 +131,7 @@ fn a_server_of_etcd_that_was_slow_gives_nobody_the_lead_of_a_primary_whose_lease
     judge(stage, Mode::Asynchronous, &[outcome]);
 }
 
-/// What the others are made for. Would the checker see it?
+/// Shows that the checker detects the split brain that the other tests rule out.
 #[test]
 fn without_a_guard_the_checker_finds_two_primaries() {
     if !full() {
@@ -131,8 +145,8 @@ fn without_a_guard_the_checker_finds_two_primaries() {
     }
 }
 
-/// Draws faults from a seed, one or two at a time, in a mode that is drawn as well. `PATRONI_FAULTS_SEED` and
-/// `PATRONI_FAULTS_MINUTES` (10) may say which and how long.
+/// Draws a mode and one or two faults at a time from a seed. See `PATRONI_FAULTS_SEED` and `PATRONI_FAULTS_MINUTES`
+/// (default 10).
 #[test]
 fn no_mix_of_faults_does_harm() {
     if !full() {
@@ -162,8 +176,8 @@ fn no_mix_of_faults_does_harm() {
     judge(stage, mode, &outcomes);
 }
 
-/// The same faults with another agent, for comparison: it is only reported what comes of them. `PATRONI_FAULTS_AGENT`
-/// names the program, `PATRONI_FAULTS_MODE` the mode (`async`, `sync`, `quorum`).
+/// Runs the same faults with another agent and only reports the results. `PATRONI_FAULTS_AGENT` is the binary, and
+/// `PATRONI_FAULTS_MODE` is `async`, `sync` or `quorum`.
 #[test]
 fn what_another_agent_makes_of_the_faults() {
     let Some(program) = std::env::var_os("PATRONI_FAULTS_AGENT").map(PathBuf::from) else {
@@ -171,7 +185,7 @@ fn what_another_agent_makes_of_the_faults() {
         return;
     };
     if is_embedded() {
-        eprintln!("skipped: other agents keep their embedded store otherwise");
+        eprintln!("skipped: other agents have an incompatible embedded store");
         return;
     }
     let mode = match std::env::var("PATRONI_FAULTS_MODE").as_deref() {

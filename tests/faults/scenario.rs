@@ -1,4 +1,4 @@
-//! One fault after the other in a cluster under load, and what came of each.
+//! Injects a series of faults into a cluster under load and records the outcomes.
 
 use super::checker::{self, Found, Overlap};
 use super::cluster::{Cluster, Make, Mode, NODES};
@@ -11,21 +11,21 @@ use std::io::Write as _;
 use std::time::Duration;
 
 const CLIENTS: u32 = 4;
-/// What the cluster does under load before and after each fault.
+/// How long the cluster runs under load before and after each fault.
 const STEADY: Duration = Duration::from_secs(2);
-/// How long an old primary is watched beside a new one before the fault is mended.
+/// How long an old primary is observed alongside a new one before the fault is repaired.
 const BESIDE: Duration = Duration::from_secs(3);
-/// A node that was frozen as a whole cannot stop its server before it thaws, and then both run: what its server answers within
-/// this counts apart. (It takes some 50 ms; the rest is for slow machines.)
+/// A frozen node cannot stop its server until it thaws, and then both primaries run briefly. Writes within this time
+/// are counted separately. The stop takes about 50 ms; the rest is a margin for slow machines.
 const THAW: Duration = Duration::from_secs(2);
-/// Until another member has taken over, and until the cluster is whole again: long, for slow machines.
+/// The timeouts for a takeover and for full recovery. They are long for the sake of slow machines.
 const TAKEOVER: Duration = Duration::from_secs(90);
 pub const WHOLE: u64 = 120;
 
-/// Faults that befall a cluster together, and for how long.
+/// Concurrent faults and their duration.
 #[derive(Clone, Debug)]
 pub struct Trouble {
-    /// Each with the time after the one before.
+    /// Each with its delay after the previous one.
     pub faults: Vec<(Fault, Duration)>,
     pub lasts: Lasts,
 }
@@ -43,20 +43,19 @@ impl Trouble {
     }
 }
 
-/// What came of it.
 #[derive(Debug)]
 pub struct Outcome {
     pub trouble: String,
-    /// Whether another member led in the end.
+    /// Whether the leader changed.
     pub moved: bool,
     /// The longest time without an acknowledged write.
     pub outage: Duration,
-    /// From mending to a cluster that is whole.
+    /// From the repair until the cluster is healthy.
     pub healed: Duration,
     pub overlaps: Vec<Overlap>,
-    /// What a node that was frozen as a whole still accepted when it thawed and another one led.
+    /// Writes that a thawing node accepted while another member was the leader.
     pub at_thaw: usize,
-    /// Acknowledged and not there afterwards.
+    /// Acknowledged steps that are missing afterwards.
     pub lost: Vec<Done>,
     pub acknowledged: usize,
 }
@@ -70,7 +69,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// `None` (with a message) where it cannot be set up.
+    /// Prints a message and returns `None` if the cluster cannot be set up here.
     pub fn set(test: &str, make: Make) -> Option<Self> {
         let cluster = Cluster::start(test, make)?;
         let record = Record::new();
@@ -78,7 +77,7 @@ impl Stage {
         Some(Self { cluster, _load: load, record, thaws: Vec::new() })
     }
 
-    /// Lets something befall the cluster, mends it, and waits until the cluster is whole.
+    /// Injects the faults, repairs them, and waits until the cluster is healthy.
     pub fn suffer(&mut self, trouble: &Trouble) -> Outcome {
         let began = self.record.now();
         self.steady();
@@ -105,7 +104,7 @@ impl Stage {
         outcome
     }
 
-    /// Asks until there is an answer.
+    /// Retries until `ask` returns a value.
     pub fn until<T>(&self, what: &str, ask: impl Fn() -> Option<T>) -> T {
         let mut answer = None;
         self.cluster.wait(what, 30, || {
@@ -122,7 +121,7 @@ impl Stage {
         std::thread::sleep(STEADY);
     }
 
-    /// Waits as long as it lasts.
+    /// Waits for the duration of the faults.
     fn endure(&self, trouble: &Trouble, leader: usize, injected: Moment) {
         let taken_over = || {
             let writes = self.record.accepted_since(injected);
@@ -136,7 +135,7 @@ impl Stage {
         };
         match trouble.lasts {
             Lasts::UntilTakeover => {
-                assert!(wait(TAKEOVER), "{}: nobody has taken over\n{}", trouble.name(), self.cluster.logs());
+                assert!(wait(TAKEOVER), "{}: no member has taken over\n{}", trouble.name(), self.cluster.logs());
                 std::thread::sleep(BESIDE);
             }
             Lasts::AtMost(seconds) => {
@@ -152,7 +151,6 @@ impl Stage {
     pub fn rows(&self) -> (usize, Found) {
         let now = self.until("a leader", || self.cluster.leader());
         let found = self.until("the leader's rows", || workload::found(&self.cluster.ways(now).socket));
-        // The others have it all as well.
         for node in (0..NODES).filter(|node| *node != now) {
             let socket = self.cluster.ways(node).socket;
             self.cluster.wait("a standby to have what its leader has", 60, || {
@@ -181,7 +179,7 @@ impl Stage {
         }
     }
 
-    /// All of these but what a thawing node answered.
+    /// Filters out the writes that a thawing node accepted.
     fn but_at_thaws(&self, all: &[Accepted]) -> Vec<Accepted> {
         let at_thaw = |write: &Accepted| {
             let within = |(node, thaw): &(usize, Moment)| {
@@ -203,7 +201,7 @@ fn stray(overlaps: &[Overlap]) -> usize {
     overlaps.iter().map(|overlap| overlap.sent_after + overlap.acknowledged_after).sum()
 }
 
-/// What must not be, in words; empty when all is well.
+/// Describes the violated guarantees. Empty if there are none.
 pub fn violations(mode: Mode, outcomes: &[Outcome]) -> Vec<String> {
     let mut found = Vec::new();
     for outcome in outcomes {
@@ -220,7 +218,7 @@ pub fn violations(mode: Mode, outcomes: &[Outcome]) -> Vec<String> {
     found
 }
 
-/// One line on standard error, and one of JSON in the file that `PATRONI_FAULTS_REPORT` names.
+/// Prints a line to standard error and appends a JSON line to `PATRONI_FAULTS_REPORT`.
 fn report(make: &Make, outcome: &Outcome) {
     let seconds = |time: Duration| (time.as_secs_f64() * 100.0).round() / 100.0;
     let overlaps = outcome.overlaps.iter();

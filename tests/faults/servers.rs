@@ -1,4 +1,4 @@
-//! The servers of a store that is no part of the agents: one on each node.
+//! The servers of an external DCS, one on each node.
 
 use super::cluster::{NODES, call};
 use super::harness::zookeeper::client::{Client, arguments};
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Between the servers.
+/// The port between the servers.
 const PEER_PORT: u16 = 2380;
 const OTHER_PEER_PORT: u16 = 2381;
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ fn socket(node: usize) -> SocketAddr {
     (address(node), STORE_PORT).into()
 }
 
-/// What an agent is told of them. To Consul it goes by the server of its own node, as people have it.
+/// The DCS section of an agent. For Consul, the agent uses the server on its own node, as is customary.
 pub fn section(node: usize) -> (&'static str, Value) {
     let all: Vec<String> = (0..NODES).map(at).collect();
     match () {
@@ -114,12 +114,12 @@ fn zookeeper_server(node: usize, dir: &Path) -> Command {
     command
 }
 
-/// Only etcd's API of version 3 has them.
+/// Only etcd's API v3 has leases.
 pub fn have_leases() -> bool {
     !(is_consul() || is_zookeeper() || is_version_2())
 }
 
-/// The value of a key; empty text when there is none, `None` when no server answers.
+/// The value of a key: an empty string if it is missing, `None` if no server responds.
 pub fn key(path: &str) -> Option<String> {
     (0..NODES).find_map(|node| {
         let mut found = match () {
@@ -150,7 +150,7 @@ fn etcd_key(node: usize, path: &str) -> Option<String> {
     String::from_utf8(base64.decode(value).ok()?).ok()
 }
 
-/// The node whose server leads the others.
+/// The node that runs the DCS leader.
 pub fn leader() -> Option<usize> {
     if is_consul() {
         let told = |node| call(node, STORE_PORT, "GET", "/v1/status/leader", None).as_str().map(str::to_owned);
@@ -166,7 +166,7 @@ pub fn leader() -> Option<usize> {
     })
 }
 
-/// "leader" or "follower"; `None`: it has no part in a majority.
+/// "leader" or "follower". `None` if the server is not part of a quorum.
 fn zookeeper_mode(node: usize) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&socket(node), TIMEOUT).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
@@ -176,7 +176,7 @@ fn zookeeper_mode(node: usize) -> Option<String> {
     text.lines().find_map(|line| line.strip_prefix("Mode: ")).map(str::to_owned)
 }
 
-/// Whether the server of a node serves as one of them all.
+/// Whether the node's server is a working member of the DCS.
 pub fn is_healthy(node: usize) -> bool {
     if is_consul() {
         let ask = |path| call(node, STORE_PORT, "GET", path, None);

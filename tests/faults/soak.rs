@@ -1,6 +1,6 @@
-//! How often a healthy primary steps down while etcd and its own server stall now and then. A measurement:
+//! Measures how often a healthy primary steps down while etcd and its own server stall occasionally.
 //!
-//!     PATRONI_FAULTS_TTL=3 PATRONI_FAULTS_MINUTES=60 cargo test --test faults soak -- --ignored --nocapture
+//! `PATRONI_FAULTS_TTL=3 PATRONI_FAULTS_MINUTES=60 cargo test --test faults soak -- --ignored --nocapture`
 //!
 //! `PATRONI_FAULTS_FAILSAFE=1` turns `failsafe_mode` on.
 
@@ -9,7 +9,7 @@ use super::store;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// A name, and what is done to a cluster that this node leads.
+/// A name, and an action that receives the cluster and its leader.
 type Disturbance = (&'static str, fn(&mut Cluster, usize));
 
 /// Each of them happens once a minute.

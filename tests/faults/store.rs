@@ -1,4 +1,4 @@
-//! What keeps the cluster's keys: a server on each node or, with `PATRONI_TEST_DCS=raft`, the agents themselves.
+//! The DCS: a server on each node or, with `PATRONI_TEST_DCS=raft`, the embedded store.
 
 use super::cluster::{NODES, SCOPE, call};
 use super::harness::{guest, is_embedded, read_embedded};
@@ -11,16 +11,16 @@ use std::path::Path;
 use std::time::Duration;
 
 const PASSWORD: &str = "raft";
-/// What a node of the embedded store gets to say how it is.
+/// The timeout for the status of a node of the embedded store.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than an election takes; a store that has lost its majority must not hold up who looks after it.
+/// Longer than an election, but bounded so that a DCS without a majority does not block the test.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn at(node: usize) -> String {
     format!("{}:{STORE_PORT}", address(node))
 }
 
-/// The section of the agent's configuration. `dir` is for the file of its own node, if it keeps one.
+/// The DCS section of the agent's configuration. `dir` is the directory for the embedded store.
 pub fn section(node: usize, dir: &Path) -> (&'static str, Value) {
     if !is_embedded() {
         return servers::section(node);
@@ -30,7 +30,7 @@ pub fn section(node: usize, dir: &Path) -> (&'static str, Value) {
     ("raft", raft)
 }
 
-/// The value of a key; empty text when there is none, `None` when the store does not answer.
+/// The value of a key: an empty string if it is missing, `None` if the DCS does not respond.
 pub fn key(name: &str) -> Option<String> {
     let key = format!("/service/{SCOPE}/{name}");
     if is_embedded() {
@@ -39,7 +39,7 @@ pub fn key(name: &str) -> Option<String> {
     servers::key(&key)
 }
 
-/// The node whose part of the store leads the others.
+/// The node that runs the DCS leader.
 pub fn leader() -> Option<usize> {
     if is_embedded() {
         let leads = |found: &Found| found.leads();
@@ -49,14 +49,14 @@ pub fn leader() -> Option<usize> {
     servers::leader()
 }
 
-/// Sees to it that etcd is led by another node than this one, and says by which.
+/// Moves the etcd leader away from this node. Returns its node.
 pub fn lead_elsewhere(node: usize) -> usize {
     let other = leader().filter(|leader| *leader != node).unwrap_or((node + 1) % NODES);
     lead_at(other);
     other
 }
 
-/// Sees to it that etcd is led by this node.
+/// Moves the etcd leader to this node.
 pub fn lead_at(node: usize) {
     let id = call(node, STORE_PORT, "POST", "/v3/maintenance/status", Some(&json!({})))["header"]["member_id"].clone();
     let deadline = super::process::deadline(10);
@@ -69,7 +69,7 @@ pub fn lead_at(node: usize) {
     }
 }
 
-/// What is missing for a store that is whole.
+/// Why the DCS is not healthy, if it is not.
 pub fn ailment() -> Option<String> {
     if !is_embedded() {
         return (0..NODES)

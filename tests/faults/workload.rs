@@ -1,4 +1,4 @@
-//! Clients that write to the primary, wherever it is: unique inserts, and transactions that read a value and write it back.
+//! Clients that write to the current primary: unique inserts and read-modify-write transactions.
 
 use super::checker::Found;
 use super::client::{Connection, TIMELINE, Way, reign};
@@ -10,12 +10,11 @@ use tokio::sync::{oneshot, watch};
 /// Registers that all clients share.
 pub const REGISTERS: i32 = 4;
 
-/// A client gives a step up after this, and looks for the primary again.
+/// After this time a client abandons a step and looks for the primary again.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two steps of a client.
 const GAP: Duration = Duration::from_millis(20);
 
-/// What has to be there before the clients start.
 pub const TABLES: &str = "\
 CREATE TABLE probes (node int); \
 CREATE TABLE inserts (client int, number bigint, PRIMARY KEY (client, number)); \
@@ -31,14 +30,14 @@ pub struct Ways {
     pub socket: Way,
 }
 
-/// Prober and workload, until dropped.
+/// Runs the prober and the workload until it is dropped.
 pub struct Load {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Load {
-    /// Starts both in a thread of their own, in the network that the calling thread is in.
+    /// Starts both on a new thread, in the network namespace of the calling thread.
     pub fn start(ways: Vec<Ways>, clients: u32, record: &Record) -> Self {
         let (stop, stopped) = oneshot::channel();
         let record = record.clone();
@@ -56,7 +55,7 @@ impl Load {
                     tasks.spawn(write(client, ways.clone(), record.clone(), newest.subscribe()));
                 }
                 tokio::select! {
-                    // An error is the end of the one who would have told it.
+                    // An error means that the sender was dropped.
                     _ = stopped => {}
                     ended = tasks.join_next() => panic!("no task ends by itself: {ended:?}"),
                 }
@@ -70,12 +69,12 @@ impl Drop for Load {
     fn drop(&mut self) {
         drop(self.stop.take());
         let ended = self.thread.take().unwrap().join();
-        // A panic of it is told once, not twice.
+        // Avoid a double panic.
         assert!(ended.is_ok() || std::thread::panicking(), "the load has failed");
     }
 }
 
-/// One client. It hears from the prober who leads, as a client behind a load balancer does.
+/// One client. It learns the primary from the prober, like a client behind a load balancer.
 async fn write(client: u32, ways: Vec<Ways>, record: Record, mut newest: watch::Receiver<Option<Reign>>) {
     let mut number = 0;
     loop {
@@ -96,7 +95,7 @@ async fn write(client: u32, ways: Vec<Ways>, record: Record, mut newest: watch::
                 let step = step(client, number, primary.node, &mut connection, &record);
                 let ended = tokio::select! {
                     ended = tokio::time::timeout(TIMEOUT, step) => ended.is_ok_and(|done| done.is_some()),
-                    // Another one leads.
+                    // The primary has changed.
                     _ = newest.changed() => false,
                 };
                 if !ended {
@@ -109,7 +108,7 @@ async fn write(client: u32, ways: Vec<Ways>, record: Record, mut newest: watch::
     }
 }
 
-/// An insert or, every third time, an increment. `None` when it failed: what became of it is not known then.
+/// An insert or, every third time, an increment. `None` if it failed, in which case its outcome is unknown.
 async fn step(client: u32, number: i64, node: usize, connection: &mut Connection, record: &Record) -> Option<()> {
     let sent = record.now();
     let client_id = i32::try_from(client).unwrap();
@@ -135,13 +134,13 @@ async fn step(client: u32, number: i64, node: usize, connection: &mut Connection
     Some(())
 }
 
-/// Makes the tables.
+/// Creates the tables.
 pub fn prepare(way: &Way) {
     let sql = format!("{TABLES}; INSERT INTO registers SELECT n, 0 FROM generate_series(0, {}) n", REGISTERS - 1);
     with(way, async |connection| connection.client.batch_execute(&sql).await).unwrap();
 }
 
-/// What a server holds of the workload; `None` when it does not say.
+/// Reads the workload's data. `None` if the server does not respond.
 pub fn found(way: &Way) -> Option<Found> {
     let result = with(way, async |connection| {
         let client = &connection.client;
@@ -160,7 +159,7 @@ pub fn found(way: &Way) -> Option<Found> {
     result.ok()
 }
 
-/// The first column of the first row; `None` when there is no answer within some seconds.
+/// The first column of the first row. `None` if there is no response within a few seconds.
 pub fn ask(way: &Way, sql: &str) -> Option<String> {
     with(way, async |connection| connection.client.simple_query(sql).await).ok()?.iter().find_map(|message| {
         match message {

@@ -7,11 +7,11 @@ use std::path::Path;
 /// Segments of a path; `*` for a glob.
 type Segments = Vec<String>;
 
-/// What one file has of paths.
+/// The paths in one file.
 #[derive(Default)]
 struct Source {
     paths: Vec<Segments>,
-    /// Names that the file hands on by `pub use`, and what they stand for.
+    /// Names that the file re-exports with `pub use`, and their targets.
     exports: BTreeMap<String, Segments>,
 }
 
@@ -27,13 +27,12 @@ impl Imports {
         Self::of(files.iter().map(|file| (file.strip_prefix(src).unwrap(), text(file))))
     }
 
-    /// Files by their places, with their texts.
+    /// Takes the paths and contents of the files.
     fn of<'a>(files: impl Iterator<Item = (&'a Path, String)>) -> Self {
         Self { sources: files.map(|(file, text)| (module_of(file), Source::parse(&text))).collect() }
     }
 
-    /// Files that use each other in a circle, each circle by one of its shortest ways. A module and what lies in its
-    /// folder may use each other.
+    /// The import cycles, each as one of its shortest paths. A module and its submodules may use each other.
     pub fn circles(&self) -> Vec<String> {
         let uses: BTreeMap<&Segments, BTreeSet<&Segments>> =
             self.sources.keys().map(|module| (module, self.used_by(module))).collect();
@@ -51,7 +50,7 @@ impl Imports {
         found
     }
 
-    /// Which folder of a module uses which other one.
+    /// The imports between the directories of a module.
     pub fn between_folders(&self, parent: &str) -> BTreeSet<(&str, &str)> {
         let mut pairs = BTreeSet::new();
         for module in self.sources.keys() {
@@ -73,7 +72,7 @@ impl Imports {
         used.filter(|used| *used != module && !is_family(used, module) && !is_family(module, used)).collect()
     }
 
-    /// The module whose file has what a path names, also where another one hands it on.
+    /// The module that defines the item of a path, following re-exports.
     fn file_of(&self, here: &Segments, path: &[String], depth: usize) -> Option<&Segments> {
         let path = self.absolute(here, path)?;
         let length = (0..=path.len()).rev().find(|length| self.sources.contains_key(&path[..*length]))?;
@@ -84,7 +83,7 @@ impl Imports {
         }
     }
 
-    /// The path from the root of the crate; `None`: it leads to another crate, or begins with a name that a `use` explains.
+    /// The path from the crate root. `None` if it leads to another crate or starts with an imported name.
     fn absolute(&self, here: &Segments, path: &[String]) -> Option<Segments> {
         let supers = path.iter().take_while(|segment| *segment == "super").count();
         let (base, rest) = match path.first()?.as_str() {
@@ -100,7 +99,7 @@ impl Imports {
     }
 }
 
-/// The folder of a module that lies in one.
+/// The directory under `parent` that contains the module.
 fn folder<'a>(module: &'a Segments, parent: &str) -> Option<&'a str> {
     match module.as_slice() {
         [first, folder, _, ..] if first == parent => Some(folder),
@@ -117,7 +116,7 @@ fn module_of(file: &Path) -> Segments {
     segments
 }
 
-/// One of the shortest ways from a module over others back to itself.
+/// One of the shortest cycles through a module.
 fn way_back<'a>(
     start: &'a Segments,
     uses: &BTreeMap<&'a Segments, BTreeSet<&'a Segments>>,
@@ -193,7 +192,7 @@ fn is_for_tests(attribute: Option<&TokenTree>) -> bool {
     text.split_whitespace().collect::<String>() == "[cfg(test)]"
 }
 
-/// Behind the item that begins here: its semicolon, or its block.
+/// The index after the item that starts here, which ends with a semicolon or a block.
 fn end_of_item(tokens: &[TokenTree], start: usize) -> usize {
     let is_use = matches!(&tokens.get(start), Some(TokenTree::Ident(word)) if *word == "use");
     let ends = |token: &TokenTree| match token {
@@ -204,7 +203,7 @@ fn end_of_item(tokens: &[TokenTree], start: usize) -> usize {
     tokens[start..].iter().position(ends).map_or(tokens.len(), |length| start + length + 1)
 }
 
-/// Reads the path that begins here, or all those of a group in braces. Returns the place behind it.
+/// Reads the path that starts here, or all paths of a group in braces. Returns the index after it.
 fn path(tokens: &[TokenTree], mut at: usize, before: &[String], found: &mut Vec<Segments>) -> usize {
     let mut segments = before.to_vec();
     let is = |token: Option<&TokenTree>, sign: char| matches!(token, Some(TokenTree::Punct(p)) if p.as_char() == sign);

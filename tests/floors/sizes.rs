@@ -1,11 +1,11 @@
-//! How long files and functions are.
+//! Length limits for files and functions.
 
 use std::path::Path;
 
 const LONGEST_FILE: usize = 500;
 const LONGEST_FUNCTION: usize = 80;
 
-/// What is too long in a file, and the file itself if it is. Functions of tests may hold long tables.
+/// Reports the file and its functions if they are too long. Test functions may contain long tables.
 pub fn too_long(file: &Path, has_code: bool) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap();
     let lines: Vec<&str> = text.lines().collect();

@@ -1,4 +1,4 @@
-//! compose/compose.yml as its users have it, built from the working tree: what is killed, removed or cut off, and who joins.
+//! compose/compose.yml, built from the working tree. Containers are killed, removed, disconnected and added.
 
 use super::engine::{Made, base, docker, programs, root, run, tried, wait};
 use super::load::{Outcome, ask, during};
@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// A demonstration with names and ports of its own.
+/// A demo with its own names and ports.
 struct Demo {
     name: String,
     ports: [u16; 3],
@@ -15,7 +15,7 @@ struct Demo {
 }
 
 impl Demo {
-    /// Images of this machine's programs, and the three members together.
+    /// Builds the images from the local binaries and starts the three members.
     fn start() -> Self {
         let name = format!("patroni-test-{}", std::process::id());
         let [host, built] = ["host", "built"].map(|kind| format!("{name}-{kind}"));
@@ -24,7 +24,7 @@ impl Demo {
         let made = Made { containers: Vec::new(), volumes: Vec::new(), images };
         base("host", &host, &[]);
         base("rust", &built, &[&host, programs().to_str().unwrap()]);
-        // The stage of the programs alone. It has a name then, by which it is removed.
+        // Build and tag the `agent` stage separately, so that it can be removed by name.
         let rust = format!("RUST={built}");
         docker(&["build", "-q", "--build-arg", &rust, "--target", "agent", "-t", &agent, root().to_str().unwrap()]);
         let listeners = [0; 3].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
@@ -36,7 +36,7 @@ impl Demo {
     }
 
     fn compose(&self, arguments: &[&str]) -> String {
-        // Compose 2 is a part of docker, 1 a program of its own.
+        // Compose 2 is a docker subcommand; Compose 1 is a separate program.
         let mut command = if tried(&["compose", "version"]).is_ok() {
             let mut command = Command::new("docker");
             command.arg("compose");
@@ -63,12 +63,12 @@ impl Demo {
         Ok(list.iter().map(|member| ["Member", "Role", "State"].map(|key| text(member, key))).collect())
     }
 
-    /// Waits until so many members run, one leads, and the others stream.
+    /// Waits for `count` members: one leader and streaming replicas.
     fn is_whole(&self, count: usize) {
         wait(150, || {
             let members = self.members()?;
             let states = |role: &str, state: &str| members.iter().filter(|m| m[1] == role && m[2] == state).count();
-            let whole = states("Leader", "running") == 1 && states("Replica", "streaming") == count - 1;
+            let whole = states("Leader", "running") == 1 && states("Quorum Standby", "streaming") == count - 1;
             if whole { Ok(()) } else { Err(format!("{members:?}")) }
         });
     }
@@ -82,7 +82,7 @@ impl Demo {
         format!("{}-{}", self.name, leader[0])
     }
 
-    /// What befalls a container under load, through port 5000.
+    /// Runs a docker command as a fault while clients write through port 5000.
     fn suffers(&self, seconds: u64, what: &str) -> Outcome {
         let outcome = during(self.ports[0], seconds, || {
             docker(&what.split(' ').collect::<Vec<_>>());
@@ -109,23 +109,22 @@ impl Drop for Demo {
                 println!("{}", tried(&["logs", "--tail", "40", container]).unwrap_or_default());
             }
         }
-        // The keeper must not bring anything back meanwhile.
-        self.compose(&["stop", "keeper"]);
         self.compose(&["down", "-v", "--remove-orphans"]);
     }
 }
 
-// rows: EXT-05, EXT-08
 #[test]
-fn a_killed_leader_comes_back_by_itself_and_who_joins_may_lead() {
+fn a_killed_leader_is_replaced_and_a_new_member_can_lead() {
     if super::engine::is_missing() {
         return;
     }
     let demo = Demo::start();
     let leader = demo.leader();
-    // Without the keeper it would take the 20 s of the lease.
+    // Without short leases it would take 20 s.
     let away = demo.suffers(14, &format!("kill {leader}")).away.as_secs();
     assert!(away < 12, "{away} s");
+    assert_ne!(demo.leader(), leader);
+    docker(&["start", &leader]);
     demo.is_whole(3);
 
     demo.compose(&["up", "-d", "--no-recreate", "--scale", "more=1"]);
@@ -140,11 +139,9 @@ fn a_killed_leader_comes_back_by_itself_and_who_joins_may_lead() {
     });
 }
 
-/// The table in docs/reliability.md.
-// rows: EXT-08
 #[test]
 #[ignore = "takes minutes: make test-image"]
-fn whatever_befalls_a_container_no_row_is_lost() {
+fn no_container_fault_loses_a_row() {
     if super::engine::is_missing() {
         return;
     }
@@ -153,20 +150,19 @@ fn whatever_befalls_a_container_no_row_is_lost() {
     for what in ["kill", "rm -f", "stop", "pause", "network disconnect"] {
         let leader = demo.leader();
         let place = if what.starts_with("network") { format!("{network} ") } else { String::new() };
-        let waits_for_the_lease = ["pause", "network disconnect"].contains(&what);
-        let away = demo.suffers(if waits_for_the_lease { 35 } else { 15 }, &format!("{what} {place}{leader}")).away;
-        assert!(away.as_secs() < if waits_for_the_lease { 30 } else { 12 }, "{what}: {away:?}");
+        let away = demo.suffers(15, &format!("{what} {place}{leader}")).away;
+        assert!(away.as_secs() < 12, "{what}: {away:?}");
         match what {
-            "stop" => docker(&["start", &leader]),
+            "kill" | "stop" => docker(&["start", &leader]),
             "pause" => docker(&["unpause", &leader]),
             "network disconnect" => docker(&["network", "connect", &network, &leader]),
-            _ => String::new(),
+            _ => demo.compose(&["up", "-d"]),
         };
         demo.is_whole(3);
     }
     let around = docker(&["ps", "--format", "{{.Names}}", "--filter", &format!("name={}.(etcd|haproxy)", demo.name)]);
     assert_eq!(around.lines().count(), 4, "{around}");
     for container in around.lines() {
-        assert!(demo.suffers(12, &format!("kill {container}")).away.as_secs() < 10, "{container}");
+        assert!(demo.suffers(12, &format!("restart -s KILL {container}")).away.as_secs() < 10, "{container}");
     }
 }

@@ -1,17 +1,17 @@
-//! Docker as the tests use it: commands that must succeed, and nothing left behind.
+//! Docker commands for tests, with cleanup.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// Says that there is no engine; `.ci/run` wants one.
+/// Reports a missing engine, which is an error under `.ci/run`.
 pub fn is_missing() -> bool {
     let found = Command::new("docker").args(["version", "--format", "{{.Server.Version}}"]).output();
     if found.is_ok_and(|output| output.status.success()) {
         return false;
     }
-    assert!(std::env::var_os("PATRONI_TEST_ENGINE").is_none(), "no Docker engine answers here");
-    eprintln!("skipped: no Docker engine answers");
+    assert!(std::env::var_os("PATRONI_TEST_ENGINE").is_none(), "cannot connect to a Docker engine here");
+    eprintln!("skipped: cannot connect to a Docker engine");
     true
 }
 
@@ -19,7 +19,7 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Where the agent's programs are.
+/// The directory of the agent's binaries.
 pub fn programs() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap().to_owned()
 }
@@ -29,7 +29,7 @@ fn said(command: &mut Command, output: &Output) -> String {
     format!("{command:?}: {}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
-/// Runs it to its end; what it writes to standard output.
+/// Runs a command to completion and returns its standard output.
 #[track_caller]
 pub fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -43,7 +43,7 @@ pub fn docker(arguments: &[&str]) -> String {
     run(Command::new("docker").args(arguments))
 }
 
-/// `docker ...`, where that it fails is an answer, too.
+/// `docker ...`, which may fail.
 pub fn tried(arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new("docker");
     let output = command.args(arguments).output().unwrap();
@@ -53,7 +53,7 @@ pub fn tried(arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-/// Asks until there is an answer; then the last excuse is the failure.
+/// Retries until success. On timeout, panics with the last error.
 #[track_caller]
 pub fn wait<T>(seconds: u64, mut ask: impl FnMut() -> Result<T, String>) -> T {
     let end = Instant::now() + Duration::from_secs(seconds);
@@ -66,7 +66,7 @@ pub fn wait<T>(seconds: u64, mut ask: impl FnMut() -> Result<T, String>) -> T {
     }
 }
 
-/// What a test has made, and removes at its end. A name of its own for each.
+/// The uniquely named Docker objects of a test, which are removed on drop.
 pub struct Made {
     pub containers: Vec<String>,
     pub volumes: Vec<String>,
@@ -75,7 +75,7 @@ pub struct Made {
 
 impl Drop for Made {
     fn drop(&mut self) {
-        // Some may not have come into being.
+        // Some may never have been created.
         for (kind, names) in [("rm -f -v", &self.containers), ("volume rm -f", &self.volumes)] {
             if !names.is_empty() {
                 let _ = Command::new("docker").args(kind.split(' ')).args(names).output();
@@ -87,7 +87,7 @@ impl Drop for Made {
     }
 }
 
-/// Makes a base image; see there.
+/// Builds a base image with tests/image/bases.
 pub fn base(kind: &str, image: &str, more: &[&str]) {
     run(Command::new(root().join("tests/image/bases")).args([kind, image]).args(more));
 }

@@ -1,4 +1,4 @@
-//! Clients that write through one port, and what became of their rows.
+//! Clients that write through one port, and a check of their rows.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,6 @@ use tokio_postgres::{Client, NoTls};
 
 const CLIENTS: usize = 4;
 
-/// What the clients have seen.
 pub struct Outcome {
     /// The longest time without an acknowledged row.
     pub away: Duration,
@@ -26,7 +25,7 @@ async fn connect(port: u16) -> Result<Client, String> {
     Ok(client)
 }
 
-/// One answer through this port, as text.
+/// Runs a query through this port and returns one value.
 pub fn ask(port: u16, question: &str) -> Result<String, String> {
     runtime().block_on(async {
         let client = connect(port).await?;
@@ -40,7 +39,7 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Inserts rows until told to end; those that were acknowledged, with the time.
+/// Inserts rows until `end` is set. Returns the acknowledged rows with their times.
 async fn write(port: u16, id: usize, end: &AtomicBool) -> Vec<(Instant, String)> {
     let (mut client, mut acknowledged) = (None, Vec::new());
     for number in 0.. {
@@ -61,7 +60,7 @@ async fn write(port: u16, id: usize, end: &AtomicBool) -> Vec<(Instant, String)>
     acknowledged
 }
 
-/// Has clients write for `seconds` in all, and after 2 s something happen.
+/// Writes for `seconds` and injects the fault after 2 s.
 pub fn during(port: u16, seconds: u64, fault: impl FnOnce()) -> Outcome {
     let fresh = "DROP TABLE IF EXISTS load; CREATE TABLE load (row text PRIMARY KEY)";
     runtime().block_on(async { connect(port).await.unwrap().batch_execute(fresh).await.unwrap() });

@@ -1,4 +1,4 @@
-//! The Debian package in the place of Debian's own, and what `cargo install --git` finds.
+//! The Debian package as a replacement for Debian's own, and the package that `cargo install --git` finds.
 
 use super::engine::{Made, docker, is_missing, programs, root, run};
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::process::Command;
 fn the_repository_has_one_package_with_programs() {
     let files = Command::new("git").args(["ls-files", "*Cargo.toml"]).current_dir(root()).output();
     let Some(files) = files.ok().filter(|output| output.status.success()) else {
-        eprintln!("skipped: this is no git repository");
+        eprintln!("skipped: this is not a git repository");
         return;
     };
     assert_eq!(

@@ -1,10 +1,11 @@
-//! One container of the real image, as orchestrators run it. scripts/test-image builds it and says its name.
+//! One container of the real image, run as an orchestrator would. scripts/test-image builds the image and passes its
+//! name.
 
 use super::engine::{Made, docker, is_missing, run, tried, wait};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// A store in the member itself, so that one container is a cluster.
+/// Uses the embedded store, so that one container is a cluster.
 const ALONE: [&str; 4] =
     ["-e", "PATRONI_RAFT_SELF_ADDR=127.0.0.1:2222", "-e", "PATRONI_RAFT_DATA_DIR=/var/lib/postgresql/raft"];
 
@@ -12,7 +13,7 @@ fn image() -> String {
     std::env::var("PATRONI_TEST_IMAGE").expect("`make test-image` builds the image that PATRONI_TEST_IMAGE names")
 }
 
-/// Starts a container with a volume, both of this name, and waits until it is healthy and leads.
+/// Starts a container and a volume with this name, and waits until the member is a healthy leader.
 fn start(name: &str, options: &[&str]) -> Made {
     let name = format!("patroni-test-{name}-{}", std::process::id());
     let made = Made { containers: vec![name.clone()], volumes: vec![name.clone()], images: Vec::new() };
@@ -49,7 +50,7 @@ fn variables_alone_make_a_cluster_for_any_user_on_a_read_only_root() {
     assert!(list.contains("Cluster: batman") && list.contains("| n1 "), "{list}");
 }
 
-/// A folder with a configuration that differs from the image's in all that the image presets, and a certificate.
+/// A directory with a certificate and a configuration that overrides all of the image's defaults.
 fn configuration() -> PathBuf {
     let folder = std::env::temp_dir().join(format!("patroni-test-configuration-{}", std::process::id()));
     std::fs::create_dir(&folder).unwrap();
@@ -78,7 +79,7 @@ postgresql:
 
 #[test]
 #[ignore = "needs an image: make test-image"]
-fn a_mounted_file_counts_and_postgresql_has_its_last_word() {
+fn a_mounted_file_applies_and_postgresql_stops_cleanly() {
     if is_missing() {
         return;
     }
@@ -116,7 +117,7 @@ fn the_image_says_what_it_is_and_keeps_no_packages() {
     assert!(label("title").starts_with("Patroni with PostgreSQL 1"));
     let left = "find /var/cache/apt /var/lib/apt/lists -type f | head";
     assert_eq!(docker(&["run", "--rm", &image, "sh", "-c", left]), "");
-    // The file that is missing is the user's mistake.
+    // A missing file is reported as an error.
     let error = tried(&["run", "--rm", &image, "/etc/patroni/nothing.yml"]).unwrap_err();
     assert!(error.contains("/etc/patroni/nothing.yml does not exist"), "{error}");
     assert!(docker(&["run", "--rm", &image, "--version"]).starts_with("patroni 4."));

@@ -24,7 +24,7 @@ fn keep_wal(settings: &mut Settings) {
         vec![("checkpoint".to_owned(), Some("fast".to_owned())), ("no-sync".to_owned(), None)];
 }
 
-/// A standby with a name of its own: a member does not follow an upstream of its own name.
+/// A standby with a distinct name, because a member does not follow an upstream with its own name.
 async fn standby(upstream: &Member, change: impl FnOnce(&mut Settings)) -> (Member, Postmaster, StartAs) {
     super::standby(upstream, |settings| {
         settings.name = format!("node{}", settings.postgresql.port);

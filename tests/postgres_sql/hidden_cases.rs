@@ -1,5 +1,5 @@
-//! What a server does not tell by itself: whether commits wait for the list that it shows, whether a standby has more than it
-//! says, which promotion began its timeline.
+//! State that a server does not report directly: whether commits wait for the displayed standby list, whether a standby
+//! has more WAL than it reports, and which promotion began its timeline.
 
 use super::node::{Node, append, as_postgres, bin_dir};
 use super::{eventually, sql, standby_of, status_of};
@@ -19,7 +19,7 @@ fn psql(node: &Node, text: &str) -> Child {
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-/// Holds the checkpointer up in the middle of a checkpoint.
+/// Freezes the checkpointer in the middle of a checkpoint.
 async fn busy_checkpointer(node: &Node) -> Pid {
     let server = &node.server;
     let pid = sql(server, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'").await;
@@ -35,7 +35,7 @@ async fn busy_checkpointer(node: &Node) -> Pid {
         }
         kill_process(pid, Signal::STOP).unwrap();
         let idle = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-        // It may have been stopped with a lock that everybody needs.
+        // It may have been frozen while holding a lock that every backend needs.
         let brief = SessionOptions { connect_timeout: Duration::from_secs(5), ..SessionOptions::unlimited() };
         let write = async {
             let session = local::open(&server.instance, &brief).await?;
@@ -52,7 +52,6 @@ async fn busy_checkpointer(node: &Node) -> Pid {
     panic!("no checkpoint was met");
 }
 
-// rows: SYNC-04
 #[test]
 fn a_list_counts_when_commits_wait() {
     as_postgres("hidden_cases::a_list_counts_when_commits_wait", async {
@@ -66,7 +65,7 @@ fn a_list_counts_when_commits_wait() {
         eventually("the list", seen, |s| s.synchronous_standby_names == "nobody").await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert!(seen().await.waits_for_nobody_yet);
-        // So it is: this one comes back.
+        // Confirm it: this commit returns without waiting.
         sql(server, "INSERT INTO public.t VALUES (0)").await;
         kill_process(checkpointer, Signal::CONT).unwrap();
         eventually("the list in force", seen, |s| !s.waits_for_nobody_yet).await;
@@ -78,7 +77,6 @@ fn a_list_counts_when_commits_wait() {
     });
 }
 
-// rows: SYNC-04
 #[test]
 fn a_list_counts_in_the_pauses_of_a_checkpoint() {
     as_postgres("hidden_cases::a_list_counts_in_the_pauses_of_a_checkpoint", async {
@@ -92,7 +90,7 @@ fn a_list_counts_in_the_pauses_of_a_checkpoint() {
         } else {
             "pg_start_backup"
         };
-        // One that takes its time, unlike that of the statement.
+        // A backup triggers a spread checkpoint, unlike the CHECKPOINT statement.
         let mut backup = psql(&node, &format!("SELECT {start}('x', false)"));
         let writes = async || {
             let counted = "SELECT state || coalesce(wait_event, '') FROM pg_stat_activity WHERE query LIKE 'SELECT pg_%_%(''x''%'";
@@ -109,10 +107,9 @@ fn a_list_counts_in_the_pauses_of_a_checkpoint() {
     });
 }
 
-// rows: RACE-13
 #[test]
-fn a_standby_says_when_it_has_more_than_it_says() {
-    as_postgres("hidden_cases::a_standby_says_when_it_has_more_than_it_says", async {
+fn a_standby_flags_wal_beyond_its_reported_position() {
+    as_postgres("hidden_cases::a_standby_flags_wal_beyond_its_reported_position", async {
         let mut primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         let mut standby = standby_of(&primary).await;

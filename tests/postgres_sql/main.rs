@@ -1,4 +1,4 @@
-//! What the agent says to a real PostgreSQL server, and how it copes when that does not answer.
+//! The agent's SQL against a real PostgreSQL server, and its behaviour when the server does not respond.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A flag that nobody raises.
+/// A cancel flag that is never set.
 fn never() -> (watch::Sender<bool>, watch::Receiver<bool>) {
     watch::channel(false)
 }
@@ -51,7 +51,7 @@ async fn standby_of(primary: &Node) -> Node {
     standby
 }
 
-/// Asks until the answer is as wanted.
+/// Retries until the result satisfies `wanted`.
 async fn eventually<T: std::fmt::Debug>(what: &str, mut ask: impl AsyncFnMut() -> T, wanted: impl Fn(&T) -> bool) -> T {
     let mut last = None;
     for _ in 0..1800 {
@@ -65,7 +65,7 @@ async fn eventually<T: std::fmt::Debug>(what: &str, mut ask: impl AsyncFnMut() -
     panic!("{what}: {last:?}");
 }
 
-/// Asks again, a few times, while there is an error: a statement gets two seconds, however busy the machine is.
+/// Retries a few times on error, because a statement times out after two seconds even on a busy machine.
 async fn patiently<T, E: std::fmt::Debug>(mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
     for _ in 1..10 {
         if let Ok(answer) = ask().await {
@@ -79,13 +79,12 @@ async fn status_of(server: &Server) -> NodeStatus {
     patiently(async || server.status.status().await).await
 }
 
-/// Two passes over the slots: what the first one had no time for the second one does.
+/// Makes two passes, so that the second finishes what the first had no time for.
 async fn sync_slots(server: &Server, plan: &SlotPlan) -> SlotReport {
     patiently(async || reconcile::sync_slots(&server.slots, plan).await).await;
     patiently(async || reconcile::sync_slots(&server.slots, plan).await).await
 }
 
-// rows: HA-46, RACE-06
 #[test]
 fn status_of_primary_and_standby() {
     as_postgres("status_of_primary_and_standby", async {
@@ -153,7 +152,7 @@ fn replication_connections() {
         assert!(error.message.contains("does not support SSL"), "{error}");
         let error = ReplicationSession::open(&with(&[("channel_binding", "require")])).await.map(|_| ()).unwrap_err();
         assert!(error.message.contains("channel binding"), "{error}");
-        // By socket nobody asks for a password ("trust").
+        // Socket connections are trusted.
         let socket = primary.dir.path().to_str().unwrap().to_owned();
         std::fs::write(primary.data().join("pg_hba.conf"), format!("local replication all trust\n{}", node::HBA))
             .unwrap();
@@ -179,7 +178,6 @@ fn replication_connections() {
     });
 }
 
-// rows: SEC-07
 #[test]
 fn tls_modes() {
     as_postgres("tls_modes", async {
@@ -238,7 +236,6 @@ fn tls_modes() {
     });
 }
 
-// rows: PG-05
 #[test]
 fn readiness_of_a_server_that_does_not_take_clients() {
     as_postgres("readiness_of_a_server_that_does_not_take_clients", async {
@@ -246,7 +243,7 @@ fn readiness_of_a_server_that_does_not_take_clients() {
         node.stop(Signal::INT);
         assert_eq!(readiness::readiness(&node.server.instance).await, Readiness::NoResponse);
         std::fs::write(node.data().join("standby.signal"), "").unwrap();
-        // A standby without hot standby rejects as a server does that is still starting.
+        // Without `hot_standby`, a standby rejects connections like a server that is still starting.
         node.start(&["hot_standby=off"]);
         node.wait(Readiness::Rejecting).await;
         let error = node.server.status.status().await.unwrap_err();
@@ -254,18 +251,17 @@ fn readiness_of_a_server_that_does_not_take_clients() {
     });
 }
 
-// rows: PG-37
 #[test]
 fn a_frozen_server_does_not_freeze_the_agent() {
     as_postgres("a_frozen_server_does_not_freeze_the_agent", async {
         let node = Node::primary("primary").await;
         status_of(&node.server).await;
         node.signal_all(Signal::STOP);
-        let patience = Duration::from_secs(12);
-        let answer = tokio::time::timeout(patience, node.server.status.status()).await.expect("no deadline");
+        let time_limit = Duration::from_secs(12);
+        let answer = tokio::time::timeout(time_limit, node.server.status.status()).await.expect("no deadline");
         assert!(matches!(answer, Err(PgError::NoConnection(_) | PgError::TimedOut(_))), "{answer:?}");
         assert_eq!(readiness::readiness(&node.server.instance).await, Readiness::NoResponse);
-        let timeline = tokio::time::timeout(patience, replication::own_timeline(&node.server.instance))
+        let timeline = tokio::time::timeout(time_limit, replication::own_timeline(&node.server.instance))
             .await
             .expect("no deadline");
         assert!(timeline.is_err());
@@ -274,7 +270,8 @@ fn a_frozen_server_does_not_freeze_the_agent() {
         node.signal_all(Signal::CONT);
         node.wait(Readiness::Accepting).await;
         status_of(&node.server).await;
-        // Half a second before we give up ourselves, so on a busy machine not each time.
+        // The server cancels half a second before the client's timeout, so on a busy machine the client is sometimes
+        // first.
         let ask = async || node.server.connection.query("SELECT pg_sleep(10)").await.unwrap_err();
         eventually("the server's own limit", ask, |error| error.is("57014")).await;
         status_of(&node.server).await;
@@ -289,7 +286,7 @@ fn a_restarted_server_is_reconnected_to() {
         node.stop(Signal::INT);
         node.start(&[]);
         node.wait(Readiness::Accepting).await;
-        // The session of before is broken: the second try opens another.
+        // The old session is broken, and the retry opens a new one.
         assert_ne!(status_of(&node.server).await.postmaster_start_time, before);
         assert_eq!(sql(&node.server, "SHOW wal_log_hints").await, "on");
         assert_eq!(guc::offline(&node.server.instance, "wal_log_hints").await.unwrap().as_deref(), Some("on"));
@@ -303,7 +300,6 @@ fn a_restarted_server_is_reconnected_to() {
     });
 }
 
-// rows: PAUSE-06, SLOT-01, SLOT-06, SLOT-10, SLOT-21
 #[test]
 fn physical_slots() {
     as_postgres("physical_slots", async {
@@ -327,7 +323,7 @@ fn physical_slots() {
         sql(server, "SELECT pg_switch_wal()").await;
         sql(server, "CREATE TABLE public.t AS SELECT 1").await;
         let target: Lsn = sql(server, "SELECT pg_current_wal_flush_lsn()").await.parse().unwrap();
-        // In pause nothing goes away.
+        // In maintenance mode no slot is dropped.
         let kept = sync_slots(server, &plan(&[("a", Some(target))], false)).await;
         assert_eq!(kept.slots.len(), 1, "{kept:?}");
         assert_eq!(all().await, "a b odd theirs");
@@ -336,13 +332,12 @@ fn physical_slots() {
         let lsn = |name: &str| after.iter().find(|(n, _, _)| n == name).unwrap().1;
         assert_eq!(lsn("a"), Some(target));
         assert!(after.len() == 2 && lsn("odd").is_some(), "{after:?}");
-        // What fails is logged, the rest is done.
+        // A failure is logged, and the other slots are still processed.
         let after = sync_slots(server, &plan(&[("Not Valid", None), ("c", None)], true)).await.slots;
         assert!(after.iter().any(|(name, _, _)| name == "c"), "{after:?}");
     });
 }
 
-// rows: BOOT-04, SEC-05, SEC-06
 #[test]
 fn users_of_a_new_cluster() {
     as_postgres("users_of_a_new_cluster", async {
@@ -360,13 +355,12 @@ fn users_of_a_new_cluster() {
     });
 }
 
-// rows: REW-03, REW-04, NEXT-02, SEC-06
 #[test]
 fn a_diverged_primary_is_rewound() {
     as_postgres("a_diverged_primary_is_rewound", async {
         let mut old = Node::primary("old").await;
         users::create_others(&old.server.instance).await.unwrap();
-        // With it some session settings are for superusers only, and the one who asks the leader is none.
+        // With this library, some session settings need a superuser, and the user that queries the leader is not one.
         node::append(&old.data().join("postgresql.conf"), "shared_preload_libraries = 'pg_stat_statements'\n");
         let mut new = standby_of(&old).await;
         sql(&old.server, "CREATE TABLE public.t (place text)").await;
@@ -395,7 +389,7 @@ fn a_diverged_primary_is_rewound() {
         let control = old.server.control.read().await.unwrap();
         assert_eq!(control.state, patroni::cluster::ControlState::ShutDown);
 
-        // pg_rewind itself judges the options that it gets.
+        // `pg_rewind` validates its own options.
         let set_options = |name: &str| {
             let mut settings = patroni::config::Settings::clone(&old.server.instance.settings());
             settings.postgresql.rewind_options = vec![(name.to_owned(), None)];
@@ -450,7 +444,6 @@ fn a_copy_is_made_by_methods_in_order() {
     });
 }
 
-// rows: BOOT-02, BOOT-06, BOOT-12
 #[test]
 fn a_new_cluster_is_bootstrapped() {
     as_postgres("a_new_cluster_is_bootstrapped", async {
@@ -467,7 +460,7 @@ fn a_new_cluster_is_bootstrapped() {
         let (_owner, cancel) = never();
         bootstrap::initdb(&node.server.instance, &cancel).await.unwrap();
         assert!(node.server.control.read().await.unwrap().checksums);
-        // initdb's own lines trust everybody and come first.
+        // The lines from initdb trust all users and come first.
         std::fs::write(node.data().join("pg_hba.conf"), node::HBA).unwrap();
         node.start(&["listen_addresses=127.0.0.1"]);
         node.wait(Readiness::Accepting).await;
@@ -484,7 +477,6 @@ fn a_new_cluster_is_bootstrapped() {
     });
 }
 
-// rows: BOOT-08, BOOT-10
 #[test]
 fn a_custom_method_makes_a_cluster() {
     as_postgres("a_custom_method_makes_a_cluster", async {
@@ -520,7 +512,7 @@ fn a_custom_method_makes_a_cluster() {
         let postmaster = node.server.launch(&start).await.unwrap();
         node.wait(Readiness::Accepting).await;
         PostgresControl::post_bootstrap(&node.server, cancel).await.unwrap();
-        // The temporary trust is over, and the new passwords are good.
+        // The temporary trust is revoked, and the new passwords work.
         let refused = async || {
             let mut conn = local::conninfo(&node.server.instance);
             conn.insert("password".to_owned(), "other".to_owned());

@@ -19,7 +19,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Runs the body as a user that PostgreSQL accepts: root runs this test once more as `postgres`.
+/// Runs the body as an unprivileged user. As root, it reruns this test as `postgres`.
 pub fn as_postgres(test: &str, body: impl Future<Output = ()>) {
     if bin_dir().is_none() {
         skip::without("PostgreSQL");
@@ -41,7 +41,7 @@ pub fn as_postgres(test: &str, body: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(body);
 }
 
-/// PATRONI_TEST_PG_BIN, else the newest PostgreSQL's programs.
+/// `PATRONI_TEST_PG_BIN`, or else the binary directory of the newest PostgreSQL.
 pub fn bin_dir() -> Option<PathBuf> {
     if let Some(wanted) = std::env::var_os("PATRONI_TEST_PG_BIN") {
         return Some(PathBuf::from(wanted));
@@ -63,7 +63,7 @@ pub struct Node {
     child: Option<Child>,
 }
 
-/// `md5` takes what is stored, also SCRAM (PostgreSQL manual, "Password Authentication"): PostgreSQL 13 stores MD5 by itself.
+/// The method `md5` also accepts SCRAM passwords. PostgreSQL 13 stores MD5 by default.
 pub const HBA: &str = "\
 local all all trust
 host all postgres 127.0.0.1/32 md5
@@ -84,7 +84,7 @@ logging_collector = off
 ";
 
 impl Node {
-    /// An empty place for a server.
+    /// An empty directory for a server.
     pub fn new(name: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let port = ports::free_ports(1)[0];
@@ -153,7 +153,7 @@ impl Node {
         }
     }
 
-    /// Signals the postmaster and waits for its end.
+    /// Signals the postmaster and waits until it exits.
     pub fn stop(&mut self, signal: rustix::process::Signal) {
         let Some(mut child) = self.child.take() else { return };
         let pid = rustix::process::Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! Replication slots on real servers: what is dropped, what is made anew, what is left alone; logical slots on a standby.
+//! Replication slots on real servers: which are dropped, recreated or kept, and logical slots on a standby.
 
 use super::node::{Node, append, as_postgres, bin_dir};
 use super::{eventually, never, sql, sync_slots};
@@ -43,10 +43,9 @@ async fn all(server: &Server) -> String {
     sql(server, list).await
 }
 
-// rows: SLOT-10, SLOT-11, SLOT-12, SLOT-15
 #[test]
-fn what_is_in_the_way_goes_and_what_is_used_stays() {
-    as_postgres("slot_cases::what_is_in_the_way_goes_and_what_is_used_stays", async {
+fn conflicting_slots_are_dropped_and_active_slots_stay() {
+    as_postgres("slot_cases::conflicting_slots_are_dropped_and_active_slots_stay", async {
         let node = primary("wal_level = logical\n").await;
         let server = &node.server;
         let make = async |text: &str| {
@@ -71,14 +70,14 @@ fn what_is_in_the_way_goes_and_what_is_used_stays() {
         let active = "SELECT active FROM pg_replication_slots WHERE slot_name = 'used'";
         eventually("a receiver", async || sql(server, active).await, |a| a == "t").await;
 
-        // In pause nothing unknown goes, but what cannot be what it should be does.
+        // In maintenance mode, unknown slots are kept but slots with the wrong definition are dropped.
         let wanted = || vec![physical("x"), logical("y", "test_decoding", None)];
         sync_slots(server, &SlotPlan { drop_unknown: false, ..on_primary(wanted()) }).await;
         let kept = "idle:physical mine:physical used:physical x:physical y:logical:test_decoding";
         assert_eq!(all(server).await, kept);
         sync_slots(server, &on_primary(wanted())).await;
         assert_eq!(all(server).await, "mine:physical used:physical x:physical y:logical:test_decoding");
-        // One that was in use at the first look is left to its owner until the agent starts anew.
+        // A slot that was active when first seen is left alone until the agent restarts.
         receiver.kill().unwrap();
         receiver.wait().unwrap();
         eventually("its end", async || sql(server, active).await, |a| a == "f").await;
@@ -91,14 +90,13 @@ fn what_is_in_the_way_goes_and_what_is_used_stays() {
     });
 }
 
-// rows: SLOT-11
 #[test]
 fn the_status_brings_the_slots_for_one_pass() {
     as_postgres("slot_cases::the_status_brings_the_slots_for_one_pass", async {
         let node = primary("").await;
         let server = &node.server;
         let pass = async || reconcile::sync_slots(&server.slots, &on_primary(vec![physical("wanted")])).await.unwrap();
-        // The first pass creates, and what is created is loaded anew.
+        // The first pass creates the slots, and the list is then reloaded.
         server.status().await.unwrap();
         assert_eq!(pass().await.slots.len(), 1);
         let drop_it = "SELECT pg_drop_replication_slot('wanted')";
@@ -111,7 +109,8 @@ fn the_status_brings_the_slots_for_one_pass() {
             if clock.mono().since(begun) < Duration::from_secs(1) {
                 break;
             }
-            // So slow that the list of the status query did not count any more: the slot is back, and all begins again.
+            // The machine was so slow that the list from the status query expired. The slot was recreated, so start
+            // over.
         }
         assert_eq!(all(server).await, "", "it went after the status query");
         pass().await;
@@ -124,13 +123,13 @@ fn the_status_brings_the_slots_for_one_pass() {
     });
 }
 
-// rows: SLOT-08, SLOT-09, SLOT-21
 #[test]
-fn a_slot_that_keeps_nothing_is_made_anew() {
-    as_postgres("slot_cases::a_slot_that_keeps_nothing_is_made_anew", async {
+fn a_slot_that_retains_no_wal_is_recreated() {
+    as_postgres("slot_cases::a_slot_that_retains_no_wal_is_recreated", async {
         let node = primary("max_slot_wal_keep_size = '1MB'\nmin_wal_size = '32MB'\nmax_wal_size = '32MB'\n").await;
         let server = &node.server;
-        // Without its user's position an unused one is made anew anyway; here somebody is expected to come back.
+        // An inactive slot without a consumer position would be recreated anyway. Here a consumer is expected to
+        // return.
         let used = |name| WantedSlot { expected_active: Some(true), ..physical(name) };
         let names = || vec![used("a"), used("theirs"), physical("raw")];
         let ignore = || vec![serde_json::json!({"name": "theirs", "type": "physical"})];
@@ -158,7 +157,6 @@ fn a_slot_that_keeps_nothing_is_made_anew() {
     });
 }
 
-// rows: SLOT-07, SLOT-15, SLOT-16, SLOT-17
 #[test]
 fn logical_slots_are_copied_and_advanced_on_a_standby() {
     as_postgres("slot_cases::logical_slots_are_copied_and_advanced_on_a_standby", async {
@@ -176,7 +174,7 @@ fn logical_slots_are_copied_and_advanced_on_a_standby() {
         second.start(&[]);
         second.wait(Readiness::Accepting).await;
 
-        // The shape must be that of the configuration, and only a primary has slots to copy.
+        // The slot must match the configuration, and slots are copied only from a primary.
         let (upstream, no_primary) = (first.upstream(), second.upstream());
         let read = async |plugin: &str, from| {
             let wanted = [logical("keep", plugin, None), logical("other", plugin, None)];
@@ -192,7 +190,7 @@ fn logical_slots_are_copied_and_advanced_on_a_standby() {
         second.wait(Readiness::Accepting).await;
         assert_eq!(all(&second.server).await, "keep:logical:test_decoding");
 
-        // It moves to what is published, and never past what is replayed.
+        // The slot advances to the published position, but never past the replayed one.
         sql(&first.server, "CREATE TABLE public.t AS SELECT 1").await;
         let end: Lsn = sql(&first.server, "SELECT pg_current_wal_flush_lsn()").await.parse().unwrap();
         let replayed = "SELECT pg_last_wal_replay_lsn()";
@@ -217,7 +215,7 @@ fn logical_slots_are_copied_and_advanced_on_a_standby() {
             assert_eq!(now, reached);
         }
 
-        // The standby goes: what its slot holds back is let go, once somebody leads for sure.
+        // After the standby leaves, the xmin of its slot is released once there certainly is a leader.
         let xmin = "SELECT coalesce(xmin::text, 'none') FROM pg_replication_slots WHERE slot_name = 'standby'";
         eventually("feedback", async || sql(&first.server, xmin).await, |x| x != "none").await;
         second.stop(Signal::INT);

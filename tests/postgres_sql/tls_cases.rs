@@ -1,4 +1,4 @@
-//! Certificates of clients.
+//! Client certificates.
 
 use super::node::{HBA, Node, as_postgres};
 use super::sql;
@@ -11,7 +11,6 @@ use patroni::postgres::connection::session::Session;
 use rustix::process::Signal;
 use std::process::Command;
 
-// rows: SEC-08
 #[test]
 fn a_client_certificate_is_a_login() {
     as_postgres("tls_cases::a_client_certificate_is_a_login", async {

@@ -1,14 +1,14 @@
-//! Whom an agent's client asks.
+//! Which node an agent's client sends its requests to.
 
 use async_trait::async_trait;
 use patroni::clock::Clock;
-use patroni::dcs::failover::Patience;
+use patroni::dcs::failover::Retries;
 use patroni::dcs::raft::protocol::{Answer, Failure, Question, Request};
 use patroni::dcs::raft::{Client, Service, Transport, TransportError};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The own node, whose disk is full.
+/// The local node, whose disk is full.
 struct Still;
 
 #[async_trait]
@@ -32,6 +32,6 @@ impl Transport for Partner {
 async fn a_node_that_stands_still_does_not_use_up_the_only_try() {
     let client = Client::new(Some(Arc::new(Still)), Arc::new(Partner), vec!["b".to_owned()], 0, Clock::system());
     let budget = Duration::from_millis(900);
-    let answer = client.ask(Request::Status, Patience::OneRound, budget).await;
+    let answer = client.ask(Request::Status, Retries::OneRound, budget).await;
     assert!(matches!(answer, Ok(Answer::Done)), "{answer:?}");
 }

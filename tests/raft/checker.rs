@@ -1,4 +1,4 @@
-//! What clients of the store may rely on, checked from what they were told.
+//! Checks the guarantees of the embedded store against the responses that clients received.
 
 use patroni::dcs::raft::protocol::Item;
 use patroni::types::Mono;
@@ -12,23 +12,23 @@ pub fn member_key(client: usize) -> String {
     format!("/members/{client}")
 }
 
-/// All that clients know. Clones are the same.
+/// The combined knowledge of all clients. Clones share it.
 #[derive(Clone, Default)]
 pub struct Checker(Arc<Mutex<Known>>);
 
 #[derive(Clone, Default)]
 pub struct Known {
-    /// The newest revision and counter that anybody was told of.
+    /// The newest revision and counter that any client has seen.
     revision: u64,
     counter: u64,
-    /// Until when each client's lock lasts by its own reckoning.
+    /// When each client considers its lock expired.
     locks: BTreeMap<usize, Mono>,
     /// The same for its session and the key bound to it.
     sessions: BTreeMap<usize, Mono>,
     pub tally: Tally,
 }
 
-/// So that a run in which nothing happened is no success.
+/// Counts operations, so that a run in which nothing happened does not pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     pub locks: u64,
@@ -43,7 +43,7 @@ impl Checker {
         self.0.lock().unwrap()
     }
 
-    /// What is known before a question is sent.
+    /// What is known before a request is sent.
     pub fn look(&self) -> Known {
         self.known().clone()
     }
@@ -71,7 +71,7 @@ impl Checker {
         }
     }
 
-    /// A client gives the lock up, before it says so to anybody.
+    /// Called before a client sends the request to release the lock.
     pub fn unlocked(&self, client: usize) {
         self.known().locks.remove(&client);
     }
@@ -98,7 +98,7 @@ impl Checker {
         known.tally.counts += 1;
     }
 
-    /// A read that was sent when `before` was known was answered now.
+    /// Checks the response to a read that was sent when `before` was known.
     pub fn read(&self, before: &Known, now: Mono, revision: u64, items: &[Item]) {
         let mut known = self.known();
         assert!(revision >= before.revision, "read revision {revision} after {}", before.revision);
@@ -106,7 +106,7 @@ impl Checker {
         assert!(counter >= before.counter, "read the counter as {counter} after {}", before.counter);
         for (client, until) in &before.sessions {
             let is_there = items.iter().any(|item| item.key == member_key(*client));
-            // Still the same session, and not over yet.
+            // The session is the same and has not expired.
             let lasts = *until > now && known.sessions.get(client).is_some_and(|present| present >= until);
             assert!(is_there || !lasts, "the session of {client} ended before its time, {until:?}, at {now:?}");
         }

@@ -1,4 +1,4 @@
-//! A client as agents have it: it asks the node beside it first, then the others, and sends a change again as it is.
+//! A client like an agent's: it tries the local node first, then the others, and retries a write unchanged.
 
 use super::world::World;
 use patroni::dcs::raft::TransportError;
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 pub struct Client {
     pub world: World,
-    /// The nodes' addresses, the one beside it first.
+    /// The nodes' addresses, starting with the local one.
     pub addresses: Vec<String>,
 }
 

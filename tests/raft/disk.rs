@@ -1,11 +1,11 @@
-//! A disk that forgets: in a crash, what was written since the last sync is lost, kept or torn, each sector for itself.
+//! A simulated disk. In a crash, each sector written since the last sync is independently lost, kept or torn.
 
 use redb::{BackendError, StorageBackend};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 const SECTOR: usize = 512;
 
-/// The disk. Clones are the same one.
+/// Clones share the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct Disk(Arc<Mutex<Platter>>);
 
@@ -14,9 +14,9 @@ struct Platter {
     synced: Vec<u8>,
     present: Vec<u8>,
     unsynced: Vec<Change>,
-    /// Grows with each crash: who opened it before cannot reach it any more.
+    /// Incremented by each crash, which invalidates all open handles.
     life: u64,
-    /// So many calls are still carried out; then the power fails.
+    /// The number of calls until the power fails.
     calls_left: Option<u64>,
     is_full: bool,
 }
@@ -39,13 +39,12 @@ impl Disk {
         self.0.lock().unwrap()
     }
 
-    /// Another disk with what this one has now.
+    /// A copy of the current content.
     pub fn image(&self) -> Self {
         let present = self.platter().present.clone();
         Self(Arc::new(Mutex::new(Platter { synced: present.clone(), present, ..Platter::default() })))
     }
 
-    /// The disk as a process has it that opens it now.
     pub fn open(&self) -> Opened {
         Opened { disk: self.clone(), life: self.platter().life }
     }
@@ -76,23 +75,23 @@ impl Disk {
         platter.calls_left = None;
     }
 
-    /// The power fails after so many more calls.
+    /// The power fails after this many more calls.
     pub fn crash_after(&self, calls: u64) {
         self.platter().calls_left = Some(calls);
     }
 
-    /// Writes fail, as on a full disk, or do so no more.
+    /// Whether writes fail as on a full disk.
     pub fn fill(&self, is_full: bool) {
         self.platter().is_full = is_full;
     }
 
-    /// Whether it is no wonder that it fails.
+    /// Whether failures are expected.
     pub fn is_unfit(&self) -> bool {
         let platter = self.platter();
         platter.is_full || platter.calls_left.is_some()
     }
 
-    /// Flips a byte, as a bad disk does.
+    /// Corrupts one byte.
     pub fn damage(&self, chance: &mut fastrand::Rng) {
         let mut platter = self.platter();
         let place = chance.usize(..platter.synced.len());
@@ -102,7 +101,7 @@ impl Disk {
     }
 }
 
-/// A process's hold of the disk.
+/// A process's handle to the disk.
 #[derive(Debug)]
 pub struct Opened {
     disk: Disk,

@@ -1,4 +1,4 @@
-//! How often the leading node is heard, and how long it may be silent.
+//! The heartbeat interval of the Raft leader, and how long it may be silent.
 
 use super::client::Client;
 use super::life::run;
@@ -7,7 +7,7 @@ use patroni::dcs::raft::protocol::{Action, NodeStatus, SessionLife};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A quiet store with one session: the leader, and the addresses of the others.
+/// An idle store with one session. Returns the leader and the addresses of the other nodes.
 async fn quiet_store(world: &World, ttl_ms: u64) -> (NodeStatus, Vec<String>) {
     let mut all: Vec<String> = (1..=3).map(address).collect();
     for address in &all {
@@ -51,20 +51,6 @@ fn a_commit_takes_the_place_of_a_heartbeat() {
         }
         // The entry and its commit, to each of two followers.
         assert!(world.take_raft_calls() <= 40);
-    });
-}
-
-#[test]
-fn a_node_that_hears_of_no_majority_offers_no_local_read() {
-    run(1, async |world| {
-        let (leader, others) = quiet_store(&world, 30_000).await;
-        let all = [&leader.address, &others[0], &others[1]];
-        assert!(all.iter().all(|node| world.answers_locally(node)));
-        for from in all {
-            all.iter().filter(|to| **to != from).for_each(|to| world.cut(from, to));
-        }
-        sleep(Duration::from_millis(2100)).await;
-        assert!(!all.iter().any(|node| world.answers_locally(node)));
     });
 }
 

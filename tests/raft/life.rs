@@ -1,4 +1,4 @@
-//! The life of a store: clients at work, faults from a seed, and a calm end in which all has to be well again.
+//! One simulated run: clients, seeded faults, and a final phase without faults in which the store must recover.
 
 use super::checker::{COUNTER, Checker, LOCK, Tally, member_key};
 use super::client::Client;
@@ -11,12 +11,12 @@ use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(8);
 const BUDGET: Duration = Duration::from_secs(3);
-/// So long there are faults.
+/// The duration of the fault phase.
 const STORM: Duration = Duration::from_secs(180);
-/// After the last fault the store works again within this time: a file that failed is opened anew, and a leader elected.
+/// After the last fault, the store must reopen failed files and elect a leader within this time.
 const RECOVERY: Duration = Duration::from_secs(25);
 
-/// The seeds to run: `PATRONI_RAFT_SEED` alone, or `PATRONI_RAFT_LIVES` in the place of the usual number.
+/// The seeds to run: only `PATRONI_RAFT_SEED`, or `PATRONI_RAFT_LIVES` seeds, or the usual number.
 pub fn seeds(usual: u64) -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     match number("PATRONI_RAFT_SEED") {
@@ -25,7 +25,7 @@ pub fn seeds(usual: u64) -> impl Iterator<Item = u64> {
     }
 }
 
-/// Says how to run it again when it fails.
+/// Prints how to reproduce a failure.
 struct Seed(u64);
 
 impl Drop for Seed {
@@ -40,7 +40,7 @@ thread_local! {
     static PANICS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Runs on a paused clock. Nothing that runs beside it may break down unnoticed.
+/// Runs on a paused clock. A panic in any background task fails the test.
 pub fn run<T>(seed: u64, life: impl AsyncFnOnce(World) -> T) -> T {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
@@ -61,7 +61,7 @@ pub fn run<T>(seed: u64, life: impl AsyncFnOnce(World) -> T) -> T {
     result
 }
 
-/// Takes the lock again and again, holds it for a while, and gives it up or not.
+/// Repeatedly acquires the lock, holds it for a while, and sometimes releases it.
 async fn locker(client: Client, number: usize, checker: Checker, mut chance: Chance) {
     let clock = client.world.clock.clone();
     let ttl_ms = u64::try_from(TTL.as_millis()).unwrap();
@@ -69,7 +69,7 @@ async fn locker(client: Client, number: usize, checker: Checker, mut chance: Cha
     loop {
         sleep(Duration::from_millis(chance.u64(500..3000))).await;
         if chance.u8(..40) == 0 {
-            // As an agent that was killed and started again.
+            // Like an agent that was killed and restarted.
             checker.forgot(number);
             session.id = chance.u64(1..);
         }
@@ -90,7 +90,7 @@ async fn locker(client: Client, number: usize, checker: Checker, mut chance: Cha
                     checker.unlocked(number);
                     let delete = Action::Delete { key: LOCK.to_owned(), value: None, version: Some(version) };
                     if client.act(None, delete, BUDGET).await.is_err() {
-                        // It may still be under way, and must not hit the lock when that is held anew.
+                        // The release may still be in flight and must not affect a newly acquired lock.
                         checker.forgot(number);
                         session.id = chance.u64(1..);
                     }
@@ -102,7 +102,7 @@ async fn locker(client: Client, number: usize, checker: Checker, mut chance: Cha
     }
 }
 
-/// Counts up, and reads.
+/// Increments a counter and reads it.
 async fn counter(client: Client, checker: Checker, mut chance: Chance) {
     loop {
         sleep(Duration::from_millis(chance.u64(100..1500))).await;
@@ -127,7 +127,7 @@ async fn fault(world: &World, all: &[String], chance: &mut Chance) {
     let one = &all[chance.usize(..all.len())];
     match chance.u8(..13) {
         0 | 1 => world.mend(),
-        // One is alone, in one direction or both.
+        // Isolate one node, in one direction or both.
         2 | 3 => {
             let (hears, speaks) = (chance.u8(..4) == 0, chance.u8(..4) == 0);
             for other in all.iter().filter(|other| *other != one) {
@@ -151,7 +151,7 @@ async fn fault(world: &World, all: &[String], chance: &mut Chance) {
         9 => world.stop(one).await,
         10 => world.disk(one).fill(true),
         11 => world.disk(one).crash_after(chance.u64(..300)),
-        // More than one disk at a time may take what was acknowledged with it.
+        // Losing more than one disk at a time could lose acknowledged writes.
         _ => {
             if world.is_settled(all).await {
                 world.crash(one);
@@ -168,7 +168,7 @@ async fn fault(world: &World, all: &[String], chance: &mut Chance) {
     }
 }
 
-/// A life of a store of so many nodes.
+/// One run of a store with this number of nodes.
 pub async fn life(world: World, nodes: usize, seed: u64) -> Tally {
     let mut chance = Chance::with_seed(seed);
     let all: Vec<String> = (1..=nodes).map(address).collect();
@@ -198,7 +198,7 @@ pub async fn life(world: World, nodes: usize, seed: u64) -> Tally {
     world.set_weather(Weather { loss: 0.0, delay: Duration::from_millis(5) });
     for address in &all {
         world.disk(address).fill(false);
-        // What the power has failed for is off.
+        // A node whose power failed is down.
         world.crash(address);
         world.start(address, &all).await;
     }
@@ -213,7 +213,7 @@ pub async fn life(world: World, nodes: usize, seed: u64) -> Tally {
     checker.tally()
 }
 
-/// Every node hears of a change, whoever makes it, and a client beside any node works.
+/// Every node sees every change, and a client works on any node.
 async fn all_see(world: &World, all: &[String]) {
     for beside in 0..all.len() {
         let client = Client::new(world, all, beside);
@@ -232,7 +232,7 @@ async fn all_see(world: &World, all: &[String]) {
 }
 
 #[test]
-fn stores_of_three_and_five_keep_their_word() {
+fn stores_of_three_and_five_keep_their_guarantees() {
     let mut sum = Tally::default();
     for seed in seeds(20) {
         let nodes = if seed % 3 == 2 { 5 } else { 3 };
@@ -242,7 +242,7 @@ fn stores_of_three_and_five_keep_their_word() {
         sum.counts += tally.counts;
         sum.failures += tally.failures;
     }
-    // Something happened, and something went wrong. A single store may have been cut to pieces all the time.
+    // Some operations succeeded and some failed. A single run may have been partitioned throughout.
     let is_single = std::env::var_os("PATRONI_RAFT_SEED").is_some();
     assert!(is_single || sum.takeovers > 20 && sum.counts > 200 && sum.failures > 0, "{sum:?}");
 }

@@ -1,4 +1,5 @@
-//! With `PATRONI_RAFT_LOG` (a part of the targets' names, or `1` for this project's own) events go to stderr, in virtual time.
+//! Prints events to stderr with virtual timestamps. `PATRONI_RAFT_LOG` is a substring of the targets, or `1` for this
+//! crate.
 
 use std::fmt::{Debug, Write};
 use tracing::field::{Field, Visit};
@@ -37,7 +38,7 @@ impl<S: Subscriber> Layer<S> for Print {
     }
 }
 
-/// As long as what it returns lives.
+/// Prints until the guard is dropped.
 pub fn print() -> Option<tracing::subscriber::DefaultGuard> {
     let target = std::env::var("PATRONI_RAFT_LOG").ok()?;
     let target = if target == "1" { "patroni".to_owned() } else { target };

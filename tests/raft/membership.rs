@@ -1,4 +1,4 @@
-//! Who belongs to a store, and how it comes to be.
+//! Forming a store and changing its membership.
 
 use super::client::Client;
 use super::life::run;
@@ -56,7 +56,7 @@ fn a_store_is_formed_only_when_all_are_there_and_agree() {
         world.start(&all[1], &all).await;
         sleep(Duration::from_secs(60)).await;
         assert!(!world.status(&all[0]).await.unwrap().initialized);
-        // The third one has been told of others.
+        // The third node is configured with different partners.
         world.start(&all[2], &[address(1), address(3), address(4)]).await;
         sleep(Duration::from_secs(60)).await;
         assert!(!world.status(&all[0]).await.unwrap().initialized);
@@ -75,7 +75,7 @@ fn a_fourth_node_joins_and_leaves() {
         world.start(&all[3], &all).await;
         world.settled(&all, SOON).await;
         assert_eq!(keys(&Client::new(&world, &all, 3)).await, ["/a"]);
-        // The leading one is removed, through another.
+        // Remove the leader through another node.
         let leader = world.status(&all[0]).await.unwrap().leader.unwrap();
         let members = world.status(&all[0]).await.unwrap().members;
         let gone = members.into_iter().find(|member| member.node == leader).unwrap().address;
@@ -84,7 +84,7 @@ fn a_fourth_node_joins_and_leaves() {
         let answer = world.ask(&all[0], &all[0], &Question::new(BUDGET, request)).await.unwrap();
         assert!(matches!(answer, Answer::Done), "{answer:?}");
         world.settled(&all, SOON).await;
-        // It stays outside although it runs, and leaves the others alone.
+        // The removed node keeps running but does not rejoin or disturb the others.
         let term = world.status(&all[0]).await.unwrap().term;
         sleep(Duration::from_secs(120)).await;
         world.settled(&all, SOON).await;
@@ -142,7 +142,7 @@ fn a_node_that_lost_its_disk_takes_its_old_place() {
     });
 }
 
-/// As by the image of a virtual machine, from before what the leader's log still has.
+/// The disk is restored from a VM snapshot that is older than the start of the leader's log.
 #[test]
 fn a_node_whose_disk_was_set_back_catches_up() {
     run(12, async |world| {
@@ -161,7 +161,7 @@ fn a_node_whose_disk_was_set_back_catches_up() {
         world.crash(others[0]);
         world.set_disk(others[0], image);
         world.start(others[0], &all).await;
-        // From now on nothing counts without it, and then it leads or the one that was never set back.
+        // From now on every majority needs this node. The leader is then this node or the one that was never restored.
         sleep(SOON).await;
         world.crash(others[1]);
         write(&client, "/after").await;
@@ -201,7 +201,7 @@ fn nodes_that_move_with_their_files_one_after_the_other_stay_the_same() {
                 world.stop(&old).await;
                 world.rename_disk(&old, &all[number]);
                 world.start(&all[number], &all).await;
-                // With the old address in the place of the new one, or beside it, it would not be.
+                // The store would not settle if the old address were still a voter.
                 world.settled(&all, SOON).await;
             }
             assert_eq!(keys(&Client::new(&world, &all, 0)).await, ["/a"]);
@@ -245,13 +245,13 @@ fn without_a_majority_nothing_is_promised_and_all_end_in_time() {
         };
         let read = || Request::Read { prefix: "/".to_owned() };
         assert!(matches!(ask(read()).await, Answer::Failed(Failure::NotDone(_))));
-        // By now it knows that it is alone, and does not begin what it cannot end.
+        // The node now knows that it has no majority and rejects the write immediately.
         let action = Action::Delete { key: "/a".to_owned(), value: None, version: None };
         let command = patroni::dcs::raft::protocol::Command { id: 1, writer: 0, session: None, action };
         let answer = ask(Request::Write(command)).await;
         assert!(matches!(answer, Answer::Failed(Failure::NotDone(_))), "{answer:?}");
         assert_eq!(world.status(&left).await.unwrap().leader, None);
-        // Whoever watches hears at once that it is worth a look.
+        // A watch returns immediately, so that the client checks again.
         let watch = Request::Watch { prefix: "/".to_owned(), after: 0 };
         let back = async {
             sleep(Duration::from_secs(3)).await;
@@ -295,7 +295,7 @@ fn a_leader_that_is_stopped_or_dies_is_replaced_at_once() {
             let all = formed(&world, 3).await;
             let status = world.status(&all[0]).await.unwrap();
             let leader = status.members.iter().find(|member| Some(member.node) == status.leader).unwrap();
-            // Somewhere between two signs of life.
+            // Somewhere between two heartbeats.
             sleep(Duration::from_millis(1000 + 13 * seed)).await;
             let beside = all.iter().position(|address| *address != leader.address).unwrap();
             if is_stopped {
@@ -310,7 +310,7 @@ fn a_leader_that_is_stopped_or_dies_is_replaced_at_once() {
         }));
     }
     gaps.sort_unstable();
-    // Long before the others would miss its signs of life. Chance may want further rounds: in one of four cases a second one.
+    // Much earlier than the heartbeat timeout. In one case out of four, the election needs a second round.
     assert!(gaps[15] < Duration::from_millis(500) && gaps[39] < Duration::from_secs(10), "{gaps:?}");
 }
 
@@ -327,7 +327,7 @@ fn a_full_disk_stops_a_node_until_there_is_room() {
         else {
             panic!("it goes on without a disk")
         };
-        assert!(failure.to_string().contains("stands still"), "{failure}");
+        assert!(failure.to_string().contains("is suspended"), "{failure}");
         world.disk(&all[0]).fill(false);
         sleep(Duration::from_secs(15)).await;
         assert!(keys(&client).await.contains(&"/a".to_owned()));
@@ -335,13 +335,13 @@ fn a_full_disk_stops_a_node_until_there_is_room() {
 }
 
 #[test]
-fn whoever_waits_for_changes_hears_that_the_node_stands_still() {
+fn watchers_are_notified_when_the_node_stalls() {
     run(12, async |world| {
         let all = formed(&world, 1).await;
         let client = Client::new(&world, &all, 0);
         write(&client, "/a").await;
         let (after, _) = client.read(BUDGET).await.unwrap();
-        // As long as an agent waits at its own node.
+        // The time that an agent waits on its local node.
         let watch = Question::new(Duration::from_secs(300), Request::Watch { prefix: "/".to_owned(), after });
         let failing = async {
             sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! When the keys of a session end.
+//! When the keys of a session expire.
 
 use super::client::Client;
 use super::life::run;
@@ -21,7 +21,7 @@ async fn keys(client: &Client) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn an_outage_ends_the_sessions_of_the_dead_alone() {
+fn an_outage_expires_only_the_sessions_of_dead_clients() {
     run(1, async |world: World| {
         let all: Vec<String> = (1..=3).map(address).collect();
         for address in &all {
@@ -37,13 +37,13 @@ fn an_outage_ends_the_sessions_of_the_dead_alone() {
         }
         sleep(Duration::from_secs(60)).await;
         world.mend();
-        // The first one is as quick as an agent is that hears of the store's return.
+        // The first client renews as quickly as an agent that sees the store return.
         world.settled(&all, Duration::from_secs(20)).await;
         sleep(Duration::from_secs(1)).await;
         renew(&client, 1).await;
         assert_eq!(keys(&client).await, before);
         sleep(Duration::from_secs(6)).await;
-        // Its key has been there all the time: it is the same one.
+        // Its key was never deleted, so it has the same version.
         assert_eq!(keys(&client).await, before[..1]);
     });
 }

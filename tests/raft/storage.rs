@@ -101,7 +101,7 @@ impl Change {
     }
 }
 
-/// A new node on a disk, with some power failures until it is there.
+/// Creates a node on a disk, with a few power failures during the creation.
 fn opened(disk: &Disk) -> Storage {
     Storage::on(disk.open()).unwrap_or_else(|error| panic!("does not open: {error}"))
 }
@@ -117,7 +117,7 @@ async fn what_was_acknowledged_outlives_every_power_failure() {
         let mut content = Content::default();
         for term in 1..6 {
             disk.crash_after(chance.u64(..400));
-            // What was under way when the power failed is there as a whole or not at all.
+            // A write that was in flight when the power failed is either complete or absent.
             let under_way = loop {
                 let change = Change::random(&mut chance, &content, term);
                 match change.carry_out(&mut storage).await {
@@ -138,10 +138,9 @@ async fn what_was_acknowledged_outlives_every_power_failure() {
     }
 }
 
-/// Whatever is wrong with the file, it is said: a damaged one does not bring the process down, and does not pass for a good
-/// one with other entries.
+/// Damage is reported. It neither crashes the process nor yields a valid file with different entries.
 #[tokio::test]
-async fn a_damaged_file_is_refused_or_whole() {
+async fn a_damaged_file_is_refused_or_intact() {
     let mut refused = 0;
     for seed in super::life::seeds(300) {
         let mut chance = fastrand::Rng::with_seed(seed);

@@ -1,4 +1,4 @@
-//! A node as an agent hosts it: on a thread of its own, with a file, in real time.
+//! A node as an agent hosts it: on its own thread, with a real file, in real time.
 
 use async_trait::async_trait;
 use patroni::clock::Clock;
@@ -29,7 +29,7 @@ async fn open(folder: &Path) -> Result<Arc<Node>, NodeError> {
     Node::open(options, Clock::system(), Arc::new(Nobody)).await
 }
 
-/// A node on a thread of its own, which ends when it is told to.
+/// Runs a node on its own thread until it is told to stop.
 fn hosted(folder: &Path) -> (Arc<Node>, Sender<()>, std::thread::JoinHandle<()>) {
     let ((tell, told), (end, ended)) = (channel(), channel());
     let folder = folder.to_owned();
@@ -60,7 +60,7 @@ fn it_serves_other_threads_and_its_file_is_free_when_it_is_closed() {
             assert!(matches!(answer, Answer::Applied(Ok(revision)) if revision == life + 1), "{answer:?}");
             end.send(()).unwrap();
             thread.join().unwrap();
-            // Whoever still has it hears that it has ended, and hears it at once.
+            // Requests to the stopped node fail immediately.
             let answer = node.serve(Question::new(BUDGET, Request::Status)).await;
             assert!(matches!(answer, Answer::Failed(Failure::NotDone(_) | Failure::Unknown(_))), "{answer:?}");
         });
@@ -68,7 +68,7 @@ fn it_serves_other_threads_and_its_file_is_free_when_it_is_closed() {
 }
 
 #[test]
-fn a_file_that_is_none_of_its_own_is_named_and_left_alone() {
+fn a_foreign_file_is_reported_and_left_alone() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("127.0.0.1:2380.redb");
     std::fs::write(&path, "a letter to my mother").unwrap();

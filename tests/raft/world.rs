@@ -18,18 +18,18 @@ pub type Chance = fastrand::Rng;
 /// What the network does to each message.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weather {
-    /// This part of the messages is lost.
+    /// The fraction of messages that are lost.
     pub loss: f64,
     /// The others take up to this long.
     pub delay: Duration,
 }
 
-/// All that there is. Clones are the same world.
+/// Clones share the same world.
 #[derive(Clone)]
 pub struct World {
     pub clock: Clock,
     parts: Arc<Mutex<Parts>>,
-    /// Rings whenever a node ends.
+    /// Notified whenever a node stops.
     ends: watch::Sender<()>,
 }
 
@@ -37,9 +37,9 @@ struct Parts {
     chance: Chance,
     disks: BTreeMap<String, Disk>,
     nodes: BTreeMap<String, Arc<Node>>,
-    /// Grows whenever a node ends, so that what is left of it is not heard any more.
+    /// Incremented whenever a node stops, so that its pending messages are discarded.
     lives: BTreeMap<String, u64>,
-    /// From whom to whom nothing gets through.
+    /// The blocked links, as (from, to).
     cut: BTreeSet<(String, String)>,
     weather: Weather,
     snapshot_every: u64,
@@ -52,7 +52,7 @@ pub fn address(number: usize) -> String {
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        // The nodes draw from the thread's own.
+        // The nodes use the thread-local generator.
         fastrand::seed(seed);
         let parts = Parts {
             chance: Chance::with_seed(seed),
@@ -96,7 +96,7 @@ impl World {
         parts.nodes.remove(address)
     }
 
-    /// Ends a node as an agent does that is stopped.
+    /// Stops a node cleanly.
     pub async fn stop(&self, address: &str) {
         let node = self.parts().nodes.get(address).cloned();
         if let Some(node) = node {
@@ -124,7 +124,7 @@ impl World {
         self.parts().disks.insert(address.to_owned(), disk);
     }
 
-    /// The file of a node that is stopped gets the name of another address.
+    /// Renames the file of a stopped node to that of another address.
     pub fn rename_disk(&self, from: &str, to: &str) {
         let mut parts = self.parts();
         let disk = parts.disks.remove(from).unwrap();
@@ -139,7 +139,7 @@ impl World {
         self.parts().nodes.contains_key(address)
     }
 
-    /// How many calls openraft has made since this was asked last.
+    /// The number of openraft calls since the last call of this function.
     pub fn take_raft_calls(&self) -> u64 {
         std::mem::take(&mut self.parts().raft_calls)
     }
@@ -160,7 +160,7 @@ impl World {
         self.parts().cut.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Time that a message takes; `None`: it is lost.
+    /// The delay of a message, or `None` if it is lost.
     fn way(&self, from: &str, to: &str) -> Option<Duration> {
         if from == to {
             return Some(Duration::ZERO);
@@ -173,7 +173,7 @@ impl World {
         (parts.chance.f64() >= weather.loss).then(|| weather.delay.mul_f64(parts.chance.f64()))
     }
 
-    /// Waits until a node's life is over.
+    /// Waits until this incarnation of a node has stopped.
     async fn end_of(self, address: String, life: Option<u64>) {
         let mut ends = self.ends.subscribe();
         while self.parts().lives.get(&address).copied() == life {
@@ -181,7 +181,7 @@ impl World {
         }
     }
 
-    /// Asks a node from somewhere. Everything is written and read as on a real wire.
+    /// Sends a request to a node. Messages are serialized as on a real connection.
     pub async fn ask(&self, from: &str, to: &str, question: &Question) -> Result<Answer, TransportError> {
         self.parts().raft_calls += u64::from(matches!(question.request, Request::Raft { .. }));
         let budget = question.budget();
@@ -192,7 +192,7 @@ impl World {
             sleep(there).await;
             let node = self.parts().nodes.get(to).cloned();
             let Some(node) = node else { return Err(TransportError::NotSent(format!("{to}: connection refused"))) };
-            // It goes on when nobody waits for the answer any more, but not when the node has ended.
+            // The request continues if the client stops waiting, but not if the node stops.
             let end = self.clone().end_of(to.to_owned(), begun);
             let answer = tokio::spawn(async move {
                 tokio::select! {
@@ -205,7 +205,7 @@ impl World {
             sleep(back).await;
             Ok(serde_json::from_str(&serde_json::to_string(&answer).unwrap()).unwrap())
         };
-        // With a node its connections end, and whoever can be reached hears of it.
+        // A stopping node closes its connections, which reachable clients notice.
         let end = async {
             self.clone().end_of(to.to_owned(), begun).await;
             let Some(back) = self.way(to, from) else { return std::future::pending().await };
@@ -221,11 +221,6 @@ impl World {
         timeout(budget, answer).await.unwrap_or_else(|_| Err(TransportError::Lost(format!("{to}: no answer"))))
     }
 
-    pub fn answers_locally(&self, address: &str) -> bool {
-        let node = Arc::clone(&self.parts().nodes[address]);
-        node.local_items("").is_some()
-    }
-
     pub async fn status(&self, address: &str) -> Option<NodeStatus> {
         match self.ask(address, address, &Question::new(Duration::from_secs(1), Request::Status)).await {
             Ok(Answer::Status(status)) => Some(status),
@@ -233,7 +228,7 @@ impl World {
         }
     }
 
-    /// Whether these nodes, as they are now, and nobody else are the store's voters, as the leader knows them.
+    /// Whether the leader's voters are exactly the current incarnations of these nodes.
     pub async fn is_settled(&self, all: &[String]) -> bool {
         let mut present = Vec::new();
         for address in all {
@@ -247,7 +242,7 @@ impl World {
             })
     }
 
-    /// Waits until they are.
+    /// Waits until [`Self::is_settled`].
     pub async fn settled(&self, all: &[String], budget: Duration) {
         let settled = async {
             while !self.is_settled(all).await {
@@ -263,7 +258,7 @@ impl World {
     }
 }
 
-/// A node's way to the others.
+/// A node's transport to the others.
 struct Wire {
     world: World,
     from: String,

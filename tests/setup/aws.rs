@@ -1,4 +1,4 @@
-//! `patroni_aws` with a mock of everything that AWS has. No test leaves an address to its default: that is a real service.
+//! `patroni_aws` against a mock of AWS. No test may use a default address, because that is a real service.
 
 use super::mock::{Mock, Seen};
 use super::{OURS, companion, folder, logged};
@@ -46,7 +46,6 @@ fn posts(mock: &Mock) -> Vec<Seen> {
     mock.take().into_iter().filter(|request| request.line == "POST /").collect()
 }
 
-// rows: EXT-01
 #[test]
 fn instance_and_volumes_are_tagged() {
     let mock = Mock::start(|request, _| answer(request));
@@ -56,7 +55,7 @@ fn instance_and_volumes_are_tagged() {
     let metadata: Vec<_> = seen.iter().filter(|request| request.line.starts_with("GET")).collect();
     assert!(metadata.len() == 3 && metadata.iter().all(|request| request.has("x-aws-ec2-metadata-token: token")));
     let posts: Vec<_> = seen.iter().filter(|request| request.line == "POST /").collect();
-    // As boto3 sends them for the original.
+    // As boto3 sends them for Python Patroni.
     let bodies: Vec<&str> = posts.iter().map(|request| request.body.as_str()).collect();
     let look = "Action=DescribeVolumes&Version=2016-11-15&Filter.1.Name=attachment.instance-id&Filter.1.Value.1=i-1";
     assert_eq!(
@@ -77,7 +76,6 @@ fn instance_and_volumes_are_tagged() {
     }
 }
 
-// rows: EXT-01
 #[test]
 fn a_refusal_is_told_and_tried_again() {
     let mock = Mock::start(|request, number| match number {
@@ -93,7 +91,6 @@ fn a_refusal_is_told_and_tried_again() {
     assert_eq!(posts(&mock).len(), 6);
 }
 
-// rows: EXT-01
 #[test]
 fn elsewhere_than_on_ec2_nothing_is_done() {
     let silent = Mock::start(|_, _| (404, String::new()));
@@ -107,7 +104,6 @@ fn elsewhere_than_on_ec2_nothing_is_done() {
     assert_eq!(odd, (0, vec!["ERROR: unable to fetch instance id and region from AWS meta-data".to_owned()]));
 }
 
-// rows: EXT-01
 #[test]
 fn credentials_are_looked_for_in_the_order_of_boto3() {
     let home = folder("aws");
@@ -143,7 +139,6 @@ fn credentials_are_looked_for_in_the_order_of_boto3() {
     std::fs::remove_dir_all(home).ok();
 }
 
-// rows: EXT-01
 #[test]
 fn wrong_arguments_have_the_answer_of_the_original() {
     let folder = folder("aws-usage");
@@ -151,14 +146,14 @@ fn wrong_arguments_have_the_answer_of_the_original() {
     for program in companion(&folder, "patroni_aws") {
         for words in [&["on_restart", "replica", "a"][..], &["on_start", "replica"], &[], &["on_start", "a", "b", "c"]]
         {
-            // The original knows no address but the real one, and with these arguments it uses none.
+            // Python's version supports only the real addresses. With these arguments it connects to none.
             let mut command = Command::new(&program);
             command.args(words).env("AWS_EC2_METADATA_DISABLED", "true");
             command.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", mock.url()).env("AWS_ENDPOINT_URL", mock.url());
             let output = command.output().unwrap();
             let said = String::from_utf8(output.stderr).unwrap();
             if said.contains("No module named 'boto3'") {
-                eprintln!("skipped: boto3 is not installed for the original");
+                eprintln!("skipped: boto3 is not installed for Python Patroni");
                 continue;
             }
             let usage = format!("Usage: {} action role name\n", program.display());

@@ -1,4 +1,4 @@
-//! `patroni_barman` beside the original, with a pg-backup-api that answers by the name of the server.
+//! `patroni_barman` compared with Python's, on a mock pg-backup-api whose responses depend on the server name.
 
 use super::mock::{Mock, Seen};
 use super::{OURS, companion, folder, logged, run};
@@ -19,7 +19,7 @@ fn answer(request: &Seen, number: usize) -> (u16, String) {
     (200, text.to_owned())
 }
 
-/// Runs both programs on an API of their own each; their exit codes, logs and bodies sent have to be these.
+/// Runs both programs, each on its own mock, and checks their exit codes, logs and request bodies.
 fn both(path: &str, words: &str, code: i32, log: &[&str], sent: &[Value]) {
     static NUMBER: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
     let folder = folder(&format!("barman-{}", NUMBER.fetch_add(1, std::sync::atomic::Ordering::Relaxed)));
@@ -30,7 +30,7 @@ fn both(path: &str, words: &str, code: i32, log: &[&str], sent: &[Value]) {
         let ran = run(command.args(words.split(' ')));
         let said: Vec<String> = logged(&ran.err)
             .into_iter()
-            .filter(|line| !line.starts_with("WARNING: pg-backup-api has answered"))
+            .filter(|line| !line.starts_with("WARNING: pg-backup-api responded with"))
             .collect();
         let wanted: Vec<String> = log.iter().map(|line| line.replace("URL", &api.url())).collect();
         assert_eq!((ran.code, said), (code, wanted), "{} {words}: {}", program.display(), ran.err);
@@ -41,7 +41,6 @@ fn both(path: &str, words: &str, code: i32, log: &[&str], sent: &[Value]) {
     std::fs::remove_dir_all(folder).ok();
 }
 
-// rows: EXT-03
 #[test]
 fn a_backup_is_restored_as_by_the_original() {
     let order = json!({
@@ -89,7 +88,6 @@ fn a_backup_is_restored_as_by_the_original() {
     );
 }
 
-// rows: EXT-03
 #[test]
 fn a_configuration_is_switched_as_by_the_original() {
     let created = "INFO: Created the config switch operation with ID 20261221T1";
@@ -135,7 +133,6 @@ fn a_configuration_is_switched_as_by_the_original() {
     }
 }
 
-// rows: EXT-03
 #[test]
 fn an_api_that_is_not_well_is_left_alone() {
     let reason = "ERROR: pg-backup-api is not working: ApiNotOk(\"pg-backup-api is currently not up and running at URL/ill/: \
@@ -148,7 +145,7 @@ fn an_api_that_is_not_well_is_left_alone() {
     }
 }
 
-/// The original gives up a recovery that goes on when the API is away for a moment.
+/// Python's version abandons a running recovery if the API is briefly unavailable.
 #[test]
 fn an_api_that_is_away_for_a_moment_is_asked_again() {
     let api = Mock::start(
@@ -162,7 +159,7 @@ fn an_api_that_is_away_for_a_moment_is_asked_again() {
     let look = "GET /servers/a%20b%2Fc%3Fd/operations/20261221T1";
     assert_eq!(lines, ["GET /status", "GET /status", "POST /servers/a%20b%2Fc%3Fd/operations", look, look]);
 
-    // What may have been begun is not ordered twice.
+    // An operation that may have started is not requested twice.
     let api = Mock::start(|request, number| if number == 1 { (0, String::new()) } else { answer(request, number) });
     let mut command = Command::new(OURS);
     command.args(["barman", "--api-url", &api.url(), "--retry-wait=0", "recover", "--loop-wait=0"]);

@@ -1,6 +1,6 @@
-//! What is changed in the good file to compare validators.
+//! Changes to the valid file that are used to compare the validators.
 
-/// Changes of the good file: what is replaced, and by what. With an empty first text the second one is added.
+/// The string to replace and its replacement. If the first is empty, the second is appended.
 pub const CHANGES: &[(&str, &str)] = &[
     ("", ""),
     ("scope: batman", ""),

@@ -1,6 +1,8 @@
-//! `patroni --validate-config`, `--generate-sample-config` and `--generate-config` as a process, beside the original where
-//! `PATRONI_PYTHON` names a Python that has it, and on a PostgreSQL of our own where there is one. So are the programs that agents
-//! call: `patroni_aws`, `patroni_barman` and `patroni_wale_restore`.
+//! `patroni --validate-config`, `--generate-sample-config`, `--generate-config`, `patroni_aws`, `patroni_barman` and
+//! `patroni_wale_restore` as processes.
+//!
+//! They are compared with Python Patroni if `PATRONI_PYTHON` names an interpreter that has it. Some tests need
+//! PostgreSQL.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -22,31 +24,31 @@ use std::process::{Command, Output, Stdio};
 const OURS: &str = env!("CARGO_BIN_EXE_patroni");
 const GOOD: &str = include_str!("good.yml");
 
-/// Python's `patroni`, or a message.
+/// Python's `patroni`. Prints a message if it is missing.
 fn original() -> Option<PathBuf> {
     let python = std::env::var_os("PATRONI_PYTHON").map(PathBuf::from);
     let program = python.and_then(|python| Some(python.parent()?.join("patroni"))).filter(|program| program.exists());
     if program.is_none() {
-        eprintln!("skipped: PATRONI_PYTHON does not name a Python with the original Patroni");
+        eprintln!("skipped: PATRONI_PYTHON does not name an interpreter that has Patroni");
     }
     program
 }
 
-/// A link to our program under the name of one that agents call, and the original of that name where there is one.
+/// A link to our binary under a companion's name, and Python's companion if it is installed.
 fn companion(folder: &Path, name: &str) -> Vec<PathBuf> {
     let link = folder.join(name);
     std::os::unix::fs::symlink(OURS, &link).unwrap();
     [link].into_iter().chain(original().map(|patroni| patroni.with_file_name(name))).collect()
 }
 
-/// The lines of a log without their times, and without what the original has below them of its own code.
+/// The lines of a log without timestamps and without Python's tracebacks.
 fn logged(text: &str) -> Vec<String> {
     let is_time = |time: &str| time.starts_with("20") && time.as_bytes()[19] == b',';
     let lines = text.lines().filter(|line| line.get(..24).is_some_and(is_time));
     lines.map(|line| line[24..].to_owned()).collect()
 }
 
-/// A directory that everybody may read.
+/// A world-readable directory.
 fn folder(name: &str) -> PathBuf {
     let folder = std::env::temp_dir().join(format!("patroni-test-{name}-{}", std::process::id()));
     std::fs::remove_dir_all(&folder).ok();
@@ -66,19 +68,19 @@ fn run(command: &mut Command) -> Ran {
             command.env_remove(name);
         }
     }
-    // Where nobody answers for names, it is soon enough.
+    // Fail quickly if there is no name server.
     command.env("RES_OPTIONS", "timeout:1 attempts:2");
     let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     Ran { code: status.code().unwrap_or(-1), out: text(stdout), err: text(stderr) }
 }
 
-/// A name service may be too slow for the one and answer the other.
+/// A DNS lookup may time out for one program and succeed for the other.
 fn one_answer_of_names(text: &str) -> String {
     text.replace("[Errno -3] Temporary failure in name resolution", "[Errno -2] Name or service not known")
 }
 
-/// The directory of PostgreSQL's programs, or a message.
+/// The directory of PostgreSQL's binaries. Prints a message if it is missing.
 fn programs() -> Option<PathBuf> {
     let given = std::env::var_os("PATRONI_TEST_PG_BIN").map(PathBuf::from);
     let found = given.or_else(|| {
@@ -96,7 +98,7 @@ fn programs() -> Option<PathBuf> {
     found
 }
 
-/// What the original's validator says of each file: lines, or nothing.
+/// Prints the output of Patroni's validator for each file.
 const ASK_ORIGINAL: &str = "
 import json, sys
 from patroni.config import Config, ConfigParseError
@@ -112,13 +114,12 @@ for file in sys.argv[1:]:
 print(json.dumps(answers))
 ";
 
-/// What this program adds to a line of the original.
+/// Removes the location that our validator adds to Patroni's message.
 fn without_place<'a>(line: &'a str, file: &Path) -> &'a str {
     let start = format!(" ({}", file.display());
     line.split(&start).next().unwrap_or(line)
 }
 
-// rows: CFG-26, CFG-28, PROC-04
 #[test]
 fn messages_and_codes_are_those_of_the_original() {
     let Some(theirs) = original() else { return };
@@ -156,7 +157,6 @@ fn messages_and_codes_are_those_of_the_original() {
     assert!(wrong.is_empty(), "{}\n{} of {}", wrong.join("\n"), wrong.len(), CHANGES.len());
 }
 
-// rows: CFG-26
 #[test]
 fn the_configuration_is_printed_as_the_original_prints_it() {
     let folder = folder("print");
@@ -176,14 +176,13 @@ fn the_configuration_is_printed_as_the_original_prints_it() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-/// `PATH` with PostgreSQL's programs.
+/// `PATH` with PostgreSQL's binaries.
 fn bin_path() -> std::ffi::OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let all = programs().into_iter().chain(std::env::split_paths(&path));
     std::env::join_paths(all).unwrap()
 }
 
-// rows: PG-29
 #[test]
 fn a_taken_port_is_an_error_unless_it_is_ignored() {
     let folder = folder("port");
@@ -205,7 +204,6 @@ fn a_taken_port_is_an_error_unless_it_is_ignored() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-// rows: PROC-07, PROC-04
 #[test]
 fn usage_has_the_codes_of_the_original() {
     let ours = |arguments: &[&str]| run(Command::new(OURS).args(arguments));
@@ -221,7 +219,13 @@ fn usage_has_the_codes_of_the_original() {
     assert!(ignored.err.starts_with("warning: --print has no effect without --validate-config\n"), "{}", ignored.err);
 }
 
-// rows: CFG-27
+/// Compares two generated files without their comments. Patroni also writes `nosync`, which its own validator refuses.
+fn assert_same_settings(ours: &str, theirs: &str) {
+    let is_setting = |line: &&str| !line.trim_start().starts_with('#');
+    let theirs: Vec<&str> = theirs.lines().filter(is_setting).filter(|line| *line != "  nosync: false").collect();
+    assert_eq!(ours.lines().filter(is_setting).collect::<Vec<_>>(), theirs);
+}
+
 #[test]
 fn the_sample_is_that_of_the_original() {
     if programs().is_none() {
@@ -238,17 +242,17 @@ fn the_sample_is_that_of_the_original() {
     assert_eq!(nowhere.code, 1);
     assert_eq!(nowhere.err, "Failed to get postgres version: [Errno 2] No such file or directory: 'postgres'\n");
     if let Some(theirs) = original() {
-        assert_eq!(ours.out, sample(&theirs, &path).out);
+        assert_same_settings(&ours.out, &sample(&theirs, &path).out);
     }
     let folder = folder("sample");
     let file = folder.join("new/patroni.yml");
     let written = run(Command::new(OURS).arg("--generate-sample-config").arg(&file).env("PATH", path));
     assert_eq!((written.code, written.out.as_str()), (0, ""), "{}", written.err);
     assert!(std::fs::read_to_string(&file).unwrap().starts_with("scope: '#FIXME'\n"));
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-// rows: CFG-27
 #[test]
 fn the_configuration_of_a_running_server_is_that_of_the_original() {
     let Some(postgres) = Postgres::start("generate") else { return };
@@ -270,15 +274,15 @@ fn the_configuration_of_a_running_server_is_that_of_the_original() {
     }
     let url = format!("postgresql://postgres:secret@127.0.0.1:{}/postgres?sslmode=disable", postgres.port);
     if let Some(theirs) = original() {
-        assert_eq!(made.out, postgres.generate(&theirs, &dsn).out);
-        assert_eq!(postgres.generate(&ours, &url).out, postgres.generate(&theirs, &url).out);
+        assert_same_settings(&made.out, &postgres.generate(&theirs, &dsn).out);
+        assert_same_settings(&postgres.generate(&ours, &url).out, &postgres.generate(&theirs, &url).out);
     }
 
-    // With an address and a store it is a configuration that the validator and the agent accept.
+    // With an address and a DCS section, the validator and the agent accept the file.
     let address = made.out.lines().find_map(|line| line.strip_prefix("  connect_address: ")).unwrap();
     let host = address.rsplit_once(':').unwrap().0;
     let text = made.out.replace(&format!("connect_address: {host}"), "connect_address: 10.0.0.1");
-    let text = text.replace("  nosync: false\n", "") + "\netcd3: {hosts: ['127.0.0.1:1']}\n";
+    let text = text + "\netcd3: {hosts: ['127.0.0.1:1']}\n";
     let file = postgres.folder.join("made.yml");
     std::fs::write(&file, text).unwrap();
     let checked = run(as_postgres(&ours).args(["--validate-config", "-i"]).arg(&file));
@@ -290,7 +294,6 @@ fn the_configuration_of_a_running_server_is_that_of_the_original() {
     assert_eq!((refused.code, refused.err.as_str()), wanted);
 }
 
-// rows: CFG-27
 #[test]
 fn a_server_that_cannot_be_asked_is_named() {
     let of = |dsn: &str| run(Command::new(OURS).args(["--generate-config", "--dsn", dsn]).env("USER", "x"));
@@ -301,7 +304,7 @@ fn a_server_that_cannot_be_asked_is_named() {
     assert!(silent.err.starts_with("Failed to establish PostgreSQL connection: "), "{}", silent.err);
     let unknown = of("host=127.0.0.1 port=1 password=x foo=bar");
     assert!(unknown.code == 1 && unknown.err.contains("\"foo\""), "{}", unknown.err);
-    // Nobody is there to give a password.
+    // There is no terminal to prompt for a password.
     let mut command = Command::new("setsid");
     let asked = run(command.args(["-w", OURS, "--generate-config"]).env("USER", "x"));
     assert_eq!(asked.code, 1);
@@ -310,7 +313,7 @@ fn a_server_that_cannot_be_asked_is_named() {
 
 #[test]
 fn ctrl_c_at_the_password_leaves_a_terminal_that_shows_what_is_typed() {
-    // The shell outlives Ctrl-C and tells how it finds the terminal.
+    // The shell survives Ctrl-C and prints the terminal settings.
     let line =
         format!("trap : INT; {OURS} --generate-config --dsn 'host=127.0.0.1 port=1 user=x'; echo code $?; stty -a");
     let mut command = Command::new("/usr/bin/script");
@@ -325,7 +328,7 @@ fn ctrl_c_at_the_password_leaves_a_terminal_that_shows_what_is_typed() {
         shown.extend(&buffer[..length]);
     }
     input.write_all(b"\x03").unwrap();
-    // The terminal goes away with the shell.
+    // The terminal closes when the shell exits.
     output.read_to_end(&mut shown).ok();
     child.wait().unwrap();
     let shown = String::from_utf8_lossy(&shown);

@@ -1,4 +1,4 @@
-//! A server of HTTP on 127.0.0.1 that answers as a test likes, and keeps what it was asked.
+//! A scripted HTTP server on 127.0.0.1 that records its requests.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -21,14 +21,15 @@ impl Seen {
     }
 }
 
-/// The server. It ends with the test's process.
+/// The server runs until the test process exits.
 pub struct Mock {
     pub port: u16,
     seen: Arc<Mutex<Vec<Seen>>>,
 }
 
 impl Mock {
-    /// `answer` gives status and body for a request and the number of those before it; status 0 closes the connection without a word.
+    /// `answer` receives a request and its index, and returns status and body. Status 0 closes the connection without a
+    /// response.
     pub fn start(answer: impl Fn(&Seen, usize) -> (u16, String) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -43,7 +44,7 @@ impl Mock {
                 if status > 0 {
                     let length = body.len();
                     let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
-                    // The client may have gone.
+                    // The client may have disconnected.
                     drop((&stream).write_all((head + &body).as_bytes()));
                 }
             }
@@ -55,7 +56,7 @@ impl Mock {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// What was asked since the last call.
+    /// The requests since the last call.
     pub fn take(&self) -> Vec<Seen> {
         std::mem::take(&mut self.seen.lock().unwrap())
     }

@@ -8,14 +8,13 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A PostgreSQL of this test.
 pub struct Postgres {
     pub folder: PathBuf,
     pub bin: PathBuf,
     pub port: u16,
 }
 
-/// A command as the user who may run PostgreSQL.
+/// A command that runs as the PostgreSQL user.
 pub fn as_postgres(program: &Path) -> Command {
     let mut command = Command::new(program);
     if rustix::process::geteuid().is_root() {
@@ -77,7 +76,7 @@ impl Postgres {
         assert_eq!(done.code, 0, "{}", done.err);
     }
 
-    /// `--generate-config` by a copy of the program that the user postgres may run.
+    /// Runs `--generate-config` with a copy of the binary that the user postgres can execute.
     pub fn generate(&self, program: &Path, dsn: &str) -> Ran {
         let mut command = as_postgres(program);
         run(command.args(["--generate-config", "--dsn", dsn]))

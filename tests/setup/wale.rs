@@ -1,4 +1,4 @@
-//! `patroni_wale_restore` beside the original, with a `wal-e` that does as the environment says.
+//! `patroni_wale_restore` compared with Python's, with a mock `wal-e` that environment variables control.
 
 use super::server::Postgres;
 use super::{companion, folder, logged, run};
@@ -32,7 +32,7 @@ impl Work {
         Self(work)
     }
 
-    /// Exit code, log, and what `wal-e` was asked for.
+    /// Returns the exit code, the log and the calls of `wal-e`.
     fn restore(&self, program: &Path, words: &[&str], list: &str, codes: (u8, u8)) -> (i32, Vec<String>, String) {
         let (work, path) = (self.0.display(), std::env::var("PATH").unwrap());
         for left in ["data", "calls"] {
@@ -57,7 +57,6 @@ impl Drop for Work {
     }
 }
 
-// rows: EXT-02
 #[test]
 fn a_replica_is_made_of_a_backup_as_by_the_original() {
     let work = Work::new("wale");
@@ -115,7 +114,6 @@ fn a_replica_is_made_of_a_backup_as_by_the_original() {
     }
 }
 
-// rows: EXT-02
 #[test]
 fn the_leader_is_asked_what_it_has_written_since() {
     let Some(postgres) = Postgres::start("wale-leader") else { return };
@@ -129,7 +127,7 @@ fn the_leader_is_asked_what_it_has_written_since() {
     let restore = || work.restore(program, &[&leader, "--threshold_megabytes=2"], &list, (0, 0));
     let (code, log, _) = restore();
     assert!(code == 0 && log[0].contains("Thresholds are OK"), "{log:?}");
-    // As agents pass `no_leader: true`; the original wants a number.
+    // This is how agents pass `no_leader: true`. Python's version requires a number.
     let nobody = ["--connstring=host=127.0.0.1 port=1", "--no_leader=True", "--retries=0"];
     assert_eq!(work.restore(program, &nobody, &list, (0, 0)).0, 0);
     postgres.sql("CREATE TABLE t AS SELECT repeat('x', 1000) FROM generate_series(1, 4000)");

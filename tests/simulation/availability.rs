@@ -10,7 +10,7 @@ pub struct Availability {
     pub impaired: Mono,
     /// Its agent was stalled.
     pub stalled: Mono,
-    /// Its server was no standby that accepts connections and has replayed its own WAL.
+    /// Its server was not a standby that accepts connections and has replayed its own WAL.
     no_standby: Mono,
     /// It could not receive WAL.
     not_receiving: Mono,

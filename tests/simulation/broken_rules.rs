@@ -6,7 +6,7 @@ use patroni::ha::{Command, Job, Outcome as Asked, Round, View, decide};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Rules that do nothing while the store is silent: the old primary outlives its lease.
+/// Rules that do nothing while the DCS is unreachable, so the old primary outlives its lease.
 pub fn deaf(view: &View) -> Round {
     let mut round = decide(view);
     if view.cluster.is_err() {
@@ -30,7 +30,7 @@ pub fn hasty(view: &View) -> Round {
     }
 }
 
-/// Rules that take every answer to their calls for a yes.
+/// Rules that treat every response to a failsafe call as consent.
 pub fn obstinate(view: &View) -> Round {
     let mut view = view.clone();
     for (_, outcome) in &mut view.done {
@@ -41,7 +41,7 @@ pub fn obstinate(view: &View) -> Round {
     decide(&view)
 }
 
-/// Rules that do not heed the section while nobody leads: the winner of the race is promoted.
+/// Rules that ignore `standby_cluster` while there is no leader, so the winner of the race is promoted.
 pub fn usurping(view: &View) -> Round {
     let mut view = view.clone();
     let unlocked = |c: &Arc<Cluster>| c.leader_name().is_none() && c.system_id().is_some();
@@ -51,21 +51,21 @@ pub fn usurping(view: &View) -> Round {
     decide(&view)
 }
 
-/// Rules that do not count with what an earlier process has promised.
+/// Rules that ignore the promises of an earlier agent process.
 pub fn newborn(view: &View) -> Round {
     let mut view = view.clone();
     view.memory.failsafe.promised_until = Some(view.now);
     decide(&view)
 }
 
-/// Rules that ask nobody.
+/// Rules that never call the other members.
 pub fn timid(view: &View) -> Round {
     let mut view = view.clone();
     view.memory.failsafe.members = None;
     decide(&view)
 }
 
-/// The view, with changes in the cluster as the store has it while nobody leads.
+/// Applies `change` to the view while the cluster has no leader.
 fn unled(view: &View, change: impl Fn(&mut View)) -> View {
     let mut view = view.clone();
     if view.cluster.as_ref().is_ok_and(|c| c.leader.is_none()) {
@@ -74,7 +74,7 @@ fn unled(view: &View, change: impl Fn(&mut View)) -> View {
     view
 }
 
-/// Rules that forget in the race that a synchronous mode is on: whoever is there takes over.
+/// Rules that ignore synchronous mode in the leader race, so any member can take over.
 pub fn forgetful(view: &View) -> Round {
     decide(&unled(view, |v| v.global.synchronous_mode = SynchronousMode::Off))
 }
@@ -88,7 +88,7 @@ pub fn frugal(view: &View) -> Round {
     }))
 }
 
-/// Rules that take every standby that is connected for one that has everything.
+/// Rules that treat every connected standby as caught up.
 pub fn credulous(view: &View) -> Round {
     let mut view = view.clone();
     let reports = view.done.iter_mut().filter_map(|(_, outcome)| match outcome {
@@ -105,7 +105,7 @@ pub fn credulous(view: &View) -> Round {
     decide(&view)
 }
 
-/// Rules some of whose questions are never sent, and are taken for answered.
+/// Rules that skip some requests and treat them as answered.
 fn pretending(view: &View, pretend: impl Fn(&View, &Command) -> Option<Asked>) -> Round {
     let mut real = view.done.iter().cloned();
     let mut seen = View { done: Vec::new(), ..view.clone() };
@@ -126,7 +126,7 @@ fn pretending(view: &View, pretend: impl Fn(&View, &Command) -> Option<Asked>) -
     }
 }
 
-/// Rules that do not take a standby out of the key before the server ceases to wait for it.
+/// Rules that do not remove a standby from the key before the server stops waiting for it.
 pub fn disorderly(view: &View) -> Round {
     pretending(view, |view, command| match (command, &view.cluster) {
         (Command::WriteSync(state), Ok(cluster)) => {
@@ -138,7 +138,7 @@ pub fn disorderly(view: &View) -> Round {
     })
 }
 
-/// Rules that have no commits wait as long as the key is that of the leader before.
+/// Rules that let commits proceed without waiting while the `sync` key still names the previous leader.
 pub fn unprepared(view: &View) -> Round {
     let own = |view: &View| view.cluster.as_ref().is_ok_and(|c| c.sync.leader.as_deref() == Some(&*view.me.name));
     pretending(view, |view, command| match (command, &view.status) {
@@ -150,7 +150,7 @@ pub fn unprepared(view: &View) -> Round {
     })
 }
 
-/// Rules that believe neither a disk nor the `sync` key when a primary finds no leader.
+/// Rules that ignore other members' data directories and the `sync` key when a primary finds no leader.
 pub fn unheeding(view: &View) -> Round {
     let mut view = unled(view, |v| {
         let primary = v.status.as_ref().is_some_and(|status| !status.in_recovery);

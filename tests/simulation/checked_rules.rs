@@ -1,4 +1,5 @@
-//! The real rules under the invariants of a round. An agent only logs a broken one, or a panic of the rules, and goes on.
+//! Checks the real rules against the invariants of a round. An agent would only log a violation or a panic and
+//! continue.
 
 use patroni::ha::invariant::check_round;
 use patroni::ha::{Round, View, decide};
@@ -6,7 +7,7 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 thread_local! {
-    /// A cluster has a thread to itself.
+    /// Each cluster has its own thread.
     static VIOLATIONS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -1,19 +1,18 @@
-//! The invariants, looked at after every step of the world.
+//! The invariants, which are checked after every step of the world.
 
 use super::world::{Inner, World};
 use patroni::types::Mono;
 use std::time::Duration;
 
-/// A primary without a lease, with an agent that reaches it, is gone within this: the agent knows before the lease ends, and
-/// an immediate stop takes at most half a second in the model. A stop that the server ignores takes 10 s more.
+/// The time within which an agent stops a primary without a lease. The agent knows before the lease expires, and an
+/// immediate stop takes at most half a second in the model. A stop that the server ignores takes 10 s more.
 const UNLEASED_BOUND: Duration = Duration::from_secs(2);
-/// An agent begins a cycle at least this often: a whole cycle with every wait at its deadline.
+/// The longest interval between cycles: one cycle in which every wait times out.
 const CYCLE_BOUND: Duration = Duration::from_secs(90);
 
-/// What was done in pause is put right within this after it.
+/// The time to correct manual changes after maintenance mode ends.
 const AFTER_PAUSE: Duration = Duration::from_secs(60);
 
-/// Looks at all invariants.
 pub fn check(world: &World) {
     let now = world.now();
     let mut inner = world.lock();
@@ -31,7 +30,7 @@ pub fn check(world: &World) {
     }
 }
 
-/// The store gives the key to one session at a time.
+/// The DCS gives the key to one session at a time.
 pub fn check_leases(inner: &mut Inner, now: Mono) {
     let holders: Vec<String> =
         (0..inner.nodes.len()).filter(|n| inner.has_lease(*n, now)).map(|n| inner.name(n)).collect();
@@ -40,7 +39,7 @@ pub fn check_leases(inner: &mut Inner, now: Mono) {
     }
 }
 
-/// Nobody gets the key while a primary that accepts writes can rely on the word of all others.
+/// No member acquires the key while a writable primary has the failsafe promise of all others.
 pub fn check_promises(inner: &mut Inner, now: Mono) {
     let promised = |n: &usize| inner.nodes[*n].server.writable(now) && inner.is_promised(*n, now);
     let Some(primary) = (0..inner.nodes.len()).find(promised) else { return };
@@ -51,7 +50,7 @@ pub fn check_promises(inner: &mut Inner, now: Mono) {
     }
 }
 
-/// A primary that all members reach stays one while the store is away.
+/// A primary that all members reach stays the primary during a DCS outage.
 fn check_outage(inner: &mut Inner, now: Mono) {
     if let Some(primary) = inner.failsafe.must_stay.filter(|n| !inner.nodes[*n].server.writable(now)) {
         let text = format!("{} stepped down although all members were reached", inner.name(primary));
@@ -60,8 +59,8 @@ fn check_outage(inner: &mut Inner, now: Mono) {
     }
 }
 
-/// INV-1: never two writable primaries under a valid lease each, by the store's account or by the agents' own. A lease that
-/// was wiped with the DCS is not valid.
+/// INV-1: there are never two writable primaries that each have a valid lease, according to the DCS or to the agents. A
+/// lease that was wiped with the DCS is not valid.
 fn check_primaries(inner: &mut Inner, now: Mono) {
     let believes = |inner: &Inner, n: usize| {
         let snapshot = inner.nodes[n].snapshot.as_ref().filter(|_| inner.nodes[n].agent);
@@ -77,8 +76,8 @@ fn check_primaries(inner: &mut Inner, now: Mono) {
     }
 }
 
-/// With guards never two servers that accept writes, whatever became of their agents; but for what was done in pause,
-/// and until a lease that was wiped with the DCS would have expired.
+/// With guards, two servers never accept writes at once, whatever happens to their agents. The exceptions are manual
+/// changes in maintenance mode, and the remaining time of a lease that was wiped with the DCS.
 fn check_split(inner: &mut Inner, now: Mono) {
     let was_paused = inner.resumed_at.is_some_and(|at| now.since(at) < AFTER_PAUSE);
     let wiped = (0..inner.members()).any(|n| inner.has_wiped_lease(n, now));
@@ -92,8 +91,8 @@ fn check_split(inner: &mut Inner, now: Mono) {
     }
 }
 
-/// INV-4: a writable primary whose lease has ended is gone within the bound, unless the cluster is or just was paused or
-/// its agent is not there to do it. A new cluster's first primary has no lease until its bootstrap is over.
+/// A writable primary whose lease has expired stops within the bound, unless the cluster is or just was paused or its
+/// agent is down. The first primary of a new cluster has no lease until its bootstrap is complete.
 fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     // Without a guard, an agent that starts on a disk that hangs cannot find the server. It counts as starting when the disk works.
     let it = &mut inner.nodes[node];
@@ -110,7 +109,8 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
         return;
     }
     let since = *inner.nodes[node].unleased_since.get_or_insert(now);
-    // An agent that has just come back, or just left pause, needs a cycle to find out: the read may take its whole budget.
+    // An agent that has just started or left maintenance mode needs a cycle to find out, and the read may take its full
+    // timeout.
     let since = since.max(inner.nodes[node].agent_since + Duration::from_secs(30));
     if now.since(since) > UNLEASED_BOUND {
         let name = inner.name(node);
@@ -119,7 +119,7 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     }
 }
 
-/// Every agent that lives begins cycles.
+/// Every running agent keeps starting cycles.
 fn check_cycles(inner: &mut Inner, node: usize, now: Mono) {
     let it = &inner.nodes[node];
     let started =
@@ -130,7 +130,7 @@ fn check_cycles(inner: &mut Inner, node: usize, now: Mono) {
     }
 }
 
-/// Whether the cluster is whole: one leader with the key, everybody else streaming from it on the same timeline. Else why not.
+/// A healthy cluster has one leader with the key, and all other members stream from it on the same timeline.
 pub fn whole(world: &World) -> Result<(), String> {
     let now = world.now();
     let inner = world.lock();

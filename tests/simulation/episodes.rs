@@ -1,4 +1,4 @@
-//! The episodes of a life: faults, switchovers and pauses. The cluster must heal after each.
+//! The episodes of a run: faults, switchovers and pauses. The cluster must recover after each.
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP, StandbyLife};
@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the store knows every member again: its key may have run out in an outage.
+    /// Waits until the DCS lists every member again. Member keys may have expired in an outage.
     pub(super) async fn members_known(&self) {
         for _ in 0..150 {
             if self.operator.load(BUDGET).await.is_ok_and(|c| c.members.len() == self.nodes()) {
@@ -93,11 +93,11 @@ impl Cluster {
         self.world.lock().violate(now, "a member did not come back to the store".to_owned());
     }
 
-    /// A switchover in a healthy cluster takes place.
+    /// A switchover in a healthy cluster must succeed.
     async fn switchover(&self) {
         self.members_known().await;
         self.catch_up().await;
-        // Somebody whose server was frozen may have stepped down since.
+        // A leader whose server was frozen may have stepped down since.
         self.heal("the time before a switchover", HEAL_BOUND).await;
         let delay = {
             let mut world = self.world.lock();
@@ -125,7 +125,7 @@ impl Cluster {
         self.world.lock().switchover_from = None;
     }
 
-    /// Asked for as operators do: from the member that the store shows as the leader.
+    /// Requests a switchover from the member that the DCS shows as the leader, as an operator does.
     pub(super) async fn ask_for_switchover(&self, delay: Option<Duration>) -> Option<usize> {
         let leader = self.leader()?;
         let name = self.world.lock().name(leader);
@@ -165,7 +165,7 @@ impl Cluster {
         world.must_have = None;
     }
 
-    /// In pause nobody is promoted, started or stopped, whatever happens.
+    /// In maintenance mode no server is promoted, started or stopped.
     async fn pause(&self) {
         self.set_pause(true).await;
         self.wait(40_000, 60_000).await;
@@ -186,7 +186,7 @@ impl Cluster {
         self.wait(1_000, 60_000).await;
         let now = self.world.now();
         if self.world.lock().promotions != before {
-            self.world.lock().violate(now, "somebody was promoted in pause".to_owned());
+            self.world.lock().violate(now, "a member was promoted in pause".to_owned());
         }
         self.set_pause(false).await;
         self.heal("pause", HEAL_BOUND).await;

@@ -1,11 +1,11 @@
-//! What befalls a cluster: drawn from the seed, begun, and undone.
+//! The faults of the simulation, which are drawn from the seed.
 
 use super::life::Cluster;
 use super::world::{Inner, StoreFault};
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
-/// One kind of harm, with those it befalls.
+/// A fault and the nodes that it affects.
 #[derive(Clone, Debug)]
 pub enum Fault {
     /// kill -9 of the agent.
@@ -18,23 +18,23 @@ pub enum Fault {
     NodeLost(usize),
     /// The machine is switched off and comes back with an empty disk.
     DiskReplaced(usize),
-    /// A node is cut off from the store.
+    /// A node is cut off from the DCS.
     StoreCut(usize),
-    /// Everybody is.
+    /// All nodes are cut off from the DCS.
     StoreDown,
-    /// Answers of the store are lost after the request was carried out.
+    /// DCS responses are lost after the request was applied.
     AnswersLost(usize, u32),
-    /// The store is slow for everybody.
+    /// The DCS is slow for all nodes.
     StoreSlow(Duration),
     /// Two members do not reach each other.
     LinkCut(usize, usize),
-    /// A member is cut off from the others and from the store.
+    /// A member is cut off from the others and from the DCS.
     Isolated(usize),
     /// Messages between members are slow and lost.
     PeersSlow,
     /// A server is frozen.
     PostgresFrozen(usize),
-    /// Files hang.
+    /// File operations hang.
     DiskDead(usize),
     /// A member cannot open a replication connection.
     Lagging(usize),
@@ -53,10 +53,9 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Draws one.
     pub fn draw(rng: &mut fastrand::Rng, nodes: usize, primary: Option<usize>) -> Self {
         let any = rng.usize(0..nodes);
-        // Harm to the primary is what matters most.
+        // Faults of the primary matter most.
         let one = primary.filter(|_| rng.bool()).unwrap_or(any);
         let other = (one + rng.usize(1..nodes)) % nodes;
         match rng.u32(0..22) {
@@ -84,7 +83,6 @@ impl Fault {
         }
     }
 
-    /// Begins.
     pub fn begin(&self, cluster: &Cluster) {
         let world = &cluster.world;
         world.log(format!("fault begins: {self:?}"));
@@ -131,13 +129,12 @@ impl Fault {
         world.changed.notify_waiters();
     }
 
-    /// Ends.
     pub fn end(&self, cluster: &Cluster) {
         let world = &cluster.world;
         world.log(format!("fault ends: {self:?}"));
         match *self {
             Self::AgentKilled(node) | Self::AgentStopped(node) => {
-                // What SIGTERM has not brought to its end by now is killed, as a service manager would.
+                // An agent that has not exited after SIGTERM is killed, as a service manager would do.
                 cluster.kill_agent(node);
                 cluster.start_agent(node);
             }

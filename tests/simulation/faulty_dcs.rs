@@ -1,8 +1,8 @@
-//! The store as one node reaches it: unreachable, slow, or with answers lost after the request was carried out.
+//! The DCS as one node sees it: unreachable, slow, or losing responses after the request was applied.
 
 use super::world::{Inner, World};
 use async_trait::async_trait;
-use patroni::cluster::{Cluster, History, MemberData, Revision, Status, SyncState, TimelineState};
+use patroni::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use patroni::config::Store;
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease};
 use patroni::types::{Mono, SystemId, Wall};
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A member's client with faults before it.
+/// A member's DCS client with fault injection.
 pub struct FaultyDcs {
     pub inner: Arc<dyn Dcs>,
     pub world: Arc<World>,
     pub node: usize,
-    /// The store is broken on purpose: whoever asks for the leader key gets it.
+    /// A deliberate defect: every request for the leader key succeeds.
     pub grants_twice: bool,
 }
 
@@ -32,7 +32,7 @@ impl FaultyDcs {
         let node = &world.nodes[self.node];
         let (fault, off) = (node.store, node.off);
         if fault.cut || off {
-            // Sometimes refused, mostly silence.
+            // The request is sometimes refused but mostly times out.
             let least = if world.rng.bool() { Duration::from_millis(5) } else { budget };
             return Fate::Cut(least);
         }
@@ -42,7 +42,7 @@ impl FaultyDcs {
         Fate::Go { there, back, lost }
     }
 
-    /// Sends a request through the faults; `applied` is told of the result at the moment when the store has it.
+    /// Sends a request through the faults. `applied` receives the result at the moment when the DCS applies it.
     async fn send<T: Send>(
         &self,
         budget: Duration,
@@ -74,7 +74,7 @@ impl FaultyDcs {
         }
     }
 
-    /// The broken store: a refusal becomes a grant.
+    /// With `grants_twice`, turns a refusal into a grant.
     fn or_granted_twice(&self, result: Result<Lease, DcsError>) -> Result<Lease, DcsError> {
         match result {
             Err(DcsError::Conflict(_)) if self.grants_twice => {
@@ -211,6 +211,10 @@ impl Dcs for FaultyDcs {
         self.send(budget, self.inner.write_sync(state, budget), written).await
     }
 
+    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
+        self.send(budget, self.inner.write_operation(operation, budget), on_success(|_, _, _| ())).await
+    }
+
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
         let written = on_success(|world, node, now| world.note_timeline_key(node, state, now));
         self.send(budget, self.inner.write_timeline(state, budget), written).await
@@ -253,8 +257,8 @@ impl Dcs for FaultyDcs {
             }
             changed.await;
         }
-        // Watchers are rung in an order of tokio's own dice, also when an outage ends. A distance of their own each keeps
-        // a seed replayable.
+        // Tokio wakes watchers in random order, also when an outage ends. A distinct delay per node keeps a seed
+        // reproducible.
         sleep(Duration::from_millis(1 + self.node as u64)).await;
     }
 

@@ -1,5 +1,5 @@
-//! The life of one cluster: bootstrap, then episodes of harm, switchovers and pauses, and after each the proof that it is
-//! whole again.
+//! One simulated run: a bootstrap, then episodes of faults, switchovers and pauses. The cluster must be healthy after
+//! each.
 
 use super::checked_rules::take_violations;
 use super::checker::check;
@@ -22,13 +22,13 @@ use tokio::time::sleep;
 
 /// Step of the world.
 pub(super) const STEP: Duration = Duration::from_millis(200);
-/// Three cycles and a ttl; in it lies what servers take meanwhile: a copy or rewind, recovery, starts.
+/// Three cycles and a `ttl`, which includes the time for a copy or rewind, recovery and starts.
 pub(super) const HEAL_BOUND: Duration = Duration::from_secs(3 * 10 + 30);
 /// The first bootstrap with two copies.
 const BOOTSTRAP_BOUND: Duration = Duration::from_secs(120);
 pub const BUDGET: Duration = Duration::from_secs(5);
 
-/// Makes a client of one store: for a member, or for the operator (`None`).
+/// Creates a DCS client for a member, or for the operator (`None`).
 pub type StoreClients = Rc<dyn Fn(Option<&str>) -> Arc<dyn Dcs>>;
 
 /// How a simulation is run.
@@ -40,17 +40,17 @@ pub struct Options {
     pub grants_twice: bool,
     pub fence: bool,
     pub guard: GuardLife,
-    /// Fail-safe mode is on, and the store is away more often.
+    /// Failsafe mode is on, and DCS outages are more frequent.
     pub failsafe: bool,
-    /// Members are broken on purpose: they agree to a primary without a store and forget it at once.
+    /// A deliberate defect: members accept a failsafe call and forget it immediately.
     pub forgets: bool,
-    /// Modes of synchronous replication come and go.
+    /// The synchronous mode changes during the run.
     pub synchronous: bool,
     /// There is a remote server, which the cluster follows at times.
     pub standby: StandbyLife,
-    /// Nothing else befalls it but that old primaries come back.
+    /// The only episodes are returns of old primaries.
     pub returns_only: bool,
-    /// Short leases come and go.
+    /// Short leases are switched on and off.
     pub short_leases: bool,
     /// The DCS is wiped at times, and members replace data directories that pg_rewind cannot repair.
     pub wipes: bool,
@@ -63,7 +63,7 @@ pub struct Options {
 pub enum GuardLife {
     Absent,
     There,
-    /// They are broken on purpose: nothing wakes them.
+    /// A deliberate defect: the guards never act.
     Asleep,
 }
 
@@ -71,13 +71,12 @@ pub enum GuardLife {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum StandbyLife {
     Never,
-    /// It begins as a primary one.
+    /// It begins as a primary cluster.
     Later,
-    /// It begins as one.
+    /// It begins as a standby cluster.
     FromBirth,
 }
 
-/// What came of it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
     pub violations: Vec<String>,
@@ -87,9 +86,9 @@ pub struct Outcome {
     pub switchovers: u64,
     /// How often the cluster became a standby cluster or a primary one.
     pub turns: u64,
-    /// How often a fence had to end a server that accepted writes.
+    /// How often a fence had to stop a writable server.
     pub fenced: u64,
-    /// How often a guard had to, in the place of an agent that was gone.
+    /// How often a guard had to do so for a dead agent.
     pub guarded: u64,
     /// How often a client was told that its commits are safe.
     pub promises: u64,
@@ -109,9 +108,9 @@ pub struct Cluster {
     slowest_heal: RefCell<Duration>,
 }
 
-/// Runs one cluster on a paused clock of its own. Blocks the thread.
+/// Runs one cluster on its own paused clock. Blocks the thread.
 pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'static) -> Outcome {
-    // Other subjects have lives of their own.
+    // Other features are tested in separate runs.
     let synchronous = options.synchronous && options.standby == StandbyLife::Never && !options.failsafe;
     let wipes = options.wipes && options.standby == StandbyLife::Never && !options.failsafe;
     let options = Options { synchronous, wipes, ..options };
@@ -177,7 +176,7 @@ impl Cluster {
             self.wait(5_000, 60_000).await;
             if self.options.short_leases && self.world.lock().rng.u32(0..3) == 0 {
                 self.change_ttl().await;
-                // What comes next may fall into the change.
+                // The next episode may start during the change.
                 self.wait(0, 4_000).await;
             }
             self.episode().await;
@@ -199,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// The programs that guards have started to give leader keys up do so.
+    /// Executes the releases of leader keys that guards have started.
     fn release(&self) {
         let released = std::mem::take(&mut self.world.lock().released);
         for (node, version) in released {
@@ -218,7 +217,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the cluster is whole, with every agent that ended by itself started again.
+    /// Waits until the cluster is healthy, and restarts agents that exit.
     pub(super) async fn heal(&self, what: &str, bound: Duration) {
         let bound = if self.options.synchronous { bound + CATCH_UP } else { bound };
         let since = self.world.now();

@@ -1,4 +1,4 @@
-//! Settings of the model's members, and the layers above them: nothing but what a simulation changes.
+//! The settings of the model's members, limited to what a simulation changes.
 
 use super::model_peers::api_address;
 use crate::test_settings;
@@ -30,20 +30,20 @@ fn dynamic() -> Map<String, Value> {
     value.as_object().cloned().unwrap()
 }
 
-/// The same with fail-safe mode on.
+/// The dynamic configuration with failsafe mode on.
 pub fn failsafe() -> Map<String, Value> {
     let mut data = dynamic();
     data.insert("failsafe_mode".to_owned(), true.into());
     data
 }
 
-/// Asks for leases of so many seconds.
+/// Configures short leases of `ttl` seconds.
 pub fn shorten(data: &mut Map<String, Value>, ttl: u64) {
     let timing = json!({"short_leases": true, "ttl": ttl, "loop_wait": 1, "retry_timeout": (ttl - 1) / 2});
     data.extend(timing.as_object().cloned().unwrap());
 }
 
-/// What the operator wants of synchronous replication.
+/// The synchronous replication settings that the operator has requested.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SyncWish {
     pub mode: SynchronousMode,
@@ -51,7 +51,6 @@ pub struct SyncWish {
     pub count: u32,
 }
 
-/// None.
 pub const NO_SYNC: SyncWish = SyncWish { mode: SynchronousMode::Off, strict: false, count: 1 };
 
 impl Default for SyncWish {

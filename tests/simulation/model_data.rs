@@ -1,4 +1,4 @@
-//! How a model's data directory comes to be and is repaired: initdb, copy, rewind, single-user recovery.
+//! Creating and repairing a model data directory: initdb, copy, rewind and single-user recovery.
 
 use super::model_postgres::{CHECKPOINT_RECORD, FIRST_LSN, ModelPostgres, refused};
 use super::server::Data;
@@ -39,7 +39,7 @@ impl ModelPostgres {
     pub(super) async fn copy(&self, source: Option<&Upstream>, cancel: Cancel) -> Result<(), PgError> {
         self.disk().await;
         let Some(upstream) = source else { return Err(PgError::Program("no method without a leader".to_owned())) };
-        // pg_basebackup wants an empty directory.
+        // `pg_basebackup` requires an empty directory.
         if self.server(|s| s.data.is_some()) {
             self.remove_data().await?;
         }

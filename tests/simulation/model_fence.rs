@@ -1,4 +1,4 @@
-//! The fence of one agent and its line to the guard, in the world's time: what the thread of `patroni::fencing` does to a model server.
+//! A model of the fence thread in `patroni::fencing` and of its connection to the guard, in simulated time.
 
 use super::world::World;
 use patroni::cluster::{Postmaster, Revision};
@@ -7,18 +7,19 @@ use patroni::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the fence was told.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FenceState {
     pub armed: bool,
-    /// When to fire; `None`: no lease was told since it was armed last.
+    /// When to fire. `None` if none was set since the fence was last armed.
     pub deadline: Option<Mono>,
+    /// The deadline is not that of a lease.
+    pub provisional: bool,
     pub postmaster: Option<Postmaster>,
     pub fired: u64,
 }
 
 impl FenceState {
-    /// Whether this postmaster must not live any longer.
+    /// Whether this postmaster must be killed.
     pub fn fires(&self, now: Mono, postmaster: Postmaster) -> bool {
         self.armed && self.postmaster == Some(postmaster) && self.deadline.is_some_and(|at| now >= at)
     }
@@ -33,7 +34,7 @@ pub struct ModelFence {
 impl Fencing for ModelFence {
     fn lease(&self, until: Mono, ttl: Duration) {
         let node = &mut self.world.lock().nodes[self.node];
-        node.fence.deadline = Some(until - margin(ttl));
+        (node.fence.deadline, node.fence.provisional) = (Some(until - margin(ttl)), false);
         if let Some(guard) = &mut node.guard {
             guard.lease(until - margin(ttl) * 3 / 4);
         }
@@ -53,6 +54,13 @@ impl Fencing for ModelFence {
                 guard.forget_lease(now);
             }
             guard.server(*fence);
+        }
+    }
+
+    fn unleased(&self, until: Mono, ttl: Duration) {
+        let fence = &mut self.world.lock().nodes[self.node].fence;
+        if fence.provisional || fence.deadline.is_none() {
+            (fence.deadline, fence.provisional) = (Some(until - margin(ttl)), true);
         }
     }
 

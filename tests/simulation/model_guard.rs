@@ -1,12 +1,11 @@
-//! The guard of one node, in the world's time: what the process of `patroni::fencing::guard` does to a model server. It
-//! outlives its agent.
+//! A model of the guard process in `patroni::fencing::guard`, in simulated time. It outlives its agent.
 
 use super::model_fence::FenceState;
 use super::world::Inner;
 use patroni::cluster::Revision;
 use patroni::types::Mono;
 
-/// The guards of a node: the present agent's, and those of earlier agents until it takes over.
+/// The guards of a node: the current agent's, and those of earlier agents until it takes over.
 #[derive(Clone, Debug, Default)]
 pub struct ModelGuard {
     told: FenceState,
@@ -33,7 +32,7 @@ impl ModelGuard {
         self.take_over();
     }
 
-    /// A lease of former times says nothing about a server that may write from now on.
+    /// An earlier lease does not apply to a server that becomes writable now.
     pub fn forget_lease(&mut self, now: Mono) {
         if !self.told.armed && self.told.deadline.is_some_and(|at| at <= now) {
             self.told.deadline = None;
@@ -44,7 +43,7 @@ impl ModelGuard {
         self.key = Some(version);
     }
 
-    /// Once it knows all that there is to know, nobody needs the others.
+    /// Once the new guard knows the server and the lease, the earlier guards exit.
     fn take_over(&mut self) {
         if self.seen && (!self.told.armed || self.told.deadline.is_some()) {
             self.earlier.clear();
@@ -72,7 +71,7 @@ impl Inner {
         let postmaster = process.postmaster;
         if ![&guard.told].into_iter().chain(&guard.earlier).any(|g| g.fires(now, postmaster)) {
             if !it.agent && !guard.is_armed() {
-                // Without anything to guard, and nobody to tell it of more.
+                // The guard exits if it has no server to guard and no agent.
                 it.guard = None;
             }
             return false;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// What the agent of one node sends its questions through.
+/// The client through which one node's agent queries the others.
 pub struct ModelPeers {
     pub world: Arc<World>,
     pub node: usize,
@@ -31,7 +31,7 @@ fn node_of(url: &str) -> Option<usize> {
 
 #[async_trait]
 impl PeerTransport for ModelPeers {
-    async fn get(&self, url: &str, patience: Duration) -> Result<Vec<u8>, String> {
+    async fn get(&self, url: &str, time_limit: Duration) -> Result<Vec<u8>, String> {
         let other = node_of(url).ok_or_else(|| format!("no such host: {url}"))?;
         let (silent, delay) = {
             let mut world = self.world.lock();
@@ -39,9 +39,9 @@ impl PeerTransport for ModelPeers {
             let lost = world.slow_peers && world.rng.u32(0..4) == 0;
             (lost || !world.linked(self.node, other) || world.nodes[other].stalled, world.span(1, most))
         };
-        sleep(delay.min(patience)).await;
-        if silent || delay >= patience {
-            sleep(patience.saturating_sub(delay)).await;
+        sleep(delay.min(time_limit)).await;
+        if silent || delay >= time_limit {
+            sleep(time_limit.saturating_sub(delay)).await;
             return Err("timed out".to_owned());
         }
         let frozen = {
@@ -52,13 +52,13 @@ impl PeerTransport for ModelPeers {
             world.nodes[other].server.frozen
         };
         if frozen {
-            // The API asks its server with a short patience and answers from memory.
+            // The API queries its server with a short timeout and then responds from memory.
             sleep(Duration::from_millis(500)).await;
         }
         answer(&self.world, other)
     }
 
-    async fn post(&self, url: &str, body: &Value, patience: Duration) -> Result<PeerAnswer, String> {
+    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String> {
         let other = node_of(url).ok_or_else(|| format!("no such host: {url}"))?;
         let whole = async {
             self.way(other).await;
@@ -66,12 +66,12 @@ impl PeerTransport for ModelPeers {
             self.way(other).await;
             verdict
         };
-        timeout(patience, whole).await.unwrap_or_else(|_| Err("timed out".to_owned()))
+        timeout(time_limit, whole).await.unwrap_or_else(|_| Err("timed out".to_owned()))
     }
 }
 
 impl ModelPeers {
-    /// One way of a message, which may never come to its end.
+    /// One direction of a message, which may never arrive.
     async fn way(&self, other: usize) {
         let (silent, delay) = {
             let mut world = self.world.lock();
@@ -86,7 +86,7 @@ impl ModelPeers {
     }
 }
 
-/// The member's REST API hears a primary without a store.
+/// Delivers `POST /failsafe` to a member.
 async fn deliver(world: &World, caller: usize, node: usize, body: &Value) -> Result<PeerAnswer, String> {
     let refused = || "connection refused".to_owned();
     let hear = {

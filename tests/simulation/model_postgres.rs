@@ -45,13 +45,13 @@ impl ModelPostgres {
         question(&mut self.world.lock().nodes[self.node].server)
     }
 
-    /// Waits for a length drawn from the seed.
+    /// Waits for a duration drawn from the seed.
     pub(super) async fn take(&self, least_ms: u64, most_ms: u64) {
         let span = self.world.lock().span(least_ms, most_ms);
         sleep(span).await;
     }
 
-    /// A step on files hangs while the disk is dead.
+    /// A file operation, which hangs while the disk is dead.
     pub(super) async fn disk(&self) {
         loop {
             let changed = self.world.changed.notified();
@@ -124,6 +124,8 @@ impl PostgresControl for ModelPostgres {
             backup_label: false,
             disk_full: false,
             newest_timeline: Some(server.data.as_ref().map_or(Timeline(0), |d| d.newest_timeline)),
+            start_failure: None,
+            unfinished: None,
         }
     }
 

@@ -28,7 +28,7 @@ impl ModelPostgres {
         let crashed = matches!(data.control, ControlState::InProduction | ControlState::ShuttingDown);
         let was_standby = matches!(data.control, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
         let fresh = data.fresh;
-        // All of the log that is on disk is replayed; a standby answers before the end of it.
+        // All WAL on disk is replayed. A standby accepts connections before it has finished.
         data.replayed = if standby { Lsn((data.end.lsn.0 - left).max(FIRST_LSN.0)) } else { data.end.lsn };
         if standby {
             data.control = ControlState::InArchiveRecovery;

@@ -1,4 +1,4 @@
-//! What a model server says of itself.
+//! The status that a model server reports.
 
 use super::model_postgres::{ModelPostgres, refused};
 use super::world::Inner;
@@ -38,6 +38,8 @@ impl Inner {
             waits_for_nobody_yet: !data.sync_names.is_empty() && now < process.seen_waiting_at,
             replays_own_wal: replays,
             timeline_start: self.wal.start(data.end.branch),
+            promoted_at: self.wal.history(data.end.branch).last().map(|line| line.1).filter(|_| !process.in_recovery),
+            ..NodeStatus::default()
         })
     }
 
@@ -69,7 +71,7 @@ impl ModelPostgres {
         self.world.lock().status(self.node, self.world.now()).ok_or_else(refused)
     }
 
-    /// The file of a timeline that is ahead of the server's own comes from whom it wants to stream from.
+    /// The history file of a later timeline comes from the server's configured upstream.
     pub(super) async fn history_file(&self, timeline: Timeline) -> Result<History, PgError> {
         self.disk().await;
         let inner = self.world.lock();

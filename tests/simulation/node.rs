@@ -1,4 +1,4 @@
-//! One agent: the real actors of a node over the model's edges, in a task set of their own that can be dropped whole (kill -9).
+//! One agent: the real actors on top of the model, in a task set that can be dropped at once to simulate SIGKILL.
 
 use super::faulty_dcs::FaultyDcs;
 use super::model_config::{ModelConfig, dynamic_for, failsafe, settings};
@@ -9,7 +9,7 @@ use super::model_postgres::ModelPostgres;
 use super::world::World;
 use actix::{Actor, Addr, AsyncContext, Context, Handler};
 use patroni::actors::config_store::{ConfigStore, DataDirSeen, Subscribers};
-use patroni::actors::coordinator::{AgentDone, Coordinator, LookAround, Partners, Parts, StopAgent};
+use patroni::actors::coordinator::{AgentDone, CheckActors, Coordinator, Partners, Parts, StopAgent};
 use patroni::actors::dcs_session::{DcsSession, WatchStore};
 use patroni::actors::journal::Journal;
 use patroni::actors::messages::Ask;
@@ -18,7 +18,7 @@ use patroni::actors::rest::snapshot_publisher::SnapshotPublisher;
 use patroni::actors::watchdog::Watchdog;
 use patroni::actors::{CallbackRunner, PostgresMonitor, PostgresSupervisor, SlotManager, SyncManager};
 use patroni::dcs::Dcs;
-use patroni::fencing::watchdog::{Keeper, WatchdogLine, WatchdogPlan, driver};
+use patroni::fencing::watchdog::{Feeder, WatchdogLine, WatchdogPlan, driver};
 use patroni::fencing::{Fencing, NoFence};
 use patroni::ha::request::RestartFilter;
 use patroni::ha::{Memory, Request, Round, View};
@@ -29,14 +29,13 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, LocalSet};
 
-/// An agent that runs.
 pub struct Agent {
     tasks: JoinHandle<()>,
     stalled: watch::Sender<bool>,
     coordinator: Rc<RefCell<Option<Addr<Coordinator>>>>,
 }
 
-/// What an agent is made of besides the world.
+/// The parameters of an agent.
 pub struct Build {
     pub world: Arc<World>,
     pub node: usize,
@@ -117,17 +116,17 @@ async fn run_unless_stalled(mut tasks: LocalSet, mut stalled: watch::Receiver<bo
     }
 }
 
-/// Hears of the end of the agent, and of nothing else.
-struct Guardian {
+/// A lifecycle actor that handles only the agent's exit.
+struct Lifecycle {
     world: Arc<World>,
     node: usize,
 }
 
-impl Actor for Guardian {
+impl Actor for Lifecycle {
     type Context = Context<Self>;
 }
 
-impl Handler<AgentDone> for Guardian {
+impl Handler<AgentDone> for Lifecycle {
     type Result = ();
 
     fn handle(&mut self, message: AgentDone, _: &mut Self::Context) {
@@ -139,14 +138,14 @@ impl Handler<AgentDone> for Guardian {
     }
 }
 
-impl Handler<LookAround> for Guardian {
+impl Handler<CheckActors> for Lifecycle {
     type Result = ();
 
-    /// No actor of the model breaks.
-    fn handle(&mut self, _: LookAround, _: &mut Self::Context) {}
+    /// Actors never fail in the model.
+    fn handle(&mut self, _: CheckActors, _: &mut Self::Context) {}
 }
 
-impl Handler<DataDirSeen> for Guardian {
+impl Handler<DataDirSeen> for Lifecycle {
     type Result = ();
 
     /// The model has no cache file.
@@ -162,8 +161,8 @@ fn wire(build: &Build) -> Addr<Coordinator> {
     let control: Rc<dyn PostgresControl> = Rc::new(ModelPostgres { world: Arc::clone(&world), node });
     let dcs =
         FaultyDcs { inner: Arc::clone(&build.dcs), world: Arc::clone(&world), node, grants_twice: build.grants_twice };
-    let session = DcsSession::new(Arc::new(dcs)).start();
-    let guardian = Guardian { world: Arc::clone(&world), node }.start();
+    let session = DcsSession::new(Arc::new(dcs), clock.clone()).start();
+    let lifecycle = Lifecycle { world: Arc::clone(&world), node }.start();
     let source = ModelConfig::new(Arc::clone(&settings));
     let dynamic = source.dynamic_now();
     let config = ConfigStore::new(Box::new(source), false).start();
@@ -175,8 +174,8 @@ fn wire(build: &Build) -> Addr<Coordinator> {
         true => Box::new(ModelFence { world: Arc::clone(&world), node }),
         false => Box::new(NoFence),
     };
-    let keeper = Keeper::new(WatchdogPlan::new(&settings), driver).unwrap();
-    let line = WatchdogLine::inline(keeper, clock.clone());
+    let feeder = Feeder::new(WatchdogPlan::new(&settings), driver).unwrap();
+    let line = WatchdogLine::inline(feeder, clock.clone());
     Coordinator::create(|context| {
         let me = context.address();
         let wake = me.clone().recipient();
@@ -184,7 +183,9 @@ fn wire(build: &Build) -> Addr<Coordinator> {
         let supervisor = PostgresSupervisor::new(control.clone(), clock.clone(), settings.clone(), wake)
             .watched_by(me.clone().recipient())
             .start();
-        let monitor = PostgresMonitor::new(control.clone(), clock.clone(), supervisor.clone().recipient()).start();
+        let monitor = PostgresMonitor::new(control.clone(), clock.clone(), supervisor.clone().recipient())
+            .waking(me.clone().recipient())
+            .start();
         let peers = Peers::new(clock.clone(), Arc::new(ModelPeers { world: Arc::clone(&world), node })).start();
         config.do_send(Subscribers {
             all: vec![supervisor.clone().recipient(), session.clone().recipient()],
@@ -206,7 +207,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
             watchdog: watchdog.clone().recipient(),
             watchdog_feed: watchdog.recipient(),
             config: config.clone().recipient(),
-            data_dir_seen: guardian.clone().recipient(),
+            data_dir_seen: lifecycle.clone().recipient(),
         };
         Coordinator::new(Parts {
             clock,
@@ -215,8 +216,8 @@ fn wire(build: &Build) -> Addr<Coordinator> {
             fence,
             publisher,
             journal: Journal::disabled(),
-            guardian: guardian.clone().recipient(),
-            looker: guardian.recipient(),
+            lifecycle: lifecycle.clone().recipient(),
+            actor_check: lifecycle.recipient(),
             settings,
             dynamic,
             memory: Memory::default(),

@@ -1,4 +1,4 @@
-//! What the operator does about synchronous replication, and sees of it.
+//! Operator actions and checks for synchronous replication.
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP};
@@ -9,13 +9,14 @@ use serde_json::{Map, Value};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// So far a standby may be behind that counts as well.
+/// The largest lag of a standby that counts as caught up.
 const SMALL_LAG: u64 = 512 * 1024;
-/// A standby that comes into the key has caught up before.
+/// The time for a standby to catch up before it is added to the key.
 pub const CATCH_UP: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// A standby falls behind or goes away; it comes back about when the primary is lost, and perhaps the third as well.
+    /// A standby falls behind or goes down. It returns about when the primary is lost, and the third member may be lost
+    /// too.
     pub async fn lose_primary_after_standby(&self) {
         let Some(leader) = self.primary() else { return };
         let (other, kind) = {
@@ -47,7 +48,7 @@ impl Cluster {
         self.world.lock().faults = false;
     }
 
-    /// Whoever leads next is lost soon after that.
+    /// The next leader is lost soon after it takes over.
     async fn lose_next_primary(&self) {
         for _ in 0..300 {
             if self.primary().is_some() {
@@ -78,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// The dynamic configuration but for the pause.
+    /// The dynamic configuration without `pause`.
     pub fn config(&self) -> Map<String, Value> {
         let section = self.world.lock().standby.section;
         let mut data = if self.options.failsafe { failsafe() } else { dynamic_for(section) };
@@ -92,7 +93,7 @@ impl Cluster {
         data
     }
 
-    /// Another length of the leases, at run time: mostly a short one.
+    /// Changes `ttl` at run time, mostly to a short one.
     pub async fn change_ttl(&self) {
         let ttl = self.world.lock().rng.choice([Some(3), Some(3), Some(3), Some(5), Some(10), None]).flatten();
         self.short_ttl.set(ttl);
@@ -100,7 +101,7 @@ impl Cluster {
         self.operator.write_config(&self.config(), None, BUDGET).await.unwrap();
     }
 
-    /// Another synchronous mode, at run time.
+    /// Changes the synchronous mode at run time.
     pub async fn change_sync(&self) {
         let wish = SyncWish::draw(&mut self.world.lock().rng);
         self.set_sync(wish).await;
@@ -131,7 +132,7 @@ impl Cluster {
         (0..world.members()).filter(|n| *n != leader).map(|n| world.name(n)).collect()
     }
 
-    /// Whether key and list are as they should be in a cluster in which everybody streams. Else why not.
+    /// Checks the `sync` key and `synchronous_standby_names` of a cluster in which all standbys stream.
     pub async fn sync_settled(&self) -> Result<(), String> {
         let wish = self.sync.get();
         let state = self.operator.load(BUDGET).await.map_err(|e| e.to_string())?.sync.clone();

@@ -1,4 +1,4 @@
-//! Outages of the store in fail-safe mode: first nothing else happens, then something does.
+//! DCS outages in failsafe mode, first alone and then combined with other faults.
 
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND, STEP};
@@ -9,19 +9,18 @@ use patroni::types::Mono;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// After an outage a new leader may have to wait for the end of a promise, or of one that was perhaps given.
+/// After an outage, a new leader may have to wait for a promise to expire, even one that was only possibly given.
 const PROMISE: Duration = Duration::from_secs(30);
 
-/// What the world knows of fail-safe mode.
+/// The world's state of failsafe mode.
 #[derive(Default)]
 pub struct Failsafe {
-    /// It is on.
     pub on: bool,
     /// Members agree and forget.
     pub forgets: bool,
-    /// Who is in the `failsafe` key, by the store's own account.
+    /// The members in the `failsafe` key, according to the DCS.
     pub map: Vec<usize>,
-    /// The primary that all members reach in an outage: it stays.
+    /// The primary that all members reach during an outage, which must stay the primary.
     pub must_stay: Option<usize>,
 }
 
@@ -31,17 +30,17 @@ impl Failsafe {
     }
 }
 
-/// What a node says to a primary without a store.
+/// A node's state for failsafe calls.
 #[derive(Default)]
 pub struct Word {
-    /// Where the call goes.
+    /// The recipient of the calls.
     pub hear: Option<Recipient<HearPrimary>>,
-    /// Whom it has left in the lead, and until when; a restart of its agent changes nothing about that.
+    /// The primary that the node has acknowledged, and until when. The promise survives a restart of its agent.
     pub promise: Option<(usize, Mono)>,
 }
 
 impl Inner {
-    /// Whether all members that could lead instead have left this node in the lead, by their own account.
+    /// Whether all other possible leaders consider themselves bound by a promise to this node.
     pub fn is_promised(&self, node: usize, now: Mono) -> bool {
         let word = |n: usize| self.nodes[n].word.promise.is_some_and(|(to, end)| to == node && now < end);
         self.failsafe.map.contains(&node) && self.failsafe.map.iter().all(|n| *n == node || word(*n))
@@ -49,7 +48,7 @@ impl Inner {
 }
 
 impl Cluster {
-    /// The store goes away, for all or for the primary alone, from a cluster that is whole.
+    /// A healthy cluster loses the DCS, on all members or only on the primary.
     pub(super) async fn outage(&self) {
         self.members_known().await;
         self.map_known().await;
@@ -71,7 +70,7 @@ impl Cluster {
         self.wait(20_000, 150_000).await;
         let now = self.world.now();
         if self.world.lock().promotions != promotions {
-            self.world.lock().violate(now, "somebody was promoted beside a primary that all members reach".to_owned());
+            self.world.lock().violate(now, "a member was promoted beside a primary that all members reach".to_owned());
         }
         let mut faults = Vec::new();
         if harmed {
@@ -79,13 +78,13 @@ impl Cluster {
             faults = if restarted { vec![Fault::LinkCut(primary, victim)] } else { self.harms(primary, victim) };
             faults.iter().for_each(|fault| fault.begin(self));
             if restarted {
-                // Who has just left the primary in the lead forgets it, and does not reach it any more.
+                // A member that has just acknowledged the primary is restarted and can no longer reach it.
                 self.kill_agent(victim);
                 self.start_agent(victim);
             }
             self.wait(1_000, 90_000).await;
         }
-        // In an order of its own: the store may be back before the rest.
+        // The order is random, so the DCS may return before the other faults end.
         if self.world.lock().rng.bool() {
             away.end(self);
             self.wait(0, 40_000).await;

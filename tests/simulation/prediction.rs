@@ -9,7 +9,7 @@ use patroni::ha::forecast::succession;
 use std::time::Duration;
 
 impl Cluster {
-    /// The members that may take over according to `explain`; none if it predicts that nobody does.
+    /// The members that may take over according to `explain`. Empty if it predicts no failover.
     async fn predict(&self, leader: usize) -> Vec<String> {
         let cluster = self.operator.load(BUDGET).await.unwrap();
         let ask = |node| {

@@ -1,5 +1,5 @@
-//! What clients were told to be committed: by the rules of `synchronous_standby_names`, as PostgreSQL has them. In a
-//! synchronous mode all of it must be on whoever is promoted later.
+//! Tracks the commits that PostgreSQL would acknowledge under `synchronous_standby_names`. In a synchronous mode, every
+//! member that is promoted later must have all of them.
 
 use super::model_config::{MAXIMUM_LAG, SyncWish};
 use super::replication::Connection;
@@ -10,10 +10,10 @@ use patroni::ha::sync::names::{self, Listed};
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
-/// Clients that wait for standbys write no more than this beside each other.
+/// The most WAL that clients write while they wait for standbys.
 pub const IN_FLIGHT: u64 = 100 * 1024;
 /// An agent that has just come back needs a cycle to find out that its server has no lease.
-const LOOK_AROUND: Duration = Duration::from_secs(30);
+const DETECTION_TIME: Duration = Duration::from_secs(30);
 /// A sync standby must have been available for this long before the primary may not run without it.
 const HEALTHY: Duration = Duration::from_secs(30);
 /// A member counts as reachable in an election if it was so for this long before the winner took the leader key.
@@ -93,7 +93,7 @@ impl Promise {
 }
 
 impl Inner {
-    /// By what commits go, not by what is shown.
+    /// The standby list that commits actually wait for, which may lag behind the displayed one.
     fn list(&self, node: usize, now: Mono) -> (Listed, bool) {
         let server = &self.nodes[node].server;
         let waits = server.process.as_ref().is_some_and(|p| now >= p.waits_at);
@@ -160,16 +160,16 @@ impl Inner {
         }
     }
 
-    /// With a quorum a standby may confirm what an old primary writes after it has told the new one how far it is: only
-    /// the end of the old primary's lease stands against that, and only its agent or its guard sees to it. The same holds
+    /// In quorum mode, a standby may confirm an old primary's writes after it has reported its position to the new one.
+    /// Only the expiry of the old lease prevents that, and only the agent or the guard enforces it. The same holds
     /// after a manual failover, a change of mode or a wiped DCS.
     fn is_fenced(&self, node: usize, now: Mono) -> bool {
         let it = &self.nodes[node];
-        let watched = self.guards || it.agent && now.since(it.agent_since) > LOOK_AROUND;
+        let watched = self.guards || it.agent && now.since(it.agent_since) > DETECTION_TIME;
         self.has_lease(node, now) || watched && !self.has_wiped_lease(node, now)
     }
 
-    /// Clients of this server hear of what has been confirmed.
+    /// Acknowledges the confirmed commits to the clients of this server.
     pub(super) fn acknowledge(&mut self, node: usize, now: Mono) {
         if !self.nodes[node].server.writable(now) {
             return;
@@ -205,7 +205,7 @@ impl Inner {
         }
     }
 
-    /// Whoever is promoted has what was acknowledged, unless the operator forced the promotion.
+    /// A promoted member has all acknowledged commits, unless the operator forced the promotion.
     pub(super) fn judge_promotion(&mut self, node: usize, at: Position, branch: BranchId, now: Mono) {
         if self.promise.forced.take_if(|forced| *forced == node).is_some() {
             self.log(now, format!("the operator has accepted the loss of what {} lacks", self.name(node)));
@@ -231,8 +231,8 @@ impl Inner {
         }
     }
 
-    /// So has a primary that takes the key back after another was promoted. With a quorum it may do so when that one has
-    /// acknowledged nothing, without a synchronous mode in any case, and from then on its log is the one that counts.
+    /// So does a primary that reacquires the key after another member was promoted. In quorum mode it may do so if that
+    /// member acknowledged nothing, and in asynchronous mode always. Its WAL is authoritative from then on.
     pub(super) fn judge_return(&mut self, node: usize, now: Mono) {
         let may_return = self.promise.level != Level::NoLoss || self.promise.quorum;
         if !may_return || !self.leads(node, now) {

@@ -7,7 +7,7 @@ use patroni::cluster::StopMode;
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
-/// What a connection carries in a step; less where it matters how long a standby takes to catch up.
+/// The bytes that a connection carries per step. Less is used where a standby's catch-up time matters.
 const CARRIED: u64 = 256 * 1024;
 const CARRIED_SLOWLY: u64 = 96 * 1024;
 /// `wal_retrieve_retry_interval`.
@@ -104,8 +104,7 @@ impl Inner {
         (twin || self.wal.contains(data.end, mine)).then_some(source)
     }
 
-    /// A standby that connects fetches the history files of all timelines of the other side, also when it turns out that
-    /// its own log does not fit.
+    /// A connecting standby fetches all history files of its upstream, even if its own WAL turns out to have diverged.
     fn fetch_history(&mut self, node: usize, now: Mono) {
         let server = &self.nodes[node].server;
         let process = server.process.as_ref().filter(|_| !server.lagging && self.is_receiving(node, now));

@@ -1,18 +1,17 @@
-//! One model server: its data directory and its process, as state that the world moves on.
+//! The state of one model server: its data directory and its process.
 
 use super::wal::Position;
 use patroni::cluster::{ControlState, Postmaster, StopMode};
 use patroni::types::{Lsn, Mono, SystemId, Timeline};
 use std::collections::BTreeMap;
 
-/// Whom a standby streams from, by its files or by its process.
+/// The upstream of a standby, in its files or in its running process.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Source {
     pub name: String,
     pub slot: Option<String>,
 }
 
-/// A data directory.
 #[derive(Clone, Debug)]
 pub struct Data {
     pub system_id: SystemId,
@@ -28,24 +27,23 @@ pub struct Data {
     pub standby_signal: bool,
     pub upstream: Option<Source>,
     pub slots: BTreeMap<String, Option<Lsn>>,
-    /// `synchronous_standby_names` in its files; all but the checkpointer read it at once.
+    /// `synchronous_standby_names` in its files. All processes except the checkpointer read it immediately.
     pub sync_names: String,
     /// No primary has run on it since initdb.
     pub fresh: bool,
 }
 
-/// A stop under way.
+/// A stop in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Stopping {
     pub mode: StopMode,
     /// When control data says "shut down".
     pub shut_at: Mono,
-    /// When the postmaster ends.
+    /// When the postmaster exits.
     pub exit_at: Mono,
     pub shut: bool,
 }
 
-/// A process.
 #[derive(Clone, Debug)]
 pub struct Process {
     pub postmaster: Postmaster,
@@ -62,22 +60,21 @@ pub struct Process {
     /// The lowest number that the promotion may give its timeline.
     pub promote_to: Option<Timeline>,
     pub stopping: Option<Stopping>,
-    /// When a standby has replayed what lay on its disk at its start. Until then it says less than it has.
+    /// When a standby has replayed the WAL that was on its disk at startup. Until then it reports less than it has.
     pub replayed_at: Mono,
-    /// From when on commits wait for the list of synchronous standbys, which is shown at once.
+    /// When commits begin to wait for the list of synchronous standbys. The list is displayed immediately.
     pub waits_at: Mono,
-    /// When the server gives away that they do.
+    /// When that becomes observable.
     pub seen_waiting_at: Mono,
     /// Bytes of commits whose clients still wait.
     pub in_flight: u64,
 }
 
-/// A server.
 #[derive(Default)]
 pub struct Server {
     pub data: Option<Data>,
     pub process: Option<Process>,
-    /// SIGSTOP: nothing moves, nothing answers, only SIGKILL works.
+    /// SIGSTOP: the server makes no progress and reacts only to SIGKILL.
     pub frozen: bool,
     /// Reads and writes of files hang.
     pub dead_disk: bool,

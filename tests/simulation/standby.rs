@@ -1,6 +1,6 @@
-//! The remote server of a standby cluster, and the turns of the cluster: into a standby cluster and back.
+//! The remote server of a standby cluster, and the transitions between standby cluster and primary cluster.
 //!
-//! The remote server is a node without an agent: an operator far away promotes it, and makes it a standby again.
+//! The remote server is a node without an agent. The simulation promotes and demotes it directly.
 
 use super::checker::whole;
 use super::life::Cluster;
@@ -17,18 +17,18 @@ use tokio::time::sleep;
 
 /// The name under which members know it.
 pub const REMOTE: &str = "remote_member";
-/// Every member stops and starts once; perhaps each of them is rewound, those below the leader after the leader.
+/// Every member restarts once. Each may also be rewound, the standbys after the leader.
 const TURN_BOUND: Duration = Duration::from_secs(120);
 const STEP: Duration = Duration::from_millis(200);
 
-/// What the cluster is to the remote server.
+/// The cluster's relation to the remote server.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Standby {
     /// Index of the remote server among the nodes.
     pub remote: Option<usize>,
-    /// The section stands in the dynamic configuration.
+    /// The dynamic configuration has a `standby_cluster` section.
     pub section: bool,
-    /// It has been seen as a whole standby cluster since: from now on no member may be a primary.
+    /// The cluster has since been seen as a healthy standby cluster, so no member may be a primary.
     pub settled: bool,
     pub turns: u64,
 }
@@ -39,7 +39,7 @@ impl Inner {
         self.standby.remote.unwrap_or(self.nodes.len())
     }
 
-    /// The data of a remote cluster that was there first.
+    /// Creates the data of a remote cluster that exists before this one.
     pub fn found_remote(&mut self, now: Mono) {
         let Some(remote) = self.standby.remote else { return };
         let branch = self.wal.root();
@@ -82,8 +82,8 @@ impl Inner {
         });
     }
 
-    /// As a standby it streams from whoever leads the cluster, and is copied anew when it has diverged; as a primary it
-    /// makes its checkpoints at once.
+    /// As a standby, the remote server streams from the cluster's leader and is copied again if it diverges. As a
+    /// primary, it completes checkpoints immediately.
     pub fn tend_remote(&mut self, now: Mono) {
         let Some(remote) = self.standby.remote else { return };
         if self.nodes[remote].server.writable(now) {
@@ -111,7 +111,7 @@ impl Inner {
         }
     }
 
-    /// No member of a standby cluster is a primary, or on its way to be one.
+    /// No member of a standby cluster is a primary or is being promoted.
     pub fn check_standby(&mut self, now: Mono) {
         if !self.standby.settled {
             return;
@@ -132,7 +132,7 @@ impl Inner {
     }
 }
 
-/// Whether the standby cluster is whole: its leader streams from the remote server, everybody else from the leader.
+/// In a healthy standby cluster, the leader streams from the remote server and all other members from the leader.
 pub fn whole_standby(world: &World, remote: usize) -> Result<(), String> {
     let now = world.now();
     let inner = world.lock();
@@ -141,7 +141,7 @@ pub fn whole_standby(world: &World, remote: usize) -> Result<(), String> {
         return Err(format!("{} is a primary", inner.name(primary)));
     }
     let Some(leader) = members.clone().find(|n| inner.has_lease(*n, now)) else {
-        return Err("nobody holds the leader key".to_owned());
+        return Err("no member holds the leader key".to_owned());
     };
     let branch = inner.nodes[remote].server.end().map(|end| end.branch);
     for node in members {
@@ -160,7 +160,7 @@ pub fn whole_standby(world: &World, remote: usize) -> Result<(), String> {
 }
 
 impl Cluster {
-    /// The cluster as it should be in this moment of its life.
+    /// Checks that the cluster is healthy in its current role.
     pub fn is_whole(&self) -> Result<(), String> {
         let standby = self.world.lock().standby;
         match standby.remote.filter(|_| standby.section) {
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// Who leads it: the writable primary with the key, or whoever holds the key of a standby cluster.
+    /// The writable primary with the key, or the key holder of a standby cluster.
     pub fn leader(&self) -> Option<usize> {
         if !self.world.lock().standby.section {
             return self.primary();
@@ -179,7 +179,7 @@ impl Cluster {
         (0..world.members()).find(|n| world.has_lease(*n, now) && world.nodes[*n].server.ready(now))
     }
 
-    /// The cluster becomes a standby cluster, or a primary one again; perhaps something befalls it meanwhile.
+    /// Turns the cluster into a standby cluster or back, possibly with a fault in between.
     pub async fn turn(&self) {
         self.members_known().await;
         self.world.lock().standby.turns += 1;
@@ -198,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// After the first bootstrap, and after each turn: what the checker may count on.
+    /// Updates the checker's assumptions after the first bootstrap and after each transition.
     pub fn settle(&self) {
         let mut world = self.world.lock();
         world.standby.settled = world.standby.section;

@@ -132,7 +132,7 @@ impl Cluster {
         Fault::NodeLost(primary).begin(self);
         Fault::Restored(standby).begin(self);
         Fault::Restored(standby).end(self);
-        // Nobody has to take over: the third member may lack confirmed commits too.
+        // No takeover is required, because the third member may lack confirmed commits too.
         self.wait_for(FAILOVER, || self.primary()).await;
         Some(())
     }

@@ -1,5 +1,5 @@
-//! An old primary runs on without its agent, another one leads for a moment and is lost, and both come back at about the
-//! same time: what the other one has begun must not be lost.
+//! An old primary keeps running without its agent, its successor is lost shortly after the failover, and both return at
+//! about the same time. The successor's commits must not be lost.
 
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND, STEP};
@@ -9,11 +9,10 @@ use patroni::types::Lsn;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// So long the key takes to run out and another one to be promoted.
+/// The time for the key to expire and for another member to be promoted.
 const ELECTION: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// One such story.
     pub async fn lose_successor(&self) {
         let Some(old) = self.primary() else { return };
         let (third, kind) = {
@@ -23,13 +22,13 @@ impl Cluster {
         };
         Fault::AgentKilled(old).begin(self);
         let mut away = Vec::new();
-        // The successor is alone, or has company that may have followed it.
+        // The successor is alone, or the third member may have followed it.
         if kind & 1 == 0 {
             away.push(Fault::AgentStopped(third));
         }
         away.iter().for_each(|fault| fault.begin(self));
         let successor = self.await_successor(old).await;
-        // About when it is promoted: once it leads it soon writes that down.
+        // Around the promotion, because the successor publishes its timeline soon after.
         self.wait(0, 2_500).await;
         if let Some(successor) = successor {
             let stopped = kind & 2 == 0;
@@ -42,7 +41,7 @@ impl Cluster {
         }
         self.wait(2_000, 60_000).await;
         let led = successor.and_then(|s| Some((s, self.promoted_after(old, s)?)));
-        // Whoever is there all the time may take over from one who is lost.
+        // A member that stays up may take over from one that is lost.
         let third_away = away.len() == 2 && successor.is_some_and(|s| s != third);
         let others_first = kind & 24 != 0;
         if others_first {
@@ -55,7 +54,7 @@ impl Cluster {
             away.iter().for_each(|fault| fault.end(self));
         }
         self.heal("the successor of a primary was lost", HEAL_BOUND).await;
-        // By a quorum the others may go on without one who has acknowledged nothing.
+        // In quorum mode, the others may continue without a member that has acknowledged nothing.
         let counts = others_first && third_away && self.sync.get().mode != SynchronousMode::Quorum;
         if let Some((successor, end)) = led.filter(|_| counts) {
             self.keeps_timeline(successor, end);
@@ -79,14 +78,14 @@ impl Cluster {
         None
     }
 
-    /// The end of the successor's log, if it began a timeline that the old primary has not.
+    /// The end of the successor's WAL, if it began a timeline that the old primary lacks.
     fn promoted_after(&self, old: usize, successor: usize) -> Option<Position> {
         let world = self.world.lock();
         let (before, end) = (world.nodes[old].server.end()?, world.nodes[successor].server.end()?);
         (world.wal.timeline(end.branch) > world.wal.timeline(before.branch)).then_some(end)
     }
 
-    /// All members could be asked when the old primary came back: whoever leads goes on with what the successor began.
+    /// If all members were reachable when the old primary returned, the leader must continue the successor's timeline.
     fn keeps_timeline(&self, successor: usize, end: Position) {
         let now = self.world.now();
         let Some(leader) = self.primary() else { return };

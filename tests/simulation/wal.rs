@@ -1,10 +1,10 @@
-//! The write-ahead log of the model: a tree of branches. Two servers that promote from the same timeline make two
-//! branches with the same number, as in life.
+//! The model's WAL as a tree of branches. As in PostgreSQL, two servers that promote from the same timeline create two
+//! branches with the same number.
 
 use patroni::cluster::TimelineStart;
 use patroni::types::{Lsn, Timeline};
 
-/// A branch of the tree; its index names it.
+/// The index of a branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BranchId(pub usize);
 
@@ -13,14 +13,12 @@ struct Branch {
     parent: Option<(BranchId, Lsn)>,
 }
 
-/// A place in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     pub branch: BranchId,
     pub lsn: Lsn,
 }
 
-/// All branches that ever were.
 #[derive(Default)]
 pub struct WalTree(Vec<Branch>);
 
@@ -48,7 +46,7 @@ impl WalTree {
         self.0[branch.0].parent.map(|_| TimelineStart { timeline: self.timeline(branch), crc })
     }
 
-    /// Where a server at `at` left this branch, or `at` itself on its own branch; `None`: it never was on it.
+    /// Where a server at `at` left this branch, or `at` itself on its own branch. `None` if it was never on it.
     fn left(&self, at: Position, branch: BranchId) -> Option<Lsn> {
         let (mut here, mut end) = (at.branch, at.lsn);
         loop {
@@ -97,7 +95,7 @@ impl WalTree {
         format!("{} on timeline {} (branch {})", at.lsn, self.timeline(at.branch), at.branch.0)
     }
 
-    /// Where a server was that is at `at` now, when its log ended at `lsn`.
+    /// The position at `lsn` in the history of `at`.
     pub fn along(&self, at: Position, lsn: Lsn) -> Position {
         let mut here = Position { branch: at.branch, lsn: at.lsn.min(lsn) };
         while let Some((parent, fork)) = self.0[here.branch.0].parent

@@ -1,4 +1,4 @@
-//! The world outside the agents: servers, network, store faults, leases as they were really granted, and the event log.
+//! The world outside the agents: servers, network, DCS faults, the leases as granted, and the event log.
 
 use super::availability::Availability;
 use super::model_fence::FenceState;
@@ -25,14 +25,13 @@ const CHECKPOINT_RECORD: u64 = 120;
 /// Lines that are kept for a failure's report.
 const KEPT_LINES: usize = 400;
 
-/// How the store is reached from one node.
+/// The faults between one node and the DCS.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct StoreFault {
-    /// Not at all.
     pub cut: bool,
-    /// One in so many answers is lost after the request was carried out.
+    /// One in this many responses is lost after the request was applied.
     pub lose_one_in: Option<u32>,
-    /// Each way takes up to this long.
+    /// The maximum delay in each direction.
     pub slow: Duration,
 }
 
@@ -43,11 +42,11 @@ pub struct Node {
     pub agent: bool,
     /// The agent's actors and its REST API do not run. Its fence does.
     pub stalled: bool,
-    /// Switched off: not even a refusal comes back.
+    /// The machine is off, so connections time out instead of being refused.
     pub off: bool,
     pub snapshot: Option<watch::Receiver<Arc<Snapshot>>>,
     pub store: StoreFault,
-    /// The leader key is bound to this node's session until then, by the store's own account.
+    /// When this node's hold on the leader key expires, according to the DCS.
     pub lease: Option<Mono>,
     /// When it last acquired the leader key.
     pub acquired: Mono,
@@ -76,9 +75,9 @@ pub struct Inner {
     pub paused: bool,
     pub paused_since: Option<Mono>,
     pub resumed_at: Option<Mono>,
-    /// The fault script is at work.
+    /// Faults are being injected.
     pub faults: bool,
-    /// Where the primary that a switchover asked to step down came to its end, while no fault disturbs it.
+    /// The node that a switchover asked to step down, as long as no fault interferes.
     pub switchover_from: Option<usize>,
     pub must_have: Option<Position>,
     pub failsafe: Failsafe,
@@ -96,9 +95,9 @@ pub struct Inner {
     pub fenced: u64,
     /// There are guards.
     pub guards: bool,
-    /// How often one had to end a server that accepted writes and had no agent.
+    /// How often a guard had to stop a writable server that had no agent.
     pub guarded: u64,
-    /// Leader keys that guards have given up since that was looked at.
+    /// Leader keys that guards have released since the last check.
     pub released: Vec<(usize, Revision)>,
     pub violations: Vec<String>,
     next_pid: i32,
@@ -112,7 +111,7 @@ pub struct Inner {
 pub struct World {
     pub clock: Clock,
     inner: Mutex<Inner>,
-    /// Rings when a process or a fault changed.
+    /// Notified when a process or a fault changes.
     pub changed: Notify,
 }
 
@@ -182,13 +181,12 @@ impl World {
         self.clock.mono()
     }
 
-    /// Writes an event down.
     pub fn log(&self, text: String) {
         let now = self.now();
         self.lock().log(now, text);
     }
 
-    /// Moves servers and replication on.
+    /// Advances the servers and replication.
     pub fn tick(&self) {
         let now = self.now();
         let mut inner = self.lock();
@@ -233,7 +231,7 @@ impl Inner {
         }
     }
 
-    /// Writes a broken invariant down.
+    /// Records a violated invariant.
     pub fn violate(&mut self, now: Mono, text: String) {
         self.log(now, format!("VIOLATION {text}"));
         self.violations.push(text);
@@ -246,7 +244,7 @@ impl Inner {
         }
     }
 
-    /// The event log so far, as one number, and how many events it has.
+    /// A hash of the event log so far, and the number of events.
     pub fn fingerprint(&self) -> (u64, u64) {
         (self.hash.finish(), self.events)
     }
@@ -263,7 +261,7 @@ impl Inner {
         self.nodes.iter().position(|n| n.name == name)
     }
 
-    /// A length of time from the seed.
+    /// A duration drawn from the seed.
     pub fn span(&mut self, least_ms: u64, most_ms: u64) -> Duration {
         Duration::from_millis(self.rng.u64(least_ms..=most_ms))
     }
@@ -301,7 +299,7 @@ impl Inner {
         self.nodes[node].server.writable(now) && self.has_lease(node, now)
     }
 
-    /// The process ends. Whether there was one.
+    /// Terminates the process. Returns whether there was one.
     pub fn end_process(&mut self, node: usize, now: Mono, why: &str) -> bool {
         let there = self.nodes[node].server.process.take().is_some();
         if there {
@@ -312,7 +310,7 @@ impl Inner {
         there
     }
 
-    /// The fence lives in the agent's process, and works when nothing else of it does.
+    /// The fence runs in the agent's process and works even if the rest of the agent is stalled.
     fn fence(&mut self, node: usize, now: Mono) -> bool {
         let it = &mut self.nodes[node];
         let Some(process) = it.server.process.as_ref().filter(|_| it.agent) else { return false };
@@ -320,7 +318,7 @@ impl Inner {
             return false;
         }
         it.fence.fired += 1;
-        // One that is shut down already and archives still, or is frozen, needed no fence to keep it from writing.
+        // A server that is frozen, or shut down and only archiving, cannot write even without the fence.
         let writable = it.server.writable(now);
         self.fenced += u64::from(writable);
         self.end_process(node, now, if writable { "fence, while it accepted writes" } else { "fence" })
@@ -363,7 +361,7 @@ impl Inner {
         false
     }
 
-    /// The shutdown checkpoint is written, and all who stream have received it.
+    /// Writes the shutdown checkpoint and delivers it to all streaming standbys.
     fn shut_down(&mut self, node: usize, now: Mono) {
         let timeline = self.nodes[node].server.data.as_ref().map(|d| self.wal.timeline(d.end.branch));
         let server = &mut self.nodes[node].server;

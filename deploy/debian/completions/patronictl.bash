@@ -1,2 +1,2 @@
-# The program prints its own completion, which so never is older than the program.
+# patronictl generates its own completion, so it is always current.
 eval "$(patronictl completion bash)"

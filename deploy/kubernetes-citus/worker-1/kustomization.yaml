@@ -8,14 +8,14 @@ replicas:
 - {name: demo, count: 2}
 labels:
 - pairs: {citus-group: "1", citus-type: worker}
-  # Only selectors that are there: the service of the primary must not get one.
+  # Extend only existing selectors. The primary's service must not get one.
   fields:
   - {kind: Service, path: spec/selector}
   - {kind: PodDisruptionBudget, path: spec/selector/matchLabels}
   - {kind: StatefulSet, path: spec/selector/matchLabels}
   - {kind: StatefulSet, path: spec/template/metadata/labels}
   - {kind: StatefulSet, path: spec/volumeClaimTemplates/metadata/labels}
-  # One member of this group a node. Members of other groups may be there.
+  # At most one member of this group per node. Members of other groups may share the node.
   - kind: StatefulSet
     path: spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution/labelSelector/matchLabels
 patches:

@@ -1,6 +1,4 @@
-# A member of the demonstration cluster "batman": see "The classic path" in README.md.
-# Two more members are in postgres1.yml and postgres2.yml.
-
+# A member of a three-member cluster.
 scope: batman
 name: postgresql0
 

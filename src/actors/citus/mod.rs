@@ -1,5 +1,5 @@
-//! The Citus manager. On the leader of a worker group it tells the coordinator when the primary changes; on the leader of the
-//! coordinator it keeps the table of nodes true. It has a client of the store of its own: no lease waits for it.
+//! The Citus manager. On the leader of a worker group it notifies the coordinator of primary changes; on the leader of
+//! the coordinator it keeps `pg_dist_node` up to date. It has its own DCS client, so it never delays a lease renewal.
 
 mod nodes;
 #[cfg(test)]
@@ -16,46 +16,44 @@ use crate::dcs::AllGroups;
 use crate::postgres::PostgresControl;
 use crate::types::Mono;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
-use nodes::NodeKeeper;
+use nodes::NodeUpdater;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// The primary of this member's group is about to change (from a job of the supervisor, which goes on when it is answered).
+/// The primary of this member's group is about to change. Sent by a supervisor job, which waits for `done`.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AnnounceChange {
-    /// What happens.
     pub change: WorkerChange,
-    /// Answered when the coordinator has heard of it, or cannot be told.
+    /// Completed when the coordinator has been notified or cannot be reached.
     pub done: oneshot::Sender<()>,
 }
 
-/// Whom a supervisor tells of changes (to the supervisor).
+/// Sets the recipient of the supervisor's [`AnnounceChange`] messages.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct AnnounceTo(pub Recipient<AnnounceChange>);
 
-/// The leader of a worker group tells of a change (from the REST API).
+/// An event from the leader of a worker group, received by the REST API.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct HearWorker {
-    /// What it says.
     pub event: WorkerEvent,
-    /// Answered when clients are held up, or go on.
+    /// Completed when the event has been applied, that is, clients are blocked or released.
     pub done: oneshot::Sender<()>,
 }
 
-/// Read the clusters of all groups (from the REST API).
+/// Reads the clusters of all groups for the REST API.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReadGroups {
-    /// Dropped when the store does not answer.
+    /// Dropped if the DCS does not respond.
     pub answer: oneshot::Sender<Groups>,
 }
 
-/// What both halves work with.
+/// State shared by the worker side and the coordinator side.
 #[derive(Clone)]
 struct Shared {
     clock: Clock,
@@ -66,7 +64,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// This member leads, and its server accepts writes.
+    /// Whether this member is the leader and its server accepts writes.
     fn leads(&self) -> bool {
         let (snapshot, now) = (self.snapshots.borrow(), self.clock.mono());
         let holds_lock = |until: Mono| until > now;
@@ -75,18 +73,16 @@ impl Shared {
     }
 }
 
-/// The actor.
 pub struct CitusManager {
     shared: Shared,
     control: Rc<dyn PostgresControl>,
     events: mpsc::UnboundedSender<HearWorker>,
     heard: Option<mpsc::UnboundedReceiver<HearWorker>>,
-    /// Told before [`LocalReread`]. A snapshot may still have the former ones then.
+    /// Arrives before [`LocalReread`], when the snapshot may still hold the previous settings.
     settings: Option<Arc<Settings>>,
 }
 
 impl CitusManager {
-    /// A manager for a member of this group.
     #[must_use]
     pub fn new(
         clock: Clock,
@@ -110,7 +106,7 @@ impl Actor for CitusManager {
         let Some(heard) = self.heard.take() else { return };
         let shared = self.shared.clone();
         let work = if shared.citus.is_coordinator() {
-            futures_util::future::Either::Left(NodeKeeper::new(shared, Rc::clone(&self.control), heard).run())
+            futures_util::future::Either::Left(NodeUpdater::new(shared, Rc::clone(&self.control), heard).run())
         } else {
             futures_util::future::Either::Right(worker::tell_of_promotions(shared))
         };
@@ -151,10 +147,10 @@ impl Handler<ReadGroups> for CitusManager {
 impl Handler<HearWorker> for CitusManager {
     type Result = ();
 
-    /// Where nobody listens the caller is answered by the end of the channel.
+    /// If no node updater runs, the message is dropped, which closes the caller's channel.
     fn handle(&mut self, message: HearWorker, _: &mut Self::Context) {
         if self.events.send(message).is_err() {
-            tracing::debug!("event of a worker passed over: this member keeps no table of nodes");
+            tracing::debug!("ignoring a worker event: this member does not maintain pg_dist_node");
         }
     }
 }

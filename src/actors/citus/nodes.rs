@@ -1,7 +1,8 @@
-//! Keeps `pg_dist_node` as the members of all groups are, on the leader of the coordinator (CIT-05 to CIT-08).
+//! Keeps `pg_dist_node` in line with the members of all groups. Runs on the leader of the coordinator.
 //!
-//! Before a worker's primary changes, its row gets another address within a transaction that stays open. Statements that use the
-//! node wait for it, and go on with the new primary when it is committed. It ends at its deadline, whatever happens.
+//! Before a worker's primary changes, its row gets a different address in a transaction that stays open. Statements
+//! that use the node block, and continue on the new primary after the commit. The transaction always ends at its
+//! deadline.
 
 use super::{HearWorker, Shared};
 use crate::cluster::{Cluster, Groups, NodeStep, WorkerChange, WorkerEvent};
@@ -17,42 +18,42 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::{debug, info, warn};
 
-/// The server ends a transaction that this agent should have ended so long ago.
+/// PostgreSQL terminates the transaction if it is still open this long after its deadline.
 const OVERDUE: Duration = Duration::from_secs(5);
-/// When a step has failed it is tried again after this, then in each cycle.
+/// Delay before the first retry of a failed step. Later retries happen once per cycle.
 const AGAIN: Duration = Duration::from_secs(1);
-/// After this, statements that stand in the way are cancelled, where no event says otherwise.
+/// Blocking statements are cancelled after this time, unless the event specifies another.
 const COOLDOWN: Duration = Duration::from_secs(10);
 
-/// An open transaction that holds up the clients of a group.
+/// An open transaction that blocks the clients of a group.
 struct Held {
     group: u32,
     hold: Hold,
     until: Mono,
 }
 
-/// An event that waits for its turn.
+/// A queued event.
 struct Waiting {
     message: HearWorker,
     until: Mono,
 }
 
-pub(super) struct NodeKeeper {
+pub(super) struct NodeUpdater {
     shared: Shared,
     control: Rc<dyn PostgresControl>,
     heard: UnboundedReceiver<HearWorker>,
     waiting: VecDeque<Waiting>,
     table: Option<Box<dyn NodeTable>>,
     held: Option<Held>,
-    /// The cycle after which the table was last compared.
+    /// Start time of the cycle after which the table was last compared.
     compared: Option<Mono>,
-    /// When to try again what has failed.
+    /// When to retry a failed step.
     again: Option<Mono>,
-    /// The last problem that was logged: it may come again in each cycle.
+    /// The last error logged, to avoid repeating it in every cycle.
     problem: String,
 }
 
-impl NodeKeeper {
+impl NodeUpdater {
     pub(super) fn new(shared: Shared, control: Rc<dyn PostgresControl>, heard: UnboundedReceiver<HearWorker>) -> Self {
         Self {
             shared,
@@ -67,7 +68,7 @@ impl NodeKeeper {
         }
     }
 
-    /// Works until the agent ends.
+    /// Runs until the agent exits.
     pub(super) async fn run(mut self) {
         let alarm = Alarm::new(self.shared.clock.clone());
         loop {
@@ -97,14 +98,14 @@ impl NodeKeeper {
                 let done = self.work().await;
                 self.note(done);
             } else {
-                // The end of the session is that of its transaction.
+                // Closing the session also ends its transaction.
                 (self.table, self.held, self.compared, self.again) = (None, None, None, None);
                 self.waiting.clear();
             }
         }
     }
 
-    /// After a problem the table is read anew over another session.
+    /// After an error, drops the session so that the table is reread over a new one.
     fn note(&mut self, done: Result<(), PgError>) {
         let Err(error) = done else { return };
         (self.table, self.held) = (None, None);
@@ -113,14 +114,14 @@ impl NodeKeeper {
             debug!("pg_dist_node: {text}");
             return;
         }
-        warn!("pg_dist_node could not be brought up to date, which is tried again in the next cycle: {text}");
+        warn!("could not update pg_dist_node, retrying in the next cycle: {text}");
         self.problem = text;
         self.again = Some(self.shared.clock.mono() + AGAIN);
     }
 
     async fn roll_back(&mut self) {
         let Some(held) = self.held.take() else { return };
-        warn!("Rolling back transaction: group {} has no new primary in time; its clients go on", held.group);
+        warn!("Rolling back transaction: group {} got no new primary in time; its clients are released", held.group);
         let done = match &self.table {
             Some(table) => table.rollback().await,
             None => Ok(()),
@@ -128,7 +129,7 @@ impl NodeKeeper {
         self.note(done);
     }
 
-    /// Events first, one group after the other; then what nobody has told of.
+    /// Handles queued events, one group at a time, then the changes that no event has announced.
     async fn work(&mut self) -> Result<(), PgError> {
         let now = self.shared.clock.mono();
         self.waiting.retain(|waiting| waiting.until > now);
@@ -153,7 +154,7 @@ impl NodeKeeper {
         Ok(())
     }
 
-    /// Citus lets one transaction at a time change the table.
+    /// Citus allows only one transaction at a time to change the table.
     fn may_change(&self, group: u32) -> bool {
         self.held.as_ref().is_none_or(|held| held.group == group)
     }
@@ -207,7 +208,7 @@ impl NodeKeeper {
                 } else if steps.iter().any(|step| matches!(step, NodeStep::Update(..))) {
                     self.begin_with(&steps, event.timeout, event.cooldown).await?;
                 } else {
-                    // Nobody uses a group that is not registered yet.
+                    // An unregistered group has no clients to block.
                     return Ok(());
                 }
                 Hold::default()
@@ -236,14 +237,14 @@ impl NodeKeeper {
         Ok(())
     }
 
-    /// Brings the rows of a group in line, and lets its clients go on.
+    /// Updates the rows of a group and releases its clients.
     async fn finish(&mut self, group: u32, cluster: &Cluster, cooldown: Duration) -> Result<(), PgError> {
         let Some(wanted) = GroupNodes::of(cluster) else { return Ok(()) };
         let steps = self.steps(group, &wanted).await?;
         match (self.held.is_some(), steps.len()) {
             (true, _) => self.apply(&steps, cooldown).await?,
             (false, 0) => return Ok(()),
-            // Alone it is a transaction by itself.
+            // A single statement needs no explicit transaction.
             (false, 1) => return self.apply(&steps, cooldown).await,
             (false, _) => self.begin_with(&steps, cooldown, cooldown).await?,
         }
@@ -251,16 +252,16 @@ impl NodeKeeper {
         self.table().await?.commit().await
     }
 
-    /// Compares all groups with the table; while clients are held up, theirs alone.
+    /// Compares all groups with the table. While the clients of a group are blocked, compares only that group.
     async fn compare(&mut self, groups: &Groups) -> Result<(), PgError> {
         let mut problem = Ok(());
         for (group, cluster) in groups {
             let has_primary = has_primary(cluster, self.held.as_ref().map(|held| &held.hold));
-            // This member leads the coordinator, whatever its key says yet.
+            // This member is the coordinator's leader, even if its member key does not show that yet.
             if self.may_change(*group) && (has_primary || *group == Citus::COORDINATOR) {
                 let done = self.finish(*group, cluster, COOLDOWN).await;
                 if done.is_err() {
-                    // One group must not keep the others from theirs.
+                    // An error in one group must not block the others.
                     (self.table, self.held) = (None, None);
                     problem = done;
                 }

@@ -1,4 +1,4 @@
-//! The manager over a store in memory and a table of its own.
+//! The Citus manager with an in-memory DCS and a scripted node table.
 
 use super::*;
 use crate::actors::peers::PeerAnswer;
@@ -14,14 +14,14 @@ use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(30);
 
-/// Notes what is posted where.
+/// Records the URL and body of each POST.
 #[derive(Default)]
 struct Post(Mutex<Vec<(String, Value)>>);
 
 #[async_trait]
 impl PeerTransport for Post {
     async fn get(&self, url: &str, _: Duration) -> Result<Vec<u8>, String> {
-        Err(format!("nobody asks {url}"))
+        Err(format!("unexpected GET {url}"))
     }
 
     async fn post(&self, url: &str, body: &Value, _: Duration) -> Result<PeerAnswer, String> {
@@ -40,7 +40,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// The manager of a leader in this group.
+    /// The manager of this group's leader.
     fn new(group: u32) -> Self {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let store = MemoryStore::new(clock.clone());
@@ -68,7 +68,7 @@ impl Rig {
         self.store.put(&format!("/service/batman/{group}/leader"), name);
     }
 
-    /// Group 1, with a primary and a standby, is registered.
+    /// Registers group 1 with a primary and a standby.
     async fn add_worker(&self) {
         self.member(1, "w", Role::Primary);
         self.member(1, "x", Role::Replica);
@@ -77,7 +77,7 @@ impl Rig {
         assert_eq!(self.table(), "a w (x)");
     }
 
-    /// A cycle has ended.
+    /// Simulates the end of a cycle.
     async fn cycle(&self, leads: bool) {
         let now = self.clock.mono();
         self.snapshots.send_modify(|snapshot| {
@@ -87,7 +87,7 @@ impl Rig {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    /// Sends an event; whether it is answered within a moment.
+    /// Sends an event and returns whether it is acknowledged promptly.
     async fn hear(&self, change: WorkerChange, leader: &str) -> bool {
         let (done, heard) = oneshot::channel();
         let cooldown = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl Rig {
         tokio::time::timeout(Duration::from_millis(100), heard).await.is_ok_and(|heard| heard.is_ok())
     }
 
-    /// "host" of primaries and "(host)" of others, by group.
+    /// The table by group: "host" for primaries, "(host)" for other nodes.
     fn table(&self) -> String {
         let mut rows = self.nodes.borrow().clone();
         rows.sort_by_key(|row| (row.group, !row.is_primary, row.address.clone()));
@@ -111,17 +111,16 @@ fn run(test: impl AsyncFnOnce()) {
     actix::System::with_tokio_rt(runtime).block_on(test());
 }
 
-// rows: CIT-05, CIT-06
 #[test]
 fn the_table_follows_cycles_and_events() {
     run(async || {
         let rig = Rig::new(0);
         rig.add_worker().await;
-        // A member that does not lead has no say, and neither has an event from somebody else.
+        // An event from a member that is not the group's leader is ignored.
         assert!(rig.hear(WorkerChange::BeforeDemote, "x").await);
         assert!(rig.hear(WorkerChange::BeforeDemote, "w").await);
         assert_eq!(rig.table(), "a w (x)", "what holds clients up is not committed");
-        // The key of the primary that leaves says still that it runs.
+        // The member key of the outgoing primary still shows it as running.
         rig.cycle(true).await;
         rig.lead(1, "x");
         assert!(rig.hear(WorkerChange::BeforePromote, "x").await);
@@ -132,7 +131,6 @@ fn the_table_follows_cycles_and_events() {
     });
 }
 
-// rows: CIT-05
 #[test]
 fn what_was_changed_by_hand_is_put_back() {
     run(async || {
@@ -141,16 +139,15 @@ fn what_was_changed_by_hand_is_put_back() {
         rig.nodes.borrow_mut().retain(|row| row.address.host != "x");
         rig.nodes.borrow_mut()[1].address.host = "elsewhere".to_owned();
         assert_eq!(rig.table(), "a elsewhere");
-        // Rows are added in a later round than an address of a primary is changed.
+        // New rows are added one round after the primary's address is changed.
         rig.cycle(true).await;
         rig.cycle(true).await;
         assert_eq!(rig.table(), "a w (x)");
     });
 }
 
-// rows: CIT-05
 #[test]
-fn a_lost_event_is_made_up_for_by_the_next_cycle() {
+fn the_next_cycle_compensates_for_a_lost_event() {
     run(async || {
         let rig = Rig::new(0);
         rig.add_worker().await;
@@ -163,9 +160,8 @@ fn a_lost_event_is_made_up_for_by_the_next_cycle() {
     });
 }
 
-// rows: CIT-08
 #[test]
-fn clients_are_let_go_at_the_deadline_and_others_wait_for_it() {
+fn clients_are_released_at_the_deadline_and_other_groups_wait_for_it() {
     run(async || {
         let rig = Rig::new(0);
         for (group, name) in [(1, "w"), (2, "v")] {
@@ -192,9 +188,8 @@ fn clients_are_let_go_at_the_deadline_and_others_wait_for_it() {
     });
 }
 
-// rows: CIT-05
 #[test]
-fn who_does_not_lead_leaves_the_table_alone() {
+fn a_non_leader_does_not_change_the_table() {
     run(async || {
         let rig = Rig::new(0);
         rig.cycle(false).await;
@@ -205,7 +200,6 @@ fn who_does_not_lead_leaves_the_table_alone() {
     });
 }
 
-// rows: CIT-06, CIT-07
 #[test]
 fn a_worker_tells_the_leader_of_the_coordinator() {
     run(async || {
@@ -221,7 +215,7 @@ fn a_worker_tells_the_leader_of_the_coordinator() {
         let url = "http://a:8008/citus";
         assert_eq!(kinds, [(url, "after_promote"), (url, "before_demote")]);
         assert_eq!(posted[1].1["timeout"], 30);
-        // A coordinator that cannot be found does not keep a primary from its shutdown.
+        // An unreachable coordinator does not block the shutdown of a primary.
         rig.store.delete("/service/batman/0/leader");
         let (done, told) = oneshot::channel();
         rig.manager.do_send(AnnounceChange { change: WorkerChange::BeforeDemote, done });

@@ -1,4 +1,4 @@
-//! What the leader of a worker group tells the leader of the coordinator (CIT-06).
+//! Notifications from the leader of a worker group to the leader of the coordinator.
 
 use super::Shared;
 use crate::actors::peers::endpoint;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// A promotion waits no longer than this. The coordinator finds out by itself in its next cycle.
+/// Maximum delay of a promotion. Without the notification, the coordinator detects the change in its next cycle.
 const BRIEF: Duration = Duration::from_secs(2);
 
-/// Tells the coordinator each time when this member has become a primary that accepts writes.
+/// Notifies the coordinator whenever this member becomes a writable primary.
 pub(super) async fn tell_of_promotions(mut shared: Shared) {
     let mut led = false;
     loop {
@@ -25,7 +25,7 @@ pub(super) async fn tell_of_promotions(mut shared: Shared) {
     }
 }
 
-/// Tells of one change. A primary waits with its shutdown until clients are held up, `ttl` at most.
+/// Announces one change. A primary delays its shutdown until clients are blocked, for at most `ttl`.
 pub(super) async fn announce(shared: &Shared, change: WorkerChange) {
     let settings = Arc::clone(&shared.snapshots.borrow().settings);
     let event = WorkerEvent {
@@ -35,28 +35,28 @@ pub(super) async fn announce(shared: &Shared, change: WorkerChange) {
         timeout: settings.global.usual_ttl(),
         cooldown: settings.global.retry_timeout,
     };
-    let patience = if change == WorkerChange::BeforeDemote { event.timeout } else { BRIEF };
-    let late = |_| Err(format!("no answer within {} s", patience.as_secs()));
-    let told = tokio::time::timeout(patience, tell(shared, &event, patience)).await.unwrap_or_else(late);
+    let time_limit = if change == WorkerChange::BeforeDemote { event.timeout } else { BRIEF };
+    let late = |_| Err(format!("no response within {} s", time_limit.as_secs()));
+    let told = tokio::time::timeout(time_limit, tell(shared, &event, time_limit)).await.unwrap_or_else(late);
     match told {
         Ok(()) => {}
-        // It finds out by itself, and a coordinator that is yet to come as well.
+        // Harmless: the coordinator detects the change in its next cycle, even if it starts later.
         Err(error) if change == WorkerChange::AfterPromote => {
-            info!("Citus coordinator will find out of the primary in its next cycle ({error})");
+            info!("Citus coordinator will detect the new primary in its next cycle ({error})");
         }
         Err(error) => {
-            warn!("Citus coordinator was not told of {} ({error}): clients may see errors", change.as_str());
+            warn!("Citus coordinator was not notified of {} ({error}): clients may see errors", change.as_str());
         }
     }
 }
 
-async fn tell(shared: &Shared, event: &WorkerEvent, patience: Duration) -> Result<(), String> {
-    let groups = shared.groups.load(patience).await.map_err(|error| error.to_string())?;
+async fn tell(shared: &Shared, event: &WorkerEvent, time_limit: Duration) -> Result<(), String> {
+    let groups = shared.groups.load(time_limit).await.map_err(|error| error.to_string())?;
     let coordinator = groups.get(&crate::config::Citus::COORDINATOR).and_then(|cluster| cluster.leader_member());
     let leader = coordinator.ok_or("it has no leader")?;
     let url = endpoint(leader.data.api_url.as_deref().ok_or("its leader has no api_url")?, "citus");
     let transport = Arc::clone(&shared.transport.borrow());
     let answer =
-        transport.post(&url, &event.to_json(), patience).await.map_err(|error| format!("POST {url}: {error}"))?;
+        transport.post(&url, &event.to_json(), time_limit).await.map_err(|error| format!("POST {url}: {error}"))?;
     if answer.status == 200 { Ok(()) } else { Err(format!("POST {url}: {} {}", answer.status, answer.body)) }
 }

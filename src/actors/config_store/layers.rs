@@ -1,4 +1,4 @@
-//! The agent's configuration in the hands of the config store.
+//! [`Config`] as the source of the config store.
 
 use super::ConfigSource;
 use crate::config::{Config, Settings};

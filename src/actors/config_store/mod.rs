@@ -1,4 +1,4 @@
-//! The config store: keeps the layers of the configuration, and tells everybody when other settings are in force.
+//! The config store: owns the configuration layers and notifies subscribers when the effective settings change.
 
 mod layers;
 
@@ -10,89 +10,83 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// The layers of the configuration. Errors are texts for the log; after an error the former state holds.
+/// The configuration layers. Errors are log messages; after an error the previous state remains in effect.
 pub trait ConfigSource: Send {
-    /// Reads the local layers again. Whether something changed.
+    /// Rereads the local layers. Returns whether anything changed.
     ///
     /// # Errors
-    /// They cannot be read or make no valid settings.
+    /// The layers cannot be read or are invalid.
     fn reload(&mut self) -> Result<bool, String>;
 
-    /// Takes a dynamic configuration. Whether something changed.
+    /// Applies a dynamic configuration. Returns whether anything changed.
     ///
     /// # Errors
-    /// It makes no valid settings.
+    /// The resulting settings are invalid.
     fn set_dynamic(&mut self, data: &Map<String, Value>) -> Result<bool, String>;
 
-    /// Writes the cache of the dynamic configuration (CFG-04). Whether it was written: not without a data directory.
+    /// Writes the cache file of the dynamic configuration. Returns `false` if there is no data directory.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     fn save_cache(&mut self) -> Result<bool, String>;
 
-    /// The settings in force.
+    /// The effective settings.
     fn settings(&self) -> Arc<Settings>;
 
-    /// The dynamic configuration in force.
+    /// The effective dynamic configuration.
     fn dynamic(&self) -> Arc<Map<String, Value>>;
 }
 
-/// Put this dynamic configuration in force (from the coordinator, when a cycle has read one that is new to it).
+/// Applies a dynamic configuration. Sent by the coordinator when a cycle reads a new one.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct ApplyDynamic {
-    /// Comes back with the answer.
     pub ticket: Ticket,
-    /// The value of `config`.
+    /// The value of the `config` key.
     pub data: Map<String, Value>,
-    /// Why `short_leases` cannot be in force, if so.
+    /// The reason why `short_leases` cannot be enabled, if any.
     pub against_short_leases: Option<String>,
-    /// To whom.
     pub reply: Recipient<DynamicApplied>,
 }
 
-/// What is in force after [`ApplyDynamic`], whether or not it could be obeyed.
+/// The effective configuration after [`ApplyDynamic`], whether or not that succeeded.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct DynamicApplied {
-    /// The question.
     pub ticket: Ticket,
-    /// Settings in force.
     pub settings: Arc<Settings>,
-    /// Dynamic configuration in force.
     pub dynamic: Arc<Map<String, Value>>,
 }
 
-/// Read the local configuration again (SIGHUP, POST /reload).
+/// Rereads the local configuration (SIGHUP, POST /reload).
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReloadLocal;
 
-/// There is a data directory: the cache may be written (from the coordinator, after each cycle that saw one).
+/// The data directory exists, so the cache file can be written. Sent by the coordinator after each such cycle.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct DataDirSeen;
 
-/// Answers when all work that was asked for before is done.
+/// Completes when all previously queued work is done.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Flush(pub oneshot::Sender<()>);
 
-/// Who is told of other settings.
+/// The recipients of configuration changes.
 #[derive(Clone, Default, Message)]
 #[rtype(result = "()")]
 pub struct Subscribers {
-    /// After every change.
+    /// Notified of every change.
     pub all: Vec<Recipient<SettingsChanged>>,
-    /// Only after a change of the local layers; whoever sends [`ApplyDynamic`] gets its answer instead.
+    /// Notified only of changes to the local layers. The sender of [`ApplyDynamic`] gets a reply instead.
     pub local_only: Vec<Recipient<SettingsChanged>>,
-    /// After every reading of the local layers, also of one that brought nothing new or failed.
+    /// Notified after every reread of the local layers, even if it failed or changed nothing.
     pub reread: Vec<Recipient<LocalReread>>,
 }
 
-/// The actor.
 pub struct ConfigStore {
-    /// Away while the local files are read.
+    /// `None` while a blocking task reads or writes the files.
     source: Option<Box<dyn ConfigSource>>,
     waiting: VecDeque<Work>,
     subscribers: Subscribers,
@@ -109,7 +103,7 @@ enum Work {
 }
 
 impl ConfigStore {
-    /// A store of these layers. `unsaved`: the cache file does not hold the dynamic configuration in force.
+    /// `unsaved`: the cache file does not hold the effective dynamic configuration.
     #[must_use]
     pub fn new(source: Box<dyn ConfigSource>, unsaved: bool) -> Self {
         Self {
@@ -134,7 +128,7 @@ impl ConfigStore {
         self.next(ctx);
     }
 
-    /// Does what waits, one after the other.
+    /// Processes the queued work in order.
     fn next(&mut self, ctx: &mut Context<Self>) {
         while let Some(mut source) = self.source.take() {
             match self.waiting.pop_front() {
@@ -151,7 +145,7 @@ impl ConfigStore {
                     return;
                 }
                 Some(Work::Flush(Flush(done))) => {
-                    // Nobody may wait any more.
+                    // The caller may have timed out.
                     let _ = done.send(());
                     self.source = Some(source);
                 }
@@ -205,7 +199,7 @@ impl ConfigStore {
         }
     }
 
-    /// What was not written is written after a later cycle.
+    /// An unwritten cache file is retried after a later cycle.
     fn saved(&mut self, _source: &dyn ConfigSource, result: Result<bool, String>) {
         match result {
             Ok(written) => self.unsaved |= !written,
@@ -217,7 +211,7 @@ impl ConfigStore {
     }
 }
 
-/// Works on the files beside everything else: a disk may hang, and nothing else may hang with it.
+/// Runs file I/O in a blocking task, so that a hung disk blocks nothing else.
 fn aside(
     mut source: Box<dyn ConfigSource>,
     work: fn(&mut dyn ConfigSource) -> Result<bool, String>,
@@ -236,7 +230,7 @@ fn aside(
             act.next(ctx);
         }
         Err(error) => {
-            tracing::error!("the configuration is lost: {error}");
+            tracing::error!("the task that reads and writes the configuration has failed: {error}");
             ctx.stop();
         }
     }));
@@ -274,7 +268,7 @@ impl Handler<DataDirSeen> for ConfigStore {
     type Result = ();
 
     fn handle(&mut self, _msg: DataDirSeen, ctx: &mut Self::Context) {
-        // Whether there is anything to save is known only after the work that waits.
+        // Whether there is anything to save is known only after the queued work is done.
         if !matches!(self.waiting.back(), Some(Work::Save)) {
             self.work(Work::Save, ctx);
         }

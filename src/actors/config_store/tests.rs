@@ -5,7 +5,7 @@ use std::sync::mpsc as std_mpsc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Layers whose reload waits until the test lets it go on.
+/// Layers whose reload blocks until the test releases it.
 struct Source {
     settings: Arc<Settings>,
     dynamic: Arc<Map<String, Value>>,
@@ -165,7 +165,7 @@ fn while_files_are_read_other_work_waits_its_turn_and_the_actor_does_not_hang() 
             match rig.got.recv().await.unwrap() {
                 Got::Settings(who, name) => told.push((who, name)),
                 Got::Applied(index, pause) => applied.push((index, pause)),
-                Got::Reread => panic!("nobody asked for that"),
+                Got::Reread => panic!("unexpected reread"),
             }
         }
         told.sort();
@@ -198,7 +198,7 @@ fn the_cache_is_written_once_there_is_a_data_directory_and_then_only_after_chang
 }
 
 #[test]
-fn every_reading_of_the_local_files_is_told_to_those_who_ask_for_it() {
+fn subscribers_are_notified_of_every_reread_of_the_local_files() {
     actix::System::new().block_on(async {
         let mut rig = rig();
         let reread = vec![rig.probe.clone().recipient()];

@@ -1,4 +1,4 @@
-//! One open cycle: what has been asked, what has come in, and what is still awaited. No I/O, no timers.
+//! The state of an open cycle: requests sent, replies received and replies outstanding. No I/O, no timers.
 
 use crate::actors::messages::Ticket;
 use crate::cluster::{Cluster, NodeStatus};
@@ -6,37 +6,35 @@ use crate::ha::{Command, Finish, Outcome, ServerReport, StoreFailure, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A cycle that has begun and not ended.
 #[derive(Debug)]
 pub(super) struct OpenCycle {
     pub number: u64,
-    /// Lines of this cycle that have been logged.
+    /// Number of this cycle's log lines that have been written.
     pub printed: usize,
-    /// How many commands each round asked for.
+    /// Number of commands in each round.
     pub rounds: Vec<usize>,
     next_index: usize,
     pub phase: Phase,
 }
 
-/// How far a cycle is.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// The view is being put together.
+    /// The view is being assembled.
     Gather(Box<Gather>),
-    /// Commands of a round are being carried out.
+    /// The commands of a round are running.
     Round { view: Box<View>, asked: Vec<Asked> },
-    /// The decision is made; its commands are carried out one after the other.
+    /// The decision is made; its commands run sequentially.
     Tail { view: Box<View>, finish: Box<Finish>, left: VecDeque<Command>, current: Box<Option<Asked>> },
 }
 
-/// The parts of a view that are asked for anew in each cycle; a part that is `None` is awaited.
+/// The parts of a view that are requested in every cycle. `None` means outstanding.
 #[derive(Debug, Default)]
 pub(super) struct Gather {
     pub cluster: Option<Result<Arc<Cluster>, StoreFailure>>,
-    /// The inner `None`: no report came.
+    /// `Some(None)`: the report timed out.
     pub server: Option<Option<ServerReport>>,
     pub status: Option<Option<NodeStatus>>,
-    /// The dynamic configuration of this cycle's cluster is in force (or was not changed).
+    /// The dynamic configuration read in this cycle has been applied or is unchanged.
     pub configured: bool,
 }
 
@@ -46,7 +44,7 @@ impl Gather {
     }
 }
 
-/// A command under way.
+/// A command in progress.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub index: usize,
@@ -54,16 +52,16 @@ pub(super) struct Asked {
     pub outcome: Option<Outcome>,
 }
 
-/// What an outcome meant for the cycle.
+/// The effect of an outcome on the cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Nobody asked for it (any more).
+    /// The outcome is not, or no longer, expected.
     Stray,
-    /// More is awaited.
+    /// More outcomes are outstanding.
     Waiting,
-    /// All outcomes of the round are in.
+    /// All outcomes of the round have arrived.
     RoundComplete,
-    /// The command of the tail has been carried out.
+    /// The current command of the tail has completed.
     TailStep,
 }
 
@@ -72,14 +70,13 @@ impl OpenCycle {
         Self { number, printed: 0, rounds: Vec::new(), next_index: 0, phase: Phase::Gather(Box::default()) }
     }
 
-    /// A ticket that this cycle has not used.
+    /// Allocates a ticket that is unique within this cycle.
     pub(super) fn ticket(&mut self) -> Ticket {
         let index = self.next_index;
         self.next_index += 1;
         Ticket { cycle: self.number, index }
     }
 
-    /// The parts that are awaited, while they are.
     pub(super) fn gather(&mut self) -> Option<&mut Gather> {
         match &mut self.phase {
             Phase::Gather(gather) => Some(gather),
@@ -87,7 +84,7 @@ impl OpenCycle {
         }
     }
 
-    /// Takes an outcome in.
+    /// Records an outcome.
     pub(super) fn outcome(&mut self, index: usize, outcome: Outcome) -> Progress {
         match &mut self.phase {
             Phase::Gather(_) => Progress::Stray,
@@ -108,7 +105,7 @@ impl OpenCycle {
         }
     }
 
-    /// Whether this command is under way.
+    /// Whether this command is in progress.
     pub(super) fn awaits(&self, command: &Command) -> bool {
         let open = |a: &Asked| a.command == *command && a.outcome.is_none();
         match &self.phase {
@@ -118,7 +115,7 @@ impl OpenCycle {
         }
     }
 
-    /// The command with this index that has no outcome yet.
+    /// The command with this index, if it has no outcome yet.
     pub(super) fn awaited(&self, index: usize) -> Option<&Command> {
         let open = |a: &&Asked| a.index == index && a.outcome.is_none();
         match &self.phase {
@@ -129,7 +126,7 @@ impl OpenCycle {
     }
 }
 
-/// Appends the outcomes of a complete round to the view, in the order asked.
+/// Appends the outcomes of a complete round to the view, in request order.
 pub(super) fn complete_round(mut view: Box<View>, asked: Vec<Asked>) -> Box<View> {
     view.done.extend(asked.into_iter().filter_map(|a| a.outcome.map(|outcome| (a.command, outcome))));
     view

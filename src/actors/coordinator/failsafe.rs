@@ -1,5 +1,5 @@
-//! Whom I leave in the lead without a store (POST /failsafe). A call is answered at once, between the steps of a cycle, so
-//! that no lock is asked for between the promise and its note.
+//! Handles POST /failsafe, by which a primary without DCS access asks to remain the leader. A call is handled between
+//! the steps of a cycle, so no attempt to acquire the lock can fall between accepting the call and recording it.
 
 use super::Coordinator;
 use crate::actors::messages::{HearPrimary, Verdict};
@@ -9,22 +9,22 @@ use crate::ha::memory::FailsafeCaller;
 use crate::types::Mono;
 use actix::Handler;
 
-/// What a primary says to another (FSM-05).
+/// The response of a leader to another primary.
 const LEADS: &str = "Running as a leader";
 
 impl Coordinator {
-    /// Until when fail-safe mode is shown to be active: on the primary that it holds up, and on those who agreed.
+    /// Until when failsafe mode is reported as active, both on the primary and on the members that accepted its call.
     pub(super) fn shown_failsafe(&self) -> Option<Mono> {
         self.memory.shown_failsafe().max(self.caller.as_ref().map(|c| c.until))
     }
 
-    /// A promise holds.
+    /// Whether an accepted failsafe call is still binding.
     pub(super) fn left_another_in_the_lead(&self) -> bool {
         let now = self.clock.mono();
         self.caller.as_ref().is_some_and(|c| c.until > now)
     }
 
-    /// Why the caller must not go on, if so.
+    /// The reason to reject the call, if any.
     fn objection(&self, call: &FailsafeCall, now: Mono) -> Option<String> {
         let leads = self.may_write
             || self.publisher.role() == Role::Primary && self.postmaster.is_some()
@@ -34,7 +34,7 @@ impl Coordinator {
             return Some(LEADS.to_owned());
         }
         if call.name == self.settings.name {
-            return Some(format!("I am {} myself", call.name));
+            return Some(format!("the caller has this member's own name, {}", call.name));
         }
         let other = |name: &&str| *name != call.name && *name != self.settings.name;
         let leader = self.publisher.leader(self.settings.global.loop_wait * 2, now);
@@ -51,11 +51,12 @@ impl Handler<HearPrimary> for Coordinator {
         let verdict = match self.objection(&msg.call, now) {
             Some(text) => Verdict::Refused(text),
             None => {
-                // Counted from now, and the caller counts from before it asked: the promise outlives its right to lead.
+                // The caller counts from before its request and this member from now, so the promise outlasts the
+                // caller's leadership.
                 let ttl = self.settings.global.ttl;
                 let until = now + msg.call.ttl.map_or(ttl, |theirs| theirs.max(ttl));
-                // An earlier caller may be another: the lead can pass on while a promise lasts, after a demotion that all
-                // could see. The later of the two ends counts.
+                // The previous caller may be a different member: leadership can change after a visible demotion while a
+                // promise is still binding. The later expiry applies.
                 let until = self.caller.as_ref().map_or(until, |c| c.until.max(until));
                 self.caller = Some(FailsafeCaller { call: msg.call, until });
                 self.publisher.failsafe(self.shown_failsafe());
@@ -64,7 +65,7 @@ impl Handler<HearPrimary> for Coordinator {
             }
         };
         if msg.answer.send(verdict).is_err() {
-            tracing::debug!("nobody waits for the answer to a call of a primary any more");
+            tracing::debug!("the failsafe call was abandoned before its response");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a coordinator says to a primary without a store, and what a round of calls of its own means.
+//! Failsafe mode in the coordinator: incoming calls, and the result of its own round of calls.
 
 use super::*;
 use crate::actors::messages::{HearPrimary, Verdict};
@@ -18,7 +18,7 @@ impl Rig {
         verdict.await.unwrap()
     }
 
-    /// A cycle begins with this.
+    /// Provides the inputs of a cycle.
     async fn view(&mut self, cluster: Result<Cluster, DcsError>, status: Option<NodeStatus>) {
         let (load, observe, answer) = self.questions().await;
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: cluster.map(Arc::new) });
@@ -46,12 +46,12 @@ fn silent() -> Result<Cluster, DcsError> {
     Err(DcsError::Unreachable("away".to_owned()))
 }
 
-/// Asks for the lock in each cycle.
+/// Tries to acquire the lock in each cycle.
 fn racer(view: &View) -> Round {
     if view.done.is_empty() { need(vec![Command::AcquireLeader]) } else { idle(view) }
 }
 
-/// Asks a member first.
+/// Polls a member first.
 fn careful(view: &View) -> Round {
     match view.done.len() {
         0 => need(vec![Command::PollPeers(Vec::new())]),
@@ -60,7 +60,6 @@ fn careful(view: &View) -> Round {
     }
 }
 
-// rows: FSM-08
 #[test]
 fn a_promise_counts_also_in_the_cycle_that_was_open() {
     for called in [true, false] {
@@ -79,13 +78,34 @@ fn a_promise_counts_also_in_the_cycle_that_was_open() {
     }
 }
 
+#[test]
+fn a_winner_that_was_suspended_after_its_poll_learns_the_age_of_the_answers() {
+    fn checks(view: &View) -> Round {
+        match view.done.get(1) {
+            Some((_, Outcome::Leased { took, .. })) if *took < Duration::from_secs(50) => idle(view),
+            _ => careful(view),
+        }
+    }
+    on_paused_clock(async {
+        let mut rig = rig(checks);
+        rig.server(Role::Replica, true);
+        rig.view(Ok(Cluster::default()), standby()).await;
+        answer(&rig.command().await, Outcome::Peers(Vec::new()));
+        tokio::time::advance(Duration::from_secs(60)).await;
+        let acquire = rig.command().await;
+        assert_eq!(acquire.command, Command::AcquireLeader);
+        answer(&acquire, Outcome::leased(rig.clock.mono() + Duration::from_secs(30)));
+        let next = tokio::time::timeout(Duration::from_secs(1), rig.command()).await;
+        assert_eq!(next.unwrap().command, Command::CancelJob);
+    });
+}
+
 fn refused(text: &str) -> Verdict {
     Verdict::Refused(text.to_owned())
 }
 
-// rows: FSM-05, FSM-06, FSM-07
 #[test]
-fn a_standby_leaves_the_caller_in_the_lead() {
+fn a_standby_accepts_a_failsafe_call() {
     static SEEN: Mutex<Vec<Option<Mono>>> = Mutex::new(Vec::new());
     fn notes(view: &View) -> Round {
         SEEN.lock().unwrap().push(view.caller.as_ref().map(|c| c.until));
@@ -101,7 +121,7 @@ fn a_standby_leaves_the_caller_in_the_lead() {
         let (load, ..) = rig.questions().await;
         assert_eq!(load.ticket.cycle, 2);
         assert_eq!(*SEEN.lock().unwrap(), [Some(until)], "it is in the view of the cycle that was open");
-        // who means to go on for longer is left in the lead for longer; a shorter word does not end a promise
+        // A longer `ttl` of the caller extends the promise; a shorter one does not shorten it.
         let longer = FailsafeCall { ttl: Some(Duration::from_secs(60)), ..call("b") };
         assert_eq!(rig.says(longer).await, Verdict::Accepted(Some(Lsn(700))));
         let until = rig.clock.mono() + Duration::from_secs(60);
@@ -116,9 +136,8 @@ fn a_standby_leaves_the_caller_in_the_lead() {
     });
 }
 
-// rows: FSM-05
 #[test]
-fn who_leads_or_is_about_to_leaves_nobody_in_the_lead() {
+fn a_leader_or_imminent_leader_rejects_failsafe_calls() {
     for (role, files, status, verdict) in [
         (Role::Primary, false, Some(NodeStatus::default()), refused("Running as a leader")),
         (Role::Primary, false, None, refused("Running as a leader")),
@@ -133,7 +152,7 @@ fn who_leads_or_is_about_to_leaves_nobody_in_the_lead() {
             assert_eq!(rig.says(call("b")).await, verdict, "{role:?}");
         });
     }
-    // the key was got, and the server is no primary yet
+    // The lock is acquired, but the server is not a primary yet.
     on_paused_clock(async {
         let mut rig = rig(leader);
         rig.server(Role::Replica, true);
@@ -143,7 +162,7 @@ fn who_leads_or_is_about_to_leaves_nobody_in_the_lead() {
         rig.command().await;
         assert_eq!(rig.says(call("b")).await, refused("Running as a leader"));
     });
-    // the key is being asked for
+    // The attempt to acquire the lock is in progress.
     on_paused_clock(async {
         let mut rig = rig(racer);
         rig.server(Role::Replica, true);
@@ -156,9 +175,8 @@ fn who_leads_or_is_about_to_leaves_nobody_in_the_lead() {
     });
 }
 
-// rows: FSM-05
 #[test]
-fn who_sees_another_leader_in_the_store_says_so() {
+fn a_call_is_rejected_if_the_dcs_shows_another_leader() {
     on_paused_clock(async {
         let mut rig = rig(idle);
         rig.server(Role::Replica, true);
@@ -167,7 +185,7 @@ fn who_sees_another_leader_in_the_store_says_so() {
         assert_eq!(rig.says(call("b")).await, refused("c has the leader lock"));
         assert_eq!(rig.says(call("c")).await, Verdict::Accepted(Some(Lsn(700))), "its key has not run out yet");
     });
-    // it may have changed since the store was last read
+    // The leader may have changed since the DCS was last read.
     on_paused_clock(async {
         let mut rig = rig(idle);
         rig.server(Role::Replica, true);
@@ -188,7 +206,7 @@ fn caller(view: &View) -> Round {
     }
 }
 
-/// What the fence was told.
+/// Records the deadlines sent to the fence.
 struct Told(mpsc::UnboundedSender<Mono>);
 
 impl Fencing for Told {
@@ -203,9 +221,8 @@ impl Fencing for Told {
     }
 }
 
-// rows: FSM-03
 #[test]
-fn the_fence_hears_at_once_of_a_round_that_all_agreed_to_and_of_no_other() {
+fn only_a_unanimous_failsafe_round_extends_the_fence_deadline() {
     for accepted in [true, false] {
         on_paused_clock(async move {
             let (sender, mut told) = mpsc::unbounded_channel();

@@ -1,4 +1,4 @@
-//! What the coordinator does with each message.
+//! The coordinator's message handlers.
 
 use super::run_cycle::{CONFIGURE, LOAD, OBSERVE, STATUS};
 use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_budget};
@@ -13,11 +13,11 @@ use crate::ha::{Answer, AnswerKind, Request, ServerReport, StoreFailure, short_l
 use actix::{AsyncContext, Context, Handler};
 use std::time::Duration;
 
-/// Settings are computed on the spot.
+/// Computing the settings needs no I/O.
 const CONFIGURE_BUDGET: Duration = Duration::from_secs(2);
 
 impl Coordinator {
-    /// Gives a dynamic configuration that is new to the config store. Whether its answer must be awaited.
+    /// Sends a new dynamic configuration to the config store. Returns whether a reply is outstanding.
     fn offer_config(&mut self, cluster: &Cluster, ticket: Ticket, ctx: &mut Context<Self>) -> bool {
         let Some(config) = cluster.config.as_ref().filter(|c| !c.data.is_empty()) else { return false };
         let obstacle =
@@ -72,7 +72,7 @@ impl Handler<DynamicApplied> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, msg: DynamicApplied, ctx: &mut Self::Context) {
-        // Also when it comes late: settings are in force when they are in force.
+        // A late reply counts too: the settings are already in effect.
         self.config_applied = self.config_offered.clone();
         self.dynamic = msg.dynamic;
         self.me = None;
@@ -95,7 +95,7 @@ impl Handler<Observed> for Coordinator {
 
     fn handle(&mut self, msg: Observed, ctx: &mut Self::Context) {
         let current = self.is_current(msg.ticket);
-        // Reports come in the order in which they were made: even a late one is the newest.
+        // Reports arrive in order, so even a late one is the newest.
         self.show_server(&msg.report);
         let Some(gather) = self.cycle.as_mut().and_then(super::OpenCycle::gather).filter(|_| current) else {
             self.ended.extend(msg.report.ended);
@@ -159,7 +159,7 @@ impl Handler<Wake> for Coordinator {
         if self.finished {
             return;
         }
-        // Others find it out in their next cycle.
+        // A member that is not a writable primary notices this in its next cycle.
         if msg == Wake::StoreLost && !self.fenced_in {
             return;
         }
@@ -182,7 +182,7 @@ impl Handler<Ask> for Coordinator {
         let taken = if msg.request == Request::Wake {
             let answer = Answer { kind: AnswerKind::Done, text: String::new() };
             if msg.answer.send(answer).is_err() {
-                tracing::debug!("nobody waits for the answer of a request any more");
+                tracing::debug!("the REST request was abandoned before its response");
             }
             true
         } else {
@@ -250,7 +250,7 @@ impl Handler<ReadJournal> for Coordinator {
 
     fn handle(&mut self, msg: ReadJournal, _ctx: &mut Self::Context) {
         if msg.answer.send(self.journal.lines()).is_err() {
-            tracing::debug!("nobody waits for the journal any more");
+            tracing::debug!("the request for the journal was abandoned");
         }
     }
 }

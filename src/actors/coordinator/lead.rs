@@ -1,4 +1,4 @@
-//! The right to lead was renewed: the one place where everybody is told who acts when it ends.
+//! Distributes a renewed leader lease to every component that acts on its expiry.
 
 use super::Coordinator;
 use crate::actors::watchdog::LeadRenewed;
@@ -9,8 +9,8 @@ use crate::types::lease::margin;
 use std::time::Duration;
 
 impl Coordinator {
-    /// The right to lead was renewed, by the leader key or by the word of all members. Everybody hears of it now and not
-    /// at the end of the cycle: the rest of it may take longer than the old right lasts.
+    /// Publishes a renewal by the leader key or by a failsafe round. This does not wait for the end of the cycle, which
+    /// may come after the old lease has expired.
     pub(super) fn right_to_lead(&mut self, until: Mono, outcome: &Outcome) {
         self.memory.note_right(outcome);
         self.fence.lease(until, self.settings.global.ttl);
@@ -19,7 +19,8 @@ impl Coordinator {
         self.partners.watchdog_feed.do_send(LeadRenewed { until });
     }
 
-    /// The next renewal gives the lock a shorter `ttl`, and its answer may be lost: from now on nobody counts on more.
+    /// The next renewal gives the lock a shorter `ttl`, and its response may be lost. The shorter lease therefore
+    /// applies from now on.
     pub(super) fn shorten_lease(&mut self) {
         let until = self.clock.mono() + self.settings.global.ttl;
         if self.memory.lease_until.is_some_and(|old| old > until) {
@@ -27,8 +28,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether there was a right to lead that has ended, or is about to: the machine stood still, perhaps, between winning the
-    /// lock and the promotion. Nothing becomes a primary on it.
+    /// Whether the lease has expired or is about to, for example because the machine was suspended between acquiring
+    /// the lock and the promotion. No server may become a primary on such a lease.
     pub(super) fn right_has_ended(&self) -> bool {
         let global = &self.settings.global;
         let now = self.clock.mono() + margin(global.ttl);
@@ -36,7 +37,7 @@ impl Coordinator {
     }
 }
 
-/// The watchdog before its first report: a required one counts as broken, and any has to be asked for.
+/// The watchdog's state before its first report: a required one counts as unhealthy, and any enabled one as wanted.
 pub(super) fn unseen_watchdog(mode: WatchdogMode) -> WatchdogReport {
     let required = mode == WatchdogMode::Required;
     let wanted = mode != WatchdogMode::Off;

@@ -1,37 +1,37 @@
-//! How long a question to the store may take while the lease of a server that accepts writes runs out: there must be time
-//! left to stop that server before the fence does it.
+//! Timeouts for DCS requests while a writable server's lease runs down. They leave enough time to stop the server
+//! before the fence does.
 
 use crate::config::Global;
 use crate::types::Mono;
 use crate::types::lease::{margin, stop_reserve};
 use std::time::Duration;
 
-/// However little is left, the store gets this much: it usually answers within milliseconds.
+/// Minimum timeout of a DCS request. The DCS usually responds within milliseconds.
 const LEAST: Duration = Duration::from_millis(500);
-/// The patience with a store that has just been silent, when the answer is not needed for the next step.
-pub(super) const GLANCE: Duration = Duration::from_secs(1);
+/// Timeout for a DCS that has just timed out, when the next step does not need the response.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A store that answers within this does not need longer than [`GLANCE`] the next time, unless something is wrong.
+/// A DCS that responds within this time is expected to meet [`SHORT_TIMEOUT`] on the next request.
 pub(super) const QUICK: Duration = Duration::from_millis(100);
 
-/// What is left of a lease for questions: up to the fence's deadline, less what a fast stop needs to take effect, and less
-/// `calls`, the time for a round of calls to the members. `None`: nothing is at stake, the lease has ended already.
+/// The lease time available for requests: up to the fence's deadline, minus the time that a fast stop needs to take
+/// effect, minus `calls` for a failsafe round. `None` if the lease has already expired.
 pub(super) fn left(now: Mono, until: Mono, calls: Duration, global: &Global) -> Option<Duration> {
     let reserve = margin(global.ttl) + stop_reserve(global.ttl) + calls;
     (until > now).then(|| until.since(now).saturating_sub(reserve))
 }
 
-/// The budget of a renewal: all that is left.
+/// A renewal may use all the remaining time.
 pub(super) fn for_renewal(usual: Duration, left: Option<Duration>) -> Duration {
     left.map_or(usual, |left| usual.min(left.max(LEAST)))
 }
 
-/// The budget of anything else: half of what is left, so that something is left for the renewal.
+/// Any other request may use half of the remaining time, which leaves some for the renewal.
 pub(super) fn for_others(usual: Duration, left: Option<Duration>) -> Duration {
     for_renewal(usual, left.map(|left| left / 2))
 }
 
-/// The budget of a step on the server, or of a question to other members, under a short lease. Several may follow each other.
+/// The budget of a server step or a peer request under a short lease. Several may run in sequence.
 pub(super) fn for_step(usual: Duration, left: Option<Duration>) -> Duration {
     left.map_or(usual, |left| usual.min((left / 3).max(QUICK)))
 }
@@ -67,14 +67,13 @@ mod tests {
         }
     }
 
-    // rows: FSM-03
     #[test]
     fn a_round_of_calls_fits_between_a_silent_store_and_the_stop() {
         let secs = Duration::from_secs;
         for (ttl, loop_wait, retry) in [(30, 10, 10), (20, 2, 3), (20, 10, 5), (20, 1, 9), (60, 10, 25)] {
             let (global, calls) = (Global { ttl: secs(ttl), ..Global::default() }, Duration::from_millis(4_200));
             let (now, until) = (Mono(secs(loop_wait)), Mono(secs(ttl)));
-            // The read takes all of its time, then the renewal: the worst case that is followed by calls.
+            // The worst case before a failsafe round: both the read and the renewal time out.
             let then = now + for_others(secs(retry), left(now, until, calls, &global));
             let then = then + for_renewal(secs(retry), left(then, until, calls, &global));
             let called = then + for_renewal(calls, left(then, until, Duration::ZERO, &global));

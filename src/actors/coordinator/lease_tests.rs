@@ -1,4 +1,4 @@
-//! What a coordinator does with time that is short: its budgets within a lease.
+//! The coordinator's timeouts within a lease.
 
 use super::*;
 use crate::cluster::{Postmaster, Role};
@@ -11,9 +11,9 @@ fn primary(mut report: ServerReport) -> ServerReport {
 }
 
 #[test]
-fn questions_of_a_primary_end_before_its_lease_and_those_of_a_standby_have_their_time() {
+fn dcs_timeouts_are_limited_by_the_lease_only_on_a_primary() {
     use crate::config::settings::SynchronousMode::{Off, On};
-    // An asynchronous primary has to know soon that a store which was quick is not.
+    // An asynchronous primary must detect quickly that a previously fast DCS has become slow.
     for (primary_runs, mode, took, read, renewal) in [
         (true, On, 0, 2_500, 5_000),
         (true, Off, 0, 1_000, 1_000),
@@ -34,7 +34,7 @@ fn questions_of_a_primary_end_before_its_lease_and_those_of_a_standby_have_their
                 let command = rig.command().await;
                 answer(&command, Outcome::Ok);
             }
-            // 10 s later: 10 s are left, of them 2 s the fence's and 3 s for the stop
+            // 10 s later, 10 s remain: 2 s are reserved for the fence and 3 s for the stop.
             let (load, observe, status) = rig.questions().await;
             assert_eq!(load.budget, Duration::from_millis(read));
             load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
@@ -45,7 +45,6 @@ fn questions_of_a_primary_end_before_its_lease_and_those_of_a_standby_have_their
     }
 }
 
-// rows: WD-05
 #[test]
 fn the_watchdog_is_fed_by_a_renewed_lease_at_once_and_by_nothing_else() {
     on_paused_clock(async {
@@ -86,7 +85,7 @@ fn nothing_is_promoted_on_a_lease_that_has_ended() {
             let mut rig = rig(rules);
             rig.gather().await;
             let acquire = rig.command().await;
-            // What the machine's standstill has left of it.
+            // The lease time that remains after the machine was suspended.
             answer(&acquire, Outcome::leased(rig.clock.mono() + Duration::from_secs(left)));
             if starts {
                 assert!(matches!(rig.command().await.command, Command::StartJob(_)));
@@ -115,7 +114,7 @@ fn a_shorter_ttl_shortens_the_lease_before_the_next_renewal() {
     });
 }
 
-/// A demotion is under way from the first cycle on.
+/// A demotion is in progress from the first cycle.
 fn demoting(mode: DemoteMode) -> Round {
     let (role, archiving) = (Role::Primary, Archiving::Off);
     let demotion = Demotion { mode, stop: None, stopped: None, role, archiving, released: false, wait_until: None };
@@ -123,7 +122,7 @@ fn demoting(mode: DemoteMode) -> Round {
 }
 
 #[test]
-fn a_demotion_only_glances_at_a_silent_store_whose_answer_it_does_not_need() {
+fn a_demotion_waits_briefly_for_a_silent_dcs_whose_answer_it_does_not_need() {
     for (rules, silent, budget) in [
         ((|_| demoting(DemoteMode::Offline)) as fn(&View) -> Round, true, 1),
         (|_| demoting(DemoteMode::Offline), false, 10),

@@ -1,27 +1,27 @@
-//! Whether PostgreSQL may accept writes: what the fence has to know.
+//! Determines for the fence whether PostgreSQL may accept writes.
 
 use crate::cluster::Role;
 use crate::ha::{Job, JobKind, JobPhase, ServerReport};
 
-/// Whether the server accepts writes, or may do so before the next report. Judged by its files and its own answer and not
-/// by the published role, which is `demoted` already while a primary is still shutting down. `in_recovery`: its answer,
-/// if it gave one in this cycle.
+/// Whether the server accepts writes, or may do so before the next report. This uses its files and `in_recovery`, the
+/// result of this cycle's status query. The published role is not enough: it is already `demoted` while a primary is
+/// still shutting down.
 pub(super) fn may_write(report: &ServerReport, in_recovery: Option<bool>) -> bool {
     if let Some(job) = &report.job {
         let restarts_primary = job.job.kind() == JobKind::Restart && !report.facts.recovery_files;
         if makes_writable(&job.job) || restarts_primary {
             return true;
         }
-        // After the shutdown checkpoint nothing is written any more; archiving may take its time.
+        // Nothing is written after the shutdown checkpoint, although archiving may continue.
         if matches!(job.phase, JobPhase::ShutDown { .. }) {
             return false;
         }
-        // It may have been told to promote before, and does so while it is asked to stop.
+        // An earlier promote signal can still take effect during the stop.
         if job.job.kind() == JobKind::Stop && report.role == Role::Demoted && report.facts.postmaster.is_some() {
             return true;
         }
     }
-    // The signal to promote was given: recovery ends at any moment. Once it has ended, the answer may be older than that.
+    // After the promote signal, recovery can end at any moment, so the status may be stale.
     let promoted = matches!(report.role, Role::Promoted | Role::Primary);
     report.facts.postmaster.is_some() && (promoted || !in_recovery.unwrap_or(report.facts.recovery_files))
 }
@@ -56,6 +56,8 @@ mod tests {
                 backup_label: false,
                 disk_full: false,
                 newest_timeline: None,
+                start_failure: None,
+                unfinished: None,
             },
             readiness: Readiness::Accepting,
             probed_at: None,
@@ -87,7 +89,7 @@ mod tests {
                 true,
             ),
             ("promoted, still in recovery", report(Role::Promoted, true, true, None), Some(true), true),
-            ("a new primary, by an answer from before", report(Role::Primary, true, false, None), Some(true), true),
+            ("a new primary with a stale status", report(Role::Primary, true, false, None), Some(true), true),
             ("a demoted primary", report(Role::Demoted, true, false, Some((stop(), JobPhase::Stopping))), None, true),
             (
                 "a promotion that was cut short",

@@ -1,4 +1,4 @@
-//! What the rules are told about the agent itself: taken from its settings, and from the server's word where it listens.
+//! The agent's own description for the rules, built from its settings and the address that the server listens on.
 
 use crate::cluster::MemberTags;
 use crate::config::Settings;
@@ -9,7 +9,7 @@ use crate::postgres::connection::listening::Listening;
 use crate::types::address::{netloc, split_host_port};
 use serde_json::{Map, Value};
 
-/// The agent as the rules see it. `dynamic`: `bootstrap.dcs`, or the dynamic configuration last seen.
+/// `dynamic` is `bootstrap.dcs` or the last dynamic configuration seen.
 #[must_use]
 pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
     let postgresql = &settings.postgresql;
@@ -29,8 +29,8 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
     }
 }
 
-/// Where others reach the server. What `connect_address` has in common with `listen` waits with it for the server's restart:
-/// until then nobody would answer there.
+/// The address at which other members reach the server. The parts that `connect_address` shares with `listen` change
+/// only after the restart, because the server does not listen there before.
 fn connect_address(postgresql: &Postgresql) -> String {
     let wanted = &postgresql.connect_address;
     let place = split_host_port(wanted, postgresql.port);
@@ -40,9 +40,9 @@ fn connect_address(postgresql: &Postgresql) -> String {
     format!("{}:{port}", former.flatten().unwrap_or(&host))
 }
 
-/// The address that stands in the place of `host` where the server listens `now`, if only the `wanted` addresses have that.
+/// If `host` is only among the `wanted` addresses, the address at the same position in the list that is used `now`.
 fn former_host<'a>(host: &str, wanted: &str, now: &'a str) -> Option<&'a str> {
-    // The last three are all addresses of the machine.
+    // The last three are wildcards.
     let nameless = ["", "*", "0.0.0.0", "::"];
     if hosts(now).any(|h| h == host || nameless.contains(&h)) || hosts(now).count() != hosts(wanted).count() {
         return None;
@@ -55,10 +55,9 @@ fn hosts(addresses: &str) -> impl Iterator<Item = &str> {
     addresses.split(',').map(str::trim)
 }
 
-/// PostgreSQL's own port.
 const DEFAULT_PORT: u16 = 5432;
 
-/// `postgres://host:port/database`; an IPv6 address gets its brackets.
+/// `postgres://host:port/database`, with an IPv6 address in brackets.
 fn postgres_url(address: &str, database: &str) -> String {
     let address = netloc(address, DEFAULT_PORT).unwrap_or_else(|| address.to_owned());
     format!("postgres://{address}/{database}")
@@ -87,16 +86,16 @@ mod tests {
             me(&settings, &Map::new()).conn_url
         };
         assert_eq!(url("10.0.0.2", 5433, "10.0.0.2:5433"), "postgres://10.0.0.2:5433/postgres");
-        // Of a server that listens on 10.0.0.1:5432.
+        // The pid file of a server that listens on 10.0.0.1:5432.
         let file = format!("{}\n/data\n1700000000\n5432\n/run/pg\n10.0.0.1\n", i32::MAX);
         std::fs::write(dir.path().join("postmaster.pid"), file).unwrap();
         for (listen, port, connect, told) in [
             ("10.0.0.1", 5432, "10.0.0.1:5432", "10.0.0.1:5432"),
             ("10.0.0.1", 5433, "10.0.0.1:5433", "10.0.0.1:5432"),
-            // The file has the first address only: there may be others.
+            // The file holds only the first address; there may be others.
             ("10.0.0.2", 5433, "10.0.0.2:5433", "10.0.0.2:5432"),
             ("*", 5433, "[fe80::1]:5433", "[fe80::1]:5432"),
-            // A name, or a port of its own, is for the operator to say.
+            // A host name or a separate port is kept as configured.
             ("10.0.0.2", 5433, "db1:5433", "db1:5432"),
             ("10.0.0.1", 5433, "10.0.0.1:6432", "10.0.0.1:6432"),
         ] {
@@ -111,7 +110,7 @@ mod tests {
             ("10.0.0.2", "127.0.0.1, 10.0.0.2", "127.0.0.1,10.0.0.1", Some("10.0.0.1")),
             ("10.0.0.2", "10.0.0.2", "127.0.0.1,10.0.0.2", None),
             ("10.0.0.2", "10.0.0.2", "0.0.0.0", None),
-            // Which one it was cannot be known.
+            // The previous address is ambiguous.
             ("10.0.0.2", "10.0.0.2", "127.0.0.1,10.0.0.1", None),
             ("db1", "10.0.0.2", "10.0.0.1", None),
         ] {

@@ -1,5 +1,5 @@
-//! The coordinator: owns the view and leads the conversation of a cycle between the rules and the other actors.
-//! It holds no rule and no connection: whoever does not answer in time is silent for the rest of the cycle.
+//! The coordinator: owns the view and drives each cycle between the rules and the other actors. It has no rules and no
+//! connections. A reply that misses its deadline is ignored for the rest of the cycle.
 
 mod cycle;
 mod cycle_log;
@@ -38,11 +38,11 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The actors that the coordinator asks. As a message: some of them were built anew.
+/// The actors that the coordinator sends requests to. Also sent as a message after actors were restarted.
 #[derive(Clone, Message)]
 #[rtype(result = "()")]
 pub struct Partners {
-    /// DCS session: reads of a cycle.
+    /// DCS session: the read at the start of a cycle.
     pub load: Recipient<LoadCluster>,
     /// DCS session: commands.
     pub store: Recipient<Execute>,
@@ -50,76 +50,63 @@ pub struct Partners {
     pub observe: Recipient<Observe>,
     /// Supervisor: commands.
     pub server: Recipient<Execute>,
-    /// Monitor.
     pub status: Recipient<QueryStatus>,
-    /// Slot manager.
     pub slots: Recipient<Execute>,
-    /// Sync-standby manager.
     pub sync: Recipient<Execute>,
-    /// Peers.
     pub peers: Recipient<Execute>,
-    /// Callbacks.
     pub callbacks: Recipient<Execute>,
     /// Watchdog: commands.
     pub watchdog: Recipient<Execute>,
-    /// Watchdog: it is fed by this.
+    /// Watchdog: lease renewals, which feed it.
     pub watchdog_feed: Recipient<LeadRenewed>,
     /// Config store: the dynamic configuration that a cycle has read.
     pub config: Recipient<ApplyDynamic>,
-    /// Config store: there is a data directory.
+    /// Config store: the data directory exists.
     pub data_dir_seen: Recipient<DataDirSeen>,
 }
 
-/// What a coordinator is built from.
+/// The constructor arguments of a [`Coordinator`].
 pub struct Parts {
-    /// Time.
     pub clock: Clock,
     /// The rules ([`crate::ha`]'s `decide`).
     pub decide: fn(&View) -> Round,
-    /// Whom it asks.
     pub partners: Partners,
-    /// The fence.
     pub fence: Box<dyn Fencing>,
-    /// Where snapshots go.
     pub publisher: SnapshotPublisher,
-    /// Where cycles are recorded.
     pub journal: Journal,
-    /// Who is told that the process must end.
-    pub guardian: Recipient<AgentDone>,
-    /// Who looks whether everybody is there, after each cycle.
-    pub looker: Recipient<LookAround>,
-    /// Settings in force.
+    /// Notified when the process must exit.
+    pub lifecycle: Recipient<AgentDone>,
+    /// Checks after each cycle that all actors are alive.
+    pub actor_check: Recipient<CheckActors>,
     pub settings: Arc<Settings>,
-    /// The dynamic configuration in force: from the store, the cache file or `bootstrap.dcs`.
+    /// The effective dynamic configuration: from the DCS, the cache file or `bootstrap.dcs`.
     pub dynamic: Arc<Map<String, Value>>,
-    /// What an earlier coordinator of this process remembered.
+    /// The memory of an earlier coordinator in this process.
     pub memory: Memory,
 }
 
-/// The agent has to end (SIGTERM, SIGINT): the rules stop PostgreSQL, then [`AgentDone`] follows.
+/// Shuts the agent down (SIGTERM, SIGINT): the rules stop PostgreSQL, then [`AgentDone`] follows.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct StopAgent;
 
-/// The rules have come to the end of the process (to the guardian).
+/// Tells the lifecycle actor that the rules have decided to exit.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct AgentDone(pub Exit);
 
-/// A cycle has ended, or nobody leads one any more: see whether everybody is there (to the guardian).
+/// Asks the lifecycle actor to check that all actors are alive. Sent after each cycle and when the coordinator stops.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
-pub struct LookAround;
+pub struct CheckActors;
 
-/// The recorded cycles as JSON lines, oldest first (for `GET /journal` and the like).
+/// Requests the recorded cycles as JSON lines, oldest first.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReadJournal {
-    /// Where they go.
     pub answer: tokio::sync::oneshot::Sender<Vec<Arc<str>>>,
 }
 
-/// The actor.
 pub struct Coordinator {
     clock: Clock,
     decide: fn(&View) -> Round,
@@ -127,63 +114,65 @@ pub struct Coordinator {
     fence: Box<dyn Fencing>,
     publisher: SnapshotPublisher,
     journal: Journal,
-    guardian: Recipient<AgentDone>,
-    looker: Recipient<LookAround>,
+    lifecycle: Recipient<AgentDone>,
+    actor_check: Recipient<CheckActors>,
     settings: Arc<Settings>,
-    /// Under which the REST API really is reached.
+    /// The URL at which the REST API is actually served.
     api_url: String,
     dynamic: Arc<Map<String, Value>>,
-    /// The `config` key that the config store has acknowledged, and the one it was given last, each with what
-    /// stood against short leases.
+    /// The `config` key that the config store has acknowledged, and the one last sent to it, each with the reason that
+    /// prevented short leases.
     config_applied: Option<(ClusterConfig, Option<String>)>,
     config_offered: Option<(ClusterConfig, Option<String>)>,
     watchdog: WatchdogReport,
     memory: Memory,
-    /// Ended jobs of reports that came too late: they are handed over once only.
+    /// Ended jobs from late reports. They are kept because the supervisor reports each only once.
     ended: Vec<JobEnd>,
     postmaster: Option<Postmaster>,
-    /// What the server itself said in this cycle.
+    /// From this cycle's status query.
     in_recovery: Option<bool>,
-    /// The server accepts writes, or may do so soon, and must not without a lease.
+    /// The server accepts writes, or may soon, and needs a lease for that.
     fenced_in: bool,
-    /// The last cycle could not read the store.
+    /// The last cycle could not read the DCS.
     store_silent: bool,
-    /// The store answered the last cycle at once.
+    /// The DCS responded quickly in the last cycle.
     store_was_quick: bool,
-    /// The same for the last renewal. A read that a watch has answered says nothing of the store.
+    /// The same for the last renewal. A read served from a watch cache says nothing about the DCS.
     renewal_was_quick: bool,
-    /// Kept while this postmaster answers and the settings stay, because making it reads files.
+    /// Cached while this postmaster responds and the settings are unchanged, because building it reads files.
     me: Option<(Postmaster, crate::ha::Me)>,
     /// The server accepts writes, or may do so soon.
     may_write: bool,
-    /// The primary without a store that called last.
+    /// The sender of the last accepted failsafe call.
     caller: Option<FailsafeCaller>,
-    /// Position in the server's last answer.
+    /// The WAL position from the last status query.
     position: Option<Lsn>,
     fenced: u64,
+    /// The deadline of this cycle's last peer request.
+    peers_due: Option<Mono>,
     requests: Requests,
     stopping: bool,
     /// [`AgentDone`] was sent; no cycle follows.
     finished: bool,
     number: u64,
     cycle: Option<OpenCycle>,
-    /// Deadlines of open questions by ticket index.
+    /// Deadlines of outstanding requests, by ticket index.
     deadlines: BTreeMap<usize, SpawnHandle>,
     schedule: Schedule,
     alarm: Alarm,
     next: Option<Planned>,
-    /// A wake-up that came during the open cycle: when the next may start.
+    /// The earliest start of the next cycle, if a wake-up arrived during the open one.
     woken: Option<Mono>,
 }
 
-/// The next cycle.
+/// The next scheduled cycle.
 struct Planned {
     at: Mono,
     timer: SpawnHandle,
 }
 
 impl Coordinator {
-    /// A coordinator that begins its first cycle as soon as it is started.
+    /// The first cycle begins as soon as the actor starts.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         let now = parts.clock.mono();
@@ -197,9 +186,9 @@ impl Coordinator {
             fence: parts.fence,
             publisher: parts.publisher,
             journal: parts.journal,
-            guardian: parts.guardian,
+            lifecycle: parts.lifecycle,
             api_url: parts.settings.restapi.api_url(),
-            looker: parts.looker,
+            actor_check: parts.actor_check,
             settings: parts.settings,
             dynamic: parts.dynamic,
             config_applied: None,
@@ -218,6 +207,7 @@ impl Coordinator {
             caller: None,
             position: None,
             fenced,
+            peers_due: None,
             requests: Requests::default(),
             stopping: false,
             finished: false,
@@ -230,12 +220,12 @@ impl Coordinator {
         }
     }
 
-    /// Whether this is an answer to a question of the open cycle.
+    /// Whether the ticket belongs to the open cycle.
     fn is_current(&self, ticket: Ticket) -> bool {
         self.cycle.as_ref().is_some_and(|c| c.number == ticket.cycle)
     }
 
-    /// Plans the next cycle for `at`, unless one is planned before that.
+    /// Schedules the next cycle for `at`, unless one is scheduled earlier.
     fn plan(&mut self, at: Mono, woken: bool, ctx: &mut Context<Self>) {
         if self.finished || self.next.as_ref().is_some_and(|n| n.at <= at) {
             return;
@@ -257,12 +247,12 @@ impl Actor for Coordinator {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Answers come in bursts of one cycle at most; wake-ups coalesce.
+        // A burst holds the replies of at most one cycle, and wake-ups coalesce.
         ctx.set_mailbox_capacity(256);
         self.begin(true, ctx);
     }
 
     fn stopped(&mut self, _ctx: &mut Self::Context) {
-        self.looker.do_send(LookAround);
+        self.actor_check.do_send(CheckActors);
     }
 }

@@ -1,9 +1,9 @@
-//! What others tell the coordinator, and what they hear from it.
+//! Messages between the coordinator and the other actors.
 
 use super::*;
 
 #[test]
-fn everybody_is_looked_for_after_each_cycle_and_at_once_when_nobody_leads_them_any_more() {
+fn actors_are_checked_after_each_cycle_and_when_the_coordinator_stops() {
     struct Broken;
     impl Fencing for Broken {
         fn lease(&self, _until: Mono, _ttl: Duration) {}
@@ -17,15 +17,15 @@ fn everybody_is_looked_for_after_each_cycle_and_at_once_when_nobody_leads_them_a
     on_paused_clock(async {
         let mut rig = rig_with(idle, Box::new(Broken));
         for _ in 0..2 {
-            assert!(rig.looks.try_recv().is_err(), "the cycle has not ended");
+            assert!(rig.checks.try_recv().is_err(), "the cycle has not ended");
             rig.gather().await;
-            rig.looks.recv().await.unwrap();
+            rig.checks.recv().await.unwrap();
         }
         let (load, observe, _) = rig.questions().await;
         let before = rig.clock.mono();
         rig.report.facts.postmaster = Some(Postmaster { pid: 1, start_ticks: 1 });
         observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-        rig.looks.recv().await.unwrap();
+        rig.checks.recv().await.unwrap();
         assert_eq!(rig.clock.mono(), before);
         tokio::task::yield_now().await;
         assert!(!rig.coordinator.connected() && !load.reply.connected());
@@ -44,7 +44,7 @@ fn a_stop_is_shown_to_the_rules_and_their_exit_ends_the_cycles() {
         rig.coordinator.do_send(StopAgent);
         rig.coordinator.do_send(StopAgent);
         rig.gather().await;
-        let Got::Done(exit) = rig.next().await else { panic!("the guardian was not told") };
+        let Got::Done(exit) = rig.next().await else { panic!("the lifecycle actor was not notified") };
         assert_eq!(exit.code, 0);
         rig.coordinator.do_send(Wake::Store);
         rig.quiet(Duration::from_secs(60)).await;

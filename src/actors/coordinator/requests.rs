@@ -1,10 +1,10 @@
-//! Requests of the REST API that wait for the rules to settle them.
+//! REST API requests that wait for a decision of the rules.
 
 use crate::ha::{Answer, AnswerKind, PendingRequest, Request, RequestId};
 use crate::types::Mono;
 use tokio::sync::oneshot;
 
-/// More than this many open requests are turned away.
+/// Maximum number of open requests. Further ones are rejected.
 const MOST: usize = 64;
 
 /// Open requests, oldest first.
@@ -15,7 +15,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Keeps a request. Whether it was taken; otherwise it is answered already.
+    /// Queues a request. Returns `false` if it was rejected, in which case the response has been sent.
     pub(super) fn add(&mut self, request: Request, at: Mono, answer: oneshot::Sender<Answer>) -> bool {
         if self.open.len() >= MOST {
             let text = "too many requests are waiting".to_owned();
@@ -27,12 +27,11 @@ impl Requests {
         true
     }
 
-    /// The requests for the view.
     pub(super) fn pending(&self) -> Vec<PendingRequest> {
         self.open.iter().map(|(request, _)| request.clone()).collect()
     }
 
-    /// Gives these requests their answers.
+    /// Sends the responses and removes their requests.
     pub(super) fn settle(&mut self, answers: Vec<(RequestId, Answer)>) {
         for (id, answer) in answers {
             if let Some(at) = self.open.iter().position(|(request, _)| request.id == id) {
@@ -42,9 +41,8 @@ impl Requests {
     }
 }
 
-/// A client that is gone gets no answer.
 fn send(channel: oneshot::Sender<Answer>, answer: Answer) {
     if channel.send(answer).is_err() {
-        tracing::debug!("nobody waits for the answer of a request any more");
+        tracing::debug!("the REST request was abandoned before its response");
     }
 }

@@ -1,11 +1,10 @@
-//! Which actor carries out a command, how long it may take, and what silence means.
+//! For each command: the actor that executes it, its timeout, and the outcome of a timeout.
 
 use crate::cluster::PeerStatus;
 use crate::config::Global;
 use crate::ha::{Command, Outcome};
 use std::time::Duration;
 
-/// Who carries out a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Store,
@@ -17,20 +16,20 @@ pub(super) enum Route {
     Watchdog,
 }
 
-/// What a peer gets to answer, plus a little for the way through two actors.
+/// The peer timeout, plus a margin for passing through two actors.
 const PEER_BUDGET: Duration = Duration::from_millis(2_200);
-/// Two tries of a call to the members, and a little for the way.
+/// Two attempts of a failsafe call, plus a margin.
 pub(super) const FAILSAFE_BUDGET: Duration = Duration::from_millis(4_200);
-/// A short step on the server: a statement (3 s to connect, 2 s to run) or a few files.
+/// A short step on the server: one statement (3 s to connect, 2 s to run) or a few files.
 const STEP_BUDGET: Duration = Duration::from_secs(6);
-/// A question that takes more than one connection, or a program.
+/// A step that needs several connections or runs a binary.
 const LONG_STEP_BUDGET: Duration = Duration::from_secs(12);
-/// A device of the kernel is opened or closed.
+/// Opening or closing a kernel device.
 const DEVICE_BUDGET: Duration = Duration::from_secs(3);
-/// What is only handed over.
+/// A command that is only queued.
 const NOTICE_BUDGET: Duration = Duration::from_secs(2);
 
-/// The actor that owns what the command touches.
+/// The actor that owns the resource that the command uses.
 pub(super) fn route(command: &Command) -> Route {
     match command {
         Command::ReloadCluster
@@ -47,6 +46,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::WriteFailsafe(_)
         | Command::WriteSync(_)
         | Command::WriteTimeline(_)
+        | Command::WriteOperation(_)
         | Command::DeleteSync(_) => Route::Store,
         Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::CallFailsafe { .. } => Route::Peers,
         Command::StartJob(_)
@@ -56,6 +56,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::ReloadRecovery { .. }
         | Command::CheckpointAfterPromote
         | Command::ResumeReplay
+        | Command::EndRecoveryConflicts
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::QueryLeader(_)
@@ -63,6 +64,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::ProbeWal { .. }
         | Command::QueryCheckpointEnd { .. }
         | Command::ReadHistory(_)
+        | Command::RunTask(_)
         | Command::QueryArchiving => Route::Server,
         Command::SyncSlots(_) => Route::Slots,
         Command::SetSyncNames(_) | Command::ProduceWal => Route::Sync,
@@ -71,8 +73,7 @@ pub(super) fn route(command: &Command) -> Route {
     }
 }
 
-/// How long a command may take (DCS-09): reads and lock operations of the store have the whole `retry_timeout`, other
-/// writes one try of it.
+/// The timeout of a command. DCS reads and lock operations get the full `retry_timeout`; other writes get one attempt.
 pub(super) fn budget(command: &Command, global: &Global) -> Duration {
     match command {
         Command::ReloadCluster
@@ -89,6 +90,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::WriteFailsafe(_)
         | Command::WriteSync(_)
         | Command::WriteTimeline(_)
+        | Command::WriteOperation(_)
         | Command::DeleteSync(_) => one_try(global),
         Command::PollPeers(_) | Command::PollPeersAndLost { .. } => PEER_BUDGET,
         Command::CallFailsafe { .. } => FAILSAFE_BUDGET,
@@ -100,11 +102,13 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::ReloadRecovery { .. }
         | Command::CheckpointAfterPromote
         | Command::ResumeReplay
+        | Command::EndRecoveryConflicts
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::ProbeServer(_)
         | Command::ProbeWal { .. }
         | Command::ReadHistory(_)
+        | Command::RunTask(_)
         | Command::QueryArchiving
         | Command::SyncSlots(_)
         | Command::SetSyncNames(_)
@@ -114,24 +118,24 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
     }
 }
 
-/// The budget of a store write that is tried once.
+/// The timeout of a DCS write that is attempted once.
 pub(super) fn one_try(global: &Global) -> Duration {
     (global.retry_timeout / 3).max(Duration::from_secs(1))
 }
 
-/// The outcome of a command that was not answered: a write to the store may have been done.
+/// The outcome of a command that timed out. A DCS write may still have been applied.
 pub(super) fn silence(command: &Command) -> Outcome {
     match command {
-        Command::ReloadCluster => Outcome::Unreachable("no answer from the store in time".to_owned()),
+        Command::ReloadCluster => Outcome::Unreachable("the DCS request timed out".to_owned()),
         Command::PollPeers(asked) => {
             Outcome::Peers(asked.iter().map(|(name, _)| PeerStatus::unreachable(name)).collect())
         }
         Command::PollPeersAndLost { members, lost } => {
             Outcome::Peers(members.iter().chain([lost]).map(|(name, _)| PeerStatus::unreachable(name)).collect())
         }
-        Command::SetSyncNames(_) => Outcome::Unknown("no answer from PostgreSQL in time".to_owned()),
-        _ if route(command) == Route::Store => Outcome::Unknown("no answer from the store in time".to_owned()),
-        _ => Outcome::Failed("no answer in time".to_owned()),
+        Command::SetSyncNames(_) => Outcome::Unknown("PostgreSQL did not respond in time".to_owned()),
+        _ if route(command) == Route::Store => Outcome::Unknown("the DCS request timed out".to_owned()),
+        _ => Outcome::Failed("timed out".to_owned()),
     }
 }
 
@@ -140,7 +144,6 @@ mod tests {
     use super::*;
     use crate::cluster::FailsafeCall;
 
-    // rows: QUIRK-14
     #[test]
     fn calls_in_fail_safe_mode_have_their_time_whatever_retry_timeout_is() {
         let text = || "a".to_owned();

@@ -1,9 +1,10 @@
-//! How a cycle is led: gather the view, ask the rules round by round, carry out what they end with, plan the next.
+//! Runs a cycle: gathers the view, calls the rules round by round, executes their final commands, and schedules the
+//! next cycle.
 
 use super::cycle::{Asked, Gather, OpenCycle, Phase, Progress, complete_round};
 use super::may_write::{makes_writable, may_write};
 use super::routing::{FAILSAFE_BUDGET, Route, budget, route, silence};
-use super::{AgentDone, Coordinator, LookAround, cycle_log, lease_budget};
+use super::{AgentDone, CheckActors, Coordinator, cycle_log, lease_budget};
 use crate::actors::config_store::DataDirSeen;
 use crate::actors::coordinator::me::me;
 use crate::actors::journal::Record;
@@ -18,23 +19,23 @@ use actix::{AsyncContext, Context};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Numbers of the questions with which every cycle begins.
+/// Ticket indexes of the requests that begin every cycle.
 pub(super) const LOAD: usize = 0;
 pub(super) const OBSERVE: usize = 1;
 pub(super) const STATUS: usize = 2;
 pub(super) const CONFIGURE: usize = 3;
 
-/// The server's patience: two tries of the status query.
+/// Two attempts of the status query.
 const STATUS_BUDGET: Duration = Duration::from_secs(5);
-/// What is computed or looked up on the spot.
+/// For local computations and lookups.
 const LOCAL_BUDGET: Duration = Duration::from_secs(5);
-/// The asked actor's own, more telling answer may come this much after its budget.
+/// Added to each deadline, so that the actor's own, more specific timeout error arrives first.
 const SLACK: Duration = Duration::from_millis(100);
 
 type Ctx = Context<Coordinator>;
 
 impl Coordinator {
-    /// Begins a cycle, unless one is open: then another follows it.
+    /// Begins a cycle. If one is open, schedules another to follow it.
     pub(super) fn begin(&mut self, woken: bool, ctx: &mut Ctx) {
         let now = self.clock.mono();
         if self.finished {
@@ -45,7 +46,7 @@ impl Coordinator {
             return;
         }
         self.number += 1;
-        self.in_recovery = None;
+        (self.in_recovery, self.peers_due) = (None, None);
         self.schedule.started(now, woken);
         self.publisher.cycle_started(now);
         let mut cycle = OpenCycle::new(self.number);
@@ -66,29 +67,29 @@ impl Coordinator {
         self.partners.status.do_send(QueryStatus { ticket: status, reply: reply.recipient() });
     }
 
-    /// How long the read of a cycle may take.
+    /// The timeout of the DCS read at the start of a cycle.
     fn read_budget(&self, now: Mono) -> Duration {
         let usual = self.settings.global.retry_timeout;
-        // A demotion that leaves the key alone goes on whatever the store says.
+        // A demotion that does not release the leader key proceeds regardless of the DCS.
         let unneeded = self.memory.demotion.as_ref().is_some_and(|d| !d.mode.releases());
-        let glance = unneeded && self.store_silent || self.has_to_know_soon(now);
-        let usual = if glance { usual.min(lease_budget::GLANCE) } else { usual };
+        let is_short = unneeded && self.store_silent || self.has_to_know_soon(now);
+        let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
         lease_budget::for_others(usual, self.lease_left(now))
     }
 
-    /// An asynchronous primary that is cut off loses what it acknowledges: when a store that was quick until now is not, the
-    /// rules have commits wait, and ask again. Only where the lease leaves the time for that: elsewhere silence means a
-    /// demotion.
+    /// An isolated asynchronous primary loses the commits that it acknowledges. When a previously fast DCS becomes
+    /// slow, the rules therefore block commits and retry. This applies only if the lease leaves time for it; otherwise
+    /// a timeout leads to a demotion.
     fn has_to_know_soon(&self, now: Mono) -> bool {
         let global = &self.settings.global;
         let waits = global.synchronous_mode == SynchronousMode::Off && global.standby_cluster.is_none();
         let patient = !global.failsafe_mode && !self.watchdog.resets;
-        let left = self.lease_left(now).is_some_and(|left| left > lease_budget::GLANCE * 4);
+        let left = self.lease_left(now).is_some_and(|left| left > lease_budget::SHORT_TIMEOUT * 4);
         waits && patient && left && self.store_was_quick
     }
 
-    /// What is left of the right to lead of a server that accepts writes, for questions to the store: in fail-safe mode
-    /// the members have to be asked after it.
+    /// The lease time that a writable server can spend on DCS requests. In failsafe mode, time for a round of calls is
+    /// reserved.
     fn lease_left(&self, now: Mono) -> Option<Duration> {
         let global = &self.settings.global;
         let calls = if global.failsafe_mode { scaled(FAILSAFE_BUDGET, global.ttl) } else { Duration::ZERO };
@@ -100,23 +101,22 @@ impl Coordinator {
         lease_budget::left(now, until, calls, &self.settings.global)
     }
 
-    /// How long a command may take.
     fn command_budget(&self, command: &Command) -> Duration {
         let usual = budget(command, &self.settings.global);
         match (route(command), command) {
             (Route::Store, Command::RenewLeader) => {
                 let now = self.clock.mono();
-                let glance = self.renewal_was_quick && self.has_to_know_soon(now);
-                let usual = if glance { usual.min(lease_budget::GLANCE) } else { usual };
+                let is_short = self.renewal_was_quick && self.has_to_know_soon(now);
+                let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
                 lease_budget::for_renewal(usual, self.lease_left(now))
             }
             (_, Command::CallFailsafe { .. }) => {
                 lease_budget::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
             }
             (Route::Store, _) => lease_budget::for_others(usual, self.lease_left(self.clock.mono())),
-            // A job is started at once, or in the place of another when the lease is lost anyway.
+            // A job starts immediately, or replaces another one when the lease is lost anyway.
             (_, Command::StartJob(_) | Command::CancelJob) | (Route::Watchdog, _) => usual,
-            // The usual budget of one step is longer than a whole short lease.
+            // The usual budget of one step exceeds an entire short lease.
             _ if self.settings.global.has_short_lease() => {
                 lease_budget::for_step(usual, self.lease_left(self.clock.mono()))
             }
@@ -124,14 +124,17 @@ impl Coordinator {
         }
     }
 
-    /// Tells the fence, and remembers for the budgets, whether the server may write.
+    /// Reports to the fence whether the server may write, and stores it for the budgets.
     fn guard(&mut self, may_write: bool) {
         self.may_write = may_write;
         self.fenced_in = may_write && !self.settings.global.pause;
         self.fence.server(self.fenced_in, self.postmaster);
+        if self.fenced_in {
+            let ttl = self.settings.global.usual_ttl();
+            self.fence.unleased(self.clock.mono() + ttl, ttl);
+        }
     }
 
-    /// Sets the deadline of a question.
     pub(super) fn deadline(&mut self, ticket: Ticket, budget: Duration, ctx: &mut Ctx) {
         let handle = ctx.run_later(budget.saturating_add(SLACK), move |act, ctx| act.passed(ticket, ctx));
         if let Some(old) = self.deadlines.insert(ticket.index, handle) {
@@ -139,14 +142,14 @@ impl Coordinator {
         }
     }
 
-    /// The question was answered.
+    /// Cancels the deadline of a request.
     pub(super) fn answered(&mut self, index: usize, ctx: &mut Ctx) {
         if let Some(handle) = self.deadlines.remove(&index) {
             ctx.cancel_future(handle);
         }
     }
 
-    /// A deadline has passed without an answer.
+    /// Handles an expired deadline.
     fn passed(&mut self, ticket: Ticket, ctx: &mut Ctx) {
         if !self.is_current(ticket) {
             return;
@@ -162,7 +165,7 @@ impl Coordinator {
         }
     }
 
-    /// Asks the rules for the first time once all parts of the view are in.
+    /// Calls the rules for the first time once the view is complete.
     pub(super) fn gathered(&mut self, ctx: &mut Ctx) {
         let Some(cycle) = self.cycle.as_mut() else { return };
         let number = cycle.number;
@@ -170,7 +173,7 @@ impl Coordinator {
         let (cluster, report, status) = (gather.cluster.take(), gather.server.take(), gather.status.take());
         let (Some(cluster), Some(report), Some(status)) = (cluster, report, status) else { return };
         let Some(mut server) = report else {
-            // Without a look at the server nobody may say that it is fit to lead: the lease is not renewed.
+            // Without a server report the member cannot be judged fit to lead, so the lease is not renewed.
             self.give_up("PostgreSQL's supervisor did not report in time", ctx);
             return;
         };
@@ -211,8 +214,8 @@ impl Coordinator {
         shown
     }
 
-    /// Looks at the server beside the questions of the open cycle, which may be waiting for a silent store: the fence
-    /// has to know a new postmaster at once, and the REST API the new state.
+    /// Requests another server report while the open cycle may be waiting for an unresponsive DCS. The fence needs a
+    /// new postmaster immediately, and the REST API the new state.
     pub(super) fn look_again(&mut self, ctx: &mut Ctx) {
         if let Some(cycle) = &self.cycle {
             let ticket = Ticket { cycle: cycle.number, index: OBSERVE };
@@ -220,7 +223,7 @@ impl Coordinator {
         }
     }
 
-    /// Shows a report of the server to those who must not wait for the rules: the fence and the REST API.
+    /// Passes a server report to the fence and the REST API, which must not wait for the rules.
     pub(super) fn show_server(&mut self, report: &ServerReport) {
         self.publisher.server(ServerReport { ended: Vec::new(), ..report.clone() });
         self.publisher.publish();
@@ -230,11 +233,11 @@ impl Coordinator {
         let fired = self.fence.fired();
         if fired != self.fenced {
             self.fenced = fired;
-            cycle_log::critical("PostgreSQL was stopped by the fence: the leader lease had run out");
+            cycle_log::critical("PostgreSQL was stopped by the fence: the leader lease had expired");
         }
     }
 
-    /// Asks the rules and does what they say. A panic in them costs the cycle, and no more.
+    /// Calls the rules and executes the result. A panic in the rules aborts only this cycle.
     fn ask_rules(&mut self, view: Box<View>, ctx: &mut Ctx) {
         let decide = self.decide;
         let Ok(round) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| decide(&view))) else {
@@ -259,7 +262,7 @@ impl Coordinator {
     fn carry_out(&mut self, view: Box<View>, commands: Vec<Command>, ctx: &mut Ctx) {
         let Some(cycle) = self.cycle.as_mut() else { return };
         if commands.is_empty() || cycle.rounds.len() >= MAX_ROUNDS {
-            let reason = format!("the rules came to no end in {} rounds", cycle.rounds.len());
+            let reason = format!("the rules reached no decision in {} rounds", cycle.rounds.len());
             self.give_up(&reason, ctx);
             return;
         }
@@ -276,7 +279,6 @@ impl Coordinator {
         }
     }
 
-    /// Sends one command to its actor.
     fn send(&mut self, ticket: Ticket, command: Command, ctx: &mut Ctx) {
         let makes_primary = matches!(&command, Command::StartJob(job) if makes_writable(job));
         let refused = makes_primary && self.right_has_ended();
@@ -286,13 +288,16 @@ impl Coordinator {
         let budget = self.command_budget(&command);
         self.deadline(ticket, budget, ctx);
         if refused {
-            let outcome = Outcome::Failed("the right to lead has ended".to_owned());
+            let outcome = Outcome::Failed("the leader lease has expired".to_owned());
             return ctx.address().do_send(Executed { ticket, outcome });
         }
         if command == Command::AcquireLeader && self.left_another_in_the_lead() {
-            // Since the view was made: the lock is as good as taken.
+            // A failsafe call was accepted after the view was built, so the lock counts as held.
             let outcome = Outcome::Conflict;
             return ctx.address().do_send(Executed { ticket, outcome });
+        }
+        if route(&command) == Route::Peers {
+            self.peers_due = Some(self.clock.mono() + budget);
         }
         let actor = match route(&command) {
             Route::Store => &self.partners.store,
@@ -306,9 +311,13 @@ impl Coordinator {
         actor.do_send(Execute { ticket, command, budget, reply: ctx.address().recipient() });
     }
 
-    /// Takes an outcome of the open cycle in.
-    pub(super) fn outcome(&mut self, index: usize, outcome: Outcome, ctx: &mut Ctx) {
+    /// Records an outcome of the open cycle.
+    pub(super) fn outcome(&mut self, index: usize, mut outcome: Outcome, ctx: &mut Ctx) {
         let Some(cycle) = self.cycle.as_mut() else { return };
+        if let (Some(Command::AcquireLeader), Outcome::Leased { took, .. }) = (cycle.awaited(index), &mut outcome) {
+            // The members' responses also age while this agent is suspended. The rules then repeat the election.
+            *took = self.peers_due.map_or(*took, |due| self.clock.mono().since(due).max(*took));
+        }
         let right = outcome.right_to_lead().map(|until| (until, outcome.clone()));
         let read = match &outcome {
             Outcome::Cluster(cluster) => Some(cluster.clone()),
@@ -325,7 +334,7 @@ impl Coordinator {
         }
         self.answered(index, ctx);
         if let Some((until, outcome)) = right {
-            // Not at the end of the cycle: the rest of it may take longer than the old lease lasts.
+            // The end of the cycle may come after the old lease has expired.
             self.right_to_lead(until, &outcome);
         }
         if let Some(cluster) = read {
@@ -346,7 +355,7 @@ impl Coordinator {
         }
     }
 
-    /// The decision is made: remember it, show it, and carry out its last commands.
+    /// Stores and publishes the decision, then executes its final commands.
     fn finish(&mut self, view: Box<View>, finish: Box<Finish>, ctx: &mut Ctx) {
         cycle_log::sentence(&finish.sentence);
         self.memory = finish.memory.clone();
@@ -362,7 +371,7 @@ impl Coordinator {
         self.tail_step(ctx);
     }
 
-    /// Reports the command that was carried out, and goes on to the next one.
+    /// Logs the outcome of the completed command and sends the next one.
     fn tail_step(&mut self, ctx: &mut Ctx) {
         let Some(cycle) = self.cycle.as_mut() else { return };
         let ticket = cycle.ticket();
@@ -379,7 +388,7 @@ impl Coordinator {
         }
     }
 
-    /// Ends a cycle that came to a decision.
+    /// Ends a cycle that reached a decision.
     fn close(&mut self, ctx: &mut Ctx) {
         let Some(OpenCycle { rounds, phase, .. }) = self.cycle.take() else { return };
         let Phase::Tail { view, finish, .. } = phase else { return };
@@ -400,16 +409,16 @@ impl Coordinator {
                 if !exit.reason.is_empty() {
                     cycle_log::critical(&exit.reason);
                 }
-                self.guardian.do_send(AgentDone(exit));
+                self.lifecycle.do_send(AgentDone(exit));
             }
             None => self.plan_next(wake_in, ctx),
         }
     }
 
-    /// Ends a cycle without a decision. Nothing is renewed; the next one begins from what is known then.
+    /// Ends a cycle without a decision. The lease is not renewed, and the next cycle starts with a new view.
     fn give_up(&mut self, reason: &str, ctx: &mut Ctx) {
         if let Some(cycle) = self.cycle.take() {
-            tracing::error!("Cycle {} was given up: {reason}", cycle.number);
+            tracing::error!("Cycle {} was aborted: {reason}", cycle.number);
             metrics::counter!(own_metrics::CYCLES_GIVEN_UP).increment(1);
             self.publisher.cycle_ended();
         }
@@ -430,18 +439,18 @@ impl Coordinator {
             tracing::warn!(target: "patroni.__main__", "Loop time exceeded, rescheduling immediately.");
         }
         self.plan(due.at, wake_in.is_some(), ctx);
-        self.looker.do_send(LookAround);
+        self.actor_check.do_send(CheckActors);
         if let Some(at) = self.woken.take() {
             self.plan(at.max(now + super::schedule::MIN_GAP), true, ctx);
         }
     }
 }
 
-/// Marks the part of the view that did not come.
+/// Marks a part of the view as timed out.
 fn silent_part(gather: &mut Gather, index: usize) {
     match index {
         LOAD => {
-            let reason = "no answer from the store in time".to_owned();
+            let reason = "the DCS request timed out".to_owned();
             gather.cluster = Some(Err(StoreFailure { reason }));
             gather.configured = true;
         }

@@ -1,20 +1,19 @@
-//! When the next cycle starts: a fixed schedule (HA-01), moved by wake-ups, which are held back when they storm.
+//! When the next cycle starts: at fixed intervals, or earlier after a wake-up. Wake-ups are rate limited.
 
 use crate::actors::messages::Wake;
 use crate::types::Mono;
 use std::time::Duration;
 
-/// Non-leaders run this much after the leader (DCS-11).
+/// Non-leaders run this much later than the leader.
 const REPLICA_OFFSET: Duration = Duration::from_millis(500);
-/// How soon one more wake-up is let through after a storm of them.
+/// Interval between wake-ups once the burst allowance is used up.
 const REFILL: Duration = Duration::from_millis(500);
-/// Rest between two cycles.
+/// Minimum pause between two cycles.
 pub(super) const MIN_GAP: Duration = Duration::from_millis(20);
 
-/// The schedule of one agent.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// Where the present period began.
+    /// Start of the current period.
     base: Mono,
     store: Allowance,
     other: Allowance,
@@ -32,16 +31,16 @@ impl Schedule {
     pub(super) fn new(now: Mono) -> Self {
         Self {
             base: now,
-            // Every member's write reaches every other through the store's watch: without a limit they could wake each
-            // other for ever. A switchover alone brings more changes than are let through at once, and what an operator
-            // changes right after it must not wait.
+            // The DCS watch delivers each member's write to all others, so without a limit they could wake each other
+            // forever. The refill must be fast: a switchover alone uses up the burst, and an operator's change right
+            // after it must not be delayed.
             store: Allowance::new(now, 5, REFILL),
-            // A job that fails at once must not turn the cycle into a busy loop.
+            // A job that fails immediately must not turn the cycle into a busy loop.
             other: Allowance::new(now, 20, REFILL),
         }
     }
 
-    /// The next cycle by plan, after one has ended.
+    /// The next scheduled cycle after one has ended.
     pub(super) fn after_cycle(
         &mut self,
         now: Mono,
@@ -65,12 +64,14 @@ impl Schedule {
     pub(super) fn woken(&mut self, wake: Wake, now: Mono) -> Mono {
         let allowance = match wake {
             Wake::Store => &mut self.store,
-            Wake::StoreLost | Wake::PostmasterExit | Wake::Job | Wake::Request => &mut self.other,
+            Wake::StoreLost | Wake::PostmasterExit | Wake::Job | Wake::StandbyStalled | Wake::Request => {
+                &mut self.other
+            }
         };
         now + allowance.take(now)
     }
 
-    /// A cycle starts off schedule: the period begins anew. One that starts by plan keeps it.
+    /// A cycle started by a wake-up begins a new period. A scheduled one does not.
     pub(super) fn started(&mut self, now: Mono, woken: bool) {
         if woken {
             self.base = now;
@@ -78,7 +79,7 @@ impl Schedule {
     }
 }
 
-/// So many at once, and one more after each period.
+/// A token bucket: holds up to `most` tokens and gains one per period.
 #[derive(Debug)]
 struct Allowance {
     most: u32,
@@ -92,7 +93,7 @@ impl Allowance {
         Self { most, left: most, period, refilled: now }
     }
 
-    /// How long to wait for the next one. One that has to wait is not counted again when its time comes.
+    /// Takes a token, or returns the time until the next one. A delayed wake-up does not consume a token later.
     fn take(&mut self, now: Mono) -> Duration {
         while self.left < self.most && now.since(self.refilled) >= self.period {
             self.left += 1;
@@ -121,7 +122,6 @@ mod tests {
         Mono(Duration::from_secs_f64(seconds))
     }
 
-    // rows: HA-01, DCS-11
     #[test]
     fn the_schedule_does_not_drift_and_replicas_come_later() {
         let mut plan = Schedule::new(at(100.0));
@@ -131,7 +131,6 @@ mod tests {
         assert_eq!(plan.after_cycle(at(120.6), LOOP, true, None).at, at(130.0));
     }
 
-    // rows: HA-01
     #[test]
     fn a_cycle_that_took_too_long_is_followed_by_one_at_once() {
         let mut plan = Schedule::new(at(100.0));
@@ -149,7 +148,6 @@ mod tests {
         assert_eq!(plan.after_cycle(at(100.0), LOOP, true, Some(Duration::from_secs(60))).at, at(110.0));
     }
 
-    // rows: HA-01
     #[test]
     fn a_woken_cycle_begins_a_new_period() {
         let mut plan = Schedule::new(at(100.0));

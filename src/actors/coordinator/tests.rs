@@ -1,4 +1,4 @@
-//! The conversation of a cycle, with every other actor played by the test on a paused clock.
+//! Cycles on a paused clock, with the test acting as all other actors.
 
 use super::*;
 use crate::actors::config_store::DynamicApplied;
@@ -47,7 +47,7 @@ macro_rules! passes_on {
 passes_on!(LoadCluster => Got::Load, Observe => Got::Observe, QueryStatus => Got::Status, Execute => Got::Execute,
            ApplyDynamic => Got::Apply, AgentDone => |done: AgentDone| Got::Done(done.0));
 
-/// Stands for the watchdog: hears until when the right to lead was renewed.
+/// Replaces the watchdog and records the lease renewals.
 struct Fed(mpsc::UnboundedSender<Mono>);
 
 impl Actor for Fed {
@@ -61,16 +61,16 @@ impl Handler<LeadRenewed> for Fed {
     }
 }
 
-/// Stands for the guardian, which looks around after each cycle.
-struct Looker(mpsc::UnboundedSender<LookAround>);
+/// Replaces the lifecycle actor and records the checks after each cycle.
+struct CheckRecorder(mpsc::UnboundedSender<CheckActors>);
 
-impl Actor for Looker {
+impl Actor for CheckRecorder {
     type Context = Context<Self>;
 }
 
-impl Handler<LookAround> for Looker {
+impl Handler<CheckActors> for CheckRecorder {
     type Result = ();
-    fn handle(&mut self, msg: LookAround, _ctx: &mut Self::Context) {
+    fn handle(&mut self, msg: CheckActors, _ctx: &mut Self::Context) {
         self.0.send(msg).ok();
     }
 }
@@ -83,7 +83,7 @@ impl Handler<DataDirSeen> for Probe {
 struct Rig {
     got: mpsc::UnboundedReceiver<Got>,
     fed: mpsc::UnboundedReceiver<Mono>,
-    looks: mpsc::UnboundedReceiver<LookAround>,
+    checks: mpsc::UnboundedReceiver<CheckActors>,
     coordinator: Addr<Coordinator>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     clock: Clock,
@@ -103,7 +103,7 @@ fn rig_of(decide: fn(&View) -> Round, fence: Box<dyn Fencing>, settings: Setting
     let (sender, got) = mpsc::unbounded_channel();
     let probe = Probe(sender).start();
     let (feed, fed) = mpsc::unbounded_channel();
-    let (look, looks) = mpsc::unbounded_channel();
+    let (look, checks) = mpsc::unbounded_channel();
     let clock = Clock::tokio(Wall::UNIX_EPOCH);
     let (publisher, snapshots) = SnapshotPublisher::new(settings.clone(), clock.mono(), Arc::new(|| (0, 0)));
     let report = snapshots.borrow().server.clone();
@@ -129,14 +129,14 @@ fn rig_of(decide: fn(&View) -> Round, fence: Box<dyn Fencing>, settings: Setting
         fence,
         publisher,
         journal: Journal::in_memory(),
-        guardian: probe.recipient(),
-        looker: Looker(look).start().recipient(),
+        lifecycle: probe.recipient(),
+        actor_check: CheckRecorder(look).start().recipient(),
         settings,
         dynamic: Arc::default(),
         memory: Memory::default(),
     })
     .start();
-    Rig { got, fed, looks, coordinator, snapshots, clock, report }
+    Rig { got, fed, checks, coordinator, snapshots, clock, report }
 }
 
 impl Rig {
@@ -144,7 +144,7 @@ impl Rig {
         tokio::time::timeout(Duration::from_secs(3600), self.got.recv()).await.unwrap().unwrap()
     }
 
-    /// Receives the three questions of a cycle.
+    /// Receives the three initial requests of a cycle.
     async fn questions(&mut self) -> (LoadCluster, Observe, QueryStatus) {
         match (self.next().await, self.next().await, self.next().await) {
             (Got::Load(load), Got::Observe(observe), Got::Status(status)) => (load, observe, status),
@@ -152,7 +152,7 @@ impl Rig {
         }
     }
 
-    /// Answers them, as an agent whose server does not run.
+    /// Replies to them as for a stopped server.
     async fn gather(&mut self) -> u64 {
         let (load, observe, status) = self.questions().await;
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
@@ -168,7 +168,7 @@ impl Rig {
         }
     }
 
-    /// Nothing more is sent within this time.
+    /// Asserts that nothing is sent within this time.
     async fn quiet(&mut self, time: Duration) {
         assert!(tokio::time::timeout(time, self.got.recv()).await.is_err(), "something was sent");
     }
@@ -204,7 +204,7 @@ fn idle(view: &View) -> Round {
     done(finish(view.memory.clone()))
 }
 
-/// Renews the lease, remembers it, and writes the status at the end.
+/// Renews the lease, stores it in the memory, and writes the status at the end.
 fn leader(view: &View) -> Round {
     match view.done.first() {
         None => need(vec![Command::RenewLeader]),
@@ -221,7 +221,6 @@ fn on_paused_clock<F: Future<Output = ()>>(test: F) {
     actix::System::with_tokio_rt(runtime).block_on(test);
 }
 
-// rows: DCS-04
 #[test]
 fn a_cycle_gathers_renews_writes_in_order_and_comes_again_on_schedule() {
     on_paused_clock(async {
@@ -246,7 +245,7 @@ fn a_cycle_gathers_renews_writes_in_order_and_comes_again_on_schedule() {
     });
 }
 
-/// Calls the members instead of the store.
+/// Sends failsafe calls instead of renewing in the DCS.
 fn calls(view: &View) -> Round {
     let (name, url) = ("a".to_owned(), "http://a".to_owned());
     let call = FailsafeCall { name, conn_url: url.clone(), api_url: url, slots: None, ttl: None };
@@ -254,9 +253,8 @@ fn calls(view: &View) -> Round {
     if view.done.is_empty() { need(vec![command]) } else { done(finish(view.memory.clone())) }
 }
 
-// rows: FSM-09, WD-05
 #[test]
-fn the_watchdog_is_fed_by_the_word_of_all_members_too() {
+fn a_failsafe_round_also_feeds_the_watchdog() {
     on_paused_clock(async {
         for accepted in [true, false] {
             let mut rig = rig(calls);
@@ -271,11 +269,10 @@ fn the_watchdog_is_fed_by_the_word_of_all_members_too() {
     });
 }
 
-// rows: DCS-09
 #[test]
-fn a_store_that_does_not_answer_is_silence_after_retry_timeout() {
+fn a_dcs_read_times_out_after_retry_timeout() {
     fn rules(view: &View) -> Round {
-        assert_eq!(view.cluster.as_ref().unwrap_err().reason, "no answer from the store in time");
+        assert_eq!(view.cluster.as_ref().unwrap_err().reason, "the DCS request timed out");
         assert!(view.now.since(view.server.facts.at) >= Duration::from_secs(10));
         done(Finish { commands: vec![Command::WatchdogDisable], ..finish(view.memory.clone()) })
     }
@@ -326,7 +323,6 @@ fn without_a_report_of_the_server_nothing_is_decided_and_late_ended_jobs_are_kep
     });
 }
 
-// rows: HA-01
 #[test]
 fn wake_ups_coalesce_and_those_of_an_open_cycle_lead_to_one_more() {
     on_paused_clock(async {
@@ -384,7 +380,7 @@ fn while_the_store_is_silent_the_server_is_looked_at_when_something_happens_to_i
 }
 
 #[test]
-fn rules_that_come_to_no_end_are_stopped_and_the_next_cycle_comes() {
+fn rules_that_reach_no_decision_abort_only_one_cycle() {
     fn rules(view: &View) -> Round {
         if view.cycle == 1 { need(vec![Command::WatchdogActivate]) } else { idle(view) }
     }
@@ -399,7 +395,6 @@ fn rules_that_come_to_no_end_are_stopped_and_the_next_cycle_comes() {
     });
 }
 
-// rows: HA-16
 #[test]
 fn rules_that_panic_cost_one_cycle() {
     fn rules(view: &View) -> Round {
@@ -424,7 +419,7 @@ mod failsafe;
 mod partners;
 
 #[test]
-fn decisions_that_break_a_promise_are_found() {
+fn invariant_violations_are_detected() {
     fn rules(view: &View) -> Round {
         if !view.done.is_empty() {
             return idle(view);

@@ -7,7 +7,7 @@ use crate::ha::explanation::Explanation;
 use crate::ha::{Level, Rule, View};
 use crate::types::Wall;
 
-/// The cycle's decision in the words of `patronictl explain`, if it differs from the one before.
+/// The cycle's decision as `patronictl explain` words it, if it differs from the previous one.
 pub fn decision(before: Option<&Record>, record: &Record) -> Option<Event> {
     let Record { view, finish, .. } = record;
     if before.is_some_and(|before| is_same(&before.finish.rule, &finish.rule)) {
@@ -19,7 +19,7 @@ pub fn decision(before: Option<&Record>, record: &Record) -> Option<Event> {
     Some(Event::new(view.wall, kind(&finish.rule), &view.me.name, &doing, &why).with_log(lines.join("\n").trim()))
 }
 
-/// A countdown is one decision.
+/// All steps of a countdown count as one decision.
 fn is_same(before: &Rule, rule: &Rule) -> bool {
     let counts_down = matches!(rule, Rule::StillStarting(_) | Rule::LeaseOutlastsStore(_) | Rule::RaceBackoff(_));
     before == rule || counts_down && std::mem::discriminant(before) == std::mem::discriminant(rule)
@@ -31,6 +31,7 @@ fn kind(rule: &Rule) -> Kind {
         R::Promoted | R::PromotedWithLock | R::AcquiredLock | R::AcquiredStandbyLock | R::Initialized => Kind::Role,
         R::BecameStandbyLeader | R::DemotingFor(_) | R::DemotingCluster | R::DemotedInStandbyCluster => Kind::Role,
         R::DemotedMute | R::DemotedDiskFull | R::DemotedWithoutWatchdog | R::DemotedWithoutLock => Kind::Role,
+        R::DemotedWalStalled | R::PromotionTimedOut => Kind::Role,
         R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::FailedOverAfterCrash => Kind::Role,
         R::StoreSilent | R::FailsafeLeader | R::LeaseOutlastsStore(_) | R::DemotedOffline => Kind::Lease,
         R::LostLeaderBeforePromote | R::LostLeaderDuringJob(_) | R::LostLeaderWhileStarting => Kind::Lease,
@@ -40,15 +41,16 @@ fn kind(rule: &Rule) -> Kind {
         R::StartingBehindRemote | R::StartingAfterDemotion | R::RestartInitiated | R::CrashRecovery => Kind::Restart,
         R::Rewinding(_) | R::ReinitializingDiverged | R::ReinitializingMissingWal | R::Stopping => Kind::Restart,
         R::JobRefused(..) | R::NotAllowedFollowing | R::NotHealthiestFollowing | R::AwaitingMembers => Kind::Refusal,
+        R::NotPromotedAfterFailures => Kind::Refusal,
         R::PromotionCancelled | R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull | R::Bug => Kind::Refusal,
         R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut | R::StartTimedOutAlone => Kind::Refusal,
         R::CrashRecoveryTimedOut | R::BootstrapFailed | R::DataDirInaccessible(_) | R::ServerSilent => Kind::Refusal,
-        R::InvalidSystemId | R::SystemIdMismatch(..) | R::JoinAborted => Kind::Refusal,
+        R::InvalidSystemId | R::SystemIdMismatch(..) | R::JoinAborted | R::WalStalled => Kind::Refusal,
         _ => Kind::Other,
     }
 }
 
-/// What a cycle shows besides its decision: starts, and warnings such as that of a switchover without a fit candidate.
+/// Events of a cycle other than its decision: starts, and warnings such as a switchover without a suitable candidate.
 pub fn notices(before: Option<&Record>, record: &Record) -> Vec<Event> {
     let event = |kind, what: &str, why: &str| Event::new(record.view.wall, kind, &record.view.me.name, what, why);
     let Some(before) = before else { return vec![event(Kind::Restart, "has started its agent", "")] };
@@ -63,7 +65,7 @@ pub fn notices(before: Option<&Record>, record: &Record) -> Vec<Event> {
     events
 }
 
-/// What has changed in the store. A member that dies cannot record that itself.
+/// Changes observed in the DCS. A member that fails cannot record its own failure.
 pub fn observed(before: &Cluster, now: &Cluster, at: Wall) -> Vec<Event> {
     let mut events = Vec::new();
     let mut add = |kind, member: &str, what: &str, why: &str| {
@@ -78,12 +80,7 @@ pub fn observed(before: &Cluster, now: &Cluster, at: Wall) -> Vec<Event> {
         }
     }
     for member in before.members.iter().filter(|m| now.member(m.name.as_str()).is_none()) {
-        add(
-            Kind::Lease,
-            member.name.as_str(),
-            "has left the cluster",
-            "its agent has ended, or cannot reach the store",
-        );
+        add(Kind::Lease, member.name.as_str(), "has left the cluster", "its agent has exited or cannot reach the DCS");
     }
     for member in now.members.iter().filter(|m| before.member(m.name.as_str()).is_none()) {
         add(Kind::Other, member.name.as_str(), "has joined the cluster", "");
@@ -102,7 +99,7 @@ pub fn observed(before: &Cluster, now: &Cluster, at: Wall) -> Vec<Event> {
     events
 }
 
-/// Lag and lease as the cycle found them.
+/// Replication lag and remaining lease time in this cycle.
 pub fn sample(view: &View) -> Sample {
     let lag = view.status.as_ref().filter(|status| status.in_recovery).and_then(|status| {
         let sent = status.receiver.as_ref().and_then(|receiver| receiver.latest_end_lsn);

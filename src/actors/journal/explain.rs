@@ -1,4 +1,4 @@
-//! From the lines of the journal to an explanation.
+//! Builds an explanation from the journal.
 
 use super::Record;
 use crate::ha::Rule;
@@ -6,12 +6,12 @@ use crate::ha::explanation::{Explanation, Past};
 use crate::types::Wall;
 use serde::Deserialize;
 
-/// Decisions that are looked back on; older ones explain nothing any more.
+/// Number of earlier cycles that are examined. Older ones are no longer relevant.
 const LOOK_BACK: usize = 100;
-/// Earlier decisions that are told.
+/// Number of earlier decisions that are shown.
 const TOLD: usize = 10;
 
-/// What is read of an earlier cycle.
+/// The fields that are read from an earlier cycle.
 #[derive(Deserialize)]
 struct Brief {
     view: BriefView,
@@ -30,7 +30,7 @@ struct BriefFinish {
     sentence: String,
 }
 
-/// Explains the last cycle of a journal (JSON lines, oldest first). `None`: there was none yet.
+/// Explains the last cycle of a journal (JSON lines, oldest first). `None` if no cycle has run yet.
 #[must_use]
 pub fn explain<L: AsRef<str>>(lines: &[L]) -> Option<Explanation> {
     let (last, earlier) = lines.split_last()?;

@@ -7,10 +7,8 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// The size at which the file is compacted.
 const MAX_BYTES: u64 = 512 * 1024;
 
-/// A line of the file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Line {
@@ -35,7 +33,7 @@ pub fn path(journal_dir: Option<&Path>, data_dir: &Path) -> Option<PathBuf> {
     }
 }
 
-/// The directory may be shared with other users, so links are not followed and pipes are not waited for.
+/// The directory may be shared with other users, so do not follow symbolic links or block on a FIFO.
 fn options() -> OpenOptions {
     let mut options = File::options();
     options.mode(0o600).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
@@ -72,7 +70,7 @@ pub fn append(path: &Path, lines: &[Line]) -> io::Result<()> {
 fn write(file: &File, lines: &[Line]) -> io::Result<()> {
     let mut out = BufWriter::new(file);
     for line in lines {
-        // The newline comes first, so that it also ends a line that a crash has cut short.
+        // The newline comes first, so that it also terminates a line truncated by a crash.
         out.write_all(b"\n")?;
         serde_json::to_writer(&mut out, line)?;
     }

@@ -1,21 +1,22 @@
-//! The journal of cycles: what was known, what was done, what was decided, so that it can be decided again.
+//! The cycle journal: records the inputs, commands and decision of each cycle, so that it can be replayed.
 //!
-//! In memory a bounded ring of the cycles in which something happened, each with the quiet one before it, and the latest
-//! cycle. With `PATRONI_JOURNAL_DIR` set they are also written to `patroni.journal` there (two files of 10 MB).
-//! The [`recorder`] keeps a summary of the last day for the page at /ui.
+//! A bounded in-memory ring holds the cycles in which something changed, the quiet cycle before each, and the latest
+//! cycle. If `PATRONI_JOURNAL_DIR` is set, they are also written to `patroni.journal` in that directory (two files of
+//! 10 MB). The [`recorder`] keeps a summary of the last day for the page at /ui.
 
 mod events;
 pub mod explain;
+mod file;
 mod history_file;
 pub mod recorder;
 pub mod replay;
 
 use crate::api::Snapshot;
 use crate::ha::{Command, Finish, View};
+use file::JournalFile;
 use recorder::Recorder;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
@@ -24,27 +25,24 @@ use tokio::sync::watch;
 /// The environment variable that names the directory of the journal's files.
 pub const DIRECTORY_VARIABLE: &str = "PATRONI_JOURNAL_DIR";
 
-/// Bounds of the ring: the journal must not show in the agent's memory.
+/// Limits of the ring, which keep the agent's memory use small.
 const MOST_LINES: usize = 500;
 const MOST_BYTES: usize = 256 * 1024;
-/// Size at which the file is put aside.
-const FILE_BYTES: u64 = 10_000_000;
-/// Lines that may wait for the disk.
+/// Maximum number of lines queued for the file.
 const QUEUE: usize = 64;
 
-/// One cycle. It holds no secrets, because views hold none.
+/// One cycle. It includes the dynamic configuration, whose secrets are masked in the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     /// The view of the last round: `done` holds all commands of the cycle with their outcomes.
     pub view: View,
-    /// How many of them each round asked for.
+    /// Number of commands in each round.
     pub rounds: Vec<usize>,
-    /// The decision.
     pub finish: Finish,
 }
 
 impl Record {
-    /// Whether nothing happened that did not happen in `before` as well.
+    /// Whether this cycle only repeats `before`.
     fn is_quiet_after(&self, before: &Self) -> bool {
         let finish = &self.finish;
         finish.log == before.finish.log
@@ -61,7 +59,6 @@ impl Record {
     }
 }
 
-/// The journal of one agent.
 #[derive(Debug, Default)]
 pub struct Journal {
     is_disabled: bool,
@@ -76,22 +73,21 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// A journal in memory.
     #[must_use]
     pub fn in_memory() -> Self {
         Self::default()
     }
 
-    /// A journal that keeps nothing: for simulations, which replay by their seed.
+    /// A journal that records nothing. For simulations, which are reproduced from their seed.
     #[must_use]
     pub fn disabled() -> Self {
         Self { is_disabled: true, ..Self::default() }
     }
 
-    /// A journal that also writes to this directory, in a thread of its own: the disk may hang.
+    /// A journal that also writes to this directory. A separate thread writes, because the disk may hang.
     ///
     /// # Errors
-    /// The directory cannot be written to, or no thread can be started.
+    /// The directory is not writable, or the thread cannot be started.
     pub fn in_directory(directory: &Path) -> std::io::Result<Self> {
         let mut file = JournalFile::open(directory.join("patroni.journal"))?;
         let (sender, lines) = sync_channel::<Arc<str>>(QUEUE);
@@ -105,14 +101,13 @@ impl Journal {
         Ok(Self { file: Some(sender), directory: Some(directory.to_owned()), ..Self::default() })
     }
 
-    /// Also keeps the history of the page at /ui, beginning with what earlier runs have written.
+    /// Also keeps the history of the page at /ui, starting with the entries of earlier runs.
     #[must_use]
     pub fn with_history(self, snapshots: watch::Receiver<Arc<Snapshot>>) -> (Self, Arc<Recorder>) {
         let recorder = Recorder::open(self.directory.as_deref(), snapshots);
         (Self { recorder: Some(Arc::clone(&recorder)), ..self }, recorder)
     }
 
-    /// Takes a cycle in.
     pub fn record(&mut self, record: Record) {
         if self.is_disabled {
             return;
@@ -135,7 +130,7 @@ impl Journal {
         self.latest = Some(record);
     }
 
-    /// The cycles as JSON lines, oldest first, the latest always among them.
+    /// The cycles as JSON lines, oldest first, always including the latest.
     #[must_use]
     pub fn lines(&self) -> Vec<Arc<str>> {
         let latest = self.latest.as_ref().filter(|_| self.latest_is_quiet).and_then(to_line);
@@ -162,28 +157,4 @@ fn to_line(record: &Record) -> Option<Arc<str>> {
         .map_err(|error| tracing::warn!("a cycle could not be recorded: {error}"))
         .ok()
         .map(Arc::from)
-}
-
-struct JournalFile {
-    path: PathBuf,
-    file: std::fs::File,
-    size: u64,
-}
-
-impl JournalFile {
-    fn open(path: PathBuf) -> std::io::Result<Self> {
-        let file = std::fs::File::options().create(true).append(true).open(&path)?;
-        let size = file.metadata()?.len();
-        Ok(Self { path, file, size })
-    }
-
-    fn write(&mut self, line: &str) -> std::io::Result<()> {
-        if self.size > FILE_BYTES {
-            std::fs::rename(&self.path, self.path.with_extension("journal.1"))?;
-            *self = Self::open(self.path.clone())?;
-        }
-        writeln!(self.file, "{line}")?;
-        self.size += line.len() as u64 + 1;
-        Ok(())
-    }
 }

@@ -1,4 +1,4 @@
-//! Keeps the history of the page at /ui. The REST API reads it directly, so it is there when the HA loop hangs.
+//! Keeps the history of the page at /ui. The REST API reads it directly, so it stays available when the HA loop hangs.
 
 use super::history_file::{self, Line};
 use super::{Record, events};
@@ -12,10 +12,9 @@ use tokio::sync::watch;
 
 /// Without an event, samples are written after this many cycles.
 const CYCLES_PER_WRITE: u64 = 60;
-/// Lines that may wait for a disk that hangs or fails.
+/// Maximum number of lines queued while the disk hangs or fails.
 const MAX_UNWRITTEN: usize = 256;
 
-/// The history of one agent.
 #[derive(Debug)]
 pub struct Recorder {
     snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -28,7 +27,7 @@ pub struct Recorder {
 struct State {
     history: History,
     latest: Latest,
-    /// The store as last read.
+    /// The cluster as last read from the DCS.
     cluster: Option<Arc<Cluster>>,
     unwritten: Vec<Line>,
     writing: bool,
@@ -47,13 +46,13 @@ impl Recorder {
         self.state().history.clone()
     }
 
-    /// What the last cycle found.
+    /// The findings of the last cycle.
     pub fn latest(&self) -> Latest {
         let state = self.state();
         Latest { revision: state.history.revision, ..state.latest.clone() }
     }
 
-    /// Records an event that no cycle knows of.
+    /// Records an event that occurred outside a cycle.
     pub fn event(self: &Arc<Self>, event: Event) {
         self.add([Line::Event(Box::new(event))], true);
     }
@@ -92,7 +91,7 @@ impl Recorder {
             }
         }
         if write && !state.writing {
-            // A thread of its own, because the disk may hang. It ends when all is written.
+            // A separate thread writes, because the disk may hang. It exits when the queue is empty.
             let this = Arc::clone(self);
             state.writing = std::thread::Builder::new().name("history".to_owned()).spawn(move || this.write()).is_ok();
         }
@@ -105,7 +104,7 @@ impl Recorder {
             let result = history_file::append(path, &lines);
             let mut state = self.state();
             match &result {
-                // The bootstrap has not made the directory yet.
+                // The bootstrap has not created the directory yet.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     lines.append(&mut state.unwritten);
                     lines.truncate(MAX_UNWRITTEN);

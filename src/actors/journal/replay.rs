@@ -1,24 +1,23 @@
-//! `patroni replay`: decides recorded cycles again, and says whether the same comes out.
+//! `patroni replay`: runs the rules on recorded cycles and reports whether the decisions match.
 
 use super::Record;
 use crate::ha::{Command, Finish, Round, View};
 use std::io::{BufRead, Write};
 
-/// What came of a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
-    /// Cycles that were decided again.
+    /// Number of cycles replayed.
     pub cycles: usize,
-    /// Those of which something else came out.
+    /// Number of cycles with a different result.
     pub different: usize,
-    /// Lines that hold no cycle of this version.
+    /// Number of lines that this version cannot parse.
     pub unreadable: usize,
 }
 
-/// Decides all cycles of a journal again, or those with the number `only`, and tells about each on `out`.
+/// Replays all cycles of a journal, or those numbered `only`, and reports each on `out`.
 ///
 /// # Errors
-/// The journal cannot be read or `out` not be written.
+/// The journal cannot be read, or `out` cannot be written.
 pub fn replay(
     journal: impl BufRead,
     only: Option<u64>,
@@ -41,14 +40,14 @@ pub fn replay(
             Ok(_) => {}
             Err(error) => {
                 sum.unreadable += 1;
-                writeln!(out, "line {}: no cycle of this version: {error}", number + 1)?;
+                writeln!(out, "line {}: not a cycle that this version can read: {error}", number + 1)?;
             }
         }
     }
     Ok(sum)
 }
 
-/// `None`: the same comes out; else what differs first.
+/// The first difference, or `None` if the replay matches.
 fn compare(record: &Record, decide: fn(&View) -> Round) -> Option<String> {
     let mut view = record.view.clone();
     let outcomes = std::mem::take(&mut view.done);

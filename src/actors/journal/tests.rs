@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::ha::{Level, LogLine, Memory, Outcome, Rule, WatchdogReport};
 use crate::test_settings::settings;
 use crate::types::{Mono, Wall};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,8 +153,15 @@ fn other_rules_are_noticed_in_rounds_and_at_the_end() {
 #[test]
 fn a_journal_in_a_directory_is_written_there() {
     let directory = tempfile::tempdir().unwrap();
+    let earlier = directory.path().join("patroni.journal.1");
+    std::fs::write(&earlier, "").unwrap();
+    std::fs::set_permissions(&earlier, std::fs::Permissions::from_mode(0o644)).unwrap();
     let mut journal = Journal::in_directory(directory.path()).unwrap();
-    journal.record(record(1, Outcome::Ok));
+    let mut cycle = record(1, Outcome::Ok);
+    let dynamic = serde_json::json!({"postgresql": {"recovery_conf": {"restore_command": "fetch sesame"},
+        "pg_hba": ["host all all all ldap ldapbindpasswd=sesame"], "callbacks": {"on_start": "notify sesame"}}});
+    cycle.view.me.dynamic_config = Arc::new(dynamic.as_object().unwrap().clone());
+    journal.record(cycle);
     drop(journal);
     let file = directory.path().join("patroni.journal");
     let text = loop {
@@ -163,5 +171,8 @@ fn a_journal_in_a_directory_is_written_there() {
         }
         std::thread::yield_now();
     };
-    assert_eq!(replay(text.as_bytes(), None, decide, &mut Vec::new()).unwrap().cycles, 1);
+    let replayed = replay(text.as_bytes(), None, decide, &mut Vec::new()).unwrap();
+    assert_eq!((replayed.cycles, replayed.different), (1, 0));
+    assert!(text.contains("ldapbindpasswd") && !text.contains("sesame"), "{text}");
+    assert_eq!([file, earlier].map(|file| file.metadata().unwrap().permissions().mode() & 0o777), [0o600; 2]);
 }

@@ -1,4 +1,4 @@
-//! The postgres monitor's part in GET /doctor: one look at a time, whoever asks meanwhile shares it.
+//! The monitor's part of GET /doctor. One checkup runs at a time, and concurrent requests share its result.
 
 use super::PostgresMonitor;
 use crate::cluster::ServerCheckup;
@@ -9,20 +9,19 @@ use std::rc::Rc;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-/// Look at machine and server on behalf of the REST API.
+/// Requests a checkup of the machine and the server, for the REST API.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AskCheckup {
-    /// Where the answer goes.
     pub answer: oneshot::Sender<ServerCheckup>,
 }
 
-/// Those who wait for the look that runs.
+/// The requests that wait for the running checkup.
 #[derive(Clone, Default)]
 pub(super) struct Waiters(Rc<RefCell<Vec<oneshot::Sender<ServerCheckup>>>>);
 
 impl Waiters {
-    /// Takes part in the look that runs, or begins one. It ends by the deadlines of its steps.
+    /// Joins the running checkup or starts one. Each of its steps has its own timeout.
     pub(super) fn join(&self, control: &Rc<dyn PostgresControl>, answer: oneshot::Sender<ServerCheckup>) {
         self.0.borrow_mut().push(answer);
         if self.0.borrow().len() > 1 {
@@ -33,7 +32,7 @@ impl Waiters {
             let found = control.checkup().await;
             for answer in waiters.0.take() {
                 if answer.send(found.clone()).is_err() {
-                    debug!("nobody waits for the checkup any more");
+                    debug!("the request for the checkup was abandoned");
                 }
             }
         });

@@ -1,16 +1,18 @@
-//! The postgres monitor: owns the status query. Whoever asks while one runs shares its answer.
+//! The PostgreSQL monitor: owns the status query, whose result concurrent requests share. It also polls a primary whose
+//! synchronous standby could stall, and wakes the coordinator when one does.
 
 pub mod checkup;
 #[cfg(test)]
 mod tests;
 
-use super::messages::{AskStatus, QueryStatus, StatusAnswered, StatusSeen, Told};
+use super::messages::{AskStatus, QueryStatus, StatusAnswered, StatusSeen, Told, Wake};
 use super::monitor::checkup::Waiters;
 use crate::clock::Clock;
 use crate::cluster::{NodeStatus, ServerCheckup};
+use crate::ha::sync::stalls::Stalls;
 use crate::postgres::{PgError, PostgresControl};
 use crate::types::Mono;
-use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,25 +20,27 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-/// The query ends by itself after two attempts of 5 s; a connection that hangs beyond that is given up.
+/// The query times out after two attempts of 5 s. This limit covers a connection that hangs beyond that.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
-/// A server that leaves a query without an answer for this long does not answer: its last word is not repeated any more,
-/// and nobody waits for the next one.
+/// After a query has been pending this long, the server counts as unresponsive: the last status is no longer reused,
+/// and REST requests do not wait for the next one.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// The actor.
 pub struct PostgresMonitor {
     control: Rc<dyn PostgresControl>,
     clock: Clock,
     supervisor: Recipient<StatusSeen>,
-    /// The last answer and when it came; `None`: the server did not answer the last time it was asked.
+    /// The last status; `None` if the last query failed.
     last: Option<Told>,
-    /// Those who wait for the query that runs; `None`: none runs.
+    /// The requests that wait for the running query; `None` if no query runs.
     running: Option<Waiting>,
     next_ask: u64,
-    /// Why there was no answer, as last said in the log: it is said once.
+    /// The last error logged, to avoid repeating it.
     complaint: Option<String>,
     waiters: Waiters,
+    stalls: Stalls,
+    next_poll: Option<SpawnHandle>,
+    coordinator: Option<Recipient<Wake>>,
 }
 
 struct Waiting {
@@ -45,18 +49,18 @@ struct Waiting {
     asks: Vec<(u64, oneshot::Sender<Option<Told>>)>,
 }
 
-/// The query ended.
+/// The query has finished.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Queried(Result<NodeStatus, PgError>);
 
-/// A question of the REST API has waited long enough.
+/// A REST API request has reached its time limit.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Impatient(u64);
 
 impl PostgresMonitor {
-    /// A monitor of the server behind `control`; `supervisor` is told after each query whether the server answered.
+    /// `supervisor` is notified after each query whether the server responded.
     #[must_use]
     pub fn new(control: Rc<dyn PostgresControl>, clock: Clock, supervisor: Recipient<StatusSeen>) -> Self {
         Self {
@@ -68,30 +72,59 @@ impl PostgresMonitor {
             next_ask: 0,
             complaint: None,
             waiters: Waiters::default(),
+            stalls: Stalls::default(),
+            next_poll: None,
+            coordinator: None,
         }
     }
 
-    /// A server that is down, starts or stops is no news; a wrong password or a server that hangs is.
+    /// Wakes `coordinator` when a synchronous standby stalls.
+    #[must_use]
+    pub fn waking(self, coordinator: Recipient<Wake>) -> Self {
+        Self { coordinator: Some(coordinator), ..self }
+    }
+
+    /// Marks the stalled standbys in `status` and schedules the next poll.
+    fn watch_standbys(&mut self, status: &mut NodeStatus, context: &mut Context<Self>) {
+        let now = self.clock.mono();
+        if self.stalls.note(status, now)
+            && let Some(coordinator) = &self.coordinator
+        {
+            coordinator.do_send(Wake::StandbyStalled);
+        }
+        if let Some(planned) = self.next_poll.take() {
+            context.cancel_future(planned);
+        }
+        self.next_poll = self.stalls.next_poll(status, now).map(|delay| {
+            context.run_later(delay, |monitor, context| {
+                monitor.next_poll = None;
+                monitor.join(context);
+            })
+        });
+    }
+
+    /// Warns about unexpected errors, such as a wrong password or a hung server, but not about a server that is down,
+    /// starting or stopping.
     fn complain(&mut self, reason: &str) {
         debug!("no status: {reason}");
         let expected = ["refused", "No such file", "the database system is"];
         if !expected.iter().any(|text| reason.contains(text)) && self.complaint.as_deref() != Some(reason) {
-            warn!("PostgreSQL does not tell its status: {reason}");
+            warn!("The status query to PostgreSQL failed: {reason}");
             self.complaint = Some(reason.to_owned());
         }
     }
 
-    /// Has machine and server looked at.
+    /// Runs a checkup of the machine and the server.
     pub(super) fn look(&self, answer: oneshot::Sender<ServerCheckup>) {
         self.waiters.join(&self.control, answer);
     }
 
-    /// Whether the query that runs has been without an answer for too long.
+    /// Whether the running query has been pending for too long.
     fn is_silent(&self, now: Mono) -> bool {
         self.running.as_ref().is_some_and(|waiting| now.since(waiting.since) >= SILENCE)
     }
 
-    /// The list of those who wait, with a query under way.
+    /// Starts a query unless one is running, and returns its list of waiting requests.
     fn join(&mut self, context: &mut Context<Self>) -> &mut Waiting {
         let (control, me, since) = (Rc::clone(&self.control), context.address(), self.clock.mono());
         self.running.get_or_insert_with(|| {
@@ -116,7 +149,7 @@ impl Handler<QueryStatus> for PostgresMonitor {
         let cycles = &mut self.join(context).cycles;
         cycles.push(message);
         if cycles.len() > 1 {
-            // An earlier cycle has given up waiting. The supervisor probes the port from now on.
+            // An earlier cycle has timed out on this query. The supervisor probes the port from now on.
             self.supervisor.do_send(StatusSeen { answered: false });
         }
     }
@@ -136,7 +169,7 @@ impl Handler<AskStatus> for PostgresMonitor {
         let id = self.next_ask;
         self.next_ask += 1;
         self.join(context).asks.push((id, message.answer));
-        context.notify_later(Impatient(id), message.patience);
+        context.notify_later(Impatient(id), message.time_limit);
     }
 }
 
@@ -155,10 +188,11 @@ impl Handler<Impatient> for PostgresMonitor {
 impl Handler<Queried> for PostgresMonitor {
     type Result = ();
 
-    fn handle(&mut self, message: Queried, _: &mut Self::Context) {
+    fn handle(&mut self, message: Queried, context: &mut Self::Context) {
         let Some(waiting) = self.running.take() else { return };
         self.last = match message.0 {
-            Ok(status) => {
+            Ok(mut status) => {
+                self.watch_standbys(&mut status, context);
                 self.complaint = None;
                 Some(Told {
                     status: Arc::new(status),
@@ -183,9 +217,8 @@ impl Handler<Queried> for PostgresMonitor {
     }
 }
 
-/// The one who asked may have gone away.
 fn give(answer: oneshot::Sender<Option<Told>>, status: Option<Told>) {
     if answer.send(status).is_err() {
-        debug!("nobody waits for the status any more");
+        debug!("the request for the status was abandoned");
     }
 }

@@ -10,7 +10,6 @@ use actix::Actor;
 use std::time::Duration;
 use tokio::time::sleep;
 
-// rows: API-53
 #[test]
 fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
     paused(async {
@@ -28,27 +27,27 @@ fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
         assert_eq!(stage.postgres.called(), ["status"]);
         let ask = |max_age: Duration| {
             let (answer, given) = tokio::sync::oneshot::channel();
-            monitor.do_send(AskStatus { max_age, patience: ms(500), answer });
+            monitor.do_send(AskStatus { max_age, time_limit: ms(500), answer });
             given
         };
         assert!(ask(SECOND).await.unwrap().is_some());
         assert_eq!(stage.postgres.called(), ["status"]);
-        // An answer does not outlive its session.
+        // A status is not reused after its session has ended.
         stage.postgres.session.take();
         assert!(ask(SECOND).await.unwrap().is_some());
         assert_eq!(stage.postgres.called(), ["status", "status"]);
         sleep(2 * SECOND).await;
-        // Frozen: the last answer is better than none.
+        // The server is frozen: the last status is returned.
         stage.postgres.status_takes.set(3600 * SECOND);
         let before = stage.clock.mono();
         assert!(ask(SECOND).await.unwrap().is_some());
         assert_eq!(stage.clock.mono().since(before), ms(500));
-        // After a second without an answer the last one is not true any more, and nobody waits for another.
+        // After one second without a response, the last status is stale and requests no longer wait.
         sleep(ms(500)).await;
         let before = stage.clock.mono();
         assert!(ask(SECOND).await.unwrap().is_none());
         assert_eq!(stage.clock.mono(), before);
-        // The query is given up, and then there is no answer to repeat.
+        // The query times out, which leaves no status to reuse.
         sleep(20 * SECOND).await;
         assert!(ask(SECOND).await.unwrap().is_none());
     });
@@ -68,7 +67,7 @@ fn logical_slots_are_advanced_beside_the_passes() {
             let command = Command::SyncSlots(SlotPlan { slots: vec![logical(name)], primary, ..SlotPlan::default() });
             slots.do_send(Execute { ticket: TICKET, command, budget: 2 * SECOND, reply: reply.clone() });
         };
-        // Decoding takes a minute: passes go on, and afterwards only the newest plan is looked at.
+        // Decoding takes a minute. Passes continue, and afterwards only the newest plan is used.
         postgres.advances_take.set(60 * SECOND);
         for name in ["a", "b", "c"] {
             sync(name, false);
@@ -76,7 +75,7 @@ fn logical_slots_are_advanced_beside_the_passes() {
         }
         sleep(300 * SECOND).await;
         assert_eq!(postgres.called(), ["sync_slots", "advance_slots a", "sync_slots", "sync_slots", "advance_slots c"]);
-        // A primary moves none.
+        // A primary advances no slots.
         postgres.calls.borrow_mut().clear();
         sync("a", true);
         assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Slots(_)));
@@ -107,7 +106,7 @@ fn one_pass_over_the_slots_at_a_time_and_each_within_its_budget() {
         assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Unknown(_)));
         assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Unknown(_)));
         sleep(10 * SECOND).await;
-        // The plan that nobody waited for any more was not carried out.
+        // The plan whose request had timed out was not executed.
         assert_eq!(postgres.called().len(), 2);
         postgres.slots_take.set(ms(5));
         sync("d");
@@ -115,7 +114,6 @@ fn one_pass_over_the_slots_at_a_time_and_each_within_its_budget() {
     });
 }
 
-// rows: CB-02
 #[test]
 fn callbacks_know_a_promoted_server_as_primary() {
     paused(async {

@@ -1,4 +1,4 @@
-//! Other members over HTTP, with the certificates that members use among themselves.
+//! The HTTP transport to other members.
 
 use super::{PeerAnswer, PeerTransport};
 use crate::config::Settings;
@@ -13,27 +13,27 @@ struct PeerHttp(HttpClient);
 
 #[async_trait]
 impl PeerTransport for PeerHttp {
-    async fn get(&self, url: &str, patience: Duration) -> Result<Vec<u8>, String> {
-        let request = HttpRequest { method: Method::GET, url, body: None, timeout: patience };
+    async fn get(&self, url: &str, time_limit: Duration) -> Result<Vec<u8>, String> {
+        let request = HttpRequest { method: Method::GET, url, body: None, timeout: time_limit };
         self.0.send(request).await.map(|answer| answer.body).map_err(|error| error.to_string())
     }
 
-    async fn post(&self, url: &str, body: &Value, patience: Duration) -> Result<PeerAnswer, String> {
-        let request = HttpRequest { method: Method::POST, url, body: Some(body), timeout: patience };
+    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String> {
+        let request = HttpRequest { method: Method::POST, url, body: Some(body), timeout: time_limit };
         let answer = self.0.send(request).await.map_err(|error| error.to_string())?;
         let lsn = answer.headers.iter().find(|(name, _)| name == "lsn").map(|(_, value)| value.clone());
         Ok(PeerAnswer { status: answer.status, lsn, body: answer.text() })
     }
 }
 
-/// The way to other members by `ctl` and `restapi`. As in Patroni members trust each other's certificates only when they
-/// have a client certificate of their own, and never look at host names.
+/// Builds the transport from the `ctl` and `restapi` settings. As in Patroni, a member verifies server certificates
+/// only if it has a client certificate, and never verifies host names.
 #[must_use]
 pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
     Arc::new(PeerHttp(HttpClient::new(options(settings))))
 }
 
-/// Certificates and login of [`transport`].
+/// The certificates and credentials of [`transport`].
 #[must_use]
 pub fn options(settings: &Settings) -> HttpOptions {
     let ctl = &settings.ctl;
@@ -64,7 +64,8 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// Serves one connection with the certificate and asks it by `settings`; gives back what the server read.
+    /// Serves one connection with the certificate, sends a request with the changed settings, and returns what the
+    /// server received.
     async fn asked(server: &TestCert, change: impl FnOnce(&mut Settings)) -> Result<String, String> {
         let key_pair = KeyPair { cert: server.cert.clone(), key: Some(server.key.clone()), password: None };
         let clients = ClientCertificates::Ignored;
@@ -87,10 +88,9 @@ mod tests {
         answer.map(|_| seen)
     }
 
-    // rows: SEC-02, SEC-03
     #[tokio::test]
-    async fn members_are_believed_and_addressed_as_patroni_does() {
-        // Both are for 127.0.0.2 only.
+    async fn peer_tls_and_authentication_match_patroni() {
+        // Both certificates are valid for 127.0.0.2 only.
         let (server, other) = (self_signed(), self_signed());
         let password = || Some(BasicAuth { username: "u".into(), password: Secret::new("p") });
         let header = "authorization: basic dtpw";
@@ -101,7 +101,7 @@ mod tests {
             (s.ctl.authentication, s.restapi.cafile) = (password(), Some(server.cert.clone()));
         };
         let seen = asked(&server, own).await.unwrap();
-        assert!(seen.contains(header), "the chain fits, the name need not: {seen}");
+        assert!(seen.contains(header), "the chain is verified, the host name is not: {seen}");
         let foreign = |s: &mut Settings| {
             own(s);
             s.ctl.cacert = Some(other.cert.clone());

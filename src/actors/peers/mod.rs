@@ -1,4 +1,4 @@
-//! Asks other members over their REST API, all at once: for their status, and to be left in the lead without a store.
+//! Concurrent requests to the REST API of other members: status polls and failsafe calls.
 
 pub mod http;
 
@@ -16,58 +16,54 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// All members answer within this or count as unreachable.
+/// A member that does not respond within this time counts as unreachable.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a member whose lease has run out gets beyond the time that the others take: enough for one that is alive.
-const GLANCE: Duration = Duration::from_millis(100);
-/// What a member's REST server says when the rest of its agent is too slow: no answer of his own.
+/// How much longer than the others a member with an expired lease is waited for. This is enough if it is alive.
+const EXTRA_WAIT: Duration = Duration::from_millis(100);
+/// The response of a REST server whose agent has timed out. It is not a decision of that member.
 pub(super) const SILENT_AGENT: &str = "the agent did not answer in time";
 
-/// How members are reached: HTTP with the certificates of `ctl`, or a model.
+/// The transport to other members: HTTP with the `ctl` certificates, or a simulation.
 #[async_trait]
 pub trait PeerTransport: Send + Sync {
-    /// GET. The body of an answer with any status code, or why there is none.
-    async fn get(&self, url: &str, patience: Duration) -> Result<Vec<u8>, String>;
+    /// Returns the response body, whatever the status code.
+    async fn get(&self, url: &str, time_limit: Duration) -> Result<Vec<u8>, String>;
 
-    /// POST. The answer with any status code, or why there is none.
-    async fn post(&self, url: &str, body: &Value, patience: Duration) -> Result<PeerAnswer, String>;
+    /// Returns the response, whatever the status code.
+    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String>;
 }
 
-/// What a member answered to a POST.
+/// A member's response to a POST.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAnswer {
-    /// The status code.
     pub status: u16,
-    /// The header `lsn`.
+    /// The `lsn` header.
     pub lsn: Option<String>,
-    /// The body.
     pub body: String,
 }
 
-/// Ask members on behalf of the REST API.
+/// Polls members for the REST API.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AskPeers {
-    /// Names and API addresses.
+    /// Names and API URLs.
     pub members: Vec<(String, String)>,
-    /// Where the answers go, in the same order.
+    /// Receives the statuses in the order of `members`.
     pub answer: oneshot::Sender<Vec<PeerStatus>>,
 }
 
-/// Other certificates or settings are in force.
+/// Replaces the transport after its certificates or settings have changed.
 #[derive(Clone, Message)]
 #[rtype(result = "()")]
 pub struct UseTransport(pub Arc<dyn PeerTransport>);
 
-/// The actor.
 pub struct Peers {
     clock: Clock,
     transport: Arc<dyn PeerTransport>,
 }
 
 impl Peers {
-    /// Peers that are reached by this transport.
     #[must_use]
     pub fn new(clock: Clock, transport: Arc<dyn PeerTransport>) -> Self {
         Self { clock, transport }
@@ -89,10 +85,10 @@ impl Handler<Execute> for Peers {
                     Outcome::Peers(poll_within(transport.as_ref(), &clock, members, msg.budget).await)
                 }
                 Command::PollPeersAndLost { members, lost } => {
-                    Outcome::Peers(poll_and_glance(transport.as_ref(), &clock, members, lost).await)
+                    Outcome::Peers(poll_with_short_wait(transport.as_ref(), &clock, members, lost).await)
                 }
                 Command::CallFailsafe { call, ttl, members } => {
-                    // From before the first member is asked, so that every promise outlives the right to lead.
+                    // Counted from before the first request, so that every member's promise outlasts this leadership.
                     let until = clock.mono() + *ttl;
                     let answers = call_all(transport.as_ref(), &call.to_json(), members, msg.budget).await;
                     Outcome::Failsafe { until, answers }
@@ -112,7 +108,7 @@ impl Handler<AskPeers> for Peers {
         actix::spawn(async move {
             let answers = poll(transport.as_ref(), &clock, &msg.members).await;
             if msg.answer.send(answers).is_err() {
-                tracing::debug!("nobody waits for the members' answers any more");
+                tracing::debug!("the request for the members' statuses was abandoned");
             }
         });
     }
@@ -130,7 +126,7 @@ async fn poll(transport: &dyn PeerTransport, clock: &Clock, members: &[(String, 
     join_all(members.iter().map(|(name, url)| ask(transport, clock, name, url))).await
 }
 
-/// With a budget below [`POLL_TIMEOUT`] one silent member must not cost the answers of the others.
+/// With a budget below [`POLL_TIMEOUT`], one unresponsive member must not cost the responses of the others.
 async fn poll_within(
     transport: &dyn PeerTransport,
     clock: &Clock,
@@ -144,8 +140,8 @@ async fn poll_within(
     join_all(asked).await
 }
 
-/// Asks all, and waits for one of them, `lost`, only as long as the others take and [`GLANCE`] more.
-async fn poll_and_glance(
+/// Polls all members, but waits for `lost` only [`EXTRA_WAIT`] longer than for the others.
+async fn poll_with_short_wait(
     transport: &dyn PeerTransport,
     clock: &Clock,
     members: &[(String, String)],
@@ -155,9 +151,9 @@ async fn poll_and_glance(
     let (others, last) = (pin!(poll(transport, clock, members)), pin!(ask(transport, clock, name, url)));
     let (mut answers, status) = match select(others, last).await {
         Either::Left((answers, last)) => {
-            let status = tokio::time::timeout(GLANCE, last).await;
+            let status = tokio::time::timeout(EXTRA_WAIT, last).await;
             let gone = |_| {
-                tracing::info!(target: "patroni.ha", "Not waiting for {name}, whose lease has run out");
+                tracing::info!(target: "patroni.ha", "Not waiting for {name}, whose lease has expired");
                 PeerStatus::unreachable(name)
             };
             (answers, status.unwrap_or_else(gone))
@@ -169,7 +165,7 @@ async fn poll_and_glance(
 }
 
 async fn ask(transport: &dyn PeerTransport, clock: &Clock, name: &str, url: &str) -> PeerStatus {
-    let late = || Err(format!("no answer within {} s", POLL_TIMEOUT.as_secs()));
+    let late = || Err(format!("no response within {} s", POLL_TIMEOUT.as_secs()));
     let answer = tokio::time::timeout(POLL_TIMEOUT, transport.get(url, POLL_TIMEOUT)).await.unwrap_or_else(|_| late());
     match answer {
         Ok(body) => {
@@ -183,15 +179,15 @@ async fn ask(transport: &dyn PeerTransport, clock: &Clock, name: &str, url: &str
     }
 }
 
-/// Calls all members at once; each has two tries within the budget.
+/// Calls all members concurrently, with two attempts each within the budget.
 async fn call_all(
     transport: &dyn PeerTransport,
     body: &Value,
     members: &[(String, String)],
     budget: Duration,
 ) -> Vec<FailsafeAnswer> {
-    let patience = POLL_TIMEOUT.min(budget / 2);
-    join_all(members.iter().map(|(name, url)| call(transport, body, name, url, patience))).await
+    let time_limit = POLL_TIMEOUT.min(budget / 2);
+    join_all(members.iter().map(|(name, url)| call(transport, body, name, url, time_limit))).await
 }
 
 async fn call(
@@ -199,13 +195,13 @@ async fn call(
     body: &Value,
     name: &str,
     url: &str,
-    patience: Duration,
+    time_limit: Duration,
 ) -> FailsafeAnswer {
     let url = endpoint(url, "failsafe");
-    let late = || Err(format!("no answer within {} s", patience.as_secs_f32()));
-    let attempt = || tokio::time::timeout(patience, transport.post(&url, body, patience));
-    // A member that refuses connections may only be restarting: the second try does not follow on the heels of the first.
-    let pause = tokio::time::sleep(patience / 2);
+    let late = || Err(format!("no response within {} s", time_limit.as_secs_f32()));
+    let attempt = || tokio::time::timeout(time_limit, transport.post(&url, body, time_limit));
+    // A member that refuses connections may only be restarting, so the second attempt is delayed.
+    let pause = tokio::time::sleep(time_limit / 2);
     let mut answer = attempt().await.unwrap_or_else(|_| late());
     if answer.as_ref().map_or(true, |answer| answer.body == SILENT_AGENT) {
         pause.await;
@@ -224,7 +220,7 @@ async fn call(
     FailsafeAnswer { name: name.to_owned(), accepted, position: position.filter(|lsn| lsn.0 > 0) }
 }
 
-/// Another path at the host of a member's `api_url`.
+/// The URL of `path` on the host of a member's `api_url`.
 pub(super) fn endpoint(api_url: &str, path: &str) -> String {
     let host = api_url.find("://").map_or(0, |at| at + 3);
     let end = api_url.get(host..).and_then(|rest| rest.find('/')).map_or(api_url.len(), |at| host + at);
@@ -240,7 +236,7 @@ mod tests {
         PeerStatus::parse("b", body.as_bytes(), Wall::UNIX_EPOCH)
     }
 
-    /// Answers after a while, or never; counts how often it is asked.
+    /// Responds late or never, and records the requests.
     struct Slow(std::sync::Mutex<Vec<String>>);
 
     #[async_trait]
@@ -258,13 +254,12 @@ mod tests {
         }
 
         async fn post(&self, url: &str, _: &Value, _: Duration) -> Result<PeerAnswer, String> {
-            Err(format!("nobody calls {url}"))
+            Err(format!("unexpected POST {url}"))
         }
     }
 
-    // rows: RACE-07, QUIRK-16
     #[tokio::test(start_paused = true)]
-    async fn all_are_asked_once_at_the_same_time_and_whoever_is_late_is_out_of_reach() {
+    async fn members_are_polled_concurrently_and_late_ones_are_unreachable() {
         let transport = Slow(std::sync::Mutex::default());
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let urls = ["mute", "dead", "1", "2", "3", "4", "5", "6", "7"];
@@ -294,7 +289,7 @@ mod tests {
             let transport = Slow(std::sync::Mutex::default());
             let others: Vec<_> = others.into_iter().map(member).collect();
             let started = clock.mono();
-            let answers = poll_and_glance(&transport, &clock, &others, &member(lost)).await;
+            let answers = poll_with_short_wait(&transport, &clock, &others, &member(lost)).await;
             assert_eq!(clock.mono().since(started), Duration::from_millis(took), "{others:?} {lost}");
             assert_eq!(answers.iter().map(|a| a.reachable).collect::<Vec<_>>(), reached);
             assert_eq!(answers.last().unwrap().name, format!("m{lost}"));
@@ -324,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_stand_beside_the_address_of_a_member() {
+    fn an_endpoint_replaces_the_path_of_the_api_url() {
         for url in ["http://10.0.0.1:8008/patroni", "http://10.0.0.1:8008", "http://10.0.0.1:8008/a/b"] {
             assert_eq!(endpoint(url, "failsafe"), "http://10.0.0.1:8008/failsafe");
         }
@@ -332,7 +327,7 @@ mod tests {
         assert_eq!(endpoint("nonsense", "x"), "nonsense/x");
     }
 
-    /// A member that answers as its URL says, after so many failures.
+    /// A member that responds according to its URL, after the given number of failures.
     struct Scripted(std::sync::Mutex<u32>);
 
     #[async_trait]
@@ -361,7 +356,6 @@ mod tests {
         }
     }
 
-    // rows: FSM-03, FSM-06
     #[tokio::test(start_paused = true)]
     async fn a_round_of_calls_takes_two_tries_and_no_longer_than_its_budget() {
         let call = |url: &'static str, failures| async move {
@@ -384,7 +378,6 @@ mod tests {
         assert_eq!(clock.mono().since(began), Duration::from_secs(1), "the second try waits a little");
     }
 
-    // rows: QUIRK-14
     #[tokio::test(start_paused = true)]
     async fn a_try_has_two_seconds_however_much_time_there_is() {
         for (budget, each) in [(4_200, 2_000), (60_000, 2_000), (2_000, 1_000)] {
@@ -414,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_tells_the_newest_timeline_that_it_has_heard_of() {
+    fn a_member_reports_its_newest_known_timeline() {
         let down = read(r#"{"state":"starting","newest_timeline":4,"tags":{"nofailover":true}}"#).unwrap();
         assert_eq!((down.reachable, down.answered, down.evidence()), (false, true, Some(Timeline(4))));
         assert!(down.tags.nofailover() && down.in_recovery.is_none());

@@ -1,4 +1,4 @@
-//! What the REST API may ask of the agent, over messages: usable from the API's own threads.
+//! Implements the REST API's access to the agent with messages, so that it can be used from the API's thread.
 
 use super::member_client::MemberClient;
 use super::recovery_progress;
@@ -17,7 +17,7 @@ use crate::api::ui::history::{Event, History, Latest};
 use crate::api::{Gateway, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
+    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
     WorkerChange, WorkerEvent,
 };
 use crate::config::Global;
@@ -27,6 +27,7 @@ use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, AnswerKind, Request};
 use crate::net::HttpResponse;
 use crate::sys::watchdog::Standing;
+use crate::types::Mono;
 use actix::Recipient;
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -34,25 +35,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// An actor has its budget, and a little more for the way there and back.
+/// Added to an actor's budget for the message round trip.
 const SLACK: Duration = Duration::from_millis(200);
-/// The same for the status: health checks may not wait for a main thread that is busy.
+/// The same for the status. It is small because health checks must not wait for a busy main thread.
 const STATUS_SLACK: Duration = Duration::from_millis(5);
-/// How long a restart may take beyond its own patience: the shutdown before it, above all.
+/// How long a restart may take beyond its start timeout, mainly for the shutdown.
 const RESTART_SLACK: Duration = Duration::from_secs(1800);
 
-/// A look at machine and server ends by its own deadlines before this; and a store that is slower is as good as silent.
+/// The steps of a checkup time out before the first limit. A DCS that exceeds the second counts as unreachable.
 const CHECKUP_TIMEOUT: Duration = Duration::from_millis(7_500);
 const CHECKUP_STORE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The coordinator hands its journal over between two steps.
+/// The coordinator returns its journal between two steps of a cycle.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The coordinator answers a call between two steps; the caller has 2 s.
+/// The coordinator handles a failsafe call between two steps of a cycle. The caller waits 2 s.
 const HEAR_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Whom the gateway asks. Replaced whole when actors are built anew.
+const PARCEL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The recipients of the gateway's requests. Replaced when actors are restarted.
 #[derive(Clone)]
 pub struct Lines {
-    /// Monitor.
     pub status: Recipient<AskStatus>,
     /// DCS session: reads.
     pub read: Recipient<ReadStore>,
@@ -60,31 +62,29 @@ pub struct Lines {
     pub write: Recipient<WriteStore>,
     /// Coordinator: requests.
     pub ask: Recipient<Ask>,
-    /// Coordinator: calls of a primary without a store.
+    /// Coordinator: failsafe calls.
     pub hear: Recipient<HearPrimary>,
     /// Coordinator: the journal.
     pub journal: Recipient<ReadJournal>,
-    /// Monitor: looks at machine and server.
+    /// Monitor: checkups of the machine and the server.
     pub checkup: Recipient<AskCheckup>,
-    /// Peers.
     pub peers: Recipient<AskPeers>,
-    /// Config store.
     pub reload: Recipient<ReloadLocal>,
-    /// Client manager.
     pub pools: Recipient<PausePools>,
-    /// Citus manager, where there is one.
+    /// Citus manager, in a Citus cluster.
     pub citus: Option<Recipient<HearWorker>>,
     /// Citus manager: the clusters of all groups.
     pub groups: Option<Recipient<ReadGroups>>,
 }
 
-/// The gateway.
 pub struct RestGateway {
     clock: Clock,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     lines: watch::Receiver<Lines>,
-    /// The monitor's last answer: many checks at once do not each wake the main thread.
+    /// The monitor's last status, cached so that concurrent health checks do not each wake the main thread.
     told: Mutex<Option<Told>>,
+    /// When the monitor last reported that the server does not respond.
+    unresponsive_at: Mutex<Option<Mono>>,
     progress: watch::Receiver<Option<Progress>>,
     recorder: Arc<Recorder>,
     members: MemberClient,
@@ -92,7 +92,6 @@ pub struct RestGateway {
 }
 
 impl RestGateway {
-    /// A gateway that reads these snapshots and this progress, and asks over these lines.
     #[must_use]
     pub fn new(
         clock: Clock,
@@ -106,6 +105,7 @@ impl RestGateway {
             snapshots,
             lines,
             told: Mutex::default(),
+            unresponsive_at: Mutex::default(),
             progress,
             recorder,
             members: MemberClient::default(),
@@ -133,17 +133,17 @@ impl RestGateway {
     }
 }
 
-/// `None`: no answer came in time, or whoever should have answered is gone.
-async fn within<T>(patience: Duration, answer: oneshot::Receiver<T>) -> Option<T> {
-    tokio::time::timeout(patience, answer).await.ok().and_then(Result::ok)
+/// `None` if the reply timed out or its sender was dropped.
+async fn within<T>(time_limit: Duration, answer: oneshot::Receiver<T>) -> Option<T> {
+    tokio::time::timeout(time_limit, answer).await.ok().and_then(Result::ok)
 }
 
 fn silent_store() -> DcsError {
-    DcsError::Unknown("no answer from the store in time".to_owned())
+    DcsError::Unknown("the DCS request timed out".to_owned())
 }
 
-/// How long a client waits for its request at most.
-fn patience(request: &Request, global: &Global) -> Duration {
+/// The maximum time that a client waits for the response.
+fn time_limit(request: &Request, global: &Global) -> Duration {
     let cycle = global.loop_wait + global.retry_timeout * 2;
     match request {
         Request::Restart { timeout, .. } => {
@@ -163,10 +163,10 @@ impl Gateway for RestGateway {
         &self.clock
     }
 
-    async fn live_status(&self, max_age: Duration, patience: Duration) -> Option<Arc<NodeStatus>> {
+    async fn live_status(&self, max_age: Duration, time_limit: Duration) -> Option<Arc<NodeStatus>> {
         self.snapshot().server.facts.postmaster?;
         let known = self.told().clone();
-        // Clients wait for the end of a promotion: an answer from before it is too old at any age.
+        // Clients wait for the end of a promotion, so a status from before it is always stale.
         let promoted = matches!(self.snapshot().server.role, Role::Promoted | Role::Primary);
         let outdated = promoted && known.as_ref().is_some_and(|known| known.status.in_recovery);
         let max_age = if outdated { Duration::ZERO } else { max_age };
@@ -174,16 +174,19 @@ impl Gateway for RestGateway {
             return Some(Arc::clone(&known.status));
         }
         let (answer, status) = oneshot::channel();
-        self.lines().status.do_send(AskStatus { max_age, patience, answer });
-        match within(patience + STATUS_SLACK, status).await {
+        self.lines().status.do_send(AskStatus { max_age, time_limit, answer });
+        let answer = within(time_limit + STATUS_SLACK, status).await;
+        let mut unresponsive_at = self.unresponsive_at.lock().unwrap_or_else(PoisonError::into_inner);
+        match answer {
             Some(told) => {
+                *unresponsive_at = told.is_none().then(|| self.clock.mono());
                 self.told().clone_from(&told);
                 told.map(|told| told.status)
             }
-            // The monitor itself is silent: what the last cycle saw is the last that is known, for a while.
+            // The monitor has timed out. Fall back to the last cycle's status for up to `ttl`, unless it is outdated.
             None => {
                 let (snapshot, now) = (self.snapshot(), self.clock.mono());
-                let fresh = |at| now.since(at) < snapshot.settings.global.ttl;
+                let fresh = |at| now.since(at) < snapshot.settings.global.ttl && Some(at) > *unresponsive_at;
                 snapshot.status.as_ref().filter(|(_, at)| fresh(*at)).map(|(status, _)| status.clone())
             }
         }
@@ -200,10 +203,10 @@ impl Gateway for RestGateway {
     }
 
     async fn request(&self, request: Request) -> Answer {
-        let patience = patience(&request, &self.global());
+        let time_limit = time_limit(&request, &self.global());
         let (answer, settled) = oneshot::channel();
         self.lines().ask.do_send(Ask { request, answer });
-        within(patience, settled)
+        within(time_limit, settled)
             .await
             .unwrap_or_else(|| Answer { kind: AnswerKind::NotDone, text: SILENT_AGENT.to_owned() })
     }
@@ -218,7 +221,7 @@ impl Gateway for RestGateway {
     async fn explain(&self) -> Option<Explanation> {
         let (answer, lines) = oneshot::channel();
         self.lines().journal.do_send(ReadJournal { answer });
-        // Read here, on the API's own thread: the coordinator must not wait for it.
+        // Parsed on the API's thread, so that it does not delay the coordinator.
         explain::explain(&within(JOURNAL_TIMEOUT, lines).await?)
     }
 
@@ -258,7 +261,7 @@ impl Gateway for RestGateway {
         let (answer, found) = oneshot::channel();
         self.lines().checkup.do_send(AskCheckup { answer });
         let (store_seconds, server) = tokio::join!(store, within(CHECKUP_TIMEOUT, found));
-        let late = || vec!["machine and server: no answer in time".to_owned()];
+        let late = || vec!["machine and server: the checks timed out".to_owned()];
         let snapshot = self.snapshot();
         Checkup {
             store_seconds,
@@ -281,11 +284,11 @@ impl Gateway for RestGateway {
 
     async fn hear_worker(&self, event: WorkerEvent) {
         let Some(manager) = self.lines().citus else { return };
-        let patience = if event.change == WorkerChange::BeforeDemote { event.timeout } else { Duration::ZERO };
+        let time_limit = if event.change == WorkerChange::BeforeDemote { event.timeout } else { Duration::ZERO };
         let (done, heard) = oneshot::channel();
         manager.do_send(HearWorker { event, done });
-        if !patience.is_zero() {
-            within(patience, heard).await;
+        if !time_limit.is_zero() {
+            within(time_limit, heard).await;
         }
     }
 
@@ -302,6 +305,19 @@ impl Gateway for RestGateway {
 
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError> {
         self.write(StoreWrite::Config(data, expect)).await
+    }
+
+    async fn write_operation(&self, operation: Operation) -> Result<(), DcsError> {
+        self.write(StoreWrite::Operation(Box::new(operation))).await
+    }
+
+    async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {
+        let data_dir = self.snapshot().settings.postgresql.data_dir.clone();
+        let read = tokio::task::spawn_blocking(move || crate::postgres::upgrade::read_parcel(&data_dir, offset));
+        match tokio::time::timeout(PARCEL_TIMEOUT, read).await {
+            Ok(Ok(piece)) => piece.map_err(|error| error.to_string()),
+            _ => Err("reading it timed out".to_owned()),
+        }
     }
 
     fn reload(&self) {

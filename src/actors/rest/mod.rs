@@ -1,4 +1,4 @@
-//! The agent behind the REST API: its server, what that may ask, and the state that it reads.
+//! The agent's side of the REST API: the actor that runs the server, the gateway, and the published state.
 
 pub mod gateway;
 mod member_client;

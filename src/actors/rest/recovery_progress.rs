@@ -1,14 +1,15 @@
-//! How far a server is that starts and replays WAL: it takes no connection, but its startup process shows the segment.
+//! The WAL replay progress of a starting server. It accepts no connections, but the title of its startup process shows
+//! the segment.
 
 use crate::api::Snapshot;
 use crate::cluster::{ControlData, PgState, Progress, Work};
 use crate::sys;
 use crate::types::Lsn;
 
-/// Segments of another size are told by control data.
+/// Used if the control data does not give the segment size.
 const DEFAULT_SEGMENT: u64 = 16 << 20;
 
-/// Looks at the processes of a server that starts. `None`: it does not, or replays nothing.
+/// Reads the process titles of a starting server. `None` if it is not starting or not replaying WAL.
 #[must_use]
 pub fn look(snapshot: &Snapshot) -> Option<Progress> {
     let server = &snapshot.server;
@@ -22,8 +23,8 @@ pub fn look(snapshot: &Snapshot) -> Option<Progress> {
     progress(titles, server.facts.control.as_ref()?, published)
 }
 
-/// From the place where replay began to the end that is known: of the backup or the last run, or what the cluster's leader
-/// has published.
+/// Progress from the redo location to the known end: that of the backup or the last run, or the position published by
+/// the leader.
 fn progress(mut titles: impl Iterator<Item = String>, control: &ControlData, published: Lsn) -> Option<Progress> {
     let segment = titles.find_map(|title| Some(title.split_once("recovering ")?.1.trim().to_owned()))?;
     let size = control.lines.iter().find(|(name, _)| name == "Bytes per WAL segment").and_then(|(_, n)| n.parse().ok());
@@ -38,7 +39,7 @@ fn progress(mut titles: impl Iterator<Item = String>, control: &ControlData, pub
     })
 }
 
-/// Where a segment file begins: `TTTTTTTTXXXXXXXXYYYYYYYY`.
+/// The first LSN of the segment file `TTTTTTTTXXXXXXXXYYYYYYYY`.
 fn start_of(name: &str, size: u64) -> Option<Lsn> {
     let digits = name.get(..24).filter(|n| n.len() == name.len() && n.bytes().all(|b| b.is_ascii_hexdigit()))?;
     let high = u64::from_str_radix(digits.get(8..16)?, 16).ok()?;

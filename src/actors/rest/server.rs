@@ -1,5 +1,5 @@
-//! Keeps the REST server running: starts it, has it take up other settings and certificates, and starts it anew when it
-//! listens elsewhere or broke. The coordinator is told what is served, which other members are told in turn.
+//! The REST actor: starts the REST server, applies new settings and certificates, and restarts it after a failure or a
+//! change of address. It reports the served URL to the coordinator, which publishes it to the other members.
 
 use crate::actors::messages::{ApiServed, LocalReread, SettingsChanged};
 use crate::api::{ApiError, Gateway, ServerHandle, same_port, server};
@@ -10,33 +10,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A server that broke, or could not be started, is started again after this.
+/// Delay before restarting a server that has failed or could not be started.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// Settings that cannot be served are tried again after `RETRY_AFTER`, and ever more rarely, but not more rarely than this.
+/// Maximum delay of the backoff for settings that cannot be applied. The backoff starts at `RETRY_AFTER`.
 const RETRY_AT_LEAST: Duration = Duration::from_secs(300);
 
 /// A running server.
 pub trait RunningRest {
-    /// Serves with these settings from now on; `false`: that takes another server.
+    /// Applies these settings. Returns `false` if they require a new server.
     ///
     /// # Errors
-    /// The setting that cannot be used; the former ones stay in force.
+    /// A setting is unusable. The previous settings remain in effect.
     fn adopt(&mut self, settings: &Settings) -> Result<bool, ApiError>;
 
-    /// Done when it does not serve any more, whatever the reason.
+    /// Completes when the server has stopped, for any reason.
     fn ended(&self) -> LocalBoxFuture<'static, ()>;
 
-    /// Closes the sockets and gives open requests a little time; done when the server is gone.
+    /// Closes the sockets, gives open requests a short grace period, and completes when the server has stopped.
     fn stop(self: Box<Self>) -> LocalBoxFuture<'static, ()>;
 }
 
-/// Starts a server. The error says which setting cannot be used.
+/// Starts a server. The error names the unusable setting.
 pub type StartRest = fn(&Settings, Arc<dyn Gateway>) -> Result<Box<dyn RunningRest>, ApiError>;
 
-/// Starts the REST server of this program.
+/// Starts the real REST server.
 ///
 /// # Errors
-/// The setting that cannot be used.
+/// A setting is unusable.
 pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<Box<dyn RunningRest>, ApiError> {
     Ok(Box::new(server::start(settings, gateway)?))
 }
@@ -55,37 +55,35 @@ impl RunningRest for ServerHandle {
     }
 }
 
-/// Stop the server for good.
+/// Stops the server permanently.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct StopRest {
-    /// Told when it is gone.
     pub done: oneshot::Sender<()>,
 }
 
-/// The actor.
 pub struct RestServer {
     start: StartRest,
     gateway: Arc<dyn Gateway>,
-    /// In force elsewhere.
+    /// The agent's effective settings.
     settings: Arc<Settings>,
-    /// With which the server was last seen serving.
+    /// The settings that the server last ran with.
     served: Arc<Settings>,
     running: Option<Box<dyn RunningRest>>,
-    /// Told what is served.
+    /// Receives the served URL.
     told: Recipient<ApiServed>,
-    /// When settings that could not be served are tried again, and the pause before that.
+    /// The retry timer for settings that could not be applied, and its delay.
     retry: Option<(SpawnHandle, Duration)>,
-    /// Counts the servers: news of an earlier one is none.
+    /// Numbers the servers, so that the exit of an earlier one is ignored.
     number: u64,
-    /// One is being stopped, and another follows.
+    /// A server is being stopped, and another will follow.
     replacing: bool,
-    /// The settings are to be looked at next.
+    /// A [`Renew`] is queued.
     due: bool,
     stopped: bool,
 }
 
-/// Put the settings in force: one look for the two messages that a reload brings.
+/// Applies the settings. It merges the two messages of a reload into one update.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Renew;
@@ -94,7 +92,7 @@ impl RestServer {
     /// Starts a server with these settings.
     ///
     /// # Errors
-    /// The setting that cannot be used.
+    /// A setting is unusable.
     pub fn new(
         start: StartRest,
         gateway: Arc<dyn Gateway>,
@@ -134,19 +132,19 @@ impl RestServer {
         self.served = settings;
     }
 
-    /// Waits for the end of the running server: it has to be started again.
+    /// Watches the running server and restarts it if it exits.
     fn attend(&self, ctx: &mut Context<Self>) {
         let Some(running) = &self.running else { return };
         let number = self.number;
         ctx.spawn(running.ended().into_actor(self).map(move |(), act, ctx| {
             if act.number == number && act.running.take().is_some() {
-                tracing::error!("REST API has broken down; it is started again");
+                tracing::error!("REST API has failed; restarting it");
                 ctx.run_later(RETRY_AFTER, Self::ensure);
             }
         }));
     }
 
-    /// Starts a server if there should be one and is none: with the settings in force, else with those that served before.
+    /// Starts a server if none is running: with the effective settings, or else with the last ones that worked.
     fn ensure(&mut self, ctx: &mut Context<Self>) {
         if self.stopped || self.replacing || self.running.is_some() {
             return;
@@ -156,20 +154,20 @@ impl RestServer {
             Err(error) => error,
         };
         let Ok(server) = self.begin(&self.served) else {
-            tracing::error!("REST API cannot be started: {error}; it is tried again in {} s", RETRY_AFTER.as_secs());
+            tracing::error!("REST API cannot be started: {error}; retrying in {} s", RETRY_AFTER.as_secs());
             ctx.run_later(RETRY_AFTER, Self::ensure);
             return;
         };
         self.serve(server, self.served.clone(), ctx);
         if self.in_the_way(&error) {
-            // Checks of load balancers would fail at each try.
-            tracing::error!("REST API keeps its former settings: {error}; they are tried again at the next reload");
+            // No periodic retry: each attempt would fail the health checks of load balancers.
+            tracing::error!("REST API keeps its former settings: {error}; retrying at the next reload");
         } else {
             self.keep(&error, ctx);
         }
     }
 
-    /// Whether the running server itself may be what keeps the settings from being served.
+    /// Whether the running server itself may occupy the new address.
     fn in_the_way(&self, error: &ApiError) -> bool {
         matches!(error, ApiError::Listen(_)) && same_port(&self.served.restapi.listen, &self.settings.restapi.listen)
     }
@@ -180,7 +178,7 @@ impl RestServer {
         }
     }
 
-    /// Puts the settings in force, and looks at the files that they name.
+    /// Applies the settings and rereads the files that they refer to.
     fn renew(&mut self, ctx: &mut Context<Self>) {
         if self.replacing || self.stopped {
             return;
@@ -196,25 +194,25 @@ impl RestServer {
         }
     }
 
-    /// What serves goes on, and the settings are tried again later.
+    /// Keeps the running server and retries the settings later.
     fn keep(&mut self, error: &ApiError, ctx: &mut Context<Self>) {
         let pause = self.forget_retry(ctx).map_or(RETRY_AFTER, |pause| (pause * 2).min(RETRY_AT_LEAST));
         let url = self.served.restapi.api_url();
         tracing::error!(
-            "REST API keeps its former settings: {error}; it is still {url}, and they are tried again in {} s",
+            "REST API keeps its former settings: {error}; still serving {url}, retrying in {} s",
             pause.as_secs()
         );
         self.retry = Some((ctx.run_later(pause, Self::renew), pause));
     }
 
-    /// Nothing is tried again; the pause that was kept before it would have been.
+    /// Cancels the retry and returns its delay.
     fn forget_retry(&mut self, ctx: &mut Context<Self>) -> Option<Duration> {
         let (timer, pause) = self.retry.take()?;
         ctx.cancel_future(timer);
         Some(pause)
     }
 
-    /// The new server is there before the old one goes, unless the old one is in its way.
+    /// Starts the new server before stopping the old one, unless their addresses conflict.
     fn replace(&mut self, ctx: &mut Context<Self>) {
         match self.begin(&self.settings) {
             Ok(server) => {
@@ -225,7 +223,7 @@ impl RestServer {
                 }
             }
             Err(error) if self.in_the_way(&error) => {
-                tracing::info!("REST API moves: {error}");
+                tracing::info!("REST API is restarting to change its address: {error}");
                 let Some(old) = self.running.take() else { return };
                 self.replacing = true;
                 ctx.spawn(old.stop().into_actor(self).map(|(), act, ctx| {
@@ -284,7 +282,7 @@ impl Handler<StopRest> for RestServer {
                 running.stop().await;
             }
             if msg.done.send(()).is_err() {
-                tracing::debug!("nobody waits for the end of the REST API any more");
+                tracing::debug!("the REST API has stopped; no caller was waiting for that");
             }
         });
     }

@@ -1,4 +1,4 @@
-//! The keeper of the REST server over servers that only note what is done to them.
+//! The REST actor with fake servers that record the calls to them.
 
 use super::*;
 use crate::actors::testing::stage::{SECOND, paused};
@@ -18,11 +18,11 @@ use tokio::time::sleep;
 
 thread_local! {
     static TAKEN: Cell<bool> = const { Cell::new(true) };
-    /// How often a server was asked to take up settings.
+    /// How often a server was asked to apply settings.
     static ADOPTIONS: Cell<u32> = const { Cell::new(0) };
     static TOLD: RefCell<String> = const { RefCell::new(String::new()) };
     static NOTES: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    /// The servers that run: where, and what breaks them when it is dropped.
+    /// The running servers: the address, and a sender whose drop makes the server fail.
     static RUNNING: RefCell<Vec<(String, watch::Sender<()>)>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -30,13 +30,13 @@ fn note(text: String) {
     NOTES.with_borrow_mut(|notes| notes.push(text));
 }
 
-/// What was done since the last question.
+/// The calls recorded since the last invocation.
 async fn notes() -> Vec<String> {
     sleep(SECOND).await;
     NOTES.take()
 }
 
-/// Nobody asks it anything here.
+/// A gateway that is never called.
 struct Nobody(Clock);
 
 #[async_trait::async_trait]
@@ -65,6 +65,10 @@ impl Gateway for Nobody {
     async fn write_failover(&self, _: FailoverRequest, _: Option<Revision>) -> Result<(), DcsError> {
         Ok(())
     }
+    async fn write_operation(&self, _: crate::cluster::Operation) -> Result<(), DcsError> {
+        Ok(())
+    }
+
     async fn write_config(&self, _: Map<String, Value>, _: Option<Revision>) -> Result<(), DcsError> {
         Ok(())
     }
@@ -85,7 +89,7 @@ struct Noted {
     ended: watch::Receiver<()>,
 }
 
-/// `taken:N`: somebody else's address as long as [`TAKEN`]. `all:N` is in the way of `one:N`, and the other way round.
+/// `taken:N` is in use by another process while [`TAKEN`] is set. `all:N` and `one:N` conflict with each other.
 fn begin(settings: &Settings, _: Arc<dyn Gateway>) -> Result<Box<dyn RunningRest>, ApiError> {
     let listen = settings.restapi.listen.clone();
     let runs = RUNNING.with_borrow(|running| !running.is_empty());
@@ -128,7 +132,7 @@ fn listening(listen: &str) -> Arc<Settings> {
     }))
 }
 
-/// Notes what the coordinator is told.
+/// Records the URL reported to the coordinator.
 struct Teller;
 
 impl Actor for Teller {
@@ -143,45 +147,44 @@ impl Handler<ApiServed> for Teller {
     }
 }
 
-async fn keeper(listen: &str) -> Addr<RestServer> {
+async fn rest_actor(listen: &str) -> Addr<RestServer> {
     RUNNING.take();
     TAKEN.set(true);
     let gateway = Arc::new(Nobody(Clock::tokio(Wall::UNIX_EPOCH)));
     let teller = Teller.start().recipient();
-    let keeper = RestServer::new(begin, gateway, listening(listen), teller).unwrap().start();
+    let rest_actor = RestServer::new(begin, gateway, listening(listen), teller).unwrap().start();
     assert_eq!(notes().await, [format!("start {listen}")]);
-    keeper
+    rest_actor
 }
 
-// rows: API-49
 #[test]
 fn the_new_listener_is_there_before_the_old_one_goes() {
     paused(async {
-        let keeper = keeper("a").await;
-        keeper.do_send(SettingsChanged(listening("b")));
+        let rest_actor = rest_actor("a").await;
+        rest_actor.do_send(SettingsChanged(listening("b")));
         assert_eq!(notes().await, ["adopt b", "start b", "stop a"]);
-        keeper.do_send(LocalReread);
-        assert_eq!(notes().await, ["adopt b"], "the end of the old one is no news");
+        rest_actor.do_send(LocalReread);
+        assert_eq!(notes().await, ["adopt b"], "the exit of the old server is ignored");
     });
     paused(async {
-        let keeper = keeper("one:1").await;
-        keeper.do_send(SettingsChanged(listening("all:1")));
+        let rest_actor = rest_actor("one:1").await;
+        rest_actor.do_send(SettingsChanged(listening("all:1")));
         assert_eq!(notes().await, ["adopt all:1", "all:1 is in use", "stop one:1", "start all:1"]);
-        drop(keeper);
+        drop(rest_actor);
     });
 }
 
 #[test]
 fn a_reload_with_other_settings_is_looked_at_once() {
     paused(async {
-        let keeper = keeper("a:1").await;
-        keeper.do_send(SettingsChanged(listening("taken:1")));
-        keeper.do_send(LocalReread);
+        let rest_actor = rest_actor("a:1").await;
+        rest_actor.do_send(SettingsChanged(listening("taken:1")));
+        rest_actor.do_send(LocalReread);
         let moved = ["adopt taken:1", "taken:1 is in use", "stop a:1", "taken:1 is in use", "start a:1"];
         assert_eq!(notes().await, moved);
         ADOPTIONS.set(0);
-        keeper.do_send(SettingsChanged(Arc::new(broken("a:1"))));
-        keeper.do_send(LocalReread);
+        rest_actor.do_send(SettingsChanged(Arc::new(broken("a:1"))));
+        rest_actor.do_send(LocalReread);
         assert_eq!(notes().await, [""; 0]);
         assert_eq!(ADOPTIONS.get(), 1, "one error in the log");
     });
@@ -193,33 +196,32 @@ fn broken(listen: &str) -> Settings {
     broken
 }
 
-// rows: API-48, API-49
 #[test]
-fn what_cannot_be_used_is_not_told_and_tried_again() {
+fn unusable_settings_are_not_published_but_retried() {
     paused(async {
-        let keeper = keeper("a:1").await;
-        keeper.do_send(LocalReread);
+        let rest_actor = rest_actor("a:1").await;
+        rest_actor.do_send(LocalReread);
         assert_eq!(notes().await, ["adopt a:1"]);
         assert_eq!(TOLD.take(), "http://a:1/patroni");
-        keeper.do_send(SettingsChanged(listening("taken:2")));
+        rest_actor.do_send(SettingsChanged(listening("taken:2")));
         assert_eq!(notes().await, ["adopt taken:2", "taken:2 is in use"], "nothing is stopped");
         sleep(RETRY_AFTER * 7).await;
         assert_eq!(notes().await.len(), 2 * 3, "after 5 s, 10 s more, 20 s more");
-        keeper.do_send(LocalReread);
+        rest_actor.do_send(LocalReread);
         assert_eq!(notes().await.len(), 2, "a reload tries at once");
         assert_eq!(TOLD.take(), "", "it is where it was");
         TAKEN.set(false);
         sleep(RETRY_AFTER).await;
         assert_eq!(notes().await, ["adopt taken:2", "start taken:2", "stop a:1"]);
         assert_eq!(TOLD.take(), "http://taken:2/patroni");
-        keeper.do_send(SettingsChanged(Arc::new(broken("taken:2"))));
+        rest_actor.do_send(SettingsChanged(Arc::new(broken("taken:2"))));
         assert_eq!(notes().await, [""; 0], "nothing is stopped");
         assert_eq!(TOLD.take(), "");
-        // While the file is mended the settings stay as they are.
+        // The settings do not change while the file is being repaired.
         ADOPTIONS.set(0);
         sleep(RETRY_AT_LEAST * 10).await;
         assert!((10..20).contains(&ADOPTIONS.get()), "{}", ADOPTIONS.get());
-        keeper.do_send(SettingsChanged(listening("taken:2")));
+        rest_actor.do_send(SettingsChanged(listening("taken:2")));
         assert_eq!(notes().await, ["adopt taken:2"]);
         sleep(RETRY_AT_LEAST * 2).await;
         assert_eq!(notes().await, [""; 0], "all is well");
@@ -229,13 +231,13 @@ fn what_cannot_be_used_is_not_told_and_tried_again() {
 #[test]
 fn an_address_that_only_the_server_itself_may_hold_is_tried_at_a_reload_only() {
     paused(async {
-        let keeper = keeper("a:1").await;
-        keeper.do_send(SettingsChanged(listening("taken:1")));
+        let rest_actor = rest_actor("a:1").await;
+        rest_actor.do_send(SettingsChanged(listening("taken:1")));
         assert_eq!(notes().await.len(), 5);
         sleep(RETRY_AT_LEAST * 2).await;
         assert_eq!(notes().await, [""; 0], "the server that serves is not stopped again and again");
         assert_eq!(TOLD.take(), "http://a:1/patroni");
-        keeper.do_send(LocalReread);
+        rest_actor.do_send(LocalReread);
         assert_eq!(notes().await.len(), 5);
     });
 }
@@ -243,8 +245,8 @@ fn an_address_that_only_the_server_itself_may_hold_is_tried_at_a_reload_only() {
 #[test]
 fn a_server_that_broke_under_settings_that_cannot_be_served_tries_them_again_too() {
     paused(async {
-        let keeper = keeper("a:1").await;
-        keeper.do_send(SettingsChanged(listening("taken:2")));
+        let rest_actor = rest_actor("a:1").await;
+        rest_actor.do_send(SettingsChanged(listening("taken:2")));
         assert_eq!(notes().await.len(), 2);
         RUNNING.take();
         sleep(RETRY_AFTER).await;
@@ -256,22 +258,22 @@ fn a_server_that_broke_under_settings_that_cannot_be_served_tries_them_again_too
         TAKEN.set(false);
         sleep(RETRY_AT_LEAST).await;
         assert_eq!(notes().await, ["adopt taken:2", "start taken:2", "stop a:1"]);
-        drop(keeper);
+        drop(rest_actor);
     });
 }
 
 #[test]
 fn a_server_that_broke_is_started_again_unless_all_ends() {
     paused(async {
-        let keeper = keeper("a").await;
+        let rest_actor = rest_actor("a").await;
         RUNNING.take();
         sleep(RETRY_AFTER).await;
         assert_eq!(notes().await, ["start a"]);
         let (done, gone) = oneshot::channel();
-        keeper.do_send(StopRest { done });
+        rest_actor.do_send(StopRest { done });
         gone.await.unwrap();
         assert_eq!(notes().await, ["stop a"]);
-        keeper.do_send(LocalReread);
+        rest_actor.do_send(LocalReread);
         sleep(RETRY_AFTER * 2).await;
         assert_eq!(notes().await, [""; 0]);
     });

@@ -1,10 +1,10 @@
-//! Requests that wait at the same time share one read of the store. Each gets a read that began after it arrived.
+//! Concurrent requests share one DCS read. Each gets a read that began after it arrived.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// A request reads by itself after this: with a slow store it must not wait for two reads in a row.
+/// After this time a request does its own read, so that it does not wait for two slow reads in a row.
 const MAX_QUEUE_TIME: Duration = Duration::from_millis(50);
 
 pub(super) struct SharedReads<T> {

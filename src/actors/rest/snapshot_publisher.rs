@@ -1,4 +1,4 @@
-//! Publishes the agent's state as immutable snapshots: what the REST API reads.
+//! Publishes the agent's state as immutable snapshots for the REST API.
 
 use crate::api::{Snapshot, own_metrics};
 use crate::cluster::{Cluster, DataDir, GuardState, NodeStatus, PgState, Readiness, Role, ServerFacts};
@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Log lines that wait to be written, and lines lost.
+/// Returns the numbers of queued and of lost log lines.
 pub type LogQueue = Arc<dyn Fn() -> (usize, u64) + Send + Sync>;
 
-/// The newest state and the channel it goes out through.
 pub struct SnapshotPublisher {
     state: Snapshot,
     channel: watch::Sender<Arc<Snapshot>>,
@@ -21,7 +20,7 @@ pub struct SnapshotPublisher {
 }
 
 impl SnapshotPublisher {
-    /// A publisher and the end that readers clone. Until the first report the server counts as stopped.
+    /// Returns the publisher and a receiver for readers to clone. The server counts as stopped until its first report.
     #[must_use]
     pub fn new(settings: Arc<Settings>, now: Mono, log_queue: LogQueue) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let state = Snapshot {
@@ -47,13 +46,12 @@ impl SnapshotPublisher {
         (Self { state, channel, log_queue }, receiver)
     }
 
-    /// Sends the state as it is now.
     pub fn publish(&mut self) {
         self.state.log_queue = (self.log_queue)();
         self.channel.send_replace(Arc::new(self.state.clone()));
     }
 
-    /// The leader key is ours until then; goes out at once.
+    /// Sets the expiry of the leader lease and publishes a change immediately.
     pub fn lease(&mut self, until: Option<Mono>) {
         if self.state.lease_until != until {
             self.state.lease_until = until;
@@ -61,53 +59,50 @@ impl SnapshotPublisher {
         }
     }
 
-    /// Fail-safe mode is active until then. Goes out with what follows.
+    /// Sets until when failsafe mode is active. Published with the next snapshot.
     pub fn failsafe(&mut self, until: Option<Mono>) {
         self.state.failsafe_until = until;
     }
 
-    /// The role that is published.
     #[must_use]
     pub fn role(&self) -> Role {
         self.state.server.role
     }
 
-    /// Who held the leader lock when the store was last read, if that was not longer ago than `age`.
+    /// The holder of the leader lock at the last DCS read, if that read is younger than `age`.
     #[must_use]
     pub fn leader(&self, age: Duration, now: Mono) -> Option<String> {
         let (cluster, _) = self.state.cluster.as_ref().filter(|(_, at)| now.since(*at) < age)?;
         cluster.leader_name().map(|name| name.as_str().to_owned())
     }
 
-    /// A cycle begins; goes out at once, so that a cycle that hangs is seen.
+    /// Publishes immediately, so that a hung cycle is visible.
     pub fn cycle_started(&mut self, now: Mono) {
         (self.state.cycle_started, self.state.cycle_open) = (now, true);
         self.publish();
     }
 
-    /// The cycle has ended; goes out at once.
+    /// Publishes immediately.
     pub fn cycle_ended(&mut self) {
         self.state.cycle_open = false;
         self.publish();
     }
 
-    /// The store was read.
+    /// Records a DCS read.
     pub fn cluster(&mut self, cluster: Arc<Cluster>, now: Mono, wall: Wall) {
         self.state.cluster = Some((cluster, now));
         self.state.dcs_last_seen = Some(wall);
     }
 
-    /// The server was looked at.
     pub fn server(&mut self, report: ServerReport) {
         self.state.server = report;
     }
 
-    /// The server answered, or did not.
     pub fn status(&mut self, status: Option<NodeStatus>, now: Mono) {
         self.state.status = status.map(|s| (Arc::new(s), now));
     }
 
-    /// The state of the watchdog. That of the guard goes out at once, in its metric too.
+    /// Sets the watchdog's state. The guard's state is published immediately, including its metric.
     pub fn watchdog(&mut self, report: WatchdogReport) {
         self.state.watchdog_failed = report.required && !report.healthy;
         let state = report.guard;
@@ -118,7 +113,7 @@ impl SnapshotPublisher {
         }
     }
 
-    /// What the rules have found out about replication.
+    /// Copies the rules' findings about replication.
     pub fn standby(&mut self, memory: &Memory) {
         self.state.replica_timeline = memory.last_timeline;
         self.state.replication_fault = memory.replication_fault;
@@ -126,25 +121,24 @@ impl SnapshotPublisher {
         self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
     }
 
-    /// What was remembered about a later restart.
     pub fn scheduled_restart(&mut self, restart: Option<ScheduledRestart>) {
         self.state.scheduled_restart = restart;
     }
 
-    /// Other settings are in force; goes out at once.
+    /// Publishes immediately.
     pub fn settings(&mut self, settings: Arc<Settings>) {
         self.state.settings = settings;
         self.publish();
     }
 
-    /// When the present or last cycle started.
+    /// The start of the current or last cycle.
     #[must_use]
     pub fn last_start(&self) -> Mono {
         self.state.cycle_started
     }
 }
 
-/// What is said of the server before its first report.
+/// The server's state before its first report.
 fn nothing_known(now: Mono) -> ServerReport {
     ServerReport {
         state: PgState::Stopped,
@@ -159,6 +153,8 @@ fn nothing_known(now: Mono) -> ServerReport {
             backup_label: false,
             disk_full: false,
             newest_timeline: None,
+            start_failure: None,
+            unfinished: None,
         },
         readiness: Readiness::Unknown,
         probed_at: None,

@@ -1,7 +1,7 @@
-//! The short commands of a cycle on the server: each is carried out beside the mailbox, within its budget.
+//! The short server commands of a cycle. Each runs in a separate task, within its budget.
 
-use super::jobs;
 use super::server::{Server, bounded};
+use super::{jobs, tasks};
 use crate::actors::messages::Wake;
 use crate::cluster::{Role, StopMode, Upstream};
 use crate::ha::{Command, Job, Outcome};
@@ -11,16 +11,15 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::warn;
 
-/// After a reload the server gets this before it is asked what needs a restart (PG-25).
+/// Delay between a reload and the query for settings that need a restart.
 pub(super) const AFTER_RELOAD: Duration = Duration::from_secs(1);
-/// The CHECKPOINT after a promotion: on a busy server it takes as long as `checkpoint_timeout` allows.
+/// On a busy server, the CHECKPOINT after a promotion can take as long as `checkpoint_timeout` allows.
 const PROMOTION_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Carries a command out.
 pub(super) async fn execute(server: &Rc<Server>, command: Command, budget: Duration) -> Outcome {
     match timeout(budget, dispatch(server, command)).await {
         Ok(outcome) => outcome,
-        Err(_) => Outcome::Unknown(format!("no answer from PostgreSQL within {} s", budget.as_secs_f32())),
+        Err(_) => Outcome::Unknown(format!("PostgreSQL timed out after {} s", budget.as_secs_f32())),
     }
 }
 
@@ -29,6 +28,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
     match command {
         Command::StartJob(job) => start_job(server, job).await,
         Command::CancelJob => cancel_job(server).await,
+        Command::RunTask(task) => Outcome::Task(tasks::request(server, *task)),
         Command::SetRole(role) => {
             server.set_role(role);
             Outcome::Ok
@@ -47,6 +47,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             Outcome::Ok
         }
         Command::ResumeReplay => answer(control.resume_replay().await, |()| Outcome::Ok),
+        Command::EndRecoveryConflicts => answer(control.end_recovery_conflicts().await, |()| Outcome::Ok),
         Command::QueryOwnTimeline => answer(control.own_timeline().await, Outcome::Timeline),
         Command::QueryLeader(leader) => answer(control.leader_point(&leader).await, |p| Outcome::LeaderPoint {
             read_write: p.read_write,
@@ -74,8 +75,8 @@ fn answer<T>(result: Result<T, PgError>, good: impl FnOnce(T) -> Outcome) -> Out
     }
 }
 
-/// Starts a job. One that was told to cancel is given the time to end; any other is in the way, but not of an immediate
-/// stop: that one is wanted when the lock is lost, and ends whatever runs.
+/// Starts a job, first waiting for a cancelled one to end. Any other running job is a conflict, except for an immediate
+/// stop: that is used when the lock is lost, and it aborts the running job.
 async fn start_job(server: &Rc<Server>, job: Job) -> Outcome {
     if matches!(job, Job::Stop { mode: StopMode::Immediate, .. }) && server.cancel_job() == Some(false) {
         server.abandon_job();
@@ -86,11 +87,11 @@ async fn start_job(server: &Rc<Server>, job: Job) -> Outcome {
     jobs::start(server, job).map_or(Outcome::Conflict, Outcome::JobStarted)
 }
 
-/// Cancels the job that runs, and waits until it has ended.
+/// Cancels the running job and waits until it has ended.
 async fn cancel_job(server: &Rc<Server>) -> Outcome {
     match server.cancel_job() {
         None => Outcome::Ok,
-        Some(false) => Outcome::Failed("the job has no way back".to_owned()),
+        Some(false) => Outcome::Failed("the job can no longer be cancelled".to_owned()),
         Some(true) => {
             server.no_job().await;
             Outcome::Ok
@@ -109,7 +110,7 @@ async fn reload_recovery(server: &Rc<Server>, upstream: Option<Box<Upstream>>, r
     Ok(())
 }
 
-/// Runs beside everything else, one at a time, and wakes a cycle at its end.
+/// Runs in the background, one at a time, and wakes a cycle when it completes.
 fn checkpoint_after_promote(server: &Rc<Server>) {
     if !server.begin_checkpoint() {
         return;

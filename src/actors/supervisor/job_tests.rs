@@ -23,9 +23,8 @@ fn a_crashed_primary_starts_in_place() {
     });
 }
 
-// rows: PG-04
 #[test]
-fn a_start_that_takes_longer_than_its_patience_goes_on_and_is_noticed_when_ready() {
+fn a_start_continues_after_its_timeout_and_is_noticed_when_ready() {
     paused(async {
         let mut stage = Stage::stopped().await;
         stage.postgres.ready_after.set(20 * SECOND);
@@ -38,7 +37,6 @@ fn a_start_that_takes_longer_than_its_patience_goes_on_and_is_noticed_when_ready
     });
 }
 
-// rows: PG-05
 #[test]
 fn a_postmaster_that_ends_before_it_is_ready_is_a_failed_start() {
     paused(async {
@@ -75,7 +73,6 @@ fn a_cancelled_start_leaves_no_server_behind() {
     });
 }
 
-// rows: HA-10
 #[test]
 fn a_second_job_is_refused_while_one_runs_and_waits_for_one_that_is_cancelled() {
     paused(async {
@@ -95,7 +92,6 @@ fn a_second_job_is_refused_while_one_runs_and_waits_for_one_that_is_cancelled() 
     });
 }
 
-// rows: HA-29, HA-38, CB-07
 #[test]
 fn a_clean_stop_tells_the_shutdown_point_before_the_postmaster_has_ended() {
     paused(async {
@@ -117,7 +113,6 @@ fn a_clean_stop_tells_the_shutdown_point_before_the_postmaster_has_ended() {
     });
 }
 
-// rows: HA-39, PG-06
 #[test]
 fn a_stop_that_hangs_ends_with_immediate_and_then_with_sigkill() {
     paused(async {
@@ -130,6 +125,54 @@ fn a_stop_that_hangs_ends_with_immediate_and_then_with_sigkill() {
             assert!(stage.postgres.was_called("signal Immediate"));
             assert_eq!(stage.postgres.was_called("kill_all"), killed);
         }
+    });
+}
+
+#[test]
+fn a_fast_stop_waits_only_while_the_checkpointer_writes() {
+    paused(async {
+        let stage = Stage::primary().await;
+        stage.postgres.fast_stop_takes.set(None);
+        stage.start(stop(StopMode::Fast, None)).await;
+        for written in 0..3 {
+            stage.postgres.checkpointer_writes.set(Some(written));
+            sleep(240 * SECOND).await;
+            assert!(!stage.postgres.was_called("signal Immediate"));
+        }
+        sleep(120 * SECOND).await;
+        assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+    });
+}
+
+#[test]
+fn a_stop_waits_after_its_checkpoint_only_while_the_server_does_io() {
+    paused(async {
+        let stage = Stage::primary().await;
+        stage.postgres.fast_stop_takes.set(Some(3600 * SECOND));
+        stage.start(stop(StopMode::Fast, None)).await;
+        for bytes in 0..3 {
+            stage.postgres.io.set(Some(bytes));
+            sleep(240 * SECOND).await;
+            assert!(!stage.postgres.was_called("signal Immediate"));
+        }
+        sleep(120 * SECOND).await;
+        assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+    });
+}
+
+#[test]
+fn a_standby_whose_start_makes_no_progress_is_stopped() {
+    paused(async {
+        let stage = Stage::stopped().await;
+        stage.postgres.ready_after.set(100_000 * SECOND);
+        stage.run(follow(Some(5 * SECOND))).await;
+        for bytes in 0..2 {
+            stage.postgres.io.set(Some(bytes));
+            sleep(9_000 * SECOND).await;
+            assert!(stage.postgres.is_alive());
+        }
+        sleep(3_600 * SECOND).await;
+        assert_eq!(stage.observe().await.state, PgState::StartFailed);
     });
 }
 
@@ -159,7 +202,6 @@ fn a_graceful_stop_that_hangs_gives_way_to_an_immediate_one() {
     });
 }
 
-// rows: HA-43, PG-08
 #[test]
 fn promotion_goes_from_promoted_to_primary() {
     paused(async {
@@ -171,7 +213,6 @@ fn promotion_goes_from_promoted_to_primary() {
     });
 }
 
-// rows: HA-11, CB-06
 #[test]
 fn a_promotion_can_be_cancelled_until_the_script_has_passed_and_a_failed_script_stops_it() {
     paused(async {
@@ -216,7 +257,6 @@ fn a_cancelled_copy_is_removed() {
     });
 }
 
-// rows: REW-13
 #[test]
 fn a_failed_copy_is_removed_and_a_new_copy_replaces_a_running_standby() {
     paused(async {
@@ -224,6 +264,10 @@ fn a_failed_copy_is_removed_and_a_new_copy_replaces_a_running_standby() {
         stage.run(follow(None)).await;
         stage.postgres.copy_fails.set(true);
         let job = || Job::Reinitialize { source: Some(upstream()), upstream: Some(upstream()), basebackup_only: true };
+        stage.postgres.copy_is_refused.set(true);
+        assert!(matches!(stage.run(job()).await.0, JobResult::Failed(_)));
+        assert!(!stage.postgres.was_called("remove_data"), "the old data is untouched and stays");
+        stage.postgres.copy_is_refused.set(false);
         let (result, report) = stage.run(job()).await;
         assert!(matches!(result, JobResult::Failed(_)));
         assert_eq!(report.facts.data_dir, DataDir::Empty);
@@ -233,7 +277,6 @@ fn a_failed_copy_is_removed_and_a_new_copy_replaces_a_running_standby() {
     });
 }
 
-// rows: BOOT-16, REW-13
 #[test]
 fn a_new_copy_leaves_the_old_data_to_the_methods() {
     paused(async {
@@ -260,7 +303,7 @@ fn jobs_on_the_data_directory_stop_the_server_or_refuse() {
 }
 
 #[test]
-fn a_bootstrap_makes_starts_and_furnishes_a_cluster() {
+fn a_bootstrap_creates_starts_and_sets_up_a_cluster() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         postgres.data.set(false);
@@ -276,7 +319,6 @@ fn a_bootstrap_makes_starts_and_furnishes_a_cluster() {
     });
 }
 
-// rows: BOOT-09
 #[test]
 fn the_recovery_of_a_custom_bootstrap_is_not_repeated_by_a_later_restart() {
     paused(async {
@@ -297,7 +339,6 @@ fn the_recovery_of_a_custom_bootstrap_is_not_repeated_by_a_later_restart() {
     });
 }
 
-// rows: BOOT-10
 #[test]
 fn a_custom_bootstrap_may_end_in_a_restart_as_primary() {
     paused(async {
@@ -347,7 +388,7 @@ fn an_immediate_stop_takes_the_place_of_whatever_runs() {
             let results: Vec<&JobResult> = ended.iter().map(|end| &end.result).collect();
             assert_eq!(results, [&JobResult::Cancelled, &JobResult::Done]);
         }
-        // A restart that waits for its clients, and a start that takes long.
+        // A restart that waits for clients, and a slow start.
         let stage = Stage::primary().await;
         stage.postgres.fast_stop_takes.set(None);
         stage.start(Job::Restart { timeout: None }).await;
@@ -377,7 +418,6 @@ fn a_copy_is_not_made_over_data_that_has_appeared() {
     });
 }
 
-// rows: SLOT-15
 #[test]
 fn logical_slots_are_written_while_the_standby_is_stopped() {
     let copy = |lsn: Option<Lsn>| {
@@ -388,7 +428,7 @@ fn logical_slots_are_written_while_the_standby_is_stopped() {
     paused(async {
         let standby = Stage::stopped().await;
         standby.run(follow(None)).await;
-        // Nothing to copy: the server runs on.
+        // Nothing to copy: the server keeps running.
         standby.postgres.calls.borrow_mut().clear();
         assert_eq!(standby.run(copy(None)).await.0, JobResult::Done);
         assert!(!standby.postgres.was_called("launch"));

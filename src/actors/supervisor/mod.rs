@@ -1,12 +1,13 @@
-//! The postgres supervisor: owns the server of this agent, its state, its role and the one long job that may run on it.
+//! The PostgreSQL supervisor: owns this agent's server, its state and role, and the one long job that may run on it.
 //!
-//! No handler waits: what takes time runs beside the mailbox, and its outcome comes back as a message.
+//! No handler blocks: slow work runs in a separate task, and its outcome is sent as a message.
 
 mod commands;
 #[cfg(test)]
 mod job_tests;
 mod jobs;
 mod server;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
@@ -32,22 +33,22 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// Rewriting the files, telling the server to reload.
+/// Timeout for rewriting the files and for the reload.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a pg_rewind that is not there is looked for: its package, or its disk, may come later.
+/// Polling interval for a missing pg_rewind. Its package may be installed, or its disk mounted, later.
 const INSTALLATION_LOOK: Duration = Duration::from_secs(60);
-/// What a server found running gets to say whether it is a primary.
+/// Timeout of the query for the role of an already running server.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The actor. Who observes before the first look has ended gets no answer: nothing may be decided on nothing.
+/// [`Observe`] gets no reply until the first inspection has completed, so that no decision is made without facts.
 pub struct PostgresSupervisor {
     server: Rc<Server>,
     adopted: watch::Receiver<bool>,
     adoption: Option<watch::Sender<bool>>,
     reloading: Rc<Cell<Reload>>,
-    /// The next reload is due even if no file of ours changes.
+    /// The next reload is done even if none of the agent's files changes.
     reload_anyway: Rc<Cell<bool>>,
-    /// Settings have changed.
+    /// Notified after the settings were applied.
     reloaded: Rc<Notify>,
 }
 
@@ -60,7 +61,7 @@ enum Reload {
 }
 
 impl PostgresSupervisor {
-    /// A supervisor of the server behind `control`; `wake` is told when a cycle should run.
+    /// `wake` is notified when a cycle should run.
     #[must_use]
     pub fn new(control: Rc<dyn PostgresControl>, clock: Clock, settings: Arc<Settings>, wake: Recipient<Wake>) -> Self {
         let (adoption, adopted) = watch::channel(false);
@@ -76,7 +77,7 @@ impl PostgresSupervisor {
 }
 
 impl PostgresSupervisor {
-    /// Tells `watcher` of every change of the server's state, role and process.
+    /// Notifies `watcher` of every change of the server's state, role and process.
     #[must_use]
     pub fn watched_by(self, watcher: Recipient<ServerMoved>) -> Self {
         self.server.watched_by(watcher);
@@ -104,7 +105,7 @@ impl Actor for PostgresSupervisor {
         }));
     }
 
-    /// Nobody watches the server any more: the next cycle finds that out, and the guardian after it.
+    /// Wakes a cycle, after which the lifecycle actor detects that the supervisor has stopped.
     fn stopped(&mut self, _: &mut Self::Context) {
         self.server.wake(Wake::Job);
     }
@@ -118,16 +119,17 @@ impl Handler<Observe> for PostgresSupervisor {
         let mut adopted = self.adopted.clone();
         actix::spawn(async move {
             let seen = async {
-                // An error means that the adoption was given up with its runtime: nothing more is to come.
+                // An error means that the adoption was dropped with its runtime.
                 if adopted.wait_for(|done| *done).await.is_ok() {
                     server.observe().await;
                 }
             };
-            // A short lease is renewed by the last facts of a running server: a slow disk must not use it up.
+            // A short lease is renewed on the last known facts of a running server, so that a slow disk cannot use it
+            // up.
             let runs = server.state() == crate::cluster::PgState::Running;
             let limit = if runs { server.settings().global.between_renewals(LOOK_TIMEOUT) } else { LOOK_TIMEOUT };
             if timeout(limit, seen).await.is_err() {
-                warn!("no news of the server within {} s", limit.as_secs_f32());
+                warn!("could not inspect the server within {} s", limit.as_secs_f32());
             }
             if server.was_looked_at() {
                 message.reply.do_send(Observed { ticket: message.ticket, report: server.take_report() });
@@ -205,7 +207,7 @@ impl Handler<LocalReread> for PostgresSupervisor {
 }
 
 impl PostgresSupervisor {
-    /// Brings the files, and a server that runs, up to date once no job is in the way; one such work at a time.
+    /// Updates the files and reloads a running server once no job is running. Only one update runs at a time.
     fn apply_soon(&self) {
         if self.reloading.get() != Reload::Idle {
             self.reloading.set(Reload::Again);
@@ -221,9 +223,9 @@ impl PostgresSupervisor {
                 return;
             }
             loop {
-                // A job may be filling the data directory, and starts with the newest settings anyway.
+                // A job may be filling the data directory, and it starts the server with the newest settings anyway.
                 server.no_job().await;
-                // What was told until here is part of this round: a reload brings two messages.
+                // This round covers all requests so far. A reload sends two.
                 reloading.set(Reload::Running);
                 if let Err(error) = apply_settings(&server, anyway.take()).await {
                     warn!("could not apply the changed configuration: {error}");
@@ -238,12 +240,12 @@ impl PostgresSupervisor {
     }
 }
 
-/// Finds out what is there: nothing, a stopped server, or one that runs and is taken over as it is (PG-03).
+/// Determines the initial state: no data, a stopped server, or a running one, which is adopted as it is.
 async fn adopt(server: &Rc<Server>) {
     let facts = server.look().await;
     let by_files = role_by_files(&facts);
     let Some(_) = server.postmaster() else {
-        // A primary that does not run has to ask the cluster before it is one again.
+        // A stopped primary must check the cluster before it can be a primary again.
         server.set_role(if by_files == Role::Primary { Role::Demoted } else { by_files });
         return;
     };
@@ -254,9 +256,10 @@ async fn adopt(server: &Rc<Server>) {
     }
     match bounded(ADOPTION_TIMEOUT, "status query", server.control.status()).await {
         Ok(status) => server.set_role(if status.in_recovery { Role::Replica } else { Role::Primary }),
-        Err(error) => warn!("the server found running does not tell its role: {error}"),
+        Err(error) => warn!("could not query the role of the running server: {error}"),
     }
-    // A standby's recovery settings are not known yet. Where they stand among the others its files are left to the first cycle.
+    // A standby's recovery settings are not known yet. From version 12 they share a file with the other settings, so
+    // the first cycle writes the files.
     let apart = server.control.told_version().is_some_and(|version| !version.at_least(120_000));
     if (apart || server.role() == Role::Primary)
         && let Err(error) = apply_settings(server, false).await
@@ -274,7 +277,7 @@ fn role_by_files(facts: &ServerFacts) -> Role {
     }
 }
 
-/// Rewrites the files of a server that runs, and has it reload them when they changed, or `anyway`.
+/// Rewrites the files of a running server, and reloads it if they have changed or `anyway` is set.
 async fn apply_settings(server: &Rc<Server>, anyway: bool) -> Result<(), PgError> {
     if server.postmaster().is_none() {
         return Ok(());
@@ -293,8 +296,8 @@ async fn apply_settings(server: &Rc<Server>, anyway: bool) -> Result<(), PgError
     Ok(())
 }
 
-/// Keeps it known whether pg_rewind can be executed, for as long as somebody wants it. Until then nothing is decided by it: a
-/// data directory may be removed where pg_rewind is of no use.
+/// Tracks whether pg_rewind can be executed while `use_pg_rewind` is set. No decision depends on it until the result is
+/// known, because a data directory may be removed if pg_rewind is unusable.
 async fn follow_rewind(server: &Rc<Server>, reloaded: &Notify) {
     loop {
         let next = if server.settings().global.use_pg_rewind {
@@ -304,7 +307,7 @@ async fn follow_rewind(server: &Rc<Server>, reloaded: &Notify) {
                     (!works).then_some(INSTALLATION_LOOK)
                 }
                 _ => {
-                    warn!("pg_rewind --help does not run to its end: are its disk and the machine's memory in order?");
+                    warn!("pg_rewind --help did not complete: check its disk and the machine's free memory");
                     Some(RELOAD_TIMEOUT)
                 }
             }

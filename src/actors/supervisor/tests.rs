@@ -44,7 +44,6 @@ fn a_stopped_primary_is_demoted_until_the_cluster_says_otherwise() {
     });
 }
 
-// rows: HA-42
 #[test]
 fn the_end_of_the_postmaster_wakes_a_cycle_at_once_and_is_a_crash() {
     paused(async {
@@ -65,7 +64,7 @@ fn the_end_of_the_supervisor_wakes_a_cycle_which_finds_it_out() {
     paused(async {
         let mut stage = Stage::primary().await;
         stage.heard(Wake::Job);
-        // As if there were a bug: the note of the next call panics.
+        // Simulates a bug: recording the next call panics.
         std::mem::forget(stage.postgres.calls.borrow());
         let (reply, _answers) = ear();
         let command = Command::EnforceFeedback(true);
@@ -76,7 +75,6 @@ fn the_end_of_the_supervisor_wakes_a_cycle_which_finds_it_out() {
     });
 }
 
-// rows: PAUSE-13
 #[test]
 fn in_pause_a_server_stopped_by_hand_is_stopped_not_crashed() {
     paused(async {
@@ -89,7 +87,7 @@ fn in_pause_a_server_stopped_by_hand_is_stopped_not_crashed() {
 }
 
 #[test]
-fn news_of_a_pause_that_come_after_the_stop_excuse_it() {
+fn a_stop_just_before_a_pause_is_known_is_not_a_crash() {
     paused(async {
         let stage = Stage::primary().await;
         stage.postgres.kill();
@@ -114,7 +112,6 @@ fn a_look_that_hangs_is_answered_with_the_last_facts_and_only_one_look_hangs() {
     });
 }
 
-// rows: PG-25
 #[test]
 fn changed_settings_are_written_reloaded_and_told_but_not_while_a_job_runs() {
     paused(async {
@@ -179,7 +176,7 @@ fn before_the_first_look_has_ended_nothing_is_reported() {
         let stage = Stage::with(postgres, settings(|_| ()));
         let (reply, mut answers) = ear::<Observed>();
         stage.supervisor.do_send(Observe { ticket: TICKET, reply });
-        assert!(answers.recv().await.is_none(), "a data directory that nobody has seen was reported");
+        assert!(answers.recv().await.is_none(), "an uninspected data directory was reported");
         stage.postgres.look_hangs.set(false);
         sleep(10 * SECOND).await;
         let report = stage.observe().await;
@@ -213,7 +210,7 @@ fn files_that_were_read_again_reload_the_server_although_none_of_ours_changed() 
     });
 }
 
-/// `work_mem` is otherwise in each role.
+/// `work_mem` differs in each role.
 fn settings_by_role() -> Arc<Settings> {
     settings(|s| {
         let of = |value: &str| {
@@ -231,7 +228,6 @@ fn work_mem(stage: &Stage) -> Option<String> {
     configured.as_ref().and_then(|s| s.postgresql.parameters.get("work_mem").cloned())
 }
 
-// rows: NEXT-01
 #[test]
 fn the_server_has_the_settings_of_its_role() {
     paused(async {
@@ -251,7 +247,7 @@ fn the_server_has_the_settings_of_its_role() {
         assert_eq!(work_mem(&stage).as_deref(), Some("replica"));
         assert_eq!((called("write_config standby"), called("reload")), (1, 0), "{:?}", stage.postgres.called());
 
-        // Another role of the running server: the files are brought up to date once the promotion is over.
+        // Role change of a running server: the files are updated after the promotion.
         stage.postgres.calls.borrow_mut().clear();
         stage.run(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         assert_eq!(work_mem(&stage).as_deref(), Some("primary"));
@@ -259,7 +255,7 @@ fn the_server_has_the_settings_of_its_role() {
         assert_eq!((called("rewrite_config"), called("reload")), (1, 1), "{:?}", stage.postgres.called());
         assert!(called("pending_restart") > 0 && stage.postgres.was_called("callback OnReload primary"));
 
-        // No keys of this role, and later none at all.
+        // No settings for this role, and later none for any role.
         stage.execute(Command::SetRole(Role::StandbyLeader)).await;
         sleep(2 * SECOND).await;
         assert_eq!((work_mem(&stage), called("reload")), (None, 2));

@@ -1,4 +1,4 @@
-//! What tests of the actors share.
+//! Shared fixtures for the actor tests.
 
 pub mod scripted_nodes;
 pub mod scripted_postgres;

@@ -1,4 +1,4 @@
-//! A table of nodes for tests of the actors: a transaction changes a copy, which takes the table's place when it is committed.
+//! A node table for the actor tests. A transaction changes a copy, which replaces the table on commit.
 
 use crate::cluster::{NodeRow, NodeStep};
 use crate::postgres::PgError;

@@ -1,4 +1,4 @@
-//! A PostgreSQL for tests of the actors: it does what its script says and writes down what was asked of it.
+//! A fake PostgreSQL for the actor tests. It follows a script and records the calls to it.
 
 use super::scripted_nodes::ScriptedNodes;
 use crate::cluster::{
@@ -18,10 +18,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The script and what came of it.
+/// The script and the recorded calls.
 pub struct ScriptedPostgres {
     pub calls: RefCell<Vec<String>>,
-    /// The settings that it has.
+    /// The settings last passed to `configure`.
     pub configured: RefCell<Option<Arc<Settings>>>,
     pub data: Cell<bool>,
     pub standby: Cell<bool>,
@@ -29,15 +29,21 @@ pub struct ScriptedPostgres {
     pub look_hangs: Cell<bool>,
     pub ready_after: Cell<Duration>,
     pub dies_at_start: Cell<bool>,
-    /// From the shutdown checkpoint to the end of the postmaster; `None`: a fast stop does nothing.
+    /// Time from the shutdown checkpoint to the postmaster's exit; `None`: a fast stop has no effect.
     pub fast_stop_takes: Cell<Option<Duration>>,
     pub immediate_works: Cell<bool>,
     pub copy_takes: Cell<Duration>,
     pub config_takes: Cell<Duration>,
     pub copy_fails: Cell<bool>,
+    /// A copy fails before it has changed the data directory.
+    pub copy_is_refused: Cell<bool>,
     pub restart_after_bootstrap: Cell<bool>,
     pub promote_takes: Cell<Duration>,
     pub pre_promote: RefCell<Result<Duration, PgError>>,
+    /// The bytes that the checkpointer has written.
+    pub checkpointer_writes: Cell<Option<u64>>,
+    /// The I/O of the whole server, and of its startup process.
+    pub io: Cell<Option<u64>>,
     pub status: RefCell<Result<NodeStatus, PgError>>,
     pub status_takes: Cell<Duration>,
     /// Replacing it ends the session of the status query.
@@ -45,7 +51,7 @@ pub struct ScriptedPostgres {
     pub slots_take: Cell<Duration>,
     pub advances_take: Cell<Duration>,
     pub config_changed: Cell<bool>,
-    /// What the server makes of a list that was written, at a reload; `None`: it is taken as written.
+    /// The list that the server shows after a reload; `None`: the list as written.
     pub sync_names_overridden: RefCell<Option<String>>,
     pub sync_names_written: RefCell<Option<String>>,
     pub nodes: Rc<RefCell<Vec<NodeRow>>>,
@@ -71,9 +77,12 @@ impl ScriptedPostgres {
             config_takes: Cell::default(),
             copy_takes: Cell::new(Duration::from_secs(60)),
             copy_fails: Cell::new(false),
+            copy_is_refused: Cell::new(false),
             restart_after_bootstrap: Cell::new(false),
             promote_takes: Cell::new(Duration::from_millis(300)),
             pre_promote: RefCell::new(Ok(Duration::ZERO)),
+            checkpointer_writes: Cell::default(),
+            io: Cell::default(),
             status: RefCell::new(Ok(NodeStatus::default())),
             session: RefCell::default(),
             status_takes: Cell::new(Duration::from_millis(5)),
@@ -101,7 +110,7 @@ impl ScriptedPostgres {
         self.calls.borrow().iter().any(|c| c == call)
     }
 
-    /// A server that runs already when the agent starts.
+    /// Simulates a server that is already running when the agent starts.
     #[allow(clippy::disallowed_methods)]
     pub fn run(&self) {
         let pid = self.next_pid.get();
@@ -162,6 +171,8 @@ impl PostgresControl for ScriptedPostgres {
             backup_label: false,
             disk_full: false,
             newest_timeline: None,
+            start_failure: None,
+            unfinished: None,
         }
     }
 
@@ -263,6 +274,18 @@ impl PostgresControl for ScriptedPostgres {
             .then_some(ShutdownPoint { checkpoint: Lsn(1000), release: Lsn(960) })
     }
 
+    fn checkpointer_writes(&self, _: Postmaster) -> Option<u64> {
+        self.checkpointer_writes.get()
+    }
+
+    fn server_io(&self, _: Postmaster) -> Option<u64> {
+        self.io.get()
+    }
+
+    fn startup_io(&self, _: Postmaster) -> Option<u64> {
+        self.io.get()
+    }
+
     async fn checkpoint(&self, _: Duration) -> Result<(), PgError> {
         self.note("checkpoint");
         Ok(())
@@ -317,6 +340,9 @@ impl PostgresControl for ScriptedPostgres {
 
     async fn create_replica(&self, _: Option<&Upstream>, _: bool, mut cancel: Cancel) -> Result<(), PgError> {
         self.note("create_replica");
+        if self.copy_is_refused.get() {
+            return Err(PgError::Program("another server runs on the data directory".to_owned()));
+        }
         self.data.set(true);
         tokio::select! {
             biased;
@@ -325,6 +351,10 @@ impl PostgresControl for ScriptedPostgres {
                 if self.copy_fails.get() { Err(PgError::Program("exited with code=1".to_owned())) } else { Ok(()) }
             }
         }
+    }
+
+    fn copy_has_begun(&self) -> bool {
+        !self.copy_is_refused.get()
     }
 
     async fn rewind(&self, _: &Upstream, _: Cancel) -> RewindEnd {

@@ -1,4 +1,4 @@
-//! What tests of the actors on the server share: a paused clock, ears for answers, and a supervisor over a scripted PostgreSQL.
+//! Fixtures for the server actors: a paused clock, message recorders, and a supervisor with a scripted PostgreSQL.
 
 use super::scripted_postgres::{ScriptedPostgres, settings};
 use crate::actors::PostgresSupervisor;
@@ -22,13 +22,13 @@ pub fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-/// Runs a test on an actix system whose clock moves only when everybody waits.
+/// Runs a test on an actix system whose clock advances only when all tasks are idle.
 pub fn paused(test: impl Future<Output = ()>) {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     actix::System::with_tokio_rt(runtime).block_on(test);
 }
 
-/// Stands for the coordinator: keeps what it is sent.
+/// Replaces the coordinator and records the messages sent to it.
 pub struct Ear<M>(mpsc::UnboundedSender<M>);
 
 impl<M: 'static + Unpin> Actor for Ear<M> {
@@ -106,7 +106,7 @@ impl Stage {
         assert!(matches!(outcome, Outcome::JobStarted(_)), "{outcome:?}");
     }
 
-    /// Runs a job to its end; returns how it ended, and the report that told it.
+    /// Runs a job to completion, and returns its result and the report that contained it.
     pub async fn run(&self, job: Job) -> (JobResult, ServerReport) {
         self.start(job).await;
         self.ended().await

@@ -1,4 +1,4 @@
-//! The guard's keeper within the watchdog actor: starts it, hears it, starts another in its place.
+//! The part of the watchdog actor that starts, monitors and restarts the guard process.
 
 use super::{Watchdog, WatchdogReport};
 use crate::actors::messages::{Executed, Ticket};
@@ -11,34 +11,34 @@ use crate::ha::{Command, Outcome};
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
 use std::time::Duration;
 
-/// Between two tries to start a guard.
+/// Pause between attempts to start a guard.
 const RETRY: Duration = Duration::from_secs(2);
-/// Patroni's name for the watchdog in the log.
+/// Patroni's logger name for the watchdog.
 const LOGGER: &str = "patroni.watchdog.base";
-/// So many tries one after the other have to fail before a member counts as one without a guard: a machine that is busy for
-/// some seconds is no reason to give the lead up.
+/// Consecutive failed starts after which the member counts as having no guard. A machine that is busy for a few seconds
+/// must not cost the leader lock.
 const TRIES: u8 = 2;
-/// A new guard answers within this, or the try has failed.
+/// A start fails if the new guard does not respond within this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The guard as the watchdog actor sees it.
+/// The watchdog actor's view of the guard.
 pub(super) struct Guarding {
     line: GuardLine,
     section: Section,
     device_usable: bool,
     wanted: bool,
     starting: bool,
-    /// One has answered since it was asked for first.
+    /// A guard has responded since it was enabled.
     served: bool,
-    /// Guards that could not be started or did not answer, one after the other.
+    /// Consecutive guards that could not be started or did not respond.
     failures: u8,
-    /// Guards of an earlier agent, which might have been configured otherwise, were ended.
+    /// The guards of an earlier agent, which may have had other settings, have been terminated.
     alone: bool,
-    /// A guard is heard by this actor.
+    /// This actor is listening to a guard.
     heard: bool,
-    /// Who waits for a guard that is being started.
+    /// Commands that wait for a starting guard.
     waiting: Vec<(Ticket, Recipient<Executed>)>,
-    /// With `mode: required`: the rules have asked for it before they lead.
+    /// With `mode: required`: the rules have activated it before taking the leader lock.
     active: bool,
 }
 
@@ -57,18 +57,18 @@ impl Guarding {
 
     pub(super) fn state(&self) -> GuardState {
         match self.line.state() {
-            // The first one is on its way, and nothing has gone wrong.
+            // The first guard is still starting, and nothing has failed.
             GuardState::Broken if !self.served && self.failures == 0 => GuardState::Off,
             state => state,
         }
     }
 
-    /// Whether a device is there, as its keeper sees it now.
+    /// Records whether the watchdog feeder finds a usable device.
     pub(super) fn device_is(&mut self, usable: bool) {
         self.device_usable = usable;
     }
 
-    /// Whether a guard is to be used: where it is asked for by name, or in the place of a device that is not there.
+    /// Whether a guard is to be used: it is the configured driver, or it replaces a missing device.
     fn is_asked_for(&self) -> bool {
         match self.section.mode {
             WatchdogMode::Off => false,
@@ -78,10 +78,10 @@ impl Guarding {
         }
     }
 
-    /// It is the watchdog that has to be there for this member to lead.
+    /// Whether this member needs the guard to be the leader.
     fn is_required(&self) -> bool {
         let configured = self.section.mode == WatchdogMode::Required && self.section.driver == GUARD_DRIVER;
-        // One that was there and is no more: nothing stops a primary then whose agent fails.
+        // If a guard was running and is lost, nothing would stop the primary when its agent fails.
         self.wanted && (configured || self.served && self.has_failed())
     }
 
@@ -110,7 +110,7 @@ impl Guarding {
         matches!(self.state(), GuardState::Idle | GuardState::Armed)
     }
 
-    /// Keeps a command until the guard that is being started answers or fails. Whether it did so.
+    /// Defers a command until the starting guard responds or fails. Returns whether it was deferred.
     pub(super) fn keeps(&mut self, command: &Command, ticket: Ticket, reply: &Recipient<Executed>) -> bool {
         let waits =
             *command == Command::WatchdogActivate && self.is_required() && !self.is_there() && !self.has_failed();
@@ -120,7 +120,7 @@ impl Guarding {
         waits
     }
 
-    /// Carries out what was kept.
+    /// Executes the deferred commands.
     fn answer_waiting(&mut self) {
         for (ticket, reply) in std::mem::take(&mut self.waiting) {
             let outcome = self.command(&Command::WatchdogActivate).unwrap_or(Outcome::Ok);
@@ -128,7 +128,7 @@ impl Guarding {
         }
     }
 
-    /// Carries a command out where the guard is the watchdog that counts.
+    /// Executes a command if the guard is the required watchdog.
     pub(super) fn command(&mut self, command: &Command) -> Option<Outcome> {
         if !self.is_required() {
             return None;
@@ -139,12 +139,12 @@ impl Guarding {
                 Some(Outcome::Ok)
             }
             Command::WatchdogActivate => {
-                tracing::error!(target: LOGGER, "Configuration requires watchdog, but the guard does not run.");
-                Some(Outcome::Failed("the guard does not run".to_owned()))
+                tracing::error!(target: LOGGER, "Configuration requires watchdog, but the guard is not running.");
+                Some(Outcome::Failed("the guard is not running".to_owned()))
             }
             Command::WatchdogDisable => {
                 self.active = false;
-                // A device may be armed beside it.
+                // A device may be armed as well.
                 self.section.driver.eq(GUARD_DRIVER).then_some(Outcome::Ok)
             }
             _ => None,
@@ -153,7 +153,7 @@ impl Guarding {
 }
 
 impl Watchdog {
-    /// Starts or lets go the guard, as settings and device have it now.
+    /// Starts or releases the guard according to the current settings and device state.
     pub(super) fn tend_guard(&mut self, ctx: &mut Context<Self>) {
         if self.device.is_none() {
             return;
@@ -166,11 +166,11 @@ impl Watchdog {
             self.guard.active = false;
         }
         self.guard.line.want(wanted);
-        // One of an earlier agent hears of no renewal any more.
+        // The guard of an earlier agent no longer receives renewals.
         if !self.guard.alone && !wanted && self.guard.line.is_there() {
             self.end_other_guards(ctx);
         }
-        // An actor that has taken the place of another hears no guard yet.
+        // A restarted actor is not listening to any guard yet.
         let unheard = wanted && !self.guard.heard && self.guard.line.is_there();
         if !self.guard.starting && (unheard || self.guard.line.needs_start()) {
             self.start_guard(ctx);
@@ -199,7 +199,7 @@ impl Watchdog {
         }));
     }
 
-    /// Another try, later: this one has come to nothing.
+    /// Records a failed start and schedules another.
     fn guard_failed(&mut self, ctx: &mut Context<Self>) {
         self.guard.failures = self.guard.failures.saturating_add(1);
         if self.guard.has_failed() {
@@ -212,7 +212,6 @@ impl Watchdog {
         });
     }
 
-    /// A guard answers, so it is there.
     fn guard_answered(&mut self, takes_over: bool, ctx: &mut Context<Self>) {
         self.guard.starting = false;
         self.guard.served = true;
@@ -231,19 +230,19 @@ impl Watchdog {
         let ended = tokio::task::spawn_blocking(move || line.stop_others());
         ctx.spawn(ended.into_actor(self).map(|ended, _act, _ctx| {
             if let Err(error) = ended {
-                tracing::error!(target: LOGGER, "Guards of an earlier agent could not be looked for: {error}");
+                tracing::error!(target: LOGGER, "Could not search for guards of an earlier agent: {error}");
             }
         }));
     }
 }
 
-/// Hears a guard until it is gone. `answered`: it has shown that it is there.
+/// Listens to a guard until it exits. `answered`: it has responded at least once.
 fn listen(mut listener: Listener, answered: bool, act: &mut Watchdog, ctx: &mut Context<Watchdog>) {
     let hearing = async move {
         let heard = if answered {
             listener.next().await
         } else {
-            // The next start hangs up on one that is silent.
+            // The next start disconnects an unresponsive guard.
             tokio::time::timeout(ANSWER_TIMEOUT, listener.next()).await.unwrap_or(Heard::Gone)
         };
         (listener, heard)
@@ -257,13 +256,13 @@ fn listen(mut listener: Listener, answered: bool, act: &mut Watchdog, ctx: &mut 
             }
             Heard::Gone if !act.guard.wanted => act.guard.starting = false,
             Heard::Gone if answered => {
-                tracing::error!(target: LOGGER, "The guard process {} is gone, starting another one", listener.pid());
+                tracing::error!(target: LOGGER, "The guard process {} has exited, starting another", listener.pid());
                 act.guard.starting = false;
                 act.tend_guard(ctx);
                 act.tell();
             }
             Heard::Gone => {
-                tracing::error!(target: LOGGER, "The guard process {} does not answer, or has ended at once", listener.pid());
+                tracing::error!(target: LOGGER, "The guard process {} is unresponsive or has exited", listener.pid());
                 act.guard_failed(ctx);
             }
         }

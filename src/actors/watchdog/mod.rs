@@ -1,5 +1,5 @@
-//! The watchdog actor: arms and disarms the device when the rules ask for it, feeds it when the right to lead was renewed,
-//! and tells the rules how it stands. The device is driven by a thread of its own, which may hang.
+//! The watchdog actor: arms and disarms the device for the rules, feeds it on each lease renewal, and reports its
+//! state. A separate thread drives the device, because the device may hang.
 
 mod guard;
 
@@ -15,42 +15,40 @@ use guard::Guarding;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How often a required device is looked at, which may come and go, or one that has not answered yet.
+/// Polling interval for a required device, which may appear or disappear, and for one that has not responded yet.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// A device that takes longer for one step counts as broken until it answers.
+/// A device that takes longer for one operation counts as failed until it responds.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
 
-/// The state of watchdog and guard (to the coordinator, on each change).
+/// Reports each change of the watchdog's or the guard's state to the coordinator.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct WatchdogChanged(pub WatchdogReport);
 
-/// The right to lead was renewed, by the store or by all members in its place (to the watchdog). Nothing else feeds it.
+/// The leader lease was renewed, by the DCS or by a failsafe round. Nothing else feeds the watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct LeadRenewed {
-    /// Until when.
     pub until: Mono,
 }
 
-/// The actor.
 pub struct Watchdog {
     line: WatchdogLine,
     clock: Clock,
     plan: WatchdogPlan,
     coordinator: Recipient<WatchdogChanged>,
-    /// What the device's keeper said last.
+    /// The last report of the watchdog feeder.
     device: Option<WatchdogReport>,
     guard: Guarding,
     reported: Option<WatchdogReport>,
-    /// When the orders were given that are not answered, the oldest first.
+    /// Submission times of the outstanding orders, oldest first.
     open: VecDeque<Mono>,
-    /// The next look has its time.
+    /// The next poll is scheduled.
     looks: bool,
 }
 
 impl Watchdog {
-    /// A watchdog that reports to the coordinator when it starts and whenever something changes.
+    /// The actor reports to the coordinator when it starts and on every change.
     #[must_use]
     pub fn new(line: WatchdogLine, clock: Clock, settings: &Settings, coordinator: Recipient<WatchdogChanged>) -> Self {
         let plan = WatchdogPlan::new(settings);
@@ -68,14 +66,14 @@ impl Watchdog {
         }
     }
 
-    /// The same with a guard, which is used where the settings ask for it.
+    /// Adds a guard, which is used if the settings ask for it.
     #[must_use]
     pub fn guarded(mut self, line: GuardLine, settings: &Settings) -> Self {
         self.guard = Guarding::new(line, settings);
         self
     }
 
-    /// Hands an order over; `then` gets its answer, or none when the device is too busy to take it.
+    /// Submits an order. `then` receives the reply, or `None` if the device is too busy to accept it.
     fn order(
         &mut self,
         order: WatchdogOrder,
@@ -102,19 +100,19 @@ impl Watchdog {
                 act.guard.device_is(state.usable);
                 act.report(report, ctx);
             }
-            // After the report: whoever gets the outcome knows the new state.
+            // After the report, so that the recipient of the outcome already has the new state.
             then(answer.ok());
         }));
     }
 
-    /// Takes over what the device's keeper says.
+    /// Stores the report of the watchdog feeder.
     fn report(&mut self, report: WatchdogReport, ctx: &mut Context<Self>) {
         self.device = Some(report);
         self.tend_guard(ctx);
         self.tell();
     }
 
-    /// Tells the coordinator what is new.
+    /// Reports a changed state to the coordinator.
     fn tell(&mut self) {
         let Some(device) = self.device else { return };
         let news = self.guard.report(device);
@@ -124,7 +122,7 @@ impl Watchdog {
         }
     }
 
-    /// Nothing wakes an agent whose watchdog is neither required nor at work.
+    /// Schedules a poll only if the watchdog is required or an order is outstanding, to avoid idle wake-ups.
     fn look_later(&mut self, ctx: &mut Context<Self>) {
         if self.looks || self.open.is_empty() && !self.plan.required() {
             return;
@@ -142,12 +140,12 @@ impl Watchdog {
         let now = self.clock.mono();
         match self.open.front() {
             Some(since) if now.since(*since) > HUNG_AFTER => {
-                // It may count on.
+                // The device may still be counting down.
                 let resets = self.device.is_some_and(|device| device.resets);
                 let (healthy, wanted) = (!required, required);
                 let report = WatchdogReport { required, healthy, wanted, resets, ..WatchdogReport::default() };
                 if self.device != Some(report) {
-                    tracing::error!(target: "patroni.watchdog.base", "The watchdog device does not answer");
+                    tracing::error!(target: "patroni.watchdog.base", "The watchdog device does not respond");
                     self.report(report, ctx);
                 }
             }
@@ -162,7 +160,7 @@ impl Actor for Watchdog {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Perhaps the line was at work for an actor before this one.
+        // A previous instance of this actor may have used the line.
         self.order(WatchdogOrder::Adopt(Box::new(self.plan.clone())), ctx, |_| {});
     }
 }
@@ -193,7 +191,7 @@ impl Handler<Execute> for Watchdog {
             let outcome = match answer {
                 Some(WatchdogAnswer { done: true, .. }) => Outcome::Ok,
                 Some(_) => Outcome::Failed("the watchdog could not be activated".to_owned()),
-                None => Outcome::Failed("the watchdog device does not answer".to_owned()),
+                None => Outcome::Failed("the watchdog device does not respond".to_owned()),
             };
             reply.do_send(Executed { ticket, outcome });
         });

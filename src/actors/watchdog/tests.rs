@@ -2,7 +2,7 @@ use super::*;
 use crate::actors::messages::Ticket;
 use crate::cluster::GuardState;
 use crate::config::settings::WatchdogMode;
-use crate::fencing::watchdog::{Keeper, OpenDevice};
+use crate::fencing::watchdog::{Feeder, OpenDevice};
 use crate::sys::watchdog::{MAGIC_CLOSE, OpenWatchdog, WatchdogSupport};
 use crate::test_settings::settings;
 use crate::types::Wall;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 /// Everything that was written to a device.
 static WRITTEN: Mutex<Vec<u8>> = Mutex::new(Vec::new());
-/// One test at a time has the device.
+/// Serializes the tests that use the device.
 static TURN: Mutex<()> = Mutex::new(());
 
 struct Recorder;
@@ -102,8 +102,8 @@ fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let (sender, mut got) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();
-        let keeper = Keeper::new(WatchdogPlan::new(&wanted(30)), recorder).unwrap();
-        let line = WatchdogLine::inline(keeper, clock.clone());
+        let feeder = Feeder::new(WatchdogPlan::new(&wanted(30)), recorder).unwrap();
+        let line = WatchdogLine::inline(feeder, clock.clone());
         let watchdog = Watchdog::new(line.clone(), clock.clone(), &wanted(30), probe.clone().recipient()).start();
         assert_eq!(got.recv().await, Some(Got::Changed(IDLE)));
         let renewed = || LeadRenewed { until: clock.mono() + Duration::from_secs(30) };
@@ -121,7 +121,7 @@ fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
         watchdog.do_send(LeadRenewed { until: clock.mono() });
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(written(), "1[35]", "a right that has ended feeds nothing");
-        // Another actor in its place finds it armed.
+        // A restarted actor finds the device armed.
         let (sender, mut heard) = mpsc::unbounded_channel();
         let second = Probe(sender).start();
         let _heir = Watchdog::new(line, clock.clone(), &wanted(40), second.recipient()).start();
@@ -135,7 +135,6 @@ fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
     });
 }
 
-// rows: WD-07
 #[test]
 fn a_device_that_hangs_counts_as_broken_until_it_answers() {
     use rustix::fs::{CWD, FileType, Mode, mknodat};
@@ -147,7 +146,7 @@ fn a_device_that_hangs_counts_as_broken_until_it_answers() {
         s.watchdog.driver = "testing".to_owned();
         s.watchdog.device = path.clone();
     });
-    // Nobody reads from the pipe: to open it takes for ever. The clock jumps to the end of all patience.
+    // The pipe has no reader, so opening it blocks forever. The paused clock skips to each timeout.
     crate::actors::testing::stage::paused(async {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let (sender, mut got) = mpsc::unbounded_channel();

@@ -1,4 +1,4 @@
-//! Whatever a body says, it is understood or refused.
+//! Every request body is either parsed or rejected.
 
 use super::bodies::{Action, Wish, reinitialization, restart};
 use crate::cluster::{FailsafeCall, PeerStatus};
@@ -27,7 +27,7 @@ fn values() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Objects with keys that mean something here or there, and others.
+/// Objects with keys that some endpoint uses, and with unknown keys.
 fn bodies_of(values: impl Strategy<Value = Value>) -> impl Strategy<Value = Map<String, Value>> {
     const KEYS: [&str; 28] = [
         "leader",
@@ -77,7 +77,7 @@ proptest! {
     #[test]
     fn a_restart_is_asked_for_or_refused(body in bodies_of(values())) {
         match restart(body.clone(), Wall::UNIX_EPOCH) {
-            // What is noted for later is read again when its time has come.
+            // The body of a scheduled restart is parsed again when it is due.
             Ok(Request::Restart { body: noted, filter, timeout, .. }) => {
                 prop_assert!(noted.keys().eq(body.keys()));
                 let again = restart(noted, Wall::UNIX_EPOCH);
@@ -97,6 +97,9 @@ proptest! {
             let again = call.to_json();
             prop_assert_eq!(FailsafeCall::parse(again.as_object().unwrap()), Ok(call));
         }
+        let mut of_kind = body.clone();
+        of_kind.insert("kind".to_owned(), "restart".into());
+        prop_assert!(super::bodies::operation(&of_kind).err().is_none_or(|reason| !reason.is_empty()));
         let _ = PeerStatus::parse("a", Value::Object(body).to_string().as_bytes(), Wall::UNIX_EPOCH);
     }
 

@@ -1,4 +1,4 @@
-//! The dynamic configuration: GET, PATCH and PUT /config (API-20 to API-22).
+//! The dynamic configuration: GET, PATCH and PUT /config.
 
 use super::{Call, Refusal, info};
 use crate::api::Reply;
@@ -8,13 +8,13 @@ use crate::config;
 use crate::dcs::DcsError;
 use actix_web::web::Payload;
 
-/// GET: the configuration, 502 without one.
+/// GET: returns the configuration, or 502 if the DCS has none.
 pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
-    let cluster = info::known(call).await?;
+    let cluster = info::latest(call).await?;
     Ok(cluster.config.as_ref().map_or_else(|| Reply::error(502), |config| Reply::json(200, &config.data)))
 }
 
-/// PATCH: null removes, objects are merged. 409 when somebody else changed the configuration meanwhile.
+/// PATCH: merges objects, and null removes a key. 409 on a concurrent change.
 pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let request = call.json(payload, Body::Required).await?;
@@ -31,7 +31,7 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
     Ok(Reply::json(200, &data))
 }
 
-/// PUT: replaces the configuration, whatever was there.
+/// PUT: replaces the configuration unconditionally.
 pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let request = call.json(payload, Body::Required).await?;

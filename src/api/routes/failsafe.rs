@@ -1,4 +1,4 @@
-//! Fail-safe mode: GET and POST /failsafe (API-33, API-34).
+//! Failsafe mode: GET and POST /failsafe.
 
 use super::{Call, Refusal};
 use crate::api::allowlist::MembersCount;
@@ -7,16 +7,17 @@ use crate::api::{Reply, Verdict};
 use crate::cluster::FailsafeCall;
 use actix_web::web::Payload;
 
-/// GET: the members that a primary without a store has to ask, as the store had them last; 502 without a map.
+/// GET: the members that a primary without DCS access must call, as last read from the DCS. 502 without a `failsafe`
+/// key.
 pub fn get(call: &Call<'_>) -> Reply {
     let failsafe = call.snapshot.cluster.as_ref().and_then(|(c, _)| c.failsafe.as_ref());
     failsafe.map_or_else(|| Reply::error(502), |map| Reply::json(200, map))
 }
 
-/// POST: a primary without a store asks to be left in the lead. 502 while the mode is off, 500 with the reason from who
-/// does not agree.
+/// POST: a primary without DCS access asks to remain the leader. 502 if failsafe mode is off, 500 with the reason if
+/// this member rejects the call.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    // Members have no rights of their own here: they send the password like everybody else.
+    // `allowlist_include_members` does not apply here. Members send the password like any other client.
     call.authorize(MembersCount::Never).await?;
     if !call.snapshot.settings.global.failsafe_mode {
         return Ok(Reply::error(502));

@@ -1,21 +1,19 @@
-//! What can be read of cluster and agent: /cluster, /history, /metrics.
+//! Read-only endpoints: /cluster, /history, /explain, /doctor and /metrics.
 
 use super::{Call, Refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
 use crate::cluster::{Cluster, ClusterView, HistoryLine};
-use crate::types::Mono;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Counters and histograms take ten times as long to render as all else of /metrics. Requests within this time share them.
-const COUNTERS_AGE: Duration = Duration::from_millis(20);
+/// Maximum wait for the DCS when the last cycle's view could be used instead.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What was rendered last.
+/// The last /cluster response, reused while the cluster is unchanged.
 #[derive(Default)]
 pub struct Rendered {
     cluster: Mutex<Option<(Arc<Cluster>, Reply)>>,
-    counters: Mutex<Option<(Mono, String)>>,
 }
 
 /// GET /cluster: the members, from a fresh read.
@@ -34,7 +32,7 @@ pub async fn cluster(call: &Call<'_>) -> Result<Reply, Refusal> {
 /// GET /explain: what the last cycle of this member decided, and why.
 pub async fn explain(call: &Call<'_>) -> Reply {
     let Some(explanation) = call.app.gateway.explain().await else {
-        return Reply::text(503, "no cycle has been decided yet, or the HA loop does not answer");
+        return Reply::text(503, "no cycle has been decided yet, or the HA loop does not respond");
     };
     let mut out = json!({"name": call.snapshot.settings.name, "scope": call.snapshot.settings.scope});
     if let (Some(out), Ok(Value::Object(explanation))) = (out.as_object_mut(), serde_json::to_value(explanation)) {
@@ -43,7 +41,7 @@ pub async fn explain(call: &Call<'_>) -> Reply {
     Reply::json(200, &out)
 }
 
-/// GET /doctor: what only this agent can see of its machine and its server.
+/// GET /doctor: this agent's local checks of its machine and server.
 pub async fn doctor(call: &Call<'_>) -> Reply {
     let mut out = json!({"name": call.snapshot.settings.name, "scope": call.snapshot.settings.scope});
     let checkup = serde_json::to_value(call.app.gateway.checkup().await);
@@ -53,34 +51,30 @@ pub async fn doctor(call: &Call<'_>) -> Reply {
     Reply::json(200, &out)
 }
 
-/// GET /history: list of lists.
+/// GET /history: a list of lists.
 pub async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
-    let cluster = known(call).await?;
+    let cluster = latest(call).await?;
     let lines = cluster.history.as_ref().map(|h| h.lines.as_slice()).unwrap_or_default();
     Ok(Reply::json(200, &lines.iter().map(line).collect::<Vec<_>>()))
 }
 
 /// GET /metrics.
-pub fn metrics(call: &Call<'_>, facts: &Facts) -> Reply {
-    let page = metrics::render(facts);
-    let mut last = call.app.rendered.counters.lock().unwrap_or_else(PoisonError::into_inner);
-    last.take_if(|(at, _)| facts.now.since(*at) >= COUNTERS_AGE);
-    let (_, counters) = last.get_or_insert_with(|| (facts.now, own_metrics::render()));
-    Reply { content_type: Some("text/plain"), ..Reply::text(200, page + counters) }
+pub fn metrics(facts: &Facts) -> Reply {
+    let page = metrics::render(facts) + &own_metrics::render();
+    Reply { content_type: Some("text/plain"), ..Reply::text(200, page) }
 }
 
-/// Reads the store now.
+/// Reads the DCS.
 pub async fn load(call: &Call<'_>) -> Result<Arc<Cluster>, Refusal> {
     call.app.gateway.load_cluster().await.map_err(|e| Box::new(Reply::store_failed(&e)))
 }
 
-/// The cluster as it is known, if that is still valid; else read now.
-pub async fn known(call: &Call<'_>) -> Result<Arc<Cluster>, Refusal> {
-    let now = call.app.gateway.clock().mono();
-    match Facts::new(Arc::clone(&call.snapshot), None, now).cluster {
-        Some(cluster) => Ok(cluster),
-        None => load(call).await,
-    }
+/// Reads the DCS, so that a client sees its own writes. If the DCS is slow or unreachable, returns the last cycle's
+/// view while that is valid.
+pub async fn latest(call: &Call<'_>) -> Result<Arc<Cluster>, Refusal> {
+    let Some(known) = Facts::new(Arc::clone(&call.snapshot), None, call.now()).cluster else { return load(call).await };
+    let read = tokio::time::timeout(READ_TIMEOUT, call.app.gateway.load_cluster()).await;
+    Ok(read.ok().and_then(Result::ok).unwrap_or(known))
 }
 
 fn line(line: &HistoryLine) -> Value {

@@ -1,8 +1,9 @@
-//! From a request to its handler. Handlers stand in one file a group.
+//! Dispatches requests to their handlers, which are grouped into one file per topic.
 
 mod config;
 mod failsafe;
 mod info;
+mod operation;
 mod pgbouncer;
 mod reinitialize;
 mod restart;
@@ -15,8 +16,9 @@ pub use table::ROUTES;
 #[cfg(test)]
 mod bodies_tests;
 
-/// Readers of bodies: pure, all that happens before a handler asks anybody.
+/// Parsers of request bodies. They are pure and run before a handler calls the agent.
 pub mod bodies {
+    pub use super::operation::wish as operation;
     pub use super::reinitialize::reinitialization;
     pub use super::restart::restart;
     pub use super::switchover::{Action, Wish};
@@ -28,6 +30,7 @@ use super::allowlist::MembersCount;
 use super::call::{self, Body, Target};
 use super::tls::Secured;
 use super::ui::collect::Collector;
+use super::ui::origin;
 use super::{Facts, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
 use crate::cluster::WorkerEvent;
 use crate::config::settings::RestApi;
@@ -39,34 +42,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use table::Route;
 
-/// A server's answer that is younger than this is not asked for again.
+/// A server status younger than this is reused.
 const STATUS_AGE: Duration = Duration::from_millis(250);
-/// How long a request waits for the server: its answer must not depend on a frozen PostgreSQL.
+/// Maximum wait for the server's status, so that a frozen PostgreSQL does not delay the response.
 const TIMEOUT: Duration = Duration::from_millis(30);
-/// How long a member waits for the status: it compares positions in the leader race, and has 2 s for that.
+/// The same for a request from a member, which compares WAL positions in the leader race and allows 2 s.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The gateway keeps to its patience; this is for one that does not.
+/// Margin for a gateway that exceeds its own timeout.
 const GATEWAY_SLACK: Duration = Duration::from_millis(10);
-/// How long the coordinator may take to note a request that needs no work.
+/// Maximum wait for the coordinator to accept a request that needs no work.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Headers that describe the viewer for whom a member forwards an action. They can only restrict access.
 const CLIENT_ADDRESS: &str = "x-patroni-client-address";
 const CLIENT_CERTIFICATE: &str = "x-patroni-client-certificate";
 
-/// What handlers share.
+/// State shared by all handlers.
 pub struct App {
-    /// The agent.
     pub gateway: Arc<dyn Gateway>,
-    /// Memory of the allow-list.
     pub allowlist: Allowlist,
-    /// The data of the page.
+    /// Collects the data of the page at /ui.
     pub ui: Arc<Collector>,
-    /// Bodies that many requests share.
+    /// Cached response bodies.
     pub rendered: info::Rendered,
 }
 
-/// What one handler works with.
+/// The context of one request.
 pub struct Call<'a> {
     app: &'a App,
     request: &'a HttpRequest,
@@ -74,10 +75,10 @@ pub struct Call<'a> {
     snapshot: Arc<Snapshot>,
 }
 
-/// How a handler ends early: with the reply that explains why.
+/// An error reply that ends a handler early.
 type Refusal = Box<Reply>;
 
-/// Answers one request.
+/// Handles one request.
 pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<App>) -> HttpResponse {
     let started = app.gateway.clock().mono();
     let snapshot = app.gateway.snapshot();
@@ -102,7 +103,7 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<
     reply.into_response(&extra, server.as_deref())
 }
 
-/// Headers of every full answer (API-46, API-47).
+/// The extra headers and the `Server` header of every response with a body.
 fn headers(restapi: &RestApi) -> (Vec<(String, String)>, Option<String>) {
     let mut extra = restapi.http_extra_headers.clone();
     if restapi.certfile.is_some() {
@@ -117,7 +118,7 @@ fn headers(restapi: &RestApi) -> (Vec<(String, String)>, Option<String>) {
 }
 
 impl Call<'_> {
-    /// Named handlers, then health checks (API-37 to API-40).
+    /// Tries the named handlers, then the health checks.
     async fn dispatch(&self, payload: web::Payload) -> Result<Reply, Refusal> {
         let method = self.request.method().as_str();
         match (table::find(method, &self.target, self.snapshot.settings.restapi.ui), method) {
@@ -140,7 +141,7 @@ impl Call<'_> {
             Route::Liveness => Ok(Reply::bare(health::liveness(&self.snapshot, self.now()))),
             Route::Readiness => Ok(self.readiness().await),
             Route::Status => {
-                let facts = self.facts(self.status_patience()).await;
+                let facts = self.facts(self.status_timeout()).await;
                 let progress = self.app.gateway.progress();
                 let (guard, newest_timeline) = (facts.snapshot.guard, facts.newest_on_disk());
                 let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
@@ -150,7 +151,7 @@ impl Call<'_> {
             Route::Cluster => info::cluster(self).await,
             Route::History => info::history(self).await,
             Route::Config => config::get(self).await,
-            Route::Metrics => Ok(info::metrics(self, &self.facts(TIMEOUT).await)),
+            Route::Metrics => Ok(info::metrics(&self.facts(TIMEOUT).await)),
             Route::FailsafeMembers => Ok(failsafe::get(self)),
             Route::Doctor => Ok(info::doctor(self).await),
             Route::Explain => Ok(info::explain(self).await),
@@ -169,7 +170,9 @@ impl Call<'_> {
             }
             Route::Failsafe => failsafe::post(self, payload).await,
             Route::PausePools => pgbouncer::post(self, payload).await,
-            // Stops nothing where there are signals (API-36).
+            Route::Operation => Box::pin(operation::handle(self, payload)).await,
+            Route::Parcel => operation::parcel(self, payload).await,
+            // As in Patroni, this has no effect on a platform with signals.
             Route::Sigterm => {
                 self.authorize(MembersCount::AsConfigured).await?;
                 Ok(Reply::text(202, "shutdown scheduled"))
@@ -183,12 +186,12 @@ impl Call<'_> {
         Ok(reply)
     }
 
-    /// Events of Citus workers: nobody listens unless this member coordinates such a cluster (API-35, CIT-07).
+    /// Handles the event of a Citus worker. It is ignored unless this member leads a Citus coordinator.
     async fn worker_event(&self, payload: web::Payload) -> Result<Reply, Refusal> {
         let body = self.json(payload, Body::Required).await?;
         match WorkerEvent::parse(&body) {
             Ok(event) => self.app.gateway.hear_worker(event).await,
-            Err(key) => tracing::warn!("event of a Citus worker passed over: '{key}' is missing or cannot be used"),
+            Err(key) => tracing::warn!("ignoring the event of a Citus worker: '{key}' is missing or invalid"),
         }
         Ok(Reply::text(200, "OK"))
     }
@@ -204,8 +207,8 @@ impl Call<'_> {
         }
     }
 
-    /// Agents of either implementation name themselves so.
-    fn status_patience(&self) -> Duration {
+    /// Both implementations of the agent send this `User-Agent` prefix.
+    fn status_timeout(&self) -> Duration {
         let agent = self.request.headers().get(header::USER_AGENT);
         let is_member = agent.is_some_and(|name| name.as_bytes().starts_with(b"Patroni/"));
         if is_member { MEMBER_TIMEOUT } else { TIMEOUT }
@@ -215,18 +218,18 @@ impl Call<'_> {
         self.app.gateway.clock().mono()
     }
 
-    /// The agent's state, with an answer of the server if it gives one in time.
-    async fn facts(&self, patience: Duration) -> Facts {
+    /// The agent's state, including the server's status if it responds in time.
+    async fn facts(&self, time_limit: Duration) -> Facts {
         let gateway = &self.app.gateway;
         let server = &self.snapshot.server;
         let status = if facts::may_answer(server.state) {
-            let patience = facts::status_patience(patience, server.state, self.now().since(server.state_since));
-            let answer = gateway.live_status(STATUS_AGE, patience);
-            tokio::time::timeout(patience + GATEWAY_SLACK, answer).await.unwrap_or_default()
+            let time_limit = facts::status_timeout(time_limit, server.state, self.now().since(server.state_since));
+            let answer = gateway.live_status(STATUS_AGE, time_limit);
+            tokio::time::timeout(time_limit + GATEWAY_SLACK, answer).await.unwrap_or_default()
         } else {
             None
         };
-        // The lease may have ended while we waited.
+        // Take a new snapshot, because the lease may have expired during the wait.
         Facts::new(gateway.snapshot(), status, gateway.clock().mono())
     }
 
@@ -247,7 +250,20 @@ impl Call<'_> {
         }
     }
 
+    /// A form on any page can make a browser send a POST, with the browser's address, certificate and stored login.
+    fn check_origin(&self) -> Result<(), Refusal> {
+        let (extra, _) = headers(&self.snapshot.settings.restapi);
+        let allowed = extra.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("access-control-allow-origin"));
+        if !origin::is_foreign_page(|name| self.header(name), allowed.map(|(_, origin)| origin.as_str())) {
+            return Ok(());
+        }
+        let text = "a page of another origin sent this request: to allow that, name the origin as \
+                    Access-Control-Allow-Origin in restapi.http_extra_headers";
+        Err(Box::new(Reply::text(403, text)))
+    }
+
     async fn authorize(&self, members: MembersCount) -> Result<(), Refusal> {
+        self.check_origin()?;
         let client = self.client();
         access::check(&client, &self.app.allowlist, &self.snapshot, members).await?;
         let Some(address) = self.header(CLIENT_ADDRESS) else { return Ok(()) };
@@ -256,13 +272,13 @@ impl Call<'_> {
         access::check(&viewer, &self.app.allowlist, &self.snapshot, members).await
     }
 
-    /// Hands a request to the coordinator.
-    async fn ask(&self, request: Request, patience: Duration) -> Result<Answer, Refusal> {
-        let answer = tokio::time::timeout(patience, self.app.gateway.request(request)).await;
-        answer.map_err(|_| Box::new(Reply::text(503, "no answer from the HA loop in time, see the log of this agent")))
+    /// Sends a request to the coordinator.
+    async fn ask(&self, request: Request, time_limit: Duration) -> Result<Answer, Refusal> {
+        let answer = tokio::time::timeout(time_limit, self.app.gateway.request(request)).await;
+        answer.map_err(|_| Box::new(Reply::text(503, "the HA loop did not respond in time; see the log of this agent")))
     }
 
-    /// Tells the coordinator to look now; nobody waits for it.
+    /// Wakes the coordinator without waiting for it.
     fn wake(&self) {
         let gateway = Arc::clone(&self.app.gateway);
         actix_web::rt::spawn(async move {
@@ -277,7 +293,7 @@ impl Call<'_> {
     }
 }
 
-/// The reply that an answer of the coordinator makes.
+/// Converts the coordinator's response to an HTTP reply.
 fn reply_of(answer: Answer) -> Reply {
     let code = match answer.kind {
         AnswerKind::Done => 200,

@@ -1,4 +1,4 @@
-//! POST /reinitialize (API-31).
+//! POST /reinitialize.
 
 use super::{Call, NOTE_TIMEOUT, Refusal, reply_of};
 use crate::api::Reply;
@@ -9,7 +9,7 @@ use crate::ha::Request;
 use actix_web::web::Payload;
 use serde_json::{Map, Value};
 
-/// Hands the wish to the coordinator, which starts it or says why not.
+/// Forwards the request to the coordinator, which starts the reinitialization or returns the reason why it cannot.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let body = call.json(payload, Body::Optional).await?;
@@ -17,7 +17,7 @@ pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     Ok(reply_of(call.ask(reinitialization(&body), NOTE_TIMEOUT * 6).await?))
 }
 
-/// The reinitialization that the body asks for; a flag that cannot be understood is off.
+/// Parses the body. An invalid flag counts as false.
 #[must_use]
 pub fn reinitialization(body: &Map<String, Value>) -> Request {
     let flag = |name: &str| body.get(name).and_then(parse_bool).unwrap_or(false);

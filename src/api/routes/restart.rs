@@ -1,4 +1,4 @@
-//! POST and DELETE /restart (API-23 to API-25).
+//! POST and DELETE /restart.
 
 use super::{Call, NOTE_TIMEOUT, Refusal, info, reply_of};
 use crate::api::Reply;
@@ -14,13 +14,13 @@ use actix_web::web::Payload;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// A restart ends long before this; it is there so that no request waits for ever.
+/// Far longer than any restart. It only ensures that no request waits forever.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// A refusal of a value: code and text.
+/// The status code and message for an invalid value.
 pub type Wrong = (u16, String);
 
-/// Restarts the server now, or notes a restart for later.
+/// Restarts the server now, or schedules a restart.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let body = call.json(payload, Body::Optional).await?;
@@ -37,7 +37,7 @@ pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     Ok(reply_of(call.ask(request, TIMEOUT).await?))
 }
 
-/// Forgets the scheduled restart.
+/// Cancels the scheduled restart.
 pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let answer = call.ask(Request::CancelRestart, NOTE_TIMEOUT).await?;
@@ -48,10 +48,10 @@ pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
     })
 }
 
-/// The restart that the body asks for; keys are checked in their order, the first wrong one is named.
+/// Parses a restart request. Keys are checked in order, and the first invalid one is reported.
 ///
 /// # Errors
-/// Code and text of the refusal.
+/// The status code and message of the rejection.
 pub fn restart(mut body: Map<String, Value>, now: Wall) -> Result<Request, Wrong> {
     let mut filter = RestartFilter::default();
     let (mut schedule, mut schedule_text, mut timeout) = (None, None, None);
@@ -76,7 +76,7 @@ pub fn restart(mut body: Map<String, Value>, now: Wall) -> Result<Request, Wrong
                 });
             }
             "postgres_version" => {
-                // A number has lost what stood in it: 15.10 is 15.1.
+                // A JSON number is ambiguous: 15.10 parses as 15.1.
                 let text = value.as_str().ok_or_else(|| (400, format!("Invalid PostgreSQL version: {value}")))?;
                 check_version(text).map_err(|text| (400, text))?;
                 filter.postgres_version = Some(text.to_owned());
@@ -89,7 +89,7 @@ pub fn restart(mut body: Map<String, Value>, now: Wall) -> Result<Request, Wrong
                 *value = json!(seconds);
                 timeout = Some(Duration::from_secs(seconds));
             }
-            // Whatever its value is (API-24).
+            // As in Patroni, the value is ignored.
             "restart_pending" => filter.restart_pending = true,
             other => return Err((400, format!("Unknown filter for the scheduled restart: {other}"))),
         }
@@ -97,7 +97,7 @@ pub fn restart(mut body: Map<String, Value>, now: Wall) -> Result<Request, Wrong
     Ok(Request::Restart { schedule, schedule_text, filter, timeout, body })
 }
 
-/// A time in the future with its zone, and its normal form.
+/// Parses a future time with a time zone. Returns it with its normalized string.
 pub fn parse_schedule(value: &Value, action: &str, now: Wall) -> Result<(Wall, String), Wrong> {
     let Some(time) = value.as_str().and_then(ScheduleTime::parse) else {
         tracing::error!("Invalid scheduled {action} time: {value}");
@@ -121,7 +121,6 @@ mod tests {
         restart(body.as_object().cloned().unwrap(), "2026-05-29T02:00:00Z".parse().unwrap())
     }
 
-    // rows: API-23, API-24
     #[test]
     fn good_filters_are_taken() {
         let body = json!({"schedule": "2026-05-29T05:00:00.5+02:00", "role": "primary", "postgres_version": "15.2",
@@ -140,7 +139,6 @@ mod tests {
         assert!(matches!(parse(json!({})), Ok(Request::Restart { schedule: None, .. })));
     }
 
-    // rows: API-23
     #[test]
     fn bad_filters_are_named() {
         for (body, code, text) in [

@@ -1,4 +1,4 @@
-//! POST /switchover, POST /failover, DELETE /switchover (API-26 to API-30).
+//! POST /switchover, POST /failover and DELETE /switchover.
 
 use super::restart::parse_schedule;
 use super::{Call, Refusal, info};
@@ -17,17 +17,16 @@ use indexmap::IndexMap;
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// How often the newest snapshot is looked at while a switchover runs.
+/// Polling interval for the snapshot during a switchover.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often the store is read anyway: the snapshots of an agent in trouble may stand still.
+/// The DCS is also read at this interval, because the snapshots of an unhealthy agent may be stale.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The leader hands over.
+    /// The leader hands over to another member.
     Switchover,
-    /// Somebody takes over, with or without a leader.
+    /// A candidate takes over, with or without a current leader.
     Failover,
 }
 
@@ -46,7 +45,7 @@ impl Action {
         }
     }
 
-    /// "Switched" or "Failed", as far as "Switch" or "Fail".
+    /// The stem of "Switched" or "Failed", capitalized and in lower case.
     fn verb(self) -> (&'static str, &'static str) {
         match self {
             Self::Switchover => ("Switch", "switch"),
@@ -55,7 +54,7 @@ impl Action {
     }
 }
 
-/// What a body asks for.
+/// A parsed request body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
     leader: Option<String>,
@@ -64,7 +63,7 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Reads the body; what Python takes for false counts as absent.
+    /// Parses the body. A value that is falsy in Python counts as absent.
     #[must_use]
     pub fn read(body: &Map<String, Value>) -> Self {
         let text = |key: &str| body.get(key).filter(|v| truth(v)).map(text);
@@ -75,10 +74,10 @@ impl Wish {
         }
     }
 
-    /// Checks what needs no question to other members. Returns the normal form of the schedule.
+    /// Runs the checks that need no requests to other members. Returns the normalized schedule.
     ///
     /// # Errors
-    /// Code and text of the refusal.
+    /// The status code and message of the rejection.
     pub fn check(&self, action: Action, paused: bool, now: Wall) -> Result<Option<String>, (u16, String)> {
         let refuse = |text: &str| Err((400, text.to_owned()));
         match action {
@@ -106,7 +105,7 @@ impl Wish {
     }
 }
 
-/// Starts a switchover or failover and waits for its end, or notes it for later.
+/// Starts a switchover or failover and waits for the result, or schedules it.
 pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let wish = Wish::read(&call.json(payload, Body::Required).await?);
@@ -135,7 +134,7 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
             Ok(members) => members,
             Err(text) => return Ok(Reply::text(412, text)),
         };
-        // Without a leader any member can turn out to be a primary still.
+        // Without a leader, any member may still be running as a primary.
         let others = cluster.members.iter().filter(|_| cluster.is_unlocked());
         let others = others.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default()));
         let asked: IndexMap<String, String> = members.into_iter().chain(others).collect();
@@ -160,7 +159,7 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
     Ok(wait_for_result(call, Watch { old_leader, candidate: wish.candidate, action, written }).await)
 }
 
-/// DELETE: forgets a scheduled switchover.
+/// DELETE: cancels a scheduled switchover.
 pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let cluster = info::load(call).await?;
@@ -176,7 +175,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
     }
 }
 
-/// Who could take over by what the store says: names and addresses.
+/// The names and API URLs of the members that could take over according to the DCS.
 fn good_members(
     cluster: &Cluster,
     leader: Option<&str>,
@@ -214,7 +213,7 @@ fn good_members(
     if members.is_empty() { Err(reason) } else { Ok(members) }
 }
 
-/// Why the election would not follow the request.
+/// Why the election would not honour the request, if so.
 fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, action: Action) -> Option<String> {
     let (global, _) = &Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
     let occasion = match cluster.is_unlocked() {
@@ -223,7 +222,7 @@ fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, acti
     };
     let result = elect(&Election { cluster, global, answers, request: Some(request), occasion });
     let is_requested = |name: &String| request.candidate.is_none_or(|candidate| candidate == name);
-    // A primary that is elected takes the lock back, and then hands over.
+    // An elected primary reacquires the lock and then hands over.
     let is_primary = |name: &String| answers.iter().any(|peer| peer.name == *name && peer.in_recovery == Some(false));
     let is_fit =
         result.candidates.iter().any(|candidate| is_requested(&candidate.name) && candidate.obstacle().is_none());
@@ -243,7 +242,7 @@ fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, acti
         result.candidates.iter().filter(|c| is_requested(&c.name)).filter_map(|c| Some((&c.name, c.obstacle()?)));
     let details = obstacles.filter_map(|(name, obstacle)| {
         let remedy = match obstacle {
-            // Clients compare the text for these with Patroni's.
+            // No details for these, because clients compare the message with Patroni's.
             Obstacle::NotReachable | Obstacle::NoServer | Obstacle::NoFailover | Obstacle::NoWatchdog => return None,
             Obstacle::Lagging { .. } => " Wait until it has caught up, or raise that setting.".to_owned(),
             Obstacle::Diverged | Obstacle::NotSynchronous | Obstacle::NoQuorum { .. } => {
@@ -258,7 +257,7 @@ fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, acti
     Some(format!("{head}: no good candidates have been found{}", details.collect::<String>()))
 }
 
-/// A switchover that is under way.
+/// A switchover in progress.
 struct Watch {
     old_leader: Option<String>,
     candidate: Option<String>,
@@ -266,7 +265,7 @@ struct Watch {
     written: Mono,
 }
 
-/// Waits until somebody else leads or the failover key is gone.
+/// Waits until the leader has changed or the failover key has been removed.
 async fn wait_for_result(call: &Call<'_>, watch: Watch) -> Reply {
     let gateway = &call.app.gateway;
     let loop_wait = call.snapshot.settings.global.loop_wait;
@@ -278,7 +277,7 @@ async fn wait_for_result(call: &Call<'_>, watch: Watch) -> Reply {
         let snapshot = gateway.snapshot();
         let news = snapshot.cluster.as_ref().filter(|(_, at)| *at > watch.written);
         let hint = news.is_some_and(|(cluster, _)| watch.result(cluster).is_some());
-        // A view may have been read before the key was written although it came later: only a fresh read counts.
+        // A snapshot published after the write may hold a view read before it, so only a fresh read counts.
         if hint || now.since(last_read) >= READ_EVERY {
             last_read = now;
             match gateway.load_cluster().await {

@@ -7,7 +7,6 @@ fn check(body: Value, action: Action, paused: bool) -> Result<Option<String>, (u
     Wish::read(&object(body)).check(action, paused, "2026-05-29T02:00:00Z".parse().unwrap())
 }
 
-// rows: PAUSE-05, API-26, API-27, API-29
 #[test]
 fn wishes_are_checked() {
     use Action::{Failover, Switchover};
@@ -76,7 +75,6 @@ fn wishes_are_checked() {
     }
 }
 
-// rows: API-26, API-27
 #[test]
 fn members_are_picked_by_what_the_store_says() {
     let pick = |cluster: &Cluster, leader, candidate, action| {
@@ -102,7 +100,6 @@ fn members_are_picked_by_what_the_store_says() {
     assert_eq!(pick(&sync, Some("a"), None, Action::Switchover), Ok(vec!["b".to_owned()]));
 }
 
-// rows: API-26
 #[test]
 fn peers_say_whether_they_may_take_over() {
     let request = Request { leader: None, candidate: Some("b") };
@@ -147,7 +144,6 @@ fn a_refusal_gives_the_reason_and_the_command_that_overrides_it() {
     assert!(text.contains("PostgreSQL of c still accepts writes. Stop it"), "{text}");
 }
 
-// rows: HA-36, HA-37, API-28
 #[test]
 fn the_result_is_read_from_the_cluster() {
     let watch = |candidate: Option<&str>, action| Watch {

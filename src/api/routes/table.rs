@@ -1,9 +1,8 @@
-//! The handlers that have a name: method and first part of the path (API-40). Everything else that is read with GET, HEAD
-//! or OPTIONS is a health check, and other methods are not known.
+//! The named handlers, selected by method and first path segment. Any other GET, HEAD or OPTIONS request is a health
+//! check, and other methods are unsupported.
 
 use crate::api::call::Target;
 
-/// A handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// GET /liveness
@@ -52,11 +51,15 @@ pub enum Route {
     Sigterm,
     /// POST /citus, POST /mpp
     WorkerEvent,
+    /// GET, POST, PATCH and DELETE /operation
+    Operation,
+    /// POST /parcel
+    Parcel,
     /// The page and its data.
     Ui(Ui),
 }
 
-/// A handler that `restapi.ui` switches off.
+/// The handlers that `restapi.ui` can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ui {
     /// GET /ui
@@ -73,8 +76,8 @@ pub enum Ui {
     Action,
 }
 
-/// Method, first part of the path (for the page the whole path), handler.
-pub const ROUTES: [(&str, &str, Route); 30] = [
+/// Method, first path segment (the whole path for the page), and handler.
+pub const ROUTES: [(&str, &str, Route); 35] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -99,6 +102,11 @@ pub const ROUTES: [(&str, &str, Route); 30] = [
     ("POST", "sigterm", Route::Sigterm),
     ("POST", "citus", Route::WorkerEvent),
     ("POST", "mpp", Route::WorkerEvent),
+    ("GET", "operation", Route::Operation),
+    ("POST", "operation", Route::Operation),
+    ("PATCH", "operation", Route::Operation),
+    ("DELETE", "operation", Route::Operation),
+    ("POST", "parcel", Route::Parcel),
     ("GET", "ui", Route::Ui(Ui::Page)),
     ("GET", "ui/state", Route::Ui(Ui::State)),
     ("GET", "ui/member", Route::Ui(Ui::Member)),
@@ -107,7 +115,7 @@ pub const ROUTES: [(&str, &str, Route); 30] = [
     ("POST", "ui/action", Route::Ui(Ui::Action)),
 ];
 
-/// The handler of this request, if there is one. `ui`: the page is served.
+/// The handler for this request, if any. `ui`: the page is enabled.
 #[must_use]
 pub fn find(method: &str, target: &Target, ui: bool) -> Option<Route> {
     let fits = |name: &str, route: &Route| match route {

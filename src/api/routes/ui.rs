@@ -12,7 +12,7 @@ use actix_web::web::Payload;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A member goes on with an action that takes longer.
+/// After this timeout the other member still continues the action.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The endpoints that the page may call, with their methods.
@@ -23,7 +23,7 @@ const ACTIONS: [(&str, &str, Route); 4] = [
     ("config", "PATCH", Route::PatchConfig),
 ];
 
-/// Answers a request below /ui.
+/// Handles a request under /ui.
 pub async fn handle(call: &Call<'_>, route: Ui, payload: Payload) -> Reply {
     let result = match route {
         Ui::Page => Ok(page::reply(&call.snapshot)),
@@ -34,7 +34,7 @@ pub async fn handle(call: &Call<'_>, route: Ui, payload: Payload) -> Reply {
         Ui::Action => action(call, payload).await,
     };
     let mut reply = result.unwrap_or_else(|refusal| *refusal);
-    // Sentences may hold the names of members.
+    // Messages may contain member names, so they must not be rendered as HTML.
     if reply.content_type == Some("text/html") {
         reply.content_type = Some("text/plain; charset=utf-8");
     }
@@ -49,7 +49,7 @@ pub async fn handle(call: &Call<'_>, route: Ui, payload: Payload) -> Reply {
     reply
 }
 
-/// Puts a request that was authorized and not carried out on the time line.
+/// Records an authorized request that failed in the history.
 pub fn record_refusal(call: &Call<'_>, route: Route, reply: &Reply) {
     let what = match route {
         Route::Switchover => "could not do a switchover",
@@ -91,11 +91,11 @@ async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
     let _permit = call.app.ui.admit().ok_or_else(busy)?;
     match call.app.ui.history(destination(call).await?).await.map(|answer| answer.result) {
         Some(Ok(answer)) if answer.status == 200 => Ok(json_reply(answer.text())),
-        _ => Err(refuse(502, "that member does not answer, or keeps no history")),
+        _ => Err(refuse(502, "that member does not respond or keeps no history")),
     }
 }
 
-/// The member that the parameters `member` and `group` name; without them, this one.
+/// The member named by the `member` and `group` parameters; this member by default.
 async fn destination(call: &Call<'_>) -> Result<Destination, Refusal> {
     let unknown = || refuse(404, "no such member: check the parameters member and group");
     let group = call.target.parameter("group").map(str::parse).transpose().map_err(|_| unknown())?;
@@ -121,7 +121,7 @@ async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     let origin = match destination(call).await? {
         Destination::Local => return call.handle(route, payload).await,
         Destination::Remote(origin) => {
-            origin.ok_or_else(|| refuse(502, "the store has no usable api_url for that member"))?
+            origin.ok_or_else(|| refuse(502, "the DCS has no usable api_url for that member"))?
         }
     };
     let body = Value::Object(call.json(payload, Body::Optional).await?).to_string();

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// An entry that nobody has read for this long is dropped.
+/// An entry that has not been read for this long is dropped.
 const UNUSED: Duration = Duration::from_secs(5);
 
 /// When a value is fetched again, and how long readers wait for it, counted from the start of the fetch.
@@ -39,7 +39,7 @@ impl<T: Clone + Send + Sync + 'static> Cache<T> {
         Self { clock, entries: Arc::default() }
     }
 
-    /// The newest value. `fetch` runs only if one is due and none is under way; it must have a deadline of its own.
+    /// The newest value. `fetch` runs only if one is due and none is in progress; it must have its own timeout.
     pub async fn get(&self, key: &str, timing: Timing, fetch: impl Future<Output = T> + 'static) -> Option<T> {
         let now = self.clock.mono();
         let (mut value, started) = {
@@ -86,7 +86,7 @@ mod tests {
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn fetches_are_shared_slow_ones_hold_nobody_up_and_nothing_stays() {
+    async fn fetches_are_shared_do_not_block_readers_and_expire() {
         let second = Duration::from_secs(1);
         let cache = Cache::new(Clock::tokio(crate::types::Wall::UNIX_EPOCH));
         let timing = Timing { max_age: second, first_wait: second * 3, wait: second / 10 };

@@ -1,4 +1,4 @@
-//! Asks the members for what the page shows. Only a viewer's request starts any work here.
+//! Queries the members for the data of the page. Only a viewer's request starts any work here.
 
 use super::cache::{Cache, Timing};
 use super::{origin, overview};
@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Requests for data that may be open at once. The other connections stay free for health checks.
 const MAX_REQUESTS: usize = 64;
-/// A member has as long to answer as in the leader race.
+/// The same timeout as in the leader race.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVER_AGE: Duration = Duration::from_millis(100);
@@ -46,9 +46,8 @@ enum Question {
 /// Where a request about a member goes.
 #[derive(Clone, Debug)]
 pub enum Destination {
-    /// This agent.
     Local,
-    /// The origin of another one; `None`: the store has no usable address.
+    /// The origin of another agent; `None` if the DCS has no usable address.
     Remote(Option<String>),
 }
 
@@ -84,12 +83,12 @@ impl Collector {
         self.overview.get("", OVERVIEW, async move { this.collect().await.to_string() }).await
     }
 
-    /// A member's answer to GET /ui/history.
+    /// A member's response to GET /ui/history.
     pub async fn history(&self, destination: Destination) -> Option<Answer> {
         self.ask(destination, Question::History, HISTORY).await
     }
 
-    /// Looks a member up in the store's view, so that no client chooses the address of a request.
+    /// Looks a member up in the DCS view, so that a client cannot choose the address of a request.
     pub async fn find(&self, group: Option<u32>, name: &str) -> Option<Destination> {
         let group = group.or(self.own_group());
         if self.is_local(group, name) {
@@ -126,13 +125,13 @@ impl Collector {
         };
         let (statuses, checkups) = tokio::join!(all(Question::Status, status), all(Question::Doctor, DOCTOR));
         let now = self.gateway.clock().wall();
-        let late = || Answer { result: Err("no answer in time".to_owned()), asked: now, answered: now };
+        let late = || Answer { result: Err("timed out".to_owned()), asked: now, answered: now };
         let statuses: Vec<Answer> = statuses.into_iter().map(|answer| answer.unwrap_or_else(late)).collect();
         overview::group(group, cluster, &statuses, &checkups, now)
     }
 
-    /// The clusters by Citus group, and whether these are all. The own one is that of the last cycle: viewers must not
-    /// delay the session that renews the leader key.
+    /// The clusters by Citus group, and whether the list is complete. This member's group comes from the last cycle,
+    /// because viewers must not delay the session that renews the leader key.
     async fn clusters(&self) -> (Vec<(Option<u32>, Arc<Cluster>)>, bool) {
         let (own, gateway) = (self.own_group(), Arc::clone(&self.gateway));
         let groups = match own {
@@ -181,7 +180,7 @@ async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, question: Qu
         }
         Destination::Remote(Some(origin)) => {
             let (path, timeout) = match question {
-                // An agent without the page takes this path for a health check, and answers with its plain status.
+                // An agent without the page treats this path as a health check and returns its plain status.
                 Question::Status => ("ui/member", MEMBER_TIMEOUT),
                 Question::Doctor => ("doctor", DOCTOR_TIMEOUT),
                 Question::History => ("ui/history", MEMBER_TIMEOUT),
@@ -189,7 +188,7 @@ async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, question: Qu
             let url = format!("{origin}/{path}");
             gateway.ask_member(MemberRequest { method: "GET", url, timeout, ..MemberRequest::default() }).await
         }
-        Destination::Remote(None) => Err("the store has no usable api_url for it".to_owned()),
+        Destination::Remote(None) => Err("the DCS has no usable api_url for it".to_owned()),
     };
     Answer { result, asked, answered: gateway.clock().wall() }
 }

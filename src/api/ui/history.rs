@@ -23,7 +23,7 @@ pub enum Kind {
     Role,
     /// PostgreSQL or the agent starts or stops.
     Restart,
-    /// A key was lost, or the store does not answer.
+    /// A key was lost, or the DCS does not respond.
     Lease,
     /// Something was refused or has failed.
     Refusal,
@@ -32,34 +32,32 @@ pub enum Kind {
     Other,
 }
 
-/// An entry of the time line.
+/// An entry in the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Milliseconds since the epoch.
     pub at: i64,
-    /// What it is about.
     pub kind: Kind,
     /// The subject of `what`; empty for the cluster.
     pub member: String,
     /// What the subject does.
     pub what: String,
-    /// The reason in plain words.
+    /// The reason in plain English.
     pub why: String,
-    /// The cycle's lines in the log.
+    /// The cycle's log lines.
     pub log: String,
-    /// It was read from the store, so other members record it too.
+    /// It was observed in the DCS, so other members record it too.
     pub observed: bool,
 }
 
 impl Event {
-    /// An event without lines of the log.
+    /// An event without log lines.
     #[must_use]
     pub fn new(at: Wall, kind: Kind, member: &str, what: &str, why: &str) -> Self {
         let (member, what, why) = (shorten(member), shorten(what), shorten(why));
         Self { at: at.as_millisecond(), kind, member, what, why, log: String::new(), observed: false }
     }
 
-    /// Adds lines of the log.
     #[must_use]
     pub fn with_log(self, log: &str) -> Self {
         Self { log: shorten(log), ..self }
@@ -87,7 +85,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Takes `other` in if it belongs to the same interval.
+    /// Merges `other` if it belongs to the same interval.
     fn merge(&mut self, other: Self, seconds: i64) -> bool {
         let same = self.at / seconds == other.at / seconds;
         if same {
@@ -98,7 +96,7 @@ impl Sample {
     }
 }
 
-/// The answer to GET /ui/history.
+/// The response to GET /ui/history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct History {
     /// Changes with each event.
@@ -109,14 +107,14 @@ pub struct History {
     pub samples: Vec<Sample>,
 }
 
-/// What is sent of the history with each status.
+/// The summary of the history that is sent with each status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Latest {
     /// See [`History::revision`].
     pub revision: i64,
     /// What the member does now.
     pub decision: Option<Event>,
-    /// The store did not answer in the last cycle.
+    /// The DCS did not respond in the last cycle.
     pub store_failed: bool,
 }
 
@@ -136,7 +134,7 @@ impl History {
         }
     }
 
-    /// Adds a sample, and forgets what is older than a day.
+    /// Adds a sample and drops entries older than a day.
     pub fn add_sample(&mut self, sample: Sample) {
         if self.samples.last_mut().is_some_and(|last| last.merge(sample, FINE_SECONDS)) {
             return;

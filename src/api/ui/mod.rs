@@ -1,4 +1,5 @@
-//! The page at `/ui` and its data. A browser talks only to the member that served the page; that member asks the others.
+//! The page at `/ui` and its data. A browser connects only to the member that served the page, which queries the
+//! others.
 
 mod cache;
 pub(super) mod collect;

@@ -26,9 +26,26 @@ pub fn is_own_page<'a>(header: impl Fn(&str) -> Option<&'a str>) -> bool {
     match (header("sec-fetch-site"), header("origin")) {
         // This also holds behind a proxy that changes `Host`. Browsers omit it over plain HTTP.
         (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == header("host")),
+        (None, Some(origin)) => names_host(origin, header("host")),
         (None, None) => false,
     }
+}
+
+/// Whether a browser sent the request for a page of another origin that `allowed` (the configured
+/// `Access-Control-Allow-Origin`) does not name. Other clients send neither header.
+pub fn is_foreign_page<'a>(header: impl Fn(&str) -> Option<&'a str>, allowed: Option<&str>) -> bool {
+    let origin = header("origin");
+    let is_foreign = match (header("sec-fetch-site"), origin) {
+        (Some(site), _) => !matches!(site, "same-origin" | "none"),
+        (None, Some(origin)) => !names_host(origin, header("host")),
+        (None, None) => false,
+    };
+    let admits = |allowed: &str| allowed == "*" || origin.is_some_and(|origin| origin.eq_ignore_ascii_case(allowed));
+    is_foreign && !allowed.map(str::trim).is_some_and(admits)
+}
+
+fn names_host(origin: &str, host: Option<&str>) -> bool {
+    origin.split_once("://").is_some_and(|(_, named)| Some(named) == host)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The status of each member that answers, by name.
+/// The status of each member that responds, by name.
 type Statuses<'a> = BTreeMap<&'a str, Value>;
 
 /// `answers` and `checkups` are in the order of `cluster.members`.
@@ -45,17 +45,17 @@ pub fn group(
         complaints,
         expected: None,
         store: Duration::ZERO,
-        store_server: None,
+        dcs: doctor::DcsReport::default(),
         own_certificates: Vec::new(),
         now,
     };
     let mut findings = doctor::examine(&report);
-    // This one is about the connection of patronictl to the store.
+    // This check concerns the connection of patronictl to the DCS.
     findings.retain(|finding| finding.check != "store" || finding.member.is_some());
     for (member, _) in members.iter().zip(checkups).filter(|(_, c)| !c.as_ref().is_some_and(Answer::is_there)) {
         let own =
             findings.iter_mut().filter(|f| f.check == "machine" && f.member.as_deref() == Some(member.name.as_str()));
-        own.for_each(|finding| (finding.grade, finding.text) = (Grade::Unknown, "not looked at yet".to_owned()));
+        own.for_each(|finding| (finding.grade, finding.text) = (Grade::Unknown, "not checked yet".to_owned()));
     }
     let view = ClusterView::of(cluster);
     let shown = |view| member(view, cluster, &statuses, &report.succession, position, now);
@@ -68,6 +68,7 @@ pub fn group(
         "loop_wait": report.global.loop_wait.as_secs(),
         "maximum_lag": report.global.maximum_lag_on_failover,
         "scheduled_switchover": view.scheduled_switchover.as_ref().map(|s| json!({"at": s.at, "to": s.to})),
+        "operation": view.operation,
         "commits": commits(leader),
         "next": report.succession.next,
         "successor": explain::successor(&report.succession),
@@ -133,7 +134,7 @@ fn standbys(status: &Value) -> impl Iterator<Item = &Value> {
     status["replication"].as_array().into_iter().flatten()
 }
 
-/// The member that sends WAL to this one, and the row that says so.
+/// The member that sends WAL to this one, and its row in `pg_stat_replication`.
 fn sender<'a>(name: &str, statuses: &'a Statuses<'_>) -> Option<(&'a str, &'a Value)> {
     statuses.iter().find_map(|(sender, status)| {
         let listed = appearance::listed(name, serde_json::from_value(status["server_version"].clone()).ok());
@@ -146,14 +147,14 @@ fn local_commit(leader: &Value) -> Option<&str> {
     leader["ui"]["synchronous_commit"].as_str().filter(|level| matches!(*level, "off" | "local"))
 }
 
-/// What commits wait for, according to the primary's PostgreSQL. The `sync` key may say something else during a change.
+/// What commits wait for, according to the primary's PostgreSQL. The `sync` key may differ during a change.
 fn commits(leader: &Value) -> Value {
     let verdict = |grade: Grade, title: &str, text: &str| json!({"grade": grade, "title": title, "text": text});
     if leader["role"] == "standby_leader" {
         return verdict(Grade::Ok, "Read-only", "This is a standby cluster.");
     }
     if leader["xlog"]["location"].is_null() {
-        return verdict(Grade::Critical, "No primary answers", "No member answers as a primary with the leader key.");
+        return verdict(Grade::Critical, "No primary responds", "No member with the leader key responds as a primary.");
     }
     let synchronous = standbys(leader).filter(|row| row["sync_state"] == "sync" || row["sync_state"] == "quorum");
     let synchronous: Vec<&str> = synchronous.filter_map(|row| row["application_name"].as_str()).collect();
@@ -176,7 +177,7 @@ fn commits(leader: &Value) -> Value {
         (Some(_), _) => verdict(Grade::Ok, "Synchronous", &format!("Commits wait for {list}.")),
         (None, _) if present > 0 => verdict(Grade::Ok, "Synchronous", &format!("Synchronous standbys: {list}.")),
         (None, _) => {
-            verdict(Grade::Unknown, "No synchronous standby", "The leader's agent does not say whether one is needed.")
+            verdict(Grade::Unknown, "No synchronous standby", "The leader's agent does not report if one is needed.")
         }
     }
 }

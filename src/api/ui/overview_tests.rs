@@ -16,7 +16,7 @@ fn commits_are_described_by_what_the_primary_reports() {
         (Some("*"), "on", &[], "Commits hang. Synchronous standbys connected: 0 of 1."),
         (Some("b"), "local", &[], "Commits wait for no standby: synchronous_commit is local."),
         (None, "", &[("b", "sync")], "Synchronous standbys: b."),
-        (None, "", &[], "The leader's agent does not say whether one is needed."),
+        (None, "", &[], "The leader's agent does not report if one is needed."),
     ] {
         let ui = json!({"synchronous_standby_names": names, "synchronous_commit": level});
         assert_eq!(commits(&json!({"xlog": {"location": 1}, "replication": rows(standbys), "ui": ui}))["text"], text);

@@ -14,7 +14,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/main.js"),
 );
 
-/// The answer to GET /ui.
+/// The response to GET /ui.
 pub fn reply(snapshot: &Snapshot) -> Reply {
     // The page checks that another member is reachable before it goes there.
     let members = snapshot.cluster.iter().flat_map(|(cluster, _)| &cluster.members);
@@ -28,7 +28,7 @@ pub fn reply(snapshot: &Snapshot) -> Reply {
     );
     let body = MARKUP.replace("{origins}", &origins.join(" ")).replace("{style}", STYLE).replace("{script}", SCRIPT);
     let headers = vec![("Content-Security-Policy", policy), ("Referrer-Policy", "same-origin".to_owned())];
-    Reply { code: 200, content_type: Some("text/html; charset=utf-8"), headers, body }
+    Reply { binary: None, code: 200, content_type: Some("text/html; charset=utf-8"), headers, body }
 }
 
 fn hash(text: &str) -> String {

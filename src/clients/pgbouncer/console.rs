@@ -15,21 +15,25 @@ const FALLBACK: &str = "*";
 /// The options may hold passwords. PgBouncer may run as another user of the agent's group.
 const FILE_MODE: u32 = 0o640;
 
-/// One connection, opened by the first command. Once PgBouncer has not answered, later commands fail too: a RESUME must not
-/// get through where the RELOAD before it did not.
+/// Host or socket directory, and port.
+pub type Address = (String, u16);
+
+/// One connection to one process, opened by the first command. After a timeout, later commands fail too: a RESUME must
+/// not succeed where the preceding RELOAD did not.
 pub struct Console<'a> {
     config: &'a PgBouncer,
+    address: &'a Address,
     session: Option<Result<TextSession, String>>,
 }
 
 impl<'a> Console<'a> {
-    pub fn new(config: &'a PgBouncer) -> Self {
-        Self { config, session: None }
+    pub fn new(config: &'a PgBouncer, address: &'a Address) -> Self {
+        Self { config, address, session: None }
     }
 
-    async fn log_in(config: &PgBouncer) -> Result<TextSession, String> {
-        let port = config.port.to_string();
-        let login = [("host", &*config.host), ("port", &port), ("user", &config.username), ("dbname", "pgbouncer")];
+    async fn log_in(config: &PgBouncer, (host, port): &Address) -> Result<TextSession, String> {
+        let port = port.to_string();
+        let login = [("host", &**host), ("port", &port), ("user", &config.username), ("dbname", "pgbouncer")];
         let password = config.password.as_ref().map(|password| ("password", password.reveal()));
         let conn: Conninfo = login.into_iter().chain(password).map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         let session = TextSession::open_with(&conn, &[("application_name", "Patroni")], TIMEOUT).await;
@@ -39,11 +43,11 @@ impl<'a> Console<'a> {
     async fn run(&mut self, command: &str) -> Result<Answer, String> {
         let session = match self.session.take() {
             Some(session) => session,
-            None => Self::log_in(self.config).await,
+            None => Self::log_in(self.config, self.address).await,
         };
         let session = self.session.insert(session).as_mut().map_err(|error| error.clone())?;
         let Ok(answer) = timeout(TIMEOUT, session.run(command)).await else {
-            let error = format!("{command}: no answer in time");
+            let error = format!("{command}: timed out");
             self.session = Some(Err(error.clone()));
             return Err(error);
         };
@@ -60,6 +64,12 @@ impl<'a> Console<'a> {
             .iter()
             .map(|row| positions.map(|at| at.and_then(|at| row.get(at)?.clone()).unwrap_or_default()))
             .collect())
+    }
+
+    /// Whether other processes may listen on the same port.
+    pub async fn shares_port(&mut self) -> bool {
+        let rows = self.show("CONFIG", ["key", "value"]).await.unwrap_or_default();
+        rows.iter().any(|[key, value]| key == "so_reuseport" && value != "0")
     }
 
     /// Ends a pause of the whole PgBouncer. Returns whether there was one.
@@ -79,12 +89,17 @@ fn manages(config: &PgBouncer, database: &str) -> bool {
     has_fallback(config) || config.databases.contains_key(database)
 }
 
-/// Clients choose the names of the databases that the fallback makes.
+/// Quotes the name, because clients choose the names of the databases that the fallback creates.
 fn command(verb: &str, database: &str) -> String {
     format!("{verb} \"{}\"", database.replace('"', "\"\""))
 }
 
-/// Returns when no transaction is open any more. The caller sets the deadline.
+/// Adds the address of the process to an error.
+pub fn at((host, port): &Address, error: &str) -> String {
+    format!("{error} (PgBouncer at {host}, port {port})")
+}
+
+/// Pauses all processes, and returns when no transaction is open any more. The caller sets the deadline.
 pub async fn pause(config: &PgBouncer) -> Result<(), String> {
     let commands = if has_fallback(config) {
         vec!["PAUSE".to_owned()]
@@ -92,13 +107,15 @@ pub async fn pause(config: &PgBouncer) -> Result<(), String> {
         config.databases.keys().map(|name| command("PAUSE", name)).collect()
     };
     // A connection each, so that a long transaction in one database does not keep the others from pausing.
-    let paused = commands.iter().map(|command| async move {
-        Console::log_in(config).await?.run(command).await.map(drop).map_err(|error| format!("{command}: {error}"))
+    let all = config.consoles.iter().flat_map(|address| commands.iter().map(move |command| (address, command)));
+    let paused = all.map(|(address, command)| async move {
+        let mut session = Console::log_in(config, address).await.map_err(|error| at(address, &error))?;
+        session.run(command).await.map(drop).map_err(|error| at(address, &format!("{command}: {error}")))
     });
     join_all(paused).await.into_iter().collect()
 }
 
-/// Resumes what is paused of the databases of `config`. Returns whether anything was.
+/// Resumes the paused databases of `config`. Returns whether there were any.
 pub async fn resume(console: &mut Console<'_>, config: &PgBouncer) -> Result<bool, String> {
     let mut resumed = has_fallback(config) && console.resume_all().await?;
     for [name, paused] in console.show("DATABASES", ["name", "paused"]).await? {
@@ -122,21 +139,27 @@ pub async fn kill(console: &mut Console<'_>, databases: &[String]) -> Result<(),
     Ok(())
 }
 
-/// Points the databases to a server. Returns those that still have a client on the server before it.
-pub async fn point(console: &mut Console<'_>, (host, port): &(String, u16)) -> Result<Vec<String>, String> {
+/// Loads the file, which points to this server. Returns the databases that still have a client on the previous server.
+pub async fn reload(console: &mut Console<'_>, (host, port): &Address) -> Result<Vec<String>, String> {
     let config = console.config;
-    // The file comes first: a PgBouncer that is down reads it when it starts.
-    write_file(config, host, *port).await?;
     let before = console.show("DATABASES", ["name", "host", "port"]).await?;
-    console.run("RELOAD").await?;
-    // Older versions answer RELOAD with success whatever came of it.
+    // The response does not show whether the databases were loaded. Before 1.25 it is always success; later it is also
+    // an error when only the TLS settings failed.
+    let failure = console.run("RELOAD").await.err();
     let after = console.show("DATABASES", ["name", "host", "port"]).await?;
     let row = |name: &String| [name.clone(), host.clone(), port.to_string()];
     if let Some(name) = config.databases.keys().find(|name| *name != FALLBACK && !after.contains(&row(name))) {
         let file = config.databases_file.display();
-        return Err(format!(
-            "RELOAD did not take {name} up: end pgbouncer.ini with \"%include {file}\", and see its log"
-        ));
+        return Err(failure.unwrap_or_else(|| {
+            format!("RELOAD did not load {name}: end pgbouncer.ini with \"%include {file}\", and see its log")
+        }));
+    }
+    if let Some(failure) = failure {
+        // The fallback has no row of its own, so a database that it has created must show the new server.
+        if !after.iter().any(|[name, ..]| manages(config, name) && after.contains(&row(name))) {
+            return Err(failure);
+        }
+        tracing::warn!("PgBouncer has loaded the databases, but reports {}", at(console.address, &failure));
     }
     let has_moved = |name: &String| manages(config, name) && after.contains(&row(name)) && !before.contains(&row(name));
     let servers = console.show("SERVERS", ["database", "state", "close_needed"]).await?;
@@ -148,7 +171,8 @@ pub async fn point(console: &mut Console<'_>, (host, port): &(String, u16)) -> R
     Ok(names)
 }
 
-async fn write_file(config: &PgBouncer, host: &str, port: u16) -> Result<(), String> {
+/// Writes the file of databases, which all processes include.
+pub async fn write_file(config: &PgBouncer, (host, port): &Address) -> Result<(), String> {
     let mut text = "; Written by Patroni from pgbouncer.databases. Changes are overwritten.\n[databases]\n".to_owned();
     text.extend(
         config.databases.iter().map(|(name, more)| format!("{name} = host={host} port={port} {}\n", more.reveal())),

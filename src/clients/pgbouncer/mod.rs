@@ -1,13 +1,23 @@
-//! Keeps this member's PgBouncer in step with the routes: paused during a hand-over, else running and pointed to the primary.
+//! Keeps this member's PgBouncer in step with the routes: paused during a handover, else running and pointed to the
+//! primary.
 
 mod console;
+mod pause;
+mod process;
+mod resumer;
+#[cfg(test)]
+mod tests;
 
-use super::metrics::{IN_SYNC, PAUSED, PAUSES};
+pub use pause::Pools;
+pub use resumer::{RESUMER_COMMAND, run_resumer};
+
+use super::metrics::{IN_SYNC, PAUSES};
 use super::routes::{Handover, Routes, Server};
 use crate::config::Settings;
 use crate::config::settings::PgBouncer;
-use crate::types::Mono;
-use console::Console;
+use futures_util::future::join_all;
+use pause::Pause;
+use process::Process;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -17,15 +27,6 @@ pub const PAUSE_TIMED_OUT: &str = "PAUSE has not finished within pgbouncer.pause
 /// Between two attempts to update a PgBouncer that is down.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What the agent is told of the pools.
-#[derive(Default)]
-pub struct Pools {
-    /// PAUSE may have been sent, and RESUME has not succeeded since.
-    pub paused: bool,
-    /// The start of the last hand-over, and what came of its PAUSE.
-    pub last_pause: Option<(Mono, Result<(), String>)>,
-}
-
 /// The PgBouncer of this member, if it has one.
 pub fn local(settings: &Settings) -> Option<&PgBouncer> {
     settings.pgbouncer.as_ref().filter(|config| !config.databases.is_empty())
@@ -33,24 +34,23 @@ pub fn local(settings: &Settings) -> Option<&PgBouncer> {
 
 struct Manager {
     routes: watch::Receiver<Routes>,
-    pools: watch::Sender<Pools>,
+    pause: Pause,
     /// The last primary that was known.
     primary: Option<Server>,
-    /// What PgBouncer has loaded.
-    applied: Option<(PgBouncer, Server)>,
-    /// The settings under which pools may have been paused. Otherwise an operator's own PAUSE is left alone.
-    to_resume: Option<PgBouncer>,
+    processes: Vec<Process>,
     last_error: Option<String>,
 }
 
 /// Runs as long as there are routes.
-pub async fn manage(mut routes: watch::Receiver<Routes>, pools: watch::Sender<Pools>) {
-    // The agent before this one may have died during a hand-over, which may still be under way.
-    let to_resume = local(&routes.borrow().settings).cloned();
-    if let Some(config) = &to_resume {
-        drop(timeout(config.resume_timeout, routes.wait_for(|now| now.ready || now.handover.is_some())).await);
+pub async fn manage(routes: watch::Receiver<Routes>, pools: watch::Sender<Pools>) {
+    let inherited = local(&routes.borrow().settings).cloned();
+    let pause = Pause::new(pools, inherited.as_ref());
+    let mut manager = Manager { routes, pause, primary: None, processes: Vec::new(), last_error: None };
+    // The previous agent may have died during a handover, which may still be in progress.
+    if let Some(config) = &inherited {
+        manager.note_paused(config);
+        drop(timeout(config.resume_timeout, manager.routes.wait_for(|now| now.ready || now.handover.is_some())).await);
     }
-    let mut manager = Manager { routes, pools, primary: None, applied: None, to_resume, last_error: None };
     loop {
         let now = manager.routes.borrow_and_update().clone();
         if let Some((handover, config)) = now.handover.as_ref().zip(local(&now.settings)) {
@@ -66,13 +66,14 @@ pub async fn manage(mut routes: watch::Receiver<Routes>, pools: watch::Sender<Po
 }
 
 impl Manager {
-    /// Pauses the pools, and returns when the hand-over has ended. A PAUSE that times out still holds new transactions back.
+    /// Pauses the pools, and returns when the handover has ended. A PAUSE that times out still blocks new transactions.
     async fn pause(&mut self, handover: &Handover, config: &PgBouncer) {
         info!("Pausing PgBouncer: {} is about to stop", handover.leader);
-        self.note_paused(config);
+        let paused = self.note_paused(config);
+        self.pause.begin(&paused).await;
         let mut ended = std::pin::pin!(async {
             if self.routes.wait_for(|now| now.handover.as_ref() != Some(handover)).await.is_err() {
-                // The router is gone, and the thread is about to start anew.
+                // The router has stopped, and the thread is about to restart.
                 std::future::pending::<()>().await;
             }
         });
@@ -86,74 +87,65 @@ impl Manager {
             Err(_) => ("timeout", Err(PAUSE_TIMED_OUT.to_owned())),
         };
         metrics::counter!(PAUSES, "result" => label).increment(1);
-        self.pools.send_modify(|pools| pools.last_pause = Some((handover.since, result)));
+        self.pause.pools.send_modify(|pools| pools.last_pause = Some((handover.since, result)));
         ended.await;
     }
 
     /// Points the pools to the primary and resumes them. They are resumed even where the file cannot be written or loaded.
     async fn update(&mut self, routes: &Routes) {
         self.primary = routes.primary().cloned().or(self.primary.take());
-        let Some(config) = local(&routes.settings) else { return self.release().await };
-        let mut console = Console::new(config);
-        let pointed = self.point(&mut console, config).await;
-        let resumed = self.resume(&mut console).await;
-        let error = pointed.and(resumed).err();
-        metrics::gauge!(IN_SYNC).set(u8::from(error.is_none()));
+        let config = local(&routes.settings);
+        let is_gone = |process: &mut Process| config.is_none_or(|config| !config.consoles.contains(&process.address));
+        let gone: Vec<Process> = self.processes.extract_if(.., is_gone).collect();
+        let error = match config {
+            Some(config) => self.update_processes(config).await.err(),
+            None => None,
+        };
+        // Done last: an old and a new address may lead to the same process, which must point to the primary first.
+        join_all(gone.into_iter().map(Process::release)).await;
+        if self.processes.iter().all(|process| process.to_resume.is_none()) {
+            self.pause.end().await;
+        }
         if let Some(error) = error.as_ref().filter(|_| error != self.last_error) {
             warn!("PgBouncer could not be updated, trying again each second: {error}");
         }
         self.last_error = error;
     }
 
-    async fn point(&mut self, console: &mut Console<'_>, config: &PgBouncer) -> Result<(), String> {
-        let Some(primary) = &self.primary else { return Ok(()) };
-        let wanted = Some((config.clone(), primary.clone()));
-        if wanted == self.applied {
-            return Ok(());
-        }
-        let before = self.applied.take();
+    /// Updates all processes concurrently, so that a hung one does not delay the others.
+    async fn update_processes(&mut self, config: &PgBouncer) -> Result<(), String> {
+        self.add_processes(config);
+        let written = self.write_file(config).await;
+        let primary = self.primary.as_ref().filter(|_| written.is_ok());
+        let updates = self.processes.iter_mut().map(|process| process.update(config, primary, &self.pause));
+        let result = join_all(updates).await.into_iter().fold(written, Result::and);
+        metrics::gauge!(IN_SYNC).set(u8::from(result.is_ok()));
+        result
+    }
+
+    /// The file comes first: a PgBouncer that is down reads it when it starts.
+    async fn write_file(&self, config: &PgBouncer) -> Result<(), String> {
+        let is_news = |primary: &&Server| self.processes.iter().any(|process| !process.points_to(config, primary));
+        let Some(primary) = self.primary.as_ref().filter(is_news) else { return Ok(()) };
         let address = primary.address.as_ref().ok_or_else(|| format!("{} has no usable conn_url", primary.name))?;
-        let stuck = console::point(console, address).await?;
-        info!("PgBouncer points to {}", primary.name);
-        // Queries to a lost host would keep their places in the pool until TCP gives up.
-        if !stuck.is_empty() && before.is_none_or(|(_, before)| before.name != primary.name) {
-            warn!("PgBouncer still waits for the former primary: closing the connections of {}", stuck.join(", "));
-            self.note_paused(config);
-            console::kill(console, &stuck).await?;
+        console::write_file(config, address).await
+    }
+
+    fn add_processes(&mut self, config: &PgBouncer) {
+        for address in &config.consoles {
+            if self.processes.iter().all(|process| process.address != *address) {
+                self.processes.push(Process::new(address.clone()));
+            }
         }
-        self.applied = wanted;
-        Ok(())
     }
 
-    async fn resume(&mut self, console: &mut Console<'_>) -> Result<(), String> {
-        let Some(paused) = &self.to_resume else { return Ok(()) };
-        if console::resume(console, paused).await? {
-            info!("Resumed PgBouncer");
+    /// Returns the settings with all databases that may be paused.
+    fn note_paused(&mut self, config: &PgBouncer) -> PgBouncer {
+        self.add_processes(config);
+        let mut all = config.clone();
+        for process in &mut self.processes {
+            all.databases.extend(process.note_paused(config).databases.clone());
         }
-        self.to_resume = None;
-        self.show_paused(false);
-        Ok(())
-    }
-
-    /// No PgBouncer is configured. One that was gets a last RESUME.
-    async fn release(&mut self) {
-        if let Some(former) = self.to_resume.clone()
-            && let Err(error) = self.resume(&mut Console::new(&former)).await
-        {
-            warn!("PgBouncer is no longer configured and could not be resumed: {error}");
-            self.show_paused(false);
-        }
-        (self.to_resume, self.applied, self.last_error) = (None, None, None);
-    }
-
-    /// A reload may have changed the databases since an earlier pause, so they add up.
-    fn note_paused(&mut self, config: &PgBouncer) {
-        self.to_resume.get_or_insert_with(|| config.clone()).databases.extend(config.databases.clone());
-        self.show_paused(true);
-    }
-
-    fn show_paused(&self, paused: bool) {
-        metrics::gauge!(PAUSED).set(u8::from(paused));
-        self.pools.send_modify(|pools| pools.paused = paused);
+        all
     }
 }

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 /// Descriptors that the proxy leaves to the rest of the agent. The REST API alone may take 512.
 const AGENT_DESCRIPTORS: usize = 768;
-/// Clients that are accepted beyond the limit, to be told of it or to have their cancel request passed on.
+/// Clients that are accepted beyond the limit, to receive an error or to have their cancel request forwarded.
 pub const SPARE_CLIENTS: usize = 32;
 /// Connections to servers that carry cancel requests at one time.
 pub const CANCEL_CONNECTIONS: usize = 24;
-/// After a failed attempt a server is the last choice for so long.
+/// After a failed attempt, a server is the last choice for this long.
 const AVOID: Duration = Duration::from_secs(5);
 
-/// The descriptors that the process needs for so many sessions.
+/// The descriptors that the process needs for this number of sessions.
 pub fn descriptors_for(sessions: usize) -> usize {
     AGENT_DESCRIPTORS + SPARE_CLIENTS + CANCEL_CONNECTIONS + 2 * sessions
 }
@@ -27,7 +27,7 @@ pub fn session_limit(wanted: usize, descriptors: usize) -> usize {
     wanted.min(descriptors.saturating_sub(descriptors_for(0)) / 2)
 }
 
-/// Whether the server would take a client from elsewhere for one on its own machine. `source` is the address that it sees.
+/// Whether the server would mistake a remote client for a local one. `source` is the address that the server sees.
 pub fn gains_loopback(client: IpAddr, source: IpAddr) -> bool {
     source.to_canonical().is_loopback() && !client.to_canonical().is_loopback()
 }

@@ -88,7 +88,7 @@ impl Listeners {
             Err(error) if same_port && error.kind() == io::ErrorKind::AddrInUse => {}
             other => return other.map(|opened| *self = opened),
         }
-        // The present sockets may be what is in the way.
+        // The current sockets may conflict with the new address.
         let former = std::mem::take(self).address;
         let moved = Self::open(wanted).await.map(|opened| *self = opened);
         if moved.is_err() {
@@ -109,7 +109,7 @@ async fn listen(shared: &Rc<Shared>, port: Port) {
                 Ok(()) => tracing::info!("proxy: the {} port is {address}", port.name()),
                 Err(_) if reported == wanted => {}
                 Err(error) => {
-                    tracing::error!("proxy.{}_listen: {address} cannot be opened, trying on: {error}", port.name())
+                    tracing::error!("proxy.{}_listen: {address} cannot be opened, retrying: {error}", port.name())
                 }
             }
         }
@@ -131,14 +131,18 @@ async fn listen(shared: &Rc<Shared>, port: Port) {
     }
 }
 
-/// Accepts clients for ever. Those for whom there is no room wait in the backlog, where they take no descriptor.
+/// Accepts clients forever. At the limit, a connection that has sent nothing is closed. If there is none, clients wait
+/// in the backlog, where they use no descriptor.
 async fn accept(shared: &Rc<Shared>, port: Port, socket: &TcpListener) {
     loop {
-        while shared.clients.get() >= shared.limit.get() + SPARE_CLIENTS {
-            shared.room.notified().await;
-        }
         match socket.accept().await {
             Ok((client, address)) => {
+                let room = async {
+                    while shared.clients.get() >= shared.limit.get() + SPARE_CLIENTS {
+                        shared.room.notified().await;
+                    }
+                };
+                shared.silent.make_room(room).await;
                 shared.clients.update(|count| count + 1);
                 let shared = Rc::clone(shared);
                 tokio::task::spawn_local(async move {

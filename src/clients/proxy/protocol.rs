@@ -1,4 +1,4 @@
-//! The bytes that the proxy reads or makes itself: a client's first packets, an error, the PROXY header.
+//! The messages that the proxy parses or builds: a client's first packets, an error, and the PROXY header.
 
 use crate::config::settings::ProxyProtocol;
 use std::io;
@@ -7,10 +7,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// SQLSTATE of a server that starts or stops.
 pub const CANNOT_CONNECT_NOW: &str = "57P03";
-/// The answer to a request for encryption that is declined.
+/// The response that declines a request for encryption.
 pub const DECLINED: &[u8] = b"N";
 
-/// PostgreSQL takes no longer startup packet.
+/// The maximum size of a startup packet in PostgreSQL.
 const LONGEST_PACKET: usize = 10_004;
 const TLS_HANDSHAKE: u8 = 0x16;
 const CANCEL_REQUEST: u32 = 80_877_102;
@@ -64,9 +64,34 @@ pub fn fatal(code: &str, message: &str) -> Vec<u8> {
     [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()
 }
 
-/// Whether a server's first answer says that it starts or stops.
+/// The size of the first message, if its header is there.
+fn message_size(bytes: &[u8]) -> Option<usize> {
+    let [_, a, b, c, d, ..] = *bytes else { return None };
+    usize::try_from(u32::from_be_bytes([a, b, c, d])).ok()?.checked_add(1)
+}
+
+/// Skips NegotiateProtocolVersion, which a server sends to a newer client before it decides whether to accept it.
+pub fn after_negotiation(answer: &[u8]) -> &[u8] {
+    match answer {
+        [b'v', ..] => message_size(answer).and_then(|size| answer.get(size..)).unwrap_or_default(),
+        _ => answer,
+    }
+}
+
+/// Whether enough of a server's response has arrived to tell if it accepts the client.
+pub fn is_decisive(kind: Kind, answer: &[u8]) -> bool {
+    match (kind, after_negotiation(answer)) {
+        // Of a direct handshake only the first bytes have been sent.
+        (Kind::DirectTls, _) => true,
+        _ if answer.len() > LONGEST_PACKET => true,
+        (Kind::Startup, error @ [b'E', ..]) => message_size(error).is_some_and(|size| size <= error.len()),
+        (_, rest) => !rest.is_empty(),
+    }
+}
+
+/// Whether a server's first response reports that it is starting or stopping.
 pub fn cannot_connect_now(answer: &[u8]) -> bool {
-    let [b'E', _, _, _, _, fields @ ..] = answer else { return false };
+    let [b'E', _, _, _, _, fields @ ..] = after_negotiation(answer) else { return false };
     fields.split(|byte| *byte == 0).any(|field| field.strip_prefix(b"C") == Some(CANNOT_CONNECT_NOW.as_bytes()))
 }
 

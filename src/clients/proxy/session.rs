@@ -32,9 +32,11 @@ enum End {
     Cancel,
     /// The client left before its session, or does not speak the protocol.
     Abandoned,
+    /// The client sent no packet, and another one needed its slot.
+    Evicted,
     Limit,
     Loopback,
-    /// With what went wrong last.
+    /// With the last error.
     NoServer(String),
 }
 
@@ -45,6 +47,7 @@ impl End {
             Self::Cut => "cut",
             Self::Cancel => "cancel",
             Self::Abandoned => "abandoned",
+            Self::Evicted => "evicted",
             Self::Limit => "limit",
             Self::Loopback => "loopback",
             Self::NoServer(_) => "no_server",
@@ -59,7 +62,7 @@ impl End {
             Self::Limit => Some(("53300", "too many clients for proxy.max_connections".to_owned())),
             Self::Loopback => Some(("28000", loopback.to_owned())),
             Self::NoServer(_) => Some((CANNOT_CONNECT_NOW, format!("no {} within proxy.wait_timeout", port.name()))),
-            Self::Closed | Self::Cut | Self::Cancel | Self::Abandoned => None,
+            Self::Closed | Self::Cut | Self::Cancel | Self::Abandoned | Self::Evicted => None,
         }
     }
 }
@@ -85,8 +88,13 @@ impl<'a> Session<'a> {
     async fn run(&mut self) -> io::Result<End> {
         set_options(&self.client)?;
         let (shared, mut place, mut backend) = (self.shared, None, None);
+        let Some(first) = shared.silent.unless_evicted(self.packet()).await else { return Ok(End::Evicted) };
+        let mut first = Some(first?);
         for _ in 0..MOST_PACKETS {
-            let packet = self.packet().await?;
+            let packet = match first.take() {
+                Some(packet) => packet,
+                None => self.packet().await?,
+            };
             if packet.kind == Kind::Cancel {
                 return Ok(self.cancel(&packet).await);
             }
@@ -109,11 +117,12 @@ impl<'a> Session<'a> {
         timeout(PACKET_TIMEOUT, Packet::read(&mut self.client)).await?
     }
 
-    /// Offers the packet until a server takes it, and returns that server's first answer. The client has seen nothing of
-    /// the servers before, so it notices only the wait.
+    /// Offers the packet until a server accepts it, and returns that server's first response. The client has received
+    /// nothing from earlier servers, so it notices only the delay.
     async fn find_server(&self, packet: &Packet, mut open: Option<Backend<'a>>) -> Result<(Backend<'a>, Vec<u8>), End> {
         let shared = self.shared;
-        let until = shared.clock.mono() + shared.settings().proxy.wait_timeout;
+        let deadline = || shared.clock.mono() + shared.settings().proxy.wait_timeout;
+        let mut until = deadline();
         let (mut routes, mut pause) = (shared.routes.clone(), FIRST_RETRY);
         let mut reason = "no member qualifies".to_owned();
         loop {
@@ -137,6 +146,9 @@ impl<'a> Session<'a> {
             // A connection without a startup packet would hold up the shutdown of its server.
             open = None;
             shared.recheck.notify_one();
+            if routes.borrow().is_held {
+                until = deadline();
+            }
             let left = until.since(shared.clock.mono());
             if left.is_zero() {
                 return Err(End::NoServer(reason));
@@ -158,7 +170,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Sends the packet to a server and reads its first answer. `None`: this client must not reach it over loopback.
+    /// Sends the packet to a server and reads its first response. `None`: this client must not reach it over loopback.
     async fn offer(
         &self,
         packet: &Packet,
@@ -177,9 +189,15 @@ impl<'a> Session<'a> {
         let mut answer = Vec::with_capacity(1024);
         let exchange = async {
             stream.write_all(&packet.bytes).await?;
-            // Of a direct handshake only the first bytes have been sent.
-            if packet.kind != Kind::DirectTls && stream.read_buf(&mut answer).await? == 0 {
-                return Err(io::Error::other("the server closed the connection"));
+            while !protocol::is_decisive(packet.kind, &answer) {
+                if stream.read_buf(&mut answer).await? > 0 {
+                    continue;
+                }
+                // A postmaster that cannot fork sends its error in an old format, without a length.
+                if protocol::after_negotiation(&answer).is_empty() {
+                    return Err(io::Error::other("the server closed the connection"));
+                }
+                break;
             }
             Ok(())
         };
@@ -215,8 +233,8 @@ impl<'a> Session<'a> {
         End::Cancel
     }
 
-    /// Tells the client why it gets no session. libpq shows no error from before its startup packet, so encryption is
-    /// declined first.
+    /// Sends the client the reason for its rejection. libpq shows no error from before its startup packet, so
+    /// encryption is declined first.
     async fn refuse(&mut self, mut packet: Packet, end: End) -> End {
         let Some((code, text)) = end.refusal(self.port) else { return end };
         for _ in 1..MOST_PACKETS {
@@ -241,7 +259,7 @@ impl<'a> Session<'a> {
         let ((from_client, to_client), (from_server, to_server)) = (self.client.split(), server.split());
         let upstream = async {
             copy(from_client, to_server, bytes("to_server")).await;
-            // The server may still have something to say, and it ends the session when it sees the end of its input.
+            // The server may still send data. It ends the session when it sees the end of its input.
             std::future::pending().await
         };
         tokio::select! {

@@ -1,11 +1,11 @@
-//! What the connections of the proxy share: routes, counts, and the way to servers.
+//! The state that the proxy's connections share: routes, counts, and the means to connect to servers.
 
 use super::balance::{self, Port, Usage};
 use crate::clients::metrics::{CONNECT_FAILURES, CONNECTIONS};
 use crate::clients::routes::{Routes, Server};
 use crate::clock::Clock;
 use crate::config::Settings;
-use crate::net::Names;
+use crate::net::{Failures, Names, Silent};
 use crate::types::Mono;
 use rustix::net::sockopt;
 use std::cell::{Cell, RefCell};
@@ -33,14 +33,16 @@ impl<F: FnMut()> Drop for OnDrop<F> {
 pub struct Shared {
     pub clock: Clock,
     pub routes: watch::Receiver<Routes>,
-    /// Has the router ask the members.
+    /// Makes the router poll the members.
     pub recheck: Arc<Notify>,
-    /// The limit of sessions in force.
+    /// The effective session limit.
     pub limit: Cell<usize>,
     /// Accepted sockets.
     pub clients: Cell<usize>,
     /// Notified when there may be room for another socket.
     pub room: Notify,
+    /// Clients whose first packet has not come yet.
+    pub silent: Silent,
     pub cancels: Semaphore,
     sessions: Cell<usize>,
     usage: RefCell<HashMap<String, Usage>>,
@@ -58,6 +60,7 @@ impl Shared {
             limit: Cell::new(0),
             clients: Cell::new(0),
             room: Notify::new(),
+            silent: Silent::default(),
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
             sessions: Cell::new(0),
             usage: RefCell::default(),
@@ -69,7 +72,7 @@ impl Shared {
         Arc::clone(&self.routes.borrow().settings)
     }
 
-    /// A place for a session, unless the limit is reached.
+    /// Reserves a session slot, unless the limit is reached.
     pub fn admit(&self) -> Option<impl Sized> {
         (self.sessions.get() < self.limit.get()).then(|| {
             self.sessions.update(|count| count + 1);
@@ -108,16 +111,16 @@ impl Shared {
             Ok(address) => vec![SocketAddr::new(address, 0)],
             Err(_) => timeout(proxy.connect_timeout, self.names.clone().resolve(host.clone())).await??,
         };
-        let mut error = io::ErrorKind::TimedOut.into();
+        let mut failures = Failures::default();
         for mut address in addresses {
             address.set_port(*port);
             match timeout(proxy.connect_timeout, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return set_options(&stream).map(|()| stream),
-                Ok(Err(failure)) => error = failure,
-                Err(_) => {}
+                Ok(Err(failure)) => failures.add(failure),
+                Err(_) => failures.add(io::ErrorKind::TimedOut.into()),
             }
         }
-        Err(error)
+        Err(failures.or(io::ErrorKind::NotFound.into()))
     }
 
     /// Host names may have moved.
@@ -142,7 +145,7 @@ pub struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    /// The server did not take the connection.
+    /// The server did not accept the connection.
     pub fn failed(self) {
         metrics::counter!(CONNECT_FAILURES, "member" => self.server.name.clone()).increment(1);
         self.shared.resolve_anew();
@@ -161,7 +164,7 @@ impl Drop for Choice<'_> {
     }
 }
 
-/// Sessions have no idle timeout, so keepalives free the place of a peer that has vanished, within a minute.
+/// Sessions have no idle timeout, so keepalives free the slot of a vanished peer within a minute.
 pub fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;

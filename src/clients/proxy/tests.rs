@@ -24,7 +24,7 @@ fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
         change(&mut settings.proxy);
     }));
     let (members, replicas) = (["a", "b", "c"].map(server).into(), ["b", "c"].map(server).into());
-    Routes { settings, members, leader: Some(server("a")), ready: true, replicas, handover: None }
+    Routes { settings, members, leader: Some(server("a")), ready: true, replicas, handover: None, is_held: false }
 }
 
 /// Runs one session of a client that claims this address. The script plays the client and the servers.
@@ -70,6 +70,53 @@ async fn a_client_sees_nothing_of_a_server_that_stops() {
         assert_eq!(rest(client).await, "R");
     };
     play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+}
+
+#[tokio::test]
+async fn a_newer_client_sees_nothing_of_a_server_that_starts() {
+    const NEWER: &[u8] = b"\0\0\0\x10\0\x03\0\x02user\0u\0\0";
+    const NEGOTIATE: &[u8] = b"v\0\0\0\x0c\0\x03\0\0\0\0\0\0";
+    let script = async |mut client: TcpStream, servers| {
+        client.write_all(NEWER).await.unwrap();
+        let refusal = [NEGOTIATE, &fatal("57P03", "starting up")].concat();
+        for cut in [3, NEGOTIATE.len(), NEGOTIATE.len() + 7, refusal.len()] {
+            let mut server = answer(&servers, NEWER, &refusal[..cut]).await;
+            sleep(Duration::from_millis(20)).await;
+            server.write_all(&refusal[cut..]).await.unwrap();
+        }
+        answer(&servers, NEWER, NEGOTIATE).await;
+        answer(&servers, NEWER, &[NEGOTIATE, b"R"].concat()).await;
+        assert_eq!(rest(client).await.as_bytes(), [NEGOTIATE, b"R"].concat());
+    };
+    play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+}
+
+#[tokio::test]
+async fn silent_connections_make_room_for_a_client() {
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (servers, proxy) = (bind().await, bind().await);
+    let (_publisher, routes) = watch::channel(routes(servers.local_addr().unwrap().port(), |_| ()));
+    let shared = Rc::new(Shared::new(Clock::system(), routes, Arc::default()));
+    shared.limit.set(1);
+    let clients = async {
+        let mut open = Vec::new();
+        for _ in 0..SPARE_CLIENTS + 2 {
+            open.push(TcpStream::connect(proxy.local_addr().unwrap()).await.unwrap());
+        }
+        // The last one is beyond the limit. The one before it must still be open afterwards.
+        for mut client in open.drain(SPARE_CLIENTS..).rev() {
+            client.write_all(STARTUP).await.unwrap();
+            answer(&servers, STARTUP, b"R").await;
+            assert_eq!(rest(client).await, "R");
+        }
+    };
+    let both = async {
+        tokio::select! {
+            () = accept(&shared, Port::Primary, &proxy) => {}
+            () = clients => {}
+        }
+    };
+    timeout(Duration::from_secs(30), tokio::task::LocalSet::new().run_until(both)).await.unwrap();
 }
 
 #[tokio::test]

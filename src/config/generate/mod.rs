@@ -1,5 +1,5 @@
-//! Generated configurations (CFG-27): the same keys and values as Patroni's, from defaults or from what a running server
-//! says. Pure: who asks the machine and the server is elsewhere.
+//! Generates configurations with Patroni's keys and values, from defaults or from a running server. This module does no
+//! I/O; `setup` queries the host and the server.
 
 mod running;
 mod text;
@@ -14,25 +14,23 @@ use super::{keys, parameters, patch};
 use crate::types::PgVersion;
 use serde_json::{Map, Value, json};
 
-/// What a person has to fill in.
+/// Placeholder for a value that the user must fill in.
 pub const FILL_IN: &str = "#FIXME";
 
-/// Where a new configuration begins: defaults, and over them the variables of the environment.
+/// The starting point of a generated configuration: defaults, overridden by the environment.
 #[derive(Clone, Debug)]
 pub struct Template {
-    /// The configuration.
     pub tree: Map<String, Value>,
-    /// What the environment says, alone.
+    /// Only the values from the environment.
     pub given: Map<String, Value>,
-    /// Lines to warn of.
     pub warnings: Vec<String>,
 }
 
 impl Template {
-    /// For a host of this name and address ([`FILL_IN`] where they cannot be found out).
+    /// `name` and `address` describe this host; pass [`FILL_IN`] if they are unknown.
     ///
     /// # Errors
-    /// `PATRONI_CONFIGURATION` is no YAML mapping.
+    /// `PATRONI_CONFIGURATION` is not a YAML mapping.
     pub fn new<I>(environment: I, name: &str, address: &str) -> Result<Self, ConfigError>
     where
         I: IntoIterator<Item = (String, String)>,
@@ -87,7 +85,6 @@ fn defaults(name: &str, address: &str) -> Value {
             "sync_priority": 1,
             "noloadbalance": false,
             "clonefrom": true,
-            "nosync": false,
             "nostream": false,
         },
     })
@@ -102,7 +99,7 @@ fn dynamic() -> Value {
     })
 }
 
-/// Sets the value under these keys; sections are made where they are missing.
+/// Sets the value at this path and creates missing sections.
 fn put(map: &mut Map<String, Value>, path: &[&str], value: Value) {
     match path {
         [] => {}
@@ -121,20 +118,19 @@ fn put(map: &mut Map<String, Value>, path: &[&str], value: Value) {
     }
 }
 
-/// A text under these keys.
 fn text<'a>(tree: &'a Map<String, Value>, path: &[&str]) -> Option<&'a str> {
     let (first, rest) = path.split_first()?;
     rest.iter().try_fold(tree.get(*first)?, |value, key| value.get(key))?.as_str()
 }
 
-/// The directory of PostgreSQL's programs and the name of the server's, as the configuration has them.
+/// The configured directory of the PostgreSQL binaries and the name of `postgres`.
 #[must_use]
 pub fn server_program(tree: &Map<String, Value>) -> (Option<&str>, &str) {
     let directory = text(tree, &["postgresql", "bin_dir"]).filter(|directory| !directory.is_empty());
     (directory, text(tree, &["postgresql", "bin_name", "postgres"]).unwrap_or("postgres"))
 }
 
-/// Makes a sample for servers of this version.
+/// Adds the sample settings for this server version.
 pub fn sample(tree: &mut Map<String, Value>, version: PgVersion) {
     let method = if version.at_least(100_000) { "scram-sha-256" } else { "md5" };
     let user = text(tree, &["postgresql", "authentication", "replication", "username"]).unwrap_or("replicator");
@@ -158,7 +154,7 @@ pub fn sample(tree: &mut Map<String, Value>, version: PgVersion) {
     }
     let level = if version.at_least(90_600) { "replica" } else { "hot_standby" };
     put(tree, &shared("wal_level"), json!(level));
-    // The default of wal_log_hints allows it.
+    // pg_rewind works because `wal_log_hints` defaults to on.
     put(tree, &["bootstrap", "dcs", "postgresql", "use_pg_rewind"], json!(true));
 }
 

@@ -1,4 +1,4 @@
-//! What a running server says, as a configuration.
+//! Converts the settings of a running server to a configuration.
 
 use super::{FILL_IN, put, text};
 use crate::types::PgVersion;
@@ -7,7 +7,7 @@ use indexmap::IndexMap;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
-/// Options of a connection that a user of the configuration may have, with libpq's variable for each.
+/// The connection options of a configured user, each with its libpq variable.
 const LOGIN: [(&str, &str); 12] = [
     ("user", "PGUSER"),
     ("password", "PGPASSWORD"),
@@ -23,7 +23,7 @@ const LOGIN: [(&str, &str); 12] = [
     ("sslnegotiation", "PGSSLNEGOTIATION"),
 ];
 
-/// Since which version some of them are known.
+/// The first PostgreSQL version that supports each option.
 const SINCE: [(&str, u32); 5] = [
     ("gssencmode", 120_000),
     ("channel_binding", 130_000),
@@ -32,7 +32,7 @@ const SINCE: [(&str, u32); 5] = [
     ("sslnegotiation", 170_000),
 ];
 
-/// Commands and files of this member: the cluster's configuration does not set them for others.
+/// Member-specific commands and files, which do not belong in the dynamic configuration.
 const LOCAL: [&str; 8] = [
     "archive_command",
     "restore_command",
@@ -45,14 +45,14 @@ const LOCAL: [&str; 8] = [
 ];
 
 const CONNECTION_TYPES: [&str; 6] = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
-/// The same for PostgreSQL 16 and later.
+/// Additional `pg_hba.conf` record types in PostgreSQL 16 and later.
 const INCLUSIONS: [&str; 3] = ["include", "include_if_exists", "include_dir"];
 
 /// Connection options of the superuser, by libpq's names.
 pub type Login = IndexMap<String, String>;
 
-/// The superuser's options: those of the DSN, else libpq's variables; user and password also from PATRONI_SUPERUSER_*.
-/// What is missing then, user or password, is for the caller to find out.
+/// The superuser's options, from the DSN or else from libpq's variables. User and password also come from
+/// `PATRONI_SUPERUSER_*`. The caller supplies them if they are still missing.
 #[must_use]
 pub fn login(
     dsn: &IndexMap<String, String>,
@@ -74,7 +74,7 @@ pub fn login(
     login
 }
 
-/// Puts the superuser into the configuration, with the options that this version knows.
+/// Adds the superuser, with the options that this version supports.
 pub fn superuser(tree: &mut Map<String, Value>, login: &Login, version: PgVersion) {
     let known = |option: &str| SINCE.iter().all(|(name, since)| *name != option || version.at_least(*since));
     let user: Map<String, Value> = login
@@ -86,17 +86,17 @@ pub fn superuser(tree: &mut Map<String, Value>, login: &Login, version: PgVersio
     put(tree, &["postgresql", "authentication"], users);
 }
 
-/// The port for others: that of the connection, else the server's.
+/// The port for `connect_address`. `None`: use the server's `port`.
 #[must_use]
 pub fn port_of(dsn: &IndexMap<String, String>, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     dsn.get("port").cloned().or_else(|| variable("PGPORT"))
 }
 
-/// Puts the server's parameters (name and value) where they belong. Then `pg_hba` and `pg_ident`, read by `file` when they
-/// are in the data directory: elsewhere the agent might not be allowed to write.
+/// Sorts the server's parameters into the local and dynamic sections. Adds `pg_hba` and `pg_ident`, read with `file`,
+/// only if the files are in the data directory: the agent may not be able to write elsewhere.
 ///
 /// # Errors
-/// What `file` says.
+/// `file` fails.
 pub fn server(
     tree: &mut Map<String, Value>,
     parameters: &[(String, String)],
@@ -145,13 +145,11 @@ pub fn server(
     Ok(())
 }
 
-/// The data directory that the configuration names.
 #[must_use]
 pub fn data_dir(tree: &Map<String, Value>) -> &Path {
     Path::new(text(tree, &["postgresql", "data_dir"]).unwrap_or_default())
 }
 
-/// Sets the directory of PostgreSQL's programs.
 pub fn set_bin_dir(tree: &mut Map<String, Value>, directory: &str) {
     put(tree, &["postgresql", "bin_dir"], json!(directory));
 }

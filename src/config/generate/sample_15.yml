@@ -12,13 +12,9 @@ restapi:
   connect_address: 10.0.0.1:8008
   listen: 10.0.0.1:8008
 
-# The bootstrap configuration. Works only when the cluster is not yet initialized.
-# If the cluster is already initialized, all changes in the `bootstrap` section are ignored!
+# Read once, by the member that creates the cluster. Later edits of this section have no effect.
 bootstrap:
-  # This section will be written into <dcs>:/<namespace>/<scope>/config after initializing
-  # new cluster and all other cluster members will use it as a `global configuration`.
-  # WARNING! If you want to change any of the parameters that were set up
-  # via `bootstrap.dcs` section, please use `patronictl edit-config`!
+  # The initial dynamic configuration. It is stored in the DCS; change it with `patronictl edit-config`.
   dcs:
     loop_wait: 10
     retry_timeout: 10
@@ -65,5 +61,4 @@ tags:
   failover_priority: 1
   noloadbalance: false
   nostream: false
-  nosync: false
   sync_priority: 1

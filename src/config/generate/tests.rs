@@ -11,8 +11,7 @@ fn pairs(pairs: &[(&str, &str)]) -> IndexMap<String, String> {
     pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
 }
 
-/// The text is that of Patroni 4.1.5 for PostgreSQL 15.
-// rows: CFG-27, CFG-19
+/// Keys and values are those of Patroni 4.1.5 for PostgreSQL 15, without `nosync`.
 #[test]
 fn the_sample_is_patronis() {
     let mut tree = template(&[]).tree;
@@ -36,6 +35,7 @@ fn the_environment_wins() {
     let template = template(&[
         ("PATRONI_SCOPE", "batman"),
         ("PATRONI_NAMESPACE", "/db/"),
+        ("PATRONI_PROXY_PRIMARY_LISTEN", "0.0.0.0:5000"),
         ("PATRONI_REPLICATION_USERNAME", "copy"),
         ("PATRONI_REWIND_USERNAME", "back"),
         ("PATRONI_ETCD3_HOSTS", "a:1,b:2"),
@@ -48,8 +48,9 @@ fn the_environment_wins() {
     assert_eq!(tree["postgresql"]["pg_hba"][1], "host replication copy all scram-sha-256");
     assert_eq!(tree["postgresql"]["authentication"]["rewind"], json!({"username": "back", "password": FILL_IN}));
     let text = render(&tree);
+    assert!(text.contains("\nproxy:\n  primary_listen: 0.0.0.0:5000\n"), "{text}");
     assert!(text.starts_with("scope: batman\nnamespace: /db/\nname: host1\n\nlog:\n"), "{text}");
-    assert!(text.contains("\n\netcd3:\n  hosts:\n  - a:1\n  - b:2\n\n# The bootstrap"), "{text}");
+    assert!(text.contains("\n\netcd3:\n  hosts:\n  - a:1\n  - b:2\n\n# Read once"), "{text}");
 }
 
 #[test]
@@ -102,7 +103,6 @@ fn running(version: u32, ident_file: &str) -> Map<String, Value> {
     tree
 }
 
-// rows: CFG-27
 #[test]
 fn an_ipv6_address_keeps_its_brackets_when_the_server_tells_its_port() {
     let mut tree = object(json!({"postgresql": {"connect_address": "[2001:db8::1]:5432"}}));
@@ -111,7 +111,6 @@ fn an_ipv6_address_keeps_its_brackets_when_the_server_tells_its_port() {
     assert_eq!(tree["postgresql"]["connect_address"], "[2001:db8::1]:5433");
 }
 
-// rows: CFG-27
 #[test]
 fn a_servers_parameters_go_where_they_belong() {
     let tree = running(150_000, "/etc/pg_ident.conf");

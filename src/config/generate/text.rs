@@ -1,26 +1,20 @@
-//! The file's text: sections in an order for people, each as PyYAML writes it.
+//! Renders a generated configuration: sections in reading order, each formatted as by PyYAML.
 
 use crate::config::{keys, yaml};
 use serde_json::{Map, Value, json};
 
-/// The sections of stores come after these.
+/// The DCS sections follow these.
 const FIRST: [&str; 7] = ["scope", "namespace", "name", "log", "restapi", "ctl", "citus"];
-const LAST: [&str; 3] = ["postgresql", "watchdog", "tags"];
-/// Those of `bootstrap.dcs` that stand first.
+const LAST: [&str; 5] = ["postgresql", "proxy", "pgbouncer", "watchdog", "tags"];
+/// These keys come first in `bootstrap.dcs`.
 const TIMES: [&str; 3] = ["loop_wait", "retry_timeout", "ttl"];
 
-const ABOUT_BOOTSTRAP: [&str; 2] = [
-    "# The bootstrap configuration. Works only when the cluster is not yet initialized.",
-    "# If the cluster is already initialized, all changes in the `bootstrap` section are ignored!",
-];
-const ABOUT_DCS: [&str; 4] = [
-    "  # This section will be written into <dcs>:/<namespace>/<scope>/config after initializing",
-    "  # new cluster and all other cluster members will use it as a `global configuration`.",
-    "  # WARNING! If you want to change any of the parameters that were set up",
-    "  # via `bootstrap.dcs` section, please use `patronictl edit-config`!",
-];
+const ABOUT_BOOTSTRAP: &str =
+    "# Read once, by the member that creates the cluster. Later edits of this section have no effect.";
+const ABOUT_DCS: &str =
+    "  # The initial dynamic configuration. It is stored in the DCS; change it with `patronictl edit-config`.";
 
-/// The configuration as a file, without a line break at its end.
+/// The file content, without a final newline.
 #[must_use]
 pub fn render(tree: &Map<String, Value>) -> String {
     let mut lines = Vec::new();
@@ -29,10 +23,10 @@ pub fn render(tree: &Map<String, Value>) -> String {
     add_sections(&mut lines, tree, &stores);
     if let Some(bootstrap) = tree.get("bootstrap") {
         lines.push(String::new());
-        lines.extend(ABOUT_BOOTSTRAP.map(str::to_owned));
+        lines.push(ABOUT_BOOTSTRAP.to_owned());
         lines.push("bootstrap:".to_owned());
         if let Some(dcs) = bootstrap.get("dcs").and_then(Value::as_object) {
-            lines.extend(ABOUT_DCS.map(str::to_owned));
+            lines.push(ABOUT_DCS.to_owned());
             lines.push("  dcs:".to_owned());
             let times = TIMES.iter().filter_map(|key| dcs.get_key_value(*key));
             let others = dcs.iter().filter(|(key, _)| !TIMES.contains(&key.as_str()));

@@ -4,50 +4,48 @@ use super::postgresql;
 use super::row::rule::{Check, DICTIONARY, FLAG, PORT, Rule, Spelling, TEXT, TEXTS, at_least, bytes, seconds, spelled};
 use super::row::{Change, Key, key};
 
-/// The dynamic configuration.
 pub const KEYS: &[Key] = &[
     key(
         "ttl",
         seconds(20),
-        "seconds that the leader key and member keys live without renewal; the time until a failover \
-         begins",
+        "lifetime of the leader and member keys without renewal, in seconds; the longest wait before a failover \
+         starts",
     )
     .checked()
     .default("30"),
-    key("loop_wait", seconds(1), "seconds between two cycles").checked().default("10"),
+    key("loop_wait", seconds(1), "seconds between HA cycles").checked().default("10"),
     key(
         "retry_timeout",
         seconds(3),
-        "seconds that a question to the store or to PostgreSQL is tried again. A leader steps down when \
-         its lease is about to end, in fail-safe mode and with a watchdog device when this time is over. \
-         `loop_wait + 2 * retry_timeout` is at most `ttl`, else the two are lowered",
+        "seconds for which a DCS or PostgreSQL request is retried. A leader without the DCS demotes shortly before \
+         its lease expires; in failsafe mode or with a watchdog device, after this timeout. If `loop_wait + 2 * \
+         retry_timeout` exceeds `ttl`, `loop_wait` is lowered first, then `retry_timeout`",
     )
     .checked()
     .default("10"),
     key(
         SHORT_LEASES,
         FLAG,
-        "lets `ttl` go down to 3 and `retry_timeout` to 1, while all members support it: see \
-         [short leases](operate.md#short-leases)",
+        "lowers the minimum of `ttl` to 3 and of `retry_timeout` to 1 while all members support it; see [short \
+         leases](operate.md#short-leases)",
     )
     .checked()
     .default("false"),
-    key("maximum_lag_on_failover", bytes(0), "bytes that a standby may be behind and still take over")
+    key("maximum_lag_on_failover", bytes(0), "maximum lag, in bytes, of a standby that may be promoted")
         .checked()
         .default("1048576"),
     key(
         "maximum_lag_on_syncnode",
         bytes(-1),
-        "bytes by which a synchronous standby may be behind another one before it is replaced; -1 and 0: \
-         off",
+        "bytes by which a synchronous standby may lag behind another standby before it is replaced; -1 or 0: no limit",
     )
     .checked()
     .default("-1"),
-    key("max_timelines_history", at_least(0), "lines kept in `history`; 0: all").default("0"),
+    key("max_timelines_history", at_least(0), "entries kept in the `history` key; 0: all").default("0"),
     key(
         "member_slots_ttl",
         spelled(seconds(0), Spelling::Unit),
-        "seconds that the slot of a member is kept after its key has gone",
+        "seconds for which a member's slot is kept after its member key disappears",
     )
     .checked()
     .default("1800"),
@@ -55,8 +53,8 @@ pub const KEYS: &[Key] = &[
     key(
         "primary_start_timeout",
         seconds(0),
-        "seconds a crashed primary has to recover before another one takes over; 0: a failover at once if \
-         somebody can take over",
+        "seconds that a crashed primary may take to recover before a failover; 0: fail over at once if there is a \
+         candidate",
     )
     .checked()
     .also(&["master_start_timeout"])
@@ -64,15 +62,19 @@ pub const KEYS: &[Key] = &[
     key(
         "primary_stop_timeout",
         seconds(0),
-        "seconds for an orderly stop in a synchronous mode before an immediate stop; 0: no limit",
+        "in synchronous mode, seconds allowed for a clean shutdown before an immediate one; 0: no limit",
     )
     .checked()
     .also(&["master_stop_timeout"])
     .default("0"),
-    key("check_timeline", FLAG, "a member that cannot tell that it is on the newest timeline does not take over")
-        .default("false"),
+    key("check_timeline", FLAG, "promote a member only if it is known to be on the latest timeline").default("false"),
     key("pause", FLAG, "maintenance mode; set by `patronictl pause`").default("false"),
-    key("failsafe_mode", FLAG, "a primary without a store goes on as long as all other members agree").default("false"),
+    key(
+        "failsafe_mode",
+        FLAG,
+        "the primary keeps running during a DCS outage as long as all other members acknowledge it",
+    )
+    .default("false"),
     key("standby_cluster", Rule::Section(STANDBY_CLUSTER), "makes this a standby cluster")
         .checked()
         .values("a mapping with any of the next three keys"),
@@ -83,27 +85,36 @@ pub const KEYS: &[Key] = &[
     )
     .checked()
     .default("off"),
-    key("synchronous_mode_strict", FLAG, "without a synchronous standby commits wait").checked().default("false"),
+    key("synchronous_mode_strict", FLAG, "block commits while there is no synchronous standby")
+        .checked()
+        .default("false"),
     STRICT_PLACEHOLDER,
-    key("synchronous_node_count", at_least(1), "synchronous standbys that are wanted").checked().default("1"),
+    key("synchronous_node_count", at_least(1), "desired number of synchronous standbys").checked().default("1"),
+    key(
+        "manage_synchronized_standby_slots",
+        FLAG,
+        "PostgreSQL 17 and later: set `synchronized_standby_slots` to the slots of the synchronous standbys; see \
+         [operate.md](operate.md#failover-slots)",
+    )
+    .default("false"),
     key(
         "primary_race_backoff",
         seconds(0),
-        "seconds that standbys leave a lost leader key alone while they still receive WAL from the \
+        "seconds that standbys wait before competing for a free leader lock while they still receive WAL from the \
          primary",
     )
     .default("0"),
-    key("slots", DICTIONARY, "slots that outlive a failover")
+    key("slots", DICTIONARY, "replication slots that survive a failover")
         .also(&["permanent_replication_slots", "permanent_slots"])
         .values("a mapping, see [permanent slots](#permanent-slots)"),
-    key("ignore_slots", TEXTS, "slots that are left alone: those that agree with all that an item says")
+    key("ignore_slots", TEXTS, "slots that the agent does not manage; a slot must match every field of one item")
         .values("a list of mappings with `name`, `type`, `database`, `plugin`"),
 ];
 
-/// The key that lowers the bounds of the timing.
+/// The key that lowers the timing bounds.
 pub const SHORT_LEASES: &str = "short_leases";
 
-/// The rule of a row where [`SHORT_LEASES`] is on.
+/// The rule of a row when [`SHORT_LEASES`] is on.
 #[must_use]
 pub fn with_short_leases(row: &Key) -> Rule {
     match row.name {
@@ -113,24 +124,25 @@ pub fn with_short_leases(row: &Key) -> Rule {
     }
 }
 
-/// Dynamic, local or in the environment.
+/// Can be set dynamically, locally or in the environment.
 pub const STRICT_PLACEHOLDER: Key = key(
     "synchronous_mode_strict_placeholder",
     FLAG,
-    "in strict mode a name that no member has stands in place of `*`. A local value counts as long as \
-     the dynamic configuration has none",
+    "in strict mode, use a placeholder standby name instead of `*`. A local value applies unless the dynamic \
+         configuration sets one",
 )
 .default("false");
 
-/// `standby_cluster`.
 const STANDBY_CLUSTER: &[Key] = &[
-    key("host", TEXT, "server of the remote cluster").any_of().values("a text, several with commas"),
-    key("port", PORT, "its port; 5432 without").any_of().values("from 1 to 65535, one or one for each host"),
-    key("restore_command", TEXT, "gets WAL from the archive of the remote cluster").any_of(),
-    key("primary_slot_name", TEXT, "slot on the remote server; it must exist there").checked(),
-    key("create_replica_methods", TEXTS, "how the standby leader is copied; `basebackup` without")
+    key("host", TEXT, "host of the remote cluster").any_of().values("one host, or several separated by commas"),
+    key("port", PORT, "port of the remote cluster; 5432 if unset")
+        .any_of()
+        .values("from 1 to 65535, one value or one per host"),
+    key("restore_command", TEXT, "fetches WAL from the remote cluster's archive").any_of(),
+    key("primary_slot_name", TEXT, "slot on the remote server; it must already exist").checked(),
+    key("create_replica_methods", TEXTS, "how the standby leader is cloned; `basebackup` if unset")
         .checked()
         .takes(Change::Next),
     key("archive_cleanup_command", TEXT, "as in PostgreSQL").checked(),
-    key("recovery_min_apply_delay", TEXT, "as in PostgreSQL, on the standby leader alone").checked(),
+    key("recovery_min_apply_delay", TEXT, "as in PostgreSQL; applies to the standby leader only").checked(),
 ];

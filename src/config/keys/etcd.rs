@@ -3,47 +3,54 @@
 use super::row::rule::{FLAG, INTEGER, STORE, STORES, TEXT};
 use super::row::{Change, Key, key};
 
-/// `etcd3`, and `etcd`.
 pub const KEYS: &[Key] = &[
     key("host", STORE, "one endpoint").env().any_of().values("HOST:PORT, or http[s]://HOST:PORT").takes(Change::Agent),
-    key("hosts", STORES, "endpoints; `hosts` hides `host`")
+    key("hosts", STORES, "endpoints; overrides `host`")
         .env()
         .any_of()
-        .values("a list of the same, or a text with commas")
+        .values("a list of endpoints, or a comma-separated string")
         .takes(Change::Agent),
-    key("srv", TEXT, "endpoints from the SRV records `_etcd-client-ssl` and `_etcd-client` of it")
+    key("srv", TEXT, "discover endpoints from the domain's `_etcd-client-ssl` and `_etcd-client` SRV records")
         .env()
         .any_of()
         .also(&["discovery_srv", "srv_domain"])
         .values("a domain")
         .takes(Change::Agent),
-    key("srv_suffix", TEXT, "`_etcd-client-SUFFIX` instead").env().any_of().takes(Change::Agent),
-    key("url", TEXT, "one endpoint; hides `hosts`").env().any_of().values("http[s]://HOST:PORT").takes(Change::Agent),
+    key("srv_suffix", TEXT, "query `_etcd-client-SUFFIX` instead").env().any_of().takes(Change::Agent),
+    key("url", TEXT, "one endpoint; overrides `hosts`")
+        .env()
+        .any_of()
+        .values("http[s]://HOST:PORT")
+        .takes(Change::Agent),
     key(
         "proxy",
         TEXT,
-        "a proxy in front of etcd, for `etcd3` one that passes HTTP/2 (gRPC) or TCP; hides `url`; members are not \
-         looked up",
+        "proxy in front of etcd; for `etcd3` it must pass HTTP/2 (gRPC) or TCP. Overrides `url` and disables member \
+         discovery",
     )
     .env()
     .any_of()
     .values("http[s]://HOST:PORT")
     .takes(Change::Agent),
-    key("port", INTEGER, "for hosts that have none").env().default("2379").values("a port").takes(Change::Agent),
-    key("use_proxies", FLAG, "`hosts` are proxies like `proxy`: members are not looked up")
+    key("port", INTEGER, "port for hosts that do not specify one")
+        .env()
+        .default("2379")
+        .values("a port")
+        .takes(Change::Agent),
+    key("use_proxies", FLAG, "treat `hosts` as proxies, which disables member discovery")
         .env()
         .default("false")
         .takes(Change::Agent),
-    key("protocol", TEXT, "https: TLS")
+    key("protocol", TEXT, "`https` enables TLS")
         .env()
         .checked()
         .protects()
         .default("http")
         .values("one of http, https")
         .takes(Change::Agent),
-    key("username", TEXT, "user of etcd").env().checked().protects(),
-    key("password", TEXT, "its password").env().checked().protects(),
-    key("cacert", TEXT, "CA of etcd's certificates").env().checked().protects().values("a PEM file"),
+    key("username", TEXT, "etcd user").env().checked(),
+    key("password", TEXT, "password of that user").env().checked(),
+    key("cacert", TEXT, "CA for etcd's certificates").env().checked().protects().values("a PEM file"),
     key("cert", TEXT, "client certificate").env().checked().protects().values("a PEM file"),
-    key("key", TEXT, "its key").env().checked().protects().values("a PEM file"),
+    key("key", TEXT, "private key of `cert`").env().checked().protects().values("a PEM file"),
 ];

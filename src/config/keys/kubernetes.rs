@@ -1,40 +1,44 @@
-//! `kubernetes`.
+//! The `kubernetes` section.
 
 use super::row::rule::{Check, DICTIONARY, FLAG, INTEGER, PORT, Rule, TEXT};
 use super::row::{Change, Form, Key, key};
 
-/// `kubernetes`.
 pub const KEYS: &[Key] = &[
-    key("labels", Rule::Open(&[]), "labels that all pods and objects of the cluster have")
+    key("labels", Rule::Open(&[]), "labels common to all pods and objects of the cluster")
         .required()
         .env()
-        .values("a mapping of texts")
+        .values("a mapping of strings")
         .takes(Change::Agent),
-    key("bypass_api_service", FLAG, "ask the API servers themselves, not the service in front of them")
+    key("bypass_api_service", FLAG, "connect to the API servers directly instead of through their service")
         .checked()
         .env()
-        .default("false"),
+        .default("false")
+        .lenient(),
     key("namespace", TEXT, "namespace of the pods").checked().env().default("default").takes(Change::Agent),
-    key("context", TEXT, "context of the kubeconfig, for clients outside of pods")
+    key("context", TEXT, "kubeconfig context, used outside a pod")
         .env()
         .default_is("`kind-kind` if there is one, else the current one"),
-    key("scope_label", TEXT, "label with the name of the cluster")
+    key("scope_label", TEXT, "label that holds the cluster name")
         .checked()
         .env()
         .default("cluster-name")
         .takes(Change::Agent),
-    key("role_label", TEXT, "label of a pod with the role of its member")
+    key("role_label", TEXT, "pod label that holds the member's role")
         .checked()
         .env()
         .default("role")
         .takes(Change::Agent),
-    key("leader_label_value", TEXT, "its value for the leader").checked().env().default("primary").takes(Change::Agent),
-    key("follower_label_value", TEXT, "its value for a replica")
+    key("leader_label_value", TEXT, "value of `role_label` for the leader")
+        .checked()
+        .env()
+        .default("primary")
+        .takes(Change::Agent),
+    key("follower_label_value", TEXT, "value of `role_label` for a replica")
         .checked()
         .env()
         .default("replica")
         .takes(Change::Agent),
-    key("standby_leader_label_value", TEXT, "its value for the leader of a standby cluster")
+    key("standby_leader_label_value", TEXT, "value of `role_label` for a standby leader")
         .checked()
         .env()
         .default("primary")
@@ -42,12 +46,13 @@ pub const KEYS: &[Key] = &[
     key(
         "tmp_role_label",
         TEXT,
-        "a second label with the role in Patroni's own words, `primary` for the leader: for a change of the values above",
+        "second role label with the standard values (`primary` for the leader), for use while you change the values \
+         above",
     )
     .checked()
     .env()
     .takes(Change::Agent),
-    key("use_endpoints", FLAG, "keep the cluster in Endpoints, not in ConfigMaps")
+    key("use_endpoints", FLAG, "store the cluster state in Endpoints instead of ConfigMaps")
         .checked()
         .env()
         .default("false")
@@ -55,36 +60,37 @@ pub const KEYS: &[Key] = &[
     key(
         "pod_ip",
         Rule::Either(&[Rule::Check(Check::Ipv4), Rule::Check(Check::Ipv6)]),
-        "address of the pod, for the Endpoints of the leader",
+        "pod address for the leader Endpoints",
     )
     .checked()
     .env_as(Form::Text)
     .values("an address")
-    .default_is("what the API tells of the pod")
+    .default_is("the pod's IP address from the API")
     .takes(Change::Agent),
-    key("ports", Rule::Each(&Rule::Section(PORTS)), "ports of the Endpoints of the leader, as the service has them")
+    key("ports", Rule::Each(&Rule::Section(PORTS)), "ports of the leader Endpoints; they must match the service")
         .checked()
         .env()
         .values("a list of `name`, `port`, `protocol`")
         .default_is("one port 5432 without a name")
         .takes(Change::Agent),
-    key("cacert", TEXT, "CA of the API server, for members in pods")
+    key("cacert", TEXT, "CA for the API server's certificate, used inside a pod")
         .checked()
         .env()
         .values("a PEM file")
-        .default_is("that of the service account"),
+        .default_is("the service account's CA"),
     key(
         "retriable_http_codes",
         Rule::Either(&[INTEGER, Rule::Each(&INTEGER)]),
-        "answers after which a request is sent again, besides 500, 503 and 504",
+        "status codes to retry in addition to 408, 429 and 5xx",
     )
     .checked()
     .env()
-    .values("an integer, or a list"),
-    key("bootstrap_labels", DICTIONARY, "labels of a pod only while its member makes or copies data")
+    .values("an integer, or a list")
+    .lenient(),
+    key("bootstrap_labels", DICTIONARY, "labels that a pod has only while its member bootstraps or clones")
         .checked()
         .env()
-        .values("a mapping of texts")
+        .values("a mapping of strings")
         .takes(Change::Agent),
 ];
 

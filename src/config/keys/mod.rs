@@ -1,5 +1,5 @@
-//! The table of configuration keys: one row a key, one file a section. The readers, `--validate-config`, the `PATRONI_*`
-//! variables, the search for misspelt keys and the tables of docs/manual/configuration.md use these rows.
+//! The table of configuration keys: one row per key, one file per section. It drives the readers, `--validate-config`,
+//! the `PATRONI_*` variables, the spelling check and the tables in docs/manual/configuration.md.
 
 pub mod bootstrap;
 pub mod citus;
@@ -41,14 +41,14 @@ fn below(rows: &'static [Key], path: &str) -> Option<&'static Key> {
     if rest.is_empty() { Some(row) } else { below(row.rule.rows(), rest) }
 }
 
-/// The default of a key, as it would be read from a file; null where there is none.
+/// The default of a key, parsed as YAML; null if it has no default.
 #[must_use]
 pub fn default(path: &str) -> Value {
     let text = find(path).and_then(|row| row.default);
     text.and_then(|text| yaml::load(text, path).ok()).unwrap_or_default()
 }
 
-/// The sections of stores, in the order in which Patroni tries them.
+/// The DCS sections, in the order in which Patroni tries them.
 pub fn stores() -> impl Iterator<Item = &'static Key> {
     ROOT.iter().filter(|row| row.presence == Presence::AnyOf)
 }

@@ -5,51 +5,43 @@ use super::row::{Form, Key, key};
 
 const LISTEN: Rule = Rule::Check(Check::Listen);
 
-/// `proxy`.
 pub const KEYS: &[Key] = &[
-    key("primary_listen", LISTEN, "the port that leads to the primary").env().checked().values("HOST:PORT"),
-    key("replica_listen", LISTEN, "the port that spreads over the replicas").env().checked().values("HOST:PORT"),
-    key("max_connections", between(1, 1_000_000), "clients on both ports together, waiting ones included")
+    key("primary_listen", LISTEN, "address that forwards to the primary").env().checked().values("HOST:PORT"),
+    key("replica_listen", LISTEN, "address that balances over the replicas").env().checked().values("HOST:PORT"),
+    key("max_connections", between(1, 1_000_000), "client limit for both ports together, including waiting clients")
         .env()
         .checked()
         .default("1000"),
-    key("wait_timeout", between(0, 3600), "seconds that a new connection waits while no server takes it")
+    key("wait_timeout", between(0, 3600), "seconds that a new connection waits for an available server")
         .env()
         .checked()
         .default("30"),
-    key("connect_timeout", between(1, 3600), "seconds for one attempt to connect to a server")
+    key("connect_timeout", between(1, 3600), "seconds allowed for one connection attempt to a server")
         .env()
         .checked()
         .default("3"),
-    key(
-        "max_lag",
-        spelled(bytes(0), Spelling::Unit),
-        "a replica whose replay is further behind gets no new connections",
-    )
-    .env_as(Form::Text)
-    .checked()
-    .default_is("no limit"),
-    key("replica_tags", DICTIONARY, "tags that a replica must have, with these values").env().checked(),
+    key("max_lag", spelled(bytes(0), Spelling::Unit), "a replica with more replay lag receives no new connections")
+        .env_as(Form::Text)
+        .checked()
+        .default_is("no limit"),
+    key("replica_tags", DICTIONARY, "tags and values that a replica must have").env().checked(),
     key(
         "balance",
         one_of(&["least_connections", "source"]),
-        "which replica: the one with the fewest connections, or always the same for one client address",
+        "`least_connections`: the replica with the fewest connections; `source`: the same replica for each client \
+         address",
     )
     .env()
     .checked()
     .default("least_connections"),
-    key("fallback_to_primary", FLAG, "the replica port leads to the primary while no replica qualifies")
+    key("fallback_to_primary", FLAG, "the replica port forwards to the primary while no replica qualifies")
         .env()
         .checked()
         .default("false"),
-    key(
-        "allow_loopback",
-        FLAG,
-        "clients from other addresses may reach a server over loopback, which `pg_hba` often trusts",
-    )
-    .env()
-    .checked()
-    .default("false"),
+    key("allow_loopback", FLAG, "allow remote clients to reach a server over loopback, which `pg_hba` often trusts")
+        .env()
+        .checked()
+        .default("false"),
     key("use_proxy_address", FLAG, "connect to each member's `postgresql.proxy_address` instead of its server")
         .env()
         .checked()

@@ -5,67 +5,76 @@ use super::row::rule::{
 };
 use super::row::{Change, Key, key};
 
-/// `restapi`.
 pub const KEYS: &[Key] = &[
     key("thread_pool_size", strictly(at_least(5)), "").checked().no_effect(),
-    key("listen", Rule::Check(Check::Listen), "where the API listens; `*` and an empty host: everywhere")
+    key("listen", Rule::Check(Check::Listen), "listen address; `*` or an empty host means all addresses")
         .env()
         .required()
-        .values("HOST:PORT, needed"),
-    key("connect_address", CONNECT, "where other members and `patronictl` find it")
+        .values("HOST:PORT, required"),
+    key("connect_address", CONNECT, "address that other members and `patronictl` use")
         .env()
         .required()
         .default_is("as `listen`")
         .values("HOST:PORT"),
     key("authentication", Rule::Section(LOGIN), "").checked().protects(),
-    key("auth", TEXT, "old form of `restapi.authentication`").values("USER:PASSWORD"),
-    key("certfile", TEXT, "certificate; with it the API speaks TLS only")
+    key("auth", TEXT, "legacy form of `restapi.authentication`").values("USER:PASSWORD"),
+    key("certfile", TEXT, "server certificate; if set, the API accepts only TLS")
         .env()
         .checked()
         .protects()
         .values("a PEM file"),
-    key("keyfile", TEXT, "its key").env().checked().protects().default_is("as `certfile`").values("a PEM file"),
-    key("keyfile_password", TEXT, "password of the key").env().checked(),
-    key("cafile", TEXT, "CA of client certificates").env().checked().protects().values("a PEM file"),
-    key("ciphers", TEXT, "ciphers that are allowed").env().checked().protects().values("an OpenSSL cipher text"),
+    key("keyfile", TEXT, "private key of `certfile`").env().checked().default_is("as `certfile`").values("a PEM file"),
+    key("keyfile_password", TEXT, "password of the private key").env().checked(),
+    key("cafile", TEXT, "CA for client certificates").env().checked().values("a PEM file"),
+    key("ciphers", TEXT, "allowed ciphers").env().checked().protects().values("an OpenSSL cipher string"),
     key(
         "verify_client",
         one_of(&["none", "optional", "required"]),
-        "client certificates: not asked for; needed for all but GET, HEAD and OPTIONS; needed always",
+        "client certificates. `none`: not requested; `optional`: required except for GET, HEAD and OPTIONS; \
+         `required`: always required",
     )
     .env()
     .checked()
     .protects()
     .default("none"),
-    key("allowlist", TEXTS, "who may send other requests than GET, HEAD and OPTIONS; without: everybody")
+    key("allowlist", TEXTS, "clients that may send requests other than GET, HEAD and OPTIONS; any client if unset")
         .env()
         .checked()
         .protects()
         .values("addresses, networks, host names"),
-    key("allowlist_include_members", FLAG, "the hosts of the members' `api_url` belong to the list")
-        .env()
-        .checked()
-        .default("false"),
-    key("http_extra_headers", DICTIONARY, "headers added to all answers").env().checked(),
-    key("https_extra_headers", DICTIONARY, "headers added to answers over TLS").env().checked(),
-    key("request_queue_size", strictly(between(0, 4096)), "least length of the listener's queue; never under 1024")
-        .env()
-        .checked()
-        .default("5")
-        .takes(Change::Agent),
     key(
-        "server_tokens",
-        any_case(&["minimal", "productonly", "original"]),
-        "the `Server` header: `Patroni` (`productonly`), with the version (`minimal`), none (`original`)",
+        "allowlist_include_members",
+        FLAG,
+        "add the hosts in the members' `api_url` to the allowlist, except for POST /failsafe",
     )
     .env()
     .checked()
-    .default("original"),
-    key("ui", FLAG, "serve the page at `/ui` and keep its history").env().default("true"),
+    .default("false"),
+    key("http_extra_headers", DICTIONARY, "headers added to all responses").env().checked(),
+    key("https_extra_headers", DICTIONARY, "headers added to responses over TLS").env().checked(),
+    key("request_queue_size", strictly(between(0, 4096)), "listen backlog; values below 1024 count as 1024")
+        .env()
+        .checked()
+        .default("5")
+        .takes(Change::Agent)
+        .lenient(),
+    key(
+        "server_tokens",
+        any_case(&["minimal", "productonly", "original"]),
+        "`Server` header. `productonly`: `Patroni`; `minimal`: with the version; `original`: no header",
+    )
+    .env()
+    .checked()
+    .default("original")
+    .lenient(),
+    key("ui", FLAG, "serve the `/ui` page and record its history").env().default("true"),
 ];
 
 /// `restapi.authentication`.
 const LOGIN: &[Key] = &[
-    key("username", TEXT, "basic authentication for all but GET, HEAD and OPTIONS").env().required().shared(),
-    key("password", TEXT, "its password").env().required().shared(),
+    key("username", TEXT, "basic authentication user for requests other than GET, HEAD and OPTIONS")
+        .env()
+        .required()
+        .shared(),
+    key("password", TEXT, "password of that user").env().required().shared(),
 ];

@@ -16,21 +16,21 @@ const STACK: Rule = Rule::Number {
     spelling: Spelling::Integer,
 };
 
-/// The local configuration, in the order in which Patroni checks it.
+/// The local configuration, in the order in which Patroni validates it.
 pub const ROOT: &[Key] = &[
-    key("name", TEXT, "name of the member, different for each")
+    key("name", TEXT, "member name, unique in the cluster")
         .env()
         .required()
         .shared()
-        .values("a text, needed")
+        .values("a string, required")
         .takes(Change::Agent),
-    key("scope", TEXT, "name of the cluster, the same for all members")
+    key("scope", TEXT, "cluster name, the same on all members")
         .env()
         .required()
         .shared()
-        .values("a text, needed")
+        .values("a string, required")
         .takes(Change::Agent),
-    key("namespace", TEXT, "folder in the store; keys are `/NAMESPACE/SCOPE/...`")
+    key("namespace", TEXT, "key prefix in the DCS; keys are `/NAMESPACE/SCOPE/...`")
         .env()
         .shared()
         .default("service")

@@ -1,22 +1,27 @@
-//! `tags`: those with a meaning. Others are published as they are.
+//! `tags` that the agent interprets. Other tags are published unchanged.
 
 use super::row::rule::{FLAG, TEXT, at_least, strictly};
 use super::row::{Key, key};
 
-/// `tags` with a meaning.
 pub const KEYS: &[Key] = &[
-    key("nofailover", FLAG, "never takes over; the same as `failover_priority: 0`").at_most_one(),
+    key("nofailover", FLAG, "the member is not a failover candidate; same as `failover_priority: 0`").at_most_one(),
     key(
         "failover_priority",
         strictly(at_least(0)),
-        "among members with the same position the highest takes over; 1 without",
+        "among members at the same WAL position, the highest priority is promoted; 1 if unset",
     )
     .at_most_one(),
-    key("clonefrom", FLAG, "others copy from here first").checked(),
-    key("noloadbalance", FLAG, "/replica is 503").checked(),
-    key("replicatefrom", TEXT, "streams from that member").checked().values("the name of a member"),
-    key("nosync", FLAG, "never a synchronous standby; the same as `sync_priority: 0`").at_most_one(),
-    key("sync_priority", strictly(at_least(0)), "the highest is chosen first as synchronous standby; 1 without")
+    key("clonefrom", FLAG, "new replicas prefer this member as their clone source").checked(),
+    key("noloadbalance", FLAG, "`/replica` returns 503, and the proxy's replica port skips the member").checked(),
+    key("replicatefrom", TEXT, "stream from this member instead of the leader").checked().values("a member name"),
+    key("nosync", FLAG, "the member is never a synchronous standby; same as `sync_priority: 0`").at_most_one(),
+    key("sync_priority", strictly(at_least(0)), "the highest priority becomes a synchronous standby first; 1 if unset")
         .at_most_one(),
-    key("nostream", FLAG, "gets WAL from the archive alone, has no slot, never takes over").checked(),
+    key(
+        "nostream",
+        FLAG,
+        "get WAL only from the archive, without a slot. The member can still be promoted; set `nofailover` to prevent \
+         that",
+    )
+    .checked(),
 ];

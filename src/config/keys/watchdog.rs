@@ -1,25 +1,25 @@
-//! `watchdog`.
+//! The `watchdog` section.
 
 use super::row::rule::{Check, Rule, TEXT, at_least, strictly};
 use super::row::{Key, key};
 
-/// `watchdog`.
 pub const KEYS: &[Key] = &[
     key(
         "mode",
         Rule::Check(Check::WatchdogMode),
-        "automatic: the device is used when there is one, else the guard; required: nobody leads without \
-         one; off: neither",
+        "`automatic`: use the device if there is one, otherwise the guard; `required`: a member without a watchdog \
+         cannot be the leader; `off`: use neither",
     )
     .env()
     .checked()
     .protects()
     .default("automatic"),
-    key("device", TEXT, "the device").env().checked().default("/dev/watchdog").values("a path"),
+    key("device", TEXT, "watchdog device").env().checked().default("/dev/watchdog").values("a path"),
     key(
         "driver",
         TEXT,
-        "`guard`: a process in place of a device, also for `required`; `testing` is for tests of Patroni",
+        "`guard`: use the guard process instead of a device, which also satisfies `required`; `testing` is for \
+         Patroni's tests",
     )
     .env()
     .default("default")
@@ -27,10 +27,11 @@ pub const KEYS: &[Key] = &[
     key(
         "safety_margin",
         strictly(at_least(-1)),
-        "seconds between the end of the watchdog's time and the lease's end; the time must be longer than \
-         `loop_wait` by a fifth, and by 2 seconds; -1: half of `ttl` is its time",
+        "seconds by which the watchdog fires before the lease expires; -1: it fires after half of `ttl`. The \
+         resulting timeout must exceed `loop_wait` by a fifth and by at least 2 seconds",
     )
     .env()
     .checked()
-    .default("5"),
+    .default("5")
+    .lenient(),
 ];

@@ -9,34 +9,25 @@ use std::time::Duration;
 /// `proxy`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proxy {
-    /// `primary_listen`: host and port.
+    /// Host and port.
     pub primary_listen: Option<(String, u16)>,
-    /// `replica_listen`: host and port.
+    /// Host and port.
     pub replica_listen: Option<(String, u16)>,
-    /// `max_connections`.
     pub max_connections: usize,
-    /// `wait_timeout`.
     pub wait_timeout: Duration,
-    /// `connect_timeout`.
     pub connect_timeout: Duration,
-    /// `max_lag` in bytes.
+    /// In bytes.
     pub max_lag: Option<u64>,
-    /// `replica_tags`.
     pub replica_tags: Map<String, Value>,
-    /// `balance`.
     pub balance: Balance,
-    /// `fallback_to_primary`.
     pub fallback_to_primary: bool,
-    /// `allow_loopback`.
     pub allow_loopback: bool,
-    /// `use_proxy_address`.
     pub use_proxy_address: bool,
-    /// `proxy_protocol`.
     pub proxy_protocol: Option<ProxyProtocol>,
 }
 
 impl Proxy {
-    /// Whether it has a port.
+    /// Whether a port is configured.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.primary_listen.is_some() || self.replica_listen.is_some()
@@ -64,20 +55,13 @@ pub enum ProxyProtocol {
 /// `pgbouncer`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PgBouncer {
-    /// `databases`: names and options, which may hold a password. Empty: only other members have a PgBouncer.
+    /// Names and options, which may contain a password. Empty: only other members have a PgBouncer.
     pub databases: IndexMap<String, Secret>,
-    /// `databases_file`.
     pub databases_file: PathBuf,
-    /// `host`.
-    pub host: String,
-    /// `port`.
-    pub port: u16,
-    /// `username`.
+    /// The admin console of each process: host or socket directory, and port.
+    pub consoles: Vec<(String, u16)>,
     pub username: String,
-    /// `password`.
     pub password: Option<Secret>,
-    /// `pause_timeout`.
     pub pause_timeout: Duration,
-    /// `resume_timeout`.
     pub resume_timeout: Duration,
 }

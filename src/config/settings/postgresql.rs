@@ -10,102 +10,88 @@ use std::time::Duration;
 /// `bootstrap`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Bootstrap {
-    /// `dcs`: the first dynamic configuration.
+    /// The initial dynamic configuration.
     pub dcs: Map<String, Value>,
-    /// `initdb`: option name and value (`None`: a switch), in order, refused ones left out with an error.
+    /// Option names and values (`None`: a flag), in order, without the rejected ones.
     pub initdb: Vec<(String, Option<String>)>,
-    /// `method`, when it is not initdb, with its own section.
+    /// `None` for initdb.
     pub method: Option<CustomMethod>,
-    /// `pg_hba`: lines appended to pg_hba.conf of a new cluster.
+    /// Lines appended to the `pg_hba.conf` of a new cluster.
     pub pg_hba: Vec<String>,
-    /// `post_bootstrap` or `post_init`: command.
+    /// The command in `post_bootstrap` or `post_init`.
     pub post_bootstrap: Option<String>,
-    /// `users` is set: it has no effect, which the log says when the cluster is made (BOOT-05).
+    /// Whether `users` is set. It has no effect, and the agent logs that at bootstrap.
     pub users: bool,
 }
 
 /// A custom bootstrap or replica creation method: its section as written.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CustomMethod {
-    /// Its name.
     pub name: String,
-    /// Its section: `command`, `no_params`, `no_leader`, `keep_data`, `recovery_conf`, ... and own keys.
+    /// Its section: `command`, `no_params`, `no_leader`, `keep_data`, `recovery_conf` and custom keys.
     pub options: Map<String, Value>,
 }
 
-/// `postgresql` (CFG-22).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Postgresql {
-    /// Hosts of `listen` ("*", "127.0.0.1", several with commas).
+    /// The hosts of `listen`, comma-separated.
     pub listen_addresses: String,
     /// Port of `listen`.
     pub port: u16,
-    /// `connect_address`: host:port for others.
+    /// The `host:port` that other members use.
     pub connect_address: String,
-    /// `proxy_address`.
     pub proxy_address: Option<String>,
-    /// `data_dir`.
     pub data_dir: PathBuf,
-    /// `config_dir`, default the data directory.
+    /// Defaults to the data directory.
     pub config_dir: PathBuf,
-    /// `config_base_name`: name of the configuration file without `.conf`.
+    /// The name of the configuration file without `.conf`.
     pub config_base_name: String,
-    /// `bin_dir`; `None`: PATH.
+    /// `None`: search `PATH`.
     pub bin_dir: Option<PathBuf>,
-    /// `bin_name`: program to the name that is used for it.
+    /// The directory of any major version, with `{version}` for its number.
+    pub bin_dir_template: Option<String>,
+    /// Maps a binary's standard name to its installed name.
     pub bin_name: IndexMap<String, String>,
-    /// `pgpass`.
     pub pgpass: Option<PathBuf>,
-    /// `database`.
     pub database: String,
-    /// `authentication.superuser`.
     pub superuser: PgUser,
-    /// `authentication.replication`.
     pub replication: PgUser,
-    /// `authentication.rewind`; `None`: the superuser is used.
+    /// `None`: use the superuser.
     pub rewind: Option<PgUser>,
-    /// `parameters` after merging: dynamic, local, protected ones in place; values as PostgreSQL spells them.
+    /// The merged parameters, including the controlled ones, with values in PostgreSQL's syntax.
     pub parameters: IndexMap<String, String>,
-    /// `pg_hba`: `None` when not given (then the file is left alone).
+    /// `None`: the file is left unchanged.
     pub pg_hba: Option<Vec<String>>,
-    /// `pg_ident`.
     pub pg_ident: Option<Vec<String>>,
-    /// `custom_conf`: included instead of postgresql.base.conf.
+    /// Included instead of `postgresql.base.conf`.
     pub custom_conf: Option<String>,
-    /// `recovery_conf`: name to value.
     pub recovery_conf: IndexMap<String, String>,
-    /// `callbacks`: event to command.
+    /// Maps an event to its command.
     pub callbacks: IndexMap<String, String>,
-    /// `create_replica_methods`, in a standby cluster those of its section; default `basebackup`. In order, each with its
-    /// section. A section that is a list of options (as `basebackup` often is) becomes a map; switches have null as value.
+    /// The methods in order, each with its section; `basebackup` by default. A standby cluster uses the list in
+    /// `standby_cluster`. A section given as a list of options becomes a map in which flags are null.
     pub create_replica_methods: Vec<CustomMethod>,
-    /// `basebackup`: options of pg_basebackup (`None`: a switch), in order, whether or not the method is among
-    /// `create_replica_methods`; refused ones left out with a warning.
+    /// pg_basebackup options (`None`: a flag), in order, without the rejected ones. Set even if `basebackup` is not in
+    /// `create_replica_methods`.
     pub basebackup: Vec<(String, Option<String>)>,
-    /// `rewind`: options of pg_rewind in the same shape.
+    /// pg_rewind options, in the same form.
     pub rewind_options: Vec<(String, Option<String>)>,
-    /// `pg_ctl_timeout`.
     pub pg_ctl_timeout: Duration,
-    /// `use_unix_socket`.
     pub use_unix_socket: bool,
-    /// `use_unix_socket_repl`.
     pub use_unix_socket_repl: bool,
-    /// `before_stop`: command.
     pub before_stop: Option<String>,
-    /// `pre_promote`: command.
     pub pre_promote: Option<String>,
-    /// `krbsrvname`.
+    pub post_upgrade: Option<String>,
     pub krbsrvname: Option<String>,
-    /// What is otherwise in one role (`parameters_primary` and the like).
+    /// Role-specific overrides such as `parameters_primary`.
     pub by_role: ByRole,
 }
 
-/// A database user of `postgresql.authentication` with its connection options (CFG-23).
+/// A user in `postgresql.authentication`, with its connection options.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PgUser {
-    /// `username`; the superuser's may be missing (then the operating system's user).
+    /// Optional for the superuser, where it defaults to the operating system user.
     pub username: Option<String>,
-    /// `password`.
     pub password: Option<Secret>,
     /// libpq keywords: sslmode, sslkey, sslcert, sslpassword, sslrootcert, sslcrl, sslcrldir, gssencmode,
     /// channel_binding, sslnegotiation.
@@ -123,27 +109,20 @@ pub enum PgRole {
     StandbyLeader,
 }
 
-/// What stands in place of the common settings in one role, complete.
+/// The complete settings that replace the common ones in one role.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RoleSettings {
-    /// [`Postgresql::parameters`].
     pub parameters: IndexMap<String, String>,
-    /// [`Postgresql::recovery_conf`].
     pub recovery_conf: IndexMap<String, String>,
-    /// [`Postgresql::pg_hba`].
     pub pg_hba: Option<Vec<String>>,
-    /// [`Postgresql::pg_ident`].
     pub pg_ident: Option<Vec<String>>,
 }
 
-/// The settings of each role that has keys of its own.
+/// The settings of each role that has overrides.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ByRole {
-    /// Of a primary.
     pub primary: Option<RoleSettings>,
-    /// Of a replica.
     pub replica: Option<RoleSettings>,
-    /// Of a standby leader.
     pub standby_leader: Option<RoleSettings>,
 }
 
@@ -158,7 +137,7 @@ impl ByRole {
 }
 
 impl Settings {
-    /// These settings as they hold in a role; `None`: a server without one.
+    /// The settings for a role; `None`: the server has no role.
     #[must_use]
     pub fn in_role(self: &Arc<Self>, role: Option<PgRole>) -> Arc<Self> {
         let Some(own) = role.and_then(|role| self.postgresql.by_role.of(role)).cloned() else {

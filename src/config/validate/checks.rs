@@ -1,4 +1,4 @@
-//! The checks that look at more than a type, with Patroni's words for what they find.
+//! Checks that go beyond the type, with Patroni's messages.
 
 use super::probe::{Found, Surroundings};
 use crate::config::keys::Check;
@@ -9,16 +9,17 @@ use std::path::Path;
 
 /// Hosts that no other member can reach.
 const NOT_FOR_OTHERS: [&str; 5] = ["127.0.0.1", "0.0.0.0", "*", "::1", "localhost"];
-/// Where a server listens that listens everywhere.
+/// The addresses that `*` expands to.
 const EVERYWHERE: [&str; 2] = ["0.0.0.0", "::"];
-/// Programs that the agent cannot do without; pg_rewind is optional.
+/// The required binaries; pg_rewind is optional.
 const PROGRAMS: [&str; 6] = ["pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready"];
 
-/// A line about PostgreSQL's programs.
+/// A message about the PostgreSQL binaries.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Complaint(pub String);
 
-/// Applies a check to a value of the right type. What Patroni takes for an error and we do not comes as a note.
+/// Applies a check to a value of the right type. Returns as notes the findings that are errors in Patroni but only
+/// warnings here.
 pub(super) fn apply(check: Check, value: &Value, around: &Surroundings<'_>) -> Result<Vec<String>, String> {
     let text = value.as_str();
     let no_notes = |()| Vec::new();
@@ -76,15 +77,15 @@ fn watchdog_mode(value: &Value) -> Result<(), String> {
     }
 }
 
-/// Hosts and port as the original tells them apart: 1 stands for a port that is not given, brackets go only where a host
-/// has colons, and the port may be any integer.
+/// Splits hosts and port as Patroni does: a missing port is 1, brackets are removed only if a host contains colons, and
+/// the port may be any integer.
 fn split(address: &str) -> Result<(String, i64), String> {
     let wrong = || "contains a wrong value".to_owned();
     let (hosts, port) = split_port(address);
     if !hosts.contains(':') {
         return Ok((hosts.to_owned(), port.unwrap_or("1").trim().parse().map_err(|_| wrong())?));
     }
-    // An address in brackets needs its port there.
+    // A bracketed address requires a port.
     let port = port.and_then(|port| port.trim().parse().ok()).ok_or_else(wrong)?;
     Ok((hosts.split(',').map(bare).collect::<Vec<_>>().join(","), port))
 }
@@ -98,7 +99,7 @@ fn connect_address(address: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Resolved addresses of `hosts:port`, one after the other: a name that does not exist hides what comes after it.
+/// Resolves the addresses of `hosts:port` lazily, so that a caller can stop at the first unknown name.
 fn addresses<'a>(
     address: &str,
     several: bool,
@@ -127,7 +128,7 @@ fn listen(address: &str, several: bool, around: &Surroundings<'_>) -> Result<(),
     Ok(())
 }
 
-/// A store need not be there when a configuration is written: what cannot be reached is only noted.
+/// An unreachable DCS is only a note: it need not be running when the configuration is written.
 fn store(address: &str, around: &Surroundings<'_>) -> Result<Vec<String>, String> {
     let (places, _) = addresses(address, false, around)?;
     let mut notes = Vec::new();
@@ -152,7 +153,7 @@ fn collect<'a>(
     Ok(notes)
 }
 
-/// As C's `inet_aton`: one to four numbers, decimal, octal or hexadecimal, of which the last fills what is left.
+/// Follows C's `inet_aton`: one to four decimal, octal or hexadecimal numbers; the last one fills the remaining bytes.
 fn is_ipv4(text: &str) -> bool {
     let text = text.split_whitespace().next().filter(|word| text.starts_with(word)).unwrap_or("");
     let parts: Vec<&str> = text.split('.').collect();
@@ -189,13 +190,15 @@ fn data_dir(dir: &str, around: &Surroundings<'_>) -> Result<(), String> {
         return Err("doesn't look like a valid data directory".to_owned());
     }
     let version = probe.text(&file)?.trim().to_owned();
-    let number: f64 = version.parse().map_err(|_| format!("PG_VERSION says '{version}', which is no version"))?;
+    let number: f64 =
+        version.parse().map_err(|_| format!("PG_VERSION contains '{version}', which is not a valid version"))?;
     let wal_dir = if number >= 10.0 { "pg_wal" } else { "pg_xlog" };
     if probe.look(&path.join(wal_dir)) != Found::Directory {
         return Err(format!("data dir for the cluster is not empty, but doesn't contain \"{wal_dir}\" directory"));
     }
     let said = probe.postgres_version(around.bin_name("postgres"), around.bin_dir())?;
-    let installed = major_version(&said).ok_or_else(|| format!("'postgres --version' says '{}'", said.trim()))?;
+    let installed =
+        major_version(&said).ok_or_else(|| format!("unexpected output of 'postgres --version': '{}'", said.trim()))?;
     if installed == version {
         return Ok(());
     }
@@ -226,7 +229,7 @@ fn lacks(name: &str, dir: Option<&str>) -> String {
     format!("does not contain '{name}' in '{}'", dir.unwrap_or("$PATH"))
 }
 
-/// What is missing in the directory of PostgreSQL's programs; without one, in `PATH`.
+/// Reports the binaries that are missing from `dir`, or from `PATH` if `dir` is empty.
 pub(super) fn programs(dir: &str, around: &Surroundings<'_>) -> Vec<Complaint> {
     if !dir.is_empty() {
         match around.probe.look(Path::new(dir)) {

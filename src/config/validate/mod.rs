@@ -1,6 +1,7 @@
-//! `patroni --validate-config`: what Patroni 4.1 checks, with its messages (CFG-26), the place of each key beside them, and
-//! warnings for what Patroni passes over in silence.
+//! `patroni --validate-config`: Patroni 4.1's checks and messages, plus the location of each key and warnings for
+//! problems that Patroni ignores.
 
+mod advice;
 mod checks;
 mod probe;
 mod walk;
@@ -10,31 +11,30 @@ pub use probe::{Found, Probe};
 
 use super::agent::Layers;
 use super::error::ConfigError;
+use super::generate::FILL_IN;
 use super::known::{self, Unknown};
 use super::layers::Local;
 use super::places::Places;
 use super::store::StoreKind;
-use super::{build, yaml};
+use super::{build, protection, yaml};
 use probe::Surroundings;
 use serde_json::{Map, Value};
 use std::path::Path;
 use walk::Failure;
 
-/// What was found. No errors: Patroni would start with this.
+/// The result of validation. Without errors, Patroni would start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Lines that say what is wrong.
     pub errors: Vec<String>,
-    /// Lines that say what may not be meant so.
     pub warnings: Vec<String>,
-    /// The local configuration, files and environment, as YAML: what `--print` shows.
+    /// The merged local configuration as YAML, for `--print`.
     pub printed: String,
 }
 
-/// Reads the local configuration as the agent does and checks it. `stores`: those that can be used.
+/// Reads the local configuration as the agent does and checks it. `stores` lists the available DCS back ends.
 ///
 /// # Errors
-/// It cannot be read, or is no YAML.
+/// The configuration is unreadable or not valid YAML.
 pub fn validate<I>(
     path: Option<&Path>,
     environment: I,
@@ -48,15 +48,22 @@ where
     let Layers { local, mut warnings, .. } = Layers::read(path, environment, Local::recording())?;
     let places = local.places.clone().unwrap_or_default();
     for (key, first, last) in places.twice() {
-        warnings.push(format!("{key} is given twice, and the last one counts ({first}; {last})"));
+        warnings.push(format!("{key} is set twice; the last value is used ({first}; {last})"));
     }
     let unknown = known::unknown(&local.tree);
-    warnings.extend(unknown.iter().map(|key| beside(key.line(), &places, &key.path, None)));
+    let refused = protection::misspelt(&local.tree);
+    let ignored = unknown.iter().filter(|key| !refused.contains(key));
+    warnings.extend(ignored.map(|key| beside(key.line(), &places, &key.path, None)));
     let outcome = walk::root(&local.tree, &Surroundings::new(&local.tree, probe, ignore_listen_port));
     warnings.extend(outcome.notes.iter().map(|(key, text)| {
         let line = format!("{} {text}", key.join("."));
         beside(line, &places, key, None)
     }));
+    warnings.extend(
+        advice::placeholders(&local.tree)
+            .iter()
+            .map(|key| beside(format!("{} is still {FILL_IN}; fill it in", key.join(".")), &places, key, None)),
+    );
     let mut errors: Vec<String> =
         outcome.failures.iter().map(|failure| error_line(failure, &places, &unknown)).collect();
     if errors.is_empty() {
@@ -67,7 +74,7 @@ where
     Ok(Report { errors, warnings, printed: yaml::dump_narrow(&Value::Object(with_defaults(local.tree))) })
 }
 
-/// Patroni's line, with the place and what would do.
+/// Patroni's message, plus the location and the valid values.
 fn error_line(failure: &Failure, places: &Places, unknown: &[Unknown]) -> String {
     let line = format!("{} {} {}", failure.path.join("."), shown(failure), failure.reason);
     let misspelt = unknown.iter().find(|other| {
@@ -78,12 +85,12 @@ fn error_line(failure: &Failure, places: &Places, unknown: &[Unknown]) -> String
     });
     if let (Some(misspelt), Some(name)) = (misspelt, failure.path.last()) {
         let written = misspelt.path.last().map(String::as_str).unwrap_or_default();
-        return beside(line, places, &misspelt.path, Some(&format!("did you mean {name} by {written}?")));
+        return beside(line, places, &misspelt.path, Some(&format!("did you mean {name} instead of {written}?")));
     }
     beside(line, places, &failure.at, failure.wanted.as_deref())
 }
 
-/// The line, with place and hint in brackets, as far as there are any.
+/// Appends the location and the hint in parentheses, if known.
 fn beside(line: String, places: &Places, path: &[String], hint: Option<&str>) -> String {
     let place = places.nearest(path).map(ToString::to_string);
     match (place, hint) {
@@ -94,26 +101,29 @@ fn beside(line: String, places: &Places, path: &[String], hint: Option<&str>) ->
     }
 }
 
-/// The value as Python shows it; a secret stays one.
+/// The value as Python prints it, with secrets masked.
 fn shown(failure: &Failure) -> &str {
     let secret = |key: &String| key.contains("password") || matches!(key.as_str(), "token" | "auth_data" | "set_acls");
-    // What stands in the place of a whole login may be one.
+    // A value in place of a whole credentials section may be a secret.
     let login = |key: &String| matches!(key.as_str(), "authentication" | "superuser" | "replication" | "rewind");
     let hidden = failure.path.iter().any(secret) || failure.path.last().is_some_and(login);
-    // So may what a list or mapping holds that stands in a wrong place.
+    // A misplaced list or mapping may contain one too.
     let holds = failure.shown.contains("password") || failure.shown.contains("token");
     if !failure.shown.is_empty() && (hidden || holds) { "***" } else { &failure.shown }
 }
 
-/// What this agent refuses although the table allows it, and what it would warn of at its start.
+/// The errors and warnings that the agent itself would report at startup.
 fn as_the_agent(local: &Local, stores: &[StoreKind]) -> (Vec<String>, Vec<String>) {
     let dynamic = local.tree.get("bootstrap").and_then(|section| section.get("dcs")).and_then(Value::as_object);
     let dynamic = dynamic.cloned().unwrap_or_default();
     let told = known::near_misses(&local.tree, &dynamic);
     match build::settings(local, &dynamic, stores) {
-        Ok((_, warnings)) => (vec![], warnings.into_iter().filter(|line| !told.contains(line)).collect()),
+        Ok((settings, warnings)) => {
+            let warnings = warnings.into_iter().filter(|line| !told.contains(line));
+            (vec![], warnings.chain(advice::loopback_access(&settings)).collect())
+        }
         Err(ConfigError::Invalid(lines)) => (lines, vec![]),
-        // A store that is not supported yet is no fault of the configuration.
+        // An unavailable DCS back end does not make the configuration invalid.
         Err(error) => (vec![], vec![error.to_string()]),
     }
 }

@@ -1,4 +1,4 @@
-//! What validation asks of the machine: names, ports, files and programs. Everything else in it is pure.
+//! The I/O that validation needs: name resolution, ports, files and binaries. The rest of validation is pure.
 
 use serde_json::Value;
 use std::collections::HashMap;
@@ -8,54 +8,52 @@ use std::path::Path;
 /// What is at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Nothing.
     Nothing,
-    /// A directory.
     Directory,
-    /// A file, or something else that is no directory.
+    /// Anything other than a directory.
     File,
 }
 
-/// The machine. Each question has an answer within some seconds.
+/// Access to the host. Every call returns within seconds.
 pub trait Probe {
     /// The first address of a host.
     ///
     /// # Errors
-    /// Why there is none, in the words that Python has for it.
+    /// Resolution failed. The message is Python's.
     fn resolve(&self, host: &str, port: u16) -> Result<SocketAddr, String>;
 
     /// Whether something accepts connections there.
     fn accepts(&self, address: SocketAddr) -> bool;
 
-    /// What is there (symbolic links are followed).
+    /// Follows symbolic links.
     fn look(&self, path: &Path) -> Found;
 
-    /// The names in a directory.
+    /// The entries of a directory.
     ///
     /// # Errors
-    /// Why it cannot be read, in the words that Python has for it.
+    /// The directory is unreadable. The message is Python's.
     fn names(&self, directory: &Path) -> Result<Vec<String>, String>;
 
-    /// The text of a file.
+    /// The content of a file.
     ///
     /// # Errors
     /// As [`Probe::names`].
     fn text(&self, file: &Path) -> Result<String, String>;
 
-    /// Whether a program of this name can be executed, in the directory or, without one, in `PATH`.
+    /// Whether this executable exists in the directory or, without one, in `PATH`.
     fn has_program(&self, name: &str, directory: Option<&str>) -> bool;
 
-    /// What `postgres --version` says.
+    /// The output of `postgres --version`.
     ///
     /// # Errors
-    /// Why it says nothing, in the words that Patroni has for it.
+    /// The command failed. The message is Patroni's.
     fn postgres_version(&self, name: &str, directory: Option<&str>) -> Result<String, String>;
 }
 
-/// The machine, and what the checks of one key need of others.
+/// The host, and the values of other keys that checks depend on.
 pub(super) struct Surroundings<'a> {
     pub probe: &'a dyn Probe,
-    /// Ports to listen on may be taken.
+    /// Accept listen ports that are in use.
     pub ignore_listen_port: bool,
     bin_dir: Option<&'a str>,
     bin_names: HashMap<&'a str, &'a str>,
@@ -71,12 +69,12 @@ impl<'a> Surroundings<'a> {
         Self { probe, ignore_listen_port, bin_dir, bin_names }
     }
 
-    /// Where PostgreSQL's programs are; `None`: in `PATH`.
+    /// The directory of the PostgreSQL binaries; `None`: search `PATH`.
     pub fn bin_dir(&self) -> Option<&str> {
         self.bin_dir
     }
 
-    /// What a program of PostgreSQL is called here.
+    /// The installed name of a PostgreSQL binary.
     pub fn bin_name<'b>(&'b self, program: &'b str) -> &'b str {
         self.bin_names.get(program).copied().unwrap_or(program)
     }

@@ -1,5 +1,5 @@
-//! The table applied to a configuration. Messages are Patroni's; where a rule of the table fails in several ways, which of
-//! them are told is Patroni's choice too (a wrong value hides a wrong type).
+//! Applies the key table to a configuration. The messages are Patroni's, and so is the choice among several failures of
+//! one rule: a wrong value hides a wrong type.
 
 use super::checks::{self, Complaint};
 use super::probe::Surroundings;
@@ -8,30 +8,28 @@ use crate::config::keys::{Key, Kind, Presence, ROOT, Rule, Spelling};
 use crate::config::{loose, python};
 use serde_json::{Map, Value};
 
-/// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     /// The key, as the message names it.
     pub path: Vec<String>,
-    /// The key whose place is shown; it is below `path` where two keys contradict each other.
+    /// The key whose location is shown. It is below `path` if two keys conflict.
     pub at: Vec<String>,
-    /// The value, or nothing.
+    /// The value; may be empty.
     pub shown: String,
-    /// What Patroni says.
+    /// Patroni's message.
     pub reason: String,
-    /// What would do.
+    /// Describes the valid values.
     pub wanted: Option<String>,
-    /// The key is not there.
+    /// The key is absent.
     pub missing: bool,
-    /// Of several failures those of the lowest level are told.
+    /// Among alternatives, only the failures with the lowest level are reported.
     level: u8,
 }
 
-/// What came of a rule.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub failures: Vec<Failure>,
-    /// Things to warn of: path and text.
+    /// Warnings: path and message.
     pub notes: Vec<(Vec<String>, String)>,
 }
 
@@ -42,7 +40,7 @@ impl Outcome {
         Self { failures: vec![failure], notes: vec![] }
     }
 
-    /// The same, below this key.
+    /// Prefixes all paths with `key`.
     fn below(mut self, key: &str) -> Self {
         for failure in &mut self.failures {
             failure.path.insert(0, key.to_owned());
@@ -60,7 +58,7 @@ impl Outcome {
     }
 }
 
-/// Whether a value has one of Python's types. A boolean is an integer there.
+/// Whether a value has this Python type. In Python, a boolean is an integer.
 pub(super) fn is(value: &Value, kind: Kind) -> bool {
     match kind {
         Kind::Text => value.is_string(),
@@ -71,12 +69,11 @@ pub(super) fn is(value: &Value, kind: Kind) -> bool {
     }
 }
 
-/// Applies a rule to a value.
 pub(super) fn check(rule: Rule, value: &Value, around: &Surroundings<'_>) -> Outcome {
     let wrong_type = |kind: Kind| {
         let mut outcome = Outcome::fail(python::text(value), format!("is not {}", kind.name()), 1, rule);
         if kind == Kind::Text && (value.is_number() || value.is_boolean()) {
-            outcome.failures.iter_mut().for_each(|failure| failure.wanted = Some("in quotes it is one".to_owned()));
+            outcome.failures.iter_mut().for_each(|failure| failure.wanted = Some("put it in quotes".to_owned()));
         }
         outcome
     };
@@ -132,7 +129,7 @@ pub(super) fn check(rule: Rule, value: &Value, around: &Surroundings<'_>) -> Out
 
 fn programs(value: &Value, around: &Surroundings<'_>, rule: Rule) -> Outcome {
     let mut outcome = Outcome::default();
-    // Patroni looks at texts only.
+    // Patroni checks only strings.
     for Complaint(reason) in value.as_str().map(|dir| checks::programs(dir, around)).unwrap_or_default() {
         outcome.add(Outcome::fail(String::new(), reason, 0, rule));
     }
@@ -146,7 +143,7 @@ fn each(item: Rule, items: &[Value], around: &Surroundings<'_>, rule: Rule) -> O
     let mut outcome = Outcome::default();
     for (index, value) in items.iter().enumerate() {
         let mut inner = check(item, value, around);
-        // The message shows the item, whatever is wrong within it.
+        // The message shows the whole item, whichever part of it is invalid.
         for failure in &mut inner.failures {
             failure.shown = python::text(value);
         }
@@ -223,7 +220,6 @@ fn several(choices: &[Key], second: &str) -> Failure {
     }
 }
 
-/// Applies the whole table.
 pub(super) fn root(tree: &Map<String, Value>, around: &Surroundings<'_>) -> Outcome {
     section(ROOT, tree, around)
 }

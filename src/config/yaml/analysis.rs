@@ -1,14 +1,12 @@
-//! Which styles a text may be written in, by PyYAML's emitter.
+//! Determines the scalar styles that PyYAML's emitter allows for a string.
 
-/// What the emitter must know of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Analysis {
     pub empty: bool,
-    /// It has line breaks.
     pub multiline: bool,
-    /// It may stand without quotes (in block context).
+    /// Needs no quotes in block context.
     pub plain: bool,
-    /// It may stand in single quotes.
+    /// Can be single-quoted.
     pub single_quoted: bool,
 }
 
@@ -20,8 +18,8 @@ fn is_blank(c: char) -> bool {
     matches!(c, '\0' | ' ' | '\t' | '\r') || is_break(c)
 }
 
-/// Not printable without escapes when Unicode is allowed. PyYAML prints also the line breaks of YAML 1.1 beside `\n`, and
-/// then reads a space where it wrote U+0085.
+/// Whether a character needs an escape when Unicode is allowed. PyYAML leaves the other YAML 1.1 line breaks unescaped,
+/// and then reads U+0085 back as a space.
 fn is_special(c: char) -> bool {
     let ordinary = matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fffd}')
         || ('\u{10000}'..'\u{10ffff}').contains(&c);
@@ -47,7 +45,7 @@ pub(super) fn analyze(text: &str) -> Analysis {
     }
 }
 
-/// Characters that mean something else at their place in block context.
+/// Whether the string contains a character that is syntax at its position in block context.
 fn has_indicators(text: &str) -> bool {
     if text.starts_with("---") || text.starts_with("...") {
         return true;

@@ -41,7 +41,7 @@ fn values_are_written_as_pyyaml_writes_them() {
         for (style, sorted) in [("sorted", true), ("ordered", false)] {
             let written = dump(&case["value"], sorted);
             let wanted = case[style].as_str().unwrap();
-            // Escaped here: it would not be read as it was.
+            // We escape these characters because they would not round-trip.
             let wanted = wanted.replace("'\u{85}  '", "\"\\N\"").replace("'\u{2028}  '", "\"\\L\"");
             if written != wanted {
                 let differing = written.lines().zip(wanted.lines()).find(|(a, b)| a != b);
@@ -68,7 +68,7 @@ fn errors_name_file_line_and_column() {
         let wanted = format!("patroni.yml, line {line}, column {column}: ");
         assert!(error.to_string().starts_with(&wanted), "{error}");
     }
-    // As word processors write it; nobody sees it.
+    // Word processors insert this invisible character.
     let error = load("scope:\u{a0}batman\nname: a\n", "patroni.yml").unwrap_err();
     assert!(error.reason.contains("U+00A0"), "{error}");
 }
@@ -84,6 +84,20 @@ fn alias_bombs_and_deep_nesting_are_refused() {
     assert!(load(&bomb, "bomb").unwrap_err().reason.contains("aliases"));
     assert!(load(&"[".repeat(10_000), "deep").is_err());
     assert!(load(&"- ".repeat(200), "deep").is_err());
+}
+
+#[test]
+fn long_strings_count_each_time_they_are_repeated() {
+    let long = "x".repeat(500_000);
+    let repeated = |anchored: &str, times| format!("a: &a {anchored}\nb: [{}]\n", "*a,".repeat(times));
+    assert!(load(&repeated(&long, 10), "fits").is_ok());
+    let anchors: String = (0..90).map(|level| format!("&a{level} [")).collect();
+    let key = format!("{{? {long} : 1}}");
+    for text in [repeated(&long, 100), repeated(&key, 100), format!("{anchors}{long}{}", "]".repeat(90))] {
+        assert!(load(&text, "large").is_err_and(|error| error.reason.contains("larger than 16 MiB")));
+    }
+    let places = super::load_with_places(&format!("? {long}\n: [{}]", "1,".repeat(1000)), "places");
+    assert!(places.is_err_and(|error| error.reason.contains("long keys")));
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn dump_within(value: &Value, sort_keys: bool, width: usize) -> String {
         indention: true,
         open_ended: false,
     };
-    emitter.node(value, Place::Root);
+    emitter.node(value, Position::Root);
     emitter.write_indent();
     if emitter.open_ended {
         emitter.indicator("...", true, false, false);
@@ -46,7 +46,7 @@ fn dump_within(value: &Value, sort_keys: bool, width: usize) -> String {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     Root,
     Item,
     Key,
@@ -61,14 +61,14 @@ struct Emitter {
     column: usize,
     /// The last character was white space.
     whitespace: bool,
-    /// Only indentation and indicators stand on the line so far.
+    /// The line contains only indentation and indicators so far.
     indention: bool,
-    /// A plain text at the root needs an end mark.
+    /// A plain scalar at the root needs a document end marker.
     open_ended: bool,
 }
 
 impl Emitter {
-    fn node(&mut self, value: &Value, place: Place) {
+    fn node(&mut self, value: &Value, place: Position) {
         match value {
             Value::Null => self.plain("null", place),
             Value::Bool(flag) => self.plain(if *flag { "true" } else { "false" }, place),
@@ -86,14 +86,14 @@ impl Emitter {
         self.indicator(close, false, false, false);
     }
 
-    fn sequence(&mut self, items: &[Value], place: Place) {
+    fn sequence(&mut self, items: &[Value], place: Position) {
         let outer = self.indent;
-        let indentless = place == Place::Value && !self.indention;
+        let indentless = place == Position::Value && !self.indention;
         self.increase_indent(indentless);
         for item in items {
             self.write_indent();
             self.indicator("-", true, false, true);
-            self.node(item, Place::Item);
+            self.node(item, Position::Item);
         }
         self.indent = outer;
     }
@@ -109,23 +109,23 @@ impl Emitter {
             self.write_indent();
             let analysis = analyze(key);
             if key.chars().count() < SIMPLE_KEY_LENGTH && !analysis.empty && !analysis.multiline {
-                self.string(key, Place::Key);
+                self.string(key, Position::Key);
                 self.indicator(":", false, false, false);
             } else {
                 self.indicator("?", true, false, true);
-                self.string(key, Place::Value);
+                self.string(key, Position::Value);
                 self.write_indent();
                 self.indicator(":", true, false, true);
             }
-            self.node(value, Place::Value);
+            self.node(value, Position::Value);
         }
         self.indent = outer;
     }
 
-    fn string(&mut self, text: &str, place: Place) {
+    fn string(&mut self, text: &str, place: Position) {
         let analysis = analyze(text);
-        let key = place == Place::Key;
-        // Lines that a text goes on in are one level deeper.
+        let key = place == Position::Key;
+        // Continuation lines are indented one more level.
         let outer = self.indent;
         self.indent = Some(outer.unwrap_or(0) + INDENT);
         match style(text, analysis, key) {
@@ -178,9 +178,9 @@ impl Emitter {
         self.out.push_str(text);
     }
 
-    /// A text without quotes and line breaks; long ones are folded at single spaces.
-    fn plain(&mut self, text: &str, place: Place) {
-        self.open_ended = place == Place::Root;
+    /// Writes an unquoted scalar without line breaks, folding long ones at single spaces.
+    fn plain(&mut self, text: &str, place: Position) {
+        self.open_ended = place == Position::Root;
         if text.is_empty() {
             return;
         }
@@ -190,7 +190,7 @@ impl Emitter {
         self.whitespace = false;
         self.indention = false;
         for run in runs(text) {
-            if run == " " && self.column > self.width && place != Place::Key {
+            if run == " " && self.column > self.width && place != Position::Key {
                 self.write_indent();
                 self.whitespace = false;
                 self.indention = false;
@@ -283,7 +283,7 @@ fn style(text: &str, analysis: Analysis, key: bool) -> Style {
     }
 }
 
-/// The text cut into runs of spaces, runs of line breaks and runs of other characters.
+/// Splits a string into runs of spaces, of line breaks and of other characters.
 fn runs(text: &str) -> impl Iterator<Item = &str> {
     let class = |c: char| if c == ' ' { 0 } else { 1 + u8::from(is_break(c)) };
     let mut rest = text;
@@ -334,6 +334,6 @@ fn number_text(number: &serde_json::Number) -> String {
     let float = if number.is_f64() { number.as_f64() } else { None };
     let Some(float) = float else { return number.to_string() };
     let text = float_repr(float);
-    // YAML 1.1 wants a point in a float: Python's 1e+17 becomes 1.0e+17.
+    // YAML 1.1 requires a decimal point in a float: Python's 1e+17 becomes 1.0e+17.
     if text.contains('.') { text } else { text.replacen('e', ".0e", 1) }
 }

@@ -1,26 +1,27 @@
-//! YAML 1.1 as PyYAML reads it takes no notice of indentation within brackets and quotes; YAML 1.2 wants it deeper than
-//! the block around. Lines that the parser refuses for that are moved to the right, where blanks mean nothing.
+//! PyYAML (YAML 1.1) ignores indentation inside brackets and quotes; YAML 1.2 requires it to be deeper than the
+//! enclosing block. This module indents the lines that the parser rejects for that reason, which does not change their
+//! meaning.
 
 use saphyr_parser::Marker;
 use std::collections::HashSet;
 
-/// A text with some lines moved to the right.
+/// A document in which some lines have been indented.
 pub(super) struct Indented<'a> {
     lines: Vec<&'a str>,
     moved: HashSet<usize>,
-    /// Blanks before a moved line.
+    /// The number of spaces added to a moved line.
     blanks: usize,
 }
 
 impl<'a> Indented<'a> {
     pub fn new(text: &'a str) -> Self {
         let lines: Vec<&str> = text.split_inclusive('\n').collect();
-        // Deeper than any block that a person would write.
+        // Deeper than any realistic block.
         let blanks = lines.iter().map(|line| line.len()).max().unwrap_or(0).min(200) + 1;
         Self { lines, moved: HashSet::new(), blanks }
     }
 
-    /// The text as it is now.
+    /// The document with the added indentation.
     pub fn text(&self) -> String {
         let blanks = " ".repeat(self.blanks);
         let mut text = String::new();
@@ -33,7 +34,7 @@ impl<'a> Indented<'a> {
         text
     }
 
-    /// Moves what the parser refused, if it was for indentation. Whether something was moved.
+    /// Indents the rejected lines if the error is about indentation. Returns whether anything changed.
     pub fn repair(&mut self, at: &Marker, reason: &str) -> bool {
         let line = at.line().saturating_sub(1);
         match reason {
@@ -48,18 +49,18 @@ impl<'a> Indented<'a> {
         }
     }
 
-    /// The column in the text as it was given.
+    /// The column in the unmodified document.
     pub fn column(&self, at: &Marker) -> usize {
         self.given_column(at.line(), at.col())
     }
 
-    /// The same for a line (from 1) and a column (from 0) of the text as it is now.
+    /// Like `column`, for a line (from 1) and a column (from 0) of the modified document.
     pub fn given_column(&self, line: usize, column: usize) -> usize {
         let moved = self.moved.contains(&line.saturating_sub(1));
         column.saturating_sub(if moved { self.blanks } else { 0 })
     }
 
-    /// The lines on which the quoted text goes on that begins at this place.
+    /// The continuation lines of the quoted scalar that starts at this position.
     fn lines_of_quoted(&self, line: usize, column: usize) -> Vec<usize> {
         let column = column.saturating_sub(if self.moved.contains(&line) { self.blanks } else { 0 });
         let mut number = line;

@@ -1,5 +1,5 @@
-//! YAML as PyYAML's `safe_load` and `safe_dump` understand it: YAML 1.1 scalars (`on`, `0600`, `1_000`, `12:30`),
-//! merge keys, the last of equal keys wins. Key order is kept.
+//! YAML compatible with PyYAML's `safe_load` and `safe_dump`: YAML 1.1 scalars (`on`, `0600`, `1_000`, `12:30`) and
+//! merge keys. The last duplicate key wins. Key order is preserved.
 
 mod analysis;
 mod emitter;
@@ -8,7 +8,7 @@ mod reader;
 mod scalar;
 
 pub use emitter::{dump, dump_narrow};
-pub use reader::{Place, YamlError, load, load_as_written, load_with_places};
+pub use reader::{KeyLocation, YamlError, load, load_as_written, load_with_places};
 
 #[cfg(test)]
 mod corpus_tests;

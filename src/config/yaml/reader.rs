@@ -1,4 +1,4 @@
-//! Parser events to a value: anchors, aliases, merge keys and tags as PyYAML's safe loader treats them.
+//! Builds a value from parser events. Anchors, aliases, merge keys and tags work as in PyYAML's safe loader.
 
 use super::indentation::Indented;
 use super::scalar;
@@ -9,32 +9,36 @@ use std::collections::HashMap;
 
 /// Nested collections deeper than this are refused.
 const MAX_DEPTH: usize = 100;
-/// Values that aliases may add up to: an "alias bomb" is refused.
-const MAX_ALIASED: usize = 100_000;
-/// Lines whose indentation is put right before we give up.
+/// The maximum size of a document with its aliases expanded, in MiB. Memory use is a small multiple of it.
+const MAX_EXPANDED_MIB: usize = 16;
+/// The size charged for each key and value, in addition to its text.
+const NODE_BYTES: usize = 64;
+/// Limits the total size of all recorded paths. A long key is repeated in the path of everything below it.
+const MAX_PATH_BYTES: usize = 64 << 20;
+/// The maximum number of indentation repairs.
 const MAX_REPAIRS: usize = 2_000;
-/// The key that merges mappings.
+/// Each repair parses the document again; this limits the total.
+const MAX_REPAIR_BYTES: usize = 128 << 20;
 const MERGE: &str = "<<";
 const CORE_TAG: &str = "tag:yaml.org,2002:";
 
-/// A text that is not YAML, or not YAML of plain data.
+/// The input is not valid YAML or not plain data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{source_name}, line {line}, column {column}: {reason}")]
 pub struct YamlError {
-    /// The file's name, or what the text is.
+    /// The file name, or a description of the source.
     pub source_name: String,
     /// Line, from 1.
     pub line: usize,
     /// Column, from 1.
     pub column: usize,
-    /// What is wrong.
     pub reason: String,
 }
 
-/// Where a key or an item of a list stands.
+/// The location of a key or list item.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// Keys (and numbers of list items) from the root.
+pub struct KeyLocation {
+    /// Keys and list indexes from the root.
     pub path: Vec<String>,
     /// Line, from 1.
     pub line: usize,
@@ -44,16 +48,15 @@ pub struct Place {
 
 type Refusal = (Marker, String);
 
-/// Reads one document; an empty text is null. Keys that are no texts become the texts that JSON has for them.
+/// Reads one document; empty input is null. Non-string keys are converted to their JSON text.
 ///
 /// # Errors
-/// The text is no YAML, has several documents, tags that are no plain data, or too many aliases.
+/// The input is invalid YAML, has several documents or unsupported tags, or is too large with its aliases expanded.
 pub fn load(text: &str, source_name: &str) -> Result<Value, YamlError> {
     load_recording(text, source_name, &Loader::default()).map(|(value, _)| value)
 }
 
-/// As [`load`], but a number that Python would write otherwise than it stands there (`0123`, `1.10`, `12:34:56`) is the text
-/// that stands there.
+/// Like [`load`], but a number that Python would print differently (`0123`, `1.10`, `12:34:56`) stays a string.
 ///
 /// # Errors
 /// As [`load`].
@@ -62,23 +65,23 @@ pub fn load_as_written(text: &str, source_name: &str) -> Result<Value, YamlError
     load_recording(text, source_name, &loader).map(|(value, _)| value)
 }
 
-/// As [`load`], with the places of all keys and list items, in the order in which they stand there. What an alias or a merge
-/// key repeats has no place of its own.
+/// Like [`load`], and also returns the locations of all keys and list items in document order. Nodes copied by an alias
+/// or a merge key have no location.
 ///
 /// # Errors
 /// As [`load`].
-pub fn load_with_places(text: &str, source_name: &str) -> Result<(Value, Vec<Place>), YamlError> {
+pub fn load_with_places(text: &str, source_name: &str) -> Result<(Value, Vec<KeyLocation>), YamlError> {
     load_recording(text, source_name, &Loader { trail: Some(Vec::new()), ..Loader::default() })
 }
 
-/// Reads with loaders like this one, which has read nothing yet.
-fn load_recording(text: &str, source_name: &str, fresh: &Loader) -> Result<(Value, Vec<Place>), YamlError> {
+/// `fresh` is an unused loader that serves as the template for each attempt.
+fn load_recording(text: &str, source_name: &str, fresh: &Loader) -> Result<(Value, Vec<KeyLocation>), YamlError> {
     let mut refusal = match read(text, fresh.again()) {
         Ok(read) => return Ok(read),
         Err(refusal) => refusal,
     };
     let mut indented = Indented::new(text.strip_prefix('\u{feff}').unwrap_or(text));
-    for _ in 0..MAX_REPAIRS {
+    for _ in 0..MAX_REPAIRS.min(MAX_REPAIR_BYTES / text.len().max(1)) {
         let (marker, reason) = &refusal;
         if !indented.repair(marker, reason) {
             break;
@@ -94,16 +97,16 @@ fn load_recording(text: &str, source_name: &str, fresh: &Loader) -> Result<(Valu
         }
     }
     let (marker, mut reason) = refusal;
-    // A key is only missed where the next one comes.
+    // The parser notices a malformed key only when it reaches the next one.
     let near = text.lines().skip(marker.line().saturating_sub(2)).take(2);
     if near.into_iter().any(|line| line.contains('\u{a0}')) {
-        reason += " (there is a no-break space, U+00A0, which is a letter for YAML)";
+        reason += " (there is a no-break space, U+00A0, which YAML does not treat as white space)";
     }
     let column = indented.column(&marker) + 1;
     Err(YamlError { source_name: source_name.to_owned(), line: marker.line(), column, reason })
 }
 
-fn read(text: &str, mut loader: Loader) -> Result<(Value, Vec<Place>), Refusal> {
+fn read(text: &str, mut loader: Loader) -> Result<(Value, Vec<KeyLocation>), Refusal> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     refuse_unprintable(text)?;
     let mut documents = 0;
@@ -136,7 +139,6 @@ fn refuse_unprintable(text: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A collection that is being read.
 enum Open {
     Sequence { anchor: usize, items: Vec<Value> },
     Mapping { anchor: usize, merged: Map<String, Value>, own: Map<String, Value>, key: Option<Key> },
@@ -147,7 +149,7 @@ enum Key {
     Plain(String),
 }
 
-/// What a finished node is: its value, and whether it is a plain `<<` or `=`, which only a key may be.
+/// A finished node. `special` marks a plain `<<` or `=`, which is valid only as a key.
 struct Node {
     value: Value,
     special: Option<Special>,
@@ -159,28 +161,29 @@ enum Special {
     DefaultValue,
 }
 
-/// What an alias repeats: the value, its number of nodes, and how many collections deep it is.
+/// An anchored value with its size and nesting depth.
 struct Anchored {
     value: Value,
-    nodes: usize,
+    size: usize,
     depth: usize,
 }
 
 #[derive(Default)]
 struct Loader {
     open: Vec<Open>,
-    /// Finished anchors.
     anchors: HashMap<usize, Anchored>,
-    aliased: usize,
+    /// The size so far, with the copies for anchors and aliases.
+    size: usize,
+    path_bytes: usize,
     root: Option<Value>,
-    /// Places so far, when they are asked for.
-    trail: Option<Vec<Place>>,
+    /// The locations so far, if requested.
+    trail: Option<Vec<KeyLocation>>,
     /// See [`load_as_written`].
     as_written: bool,
 }
 
 impl Loader {
-    /// Another one that reads in the same way.
+    /// A new loader with the same options.
     fn again(&self) -> Self {
         Self { trail: self.trail.as_ref().map(|_| Vec::new()), as_written: self.as_written, ..Self::default() }
     }
@@ -188,12 +191,16 @@ impl Loader {
     fn event(&mut self, event: Event<'_>, span: Span) -> Result<(), Refusal> {
         if self.trail.is_some() {
             self.record(&event, span.start);
+            if self.path_bytes > MAX_PATH_BYTES {
+                return Err((span.start, "too many values below long keys: shorten the keys".into()));
+            }
         }
         match event {
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) | Event::DocumentEnd => {
                 Ok(())
             }
             Event::Scalar(text, style, anchor, tag) => {
+                self.grow(NODE_BYTES + text.len()).map_err(|reason| (span.start, reason))?;
                 let mut node = scalar_node(&text, style, tag.as_deref()).map_err(|reason| (span.start, reason))?;
                 let is_key = matches!(self.open.last(), Some(Open::Mapping { key: None, .. }));
                 if self.as_written && !is_key && node.value.is_number() && python::text(&node.value) != text {
@@ -217,7 +224,7 @@ impl Loader {
         }
     }
 
-    /// Notes where the node stands that this event begins, if it is a key or an item.
+    /// Records the location of the node that this event starts, if it is a key or a list item.
     fn record(&mut self, event: &Event<'_>, at: Marker) {
         let component = match (self.open.last(), event) {
             (Some(Open::Mapping { key: None, .. }), Event::Scalar(text, ..)) => text.to_string(),
@@ -232,13 +239,24 @@ impl Loader {
             Open::Mapping { key: Some(Key::Plain(name)), .. } => name.clone(),
             Open::Mapping { .. } => MERGE.to_owned(),
         });
-        let path = parents.chain([component]).collect();
+        let path: Vec<String> = parents.chain([component]).collect();
+        self.path_bytes += path.iter().map(|part| size_of::<String>() + part.len()).sum::<usize>();
         if let Some(trail) = &mut self.trail {
-            trail.push(Place { path, line: at.line(), column: at.col() + 1 });
+            trail.push(KeyLocation { path, line: at.line(), column: at.col() + 1 });
         }
     }
 
+    /// Call this before allocating.
+    fn grow(&mut self, bytes: usize) -> Result<(), String> {
+        self.size += bytes;
+        if self.size > MAX_EXPANDED_MIB << 20 {
+            return Err(format!("the document is larger than {MAX_EXPANDED_MIB} MiB with its aliases expanded"));
+        }
+        Ok(())
+    }
+
     fn start(&mut self, open: Open, at: Marker) -> Result<(), Refusal> {
+        self.grow(NODE_BYTES).map_err(|reason| (at, reason))?;
         if self.open.len() >= MAX_DEPTH {
             return Err((at, format!("more than {MAX_DEPTH} nested collections")));
         }
@@ -250,22 +268,19 @@ impl Loader {
         let (value, anchor) = match self.open.pop() {
             Some(Open::Sequence { anchor, items }) => (Value::Array(items), anchor),
             Some(Open::Mapping { anchor, mut merged, own, .. }) => {
-                // Merged keys come first; own ones win but stay at the merged place, as in Python's dictionaries.
+                // As in a Python dict, an explicit key overrides a merged one but keeps its position.
                 merged.extend(own);
                 (Value::Object(merged), anchor)
             }
-            None => return Err((at, "end of a collection that was not begun".into())),
+            None => return Err((at, "unexpected end of a collection".into())),
         };
         self.finish(Node { value, special: None }, anchor, at)
     }
 
     fn alias(&mut self, anchor: usize) -> Result<Value, String> {
-        let anchored = self.anchors.get(&anchor).ok_or("an alias stands inside the node that it refers to")?;
-        self.aliased += anchored.nodes;
-        if self.aliased > MAX_ALIASED {
-            return Err(format!("aliases repeat more than {MAX_ALIASED} values"));
-        }
-        // A chain of aliases must not become as deep as no stack is.
+        self.grow(self.anchors.get(&anchor).map_or(0, |anchored| anchored.size))?;
+        let anchored = self.anchors.get(&anchor).ok_or("an alias is inside the node that it refers to")?;
+        // A chain of aliases must not nest deeply enough to overflow the stack.
         if self.open.len() + anchored.depth > MAX_DEPTH {
             return Err(format!("more than {MAX_DEPTH} nested collections"));
         }
@@ -279,8 +294,9 @@ impl Loader {
             return Err((at, unknown_tag(&format!("{CORE_TAG}{tag}"))));
         }
         if anchor != 0 {
-            let (nodes, depth) = measure(&node.value);
-            self.anchors.insert(anchor, Anchored { value: node.value.clone(), nodes, depth });
+            let (size, depth) = measure(&node.value);
+            self.grow(size).map_err(|reason| (at, reason))?;
+            self.anchors.insert(anchor, Anchored { value: node.value.clone(), size, depth });
         }
         match self.open.last_mut() {
             None => self.root = Some(node.value),
@@ -297,16 +313,20 @@ impl Loader {
     }
 }
 
-/// Number of nodes, and of nested collections.
+/// The size and the nesting depth.
 fn measure(value: &Value) -> (usize, usize) {
-    let all = |(nodes, depth): (usize, usize), inner: &Value| {
+    let all = |(size, depth): (usize, usize), inner: &Value| {
         let (more, deep) = measure(inner);
-        (nodes + more, depth.max(deep + 1))
+        (size + more, depth.max(deep + 1))
     };
     match value {
-        Value::Array(items) => items.iter().fold((1, 1), all),
-        Value::Object(map) => map.values().fold((1, 1), all),
-        _ => (1, 0),
+        Value::Array(items) => items.iter().fold((NODE_BYTES, 1), all),
+        Value::Object(map) => {
+            let keys: usize = map.keys().map(|key| NODE_BYTES + key.len()).sum();
+            map.values().fold((NODE_BYTES + keys, 1), all)
+        }
+        Value::String(text) => (NODE_BYTES + text.len(), 0),
+        _ => (NODE_BYTES, 0),
     }
 }
 
@@ -321,7 +341,7 @@ fn as_key(node: Node, at: Marker) -> Result<Key, Refusal> {
     }
 }
 
-/// `<<: mapping` or `<<: [mapping, ...]`; of a list the first mapping wins.
+/// `<<: mapping` or `<<: [mapping, ...]`. In a list, the first mapping wins.
 fn merge(merged: &mut Map<String, Value>, value: Value) -> Result<(), String> {
     const WANTED: &str = "expected a mapping or list of mappings for merging";
     match value {
@@ -353,7 +373,7 @@ fn scalar_node(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Node
     let string = || plain(Value::String(text.to_owned()));
     let full = tag.map(|tag| format!("{}{}", tag.handle, tag.suffix)).filter(|full| full != "!");
     let Some(full) = full else {
-        // PyYAML resolves whatever has the tag `!`, quoted or not.
+        // PyYAML resolves any scalar tagged `!`, quoted or not.
         if style != ScalarStyle::Plain && tag.is_none() {
             return Ok(string());
         }
@@ -364,7 +384,7 @@ fn scalar_node(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Node
         };
         return Ok(Node { value: scalar::value(text), special });
     };
-    let wrong = |kind: &str| format!("'{text}' is no {kind}");
+    let wrong = |kind: &str| format!("'{text}' is not a valid {kind}");
     let value = match full.strip_prefix(CORE_TAG) {
         Some("str") | Some("timestamp") => Value::String(text.to_owned()),
         Some("null") => Value::Null,

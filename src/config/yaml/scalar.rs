@@ -16,7 +16,6 @@ pub(super) enum Kind {
     Str,
 }
 
-/// Resolves a plain scalar.
 pub(super) fn kind(text: &str) -> Kind {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Kind::Null,
@@ -31,7 +30,7 @@ pub(super) fn kind(text: &str) -> Kind {
     }
 }
 
-/// The value of a plain scalar. Timestamps, numbers that JSON cannot hold (`.inf`, 100 digits) and `=` stay text.
+/// The value of a plain scalar. Timestamps, numbers that JSON cannot hold (`.inf`, 100 digits) and `=` stay strings.
 pub(super) fn value(text: &str) -> Value {
     let number = match kind(text) {
         Kind::Bool(flag) => return Value::Bool(flag),
@@ -43,7 +42,7 @@ pub(super) fn value(text: &str) -> Value {
     number.map_or_else(|| Value::String(text.to_owned()), Value::Number)
 }
 
-/// The number of an integer scalar; `None` when there is none (`0b_`) or it is too large.
+/// Parses an integer scalar; `None` if it has no digits (`0b_`) or is too large.
 pub(super) fn int(text: &str) -> Option<Number> {
     let digits = text.replace('_', "");
     let (negative, digits) = match digits.as_bytes().first()? {
@@ -69,7 +68,7 @@ fn sexagesimal_int(digits: &str) -> Option<i128> {
     digits.split(':').try_fold(0_i128, |sum, part| sum.checked_mul(60)?.checked_add(part.parse().ok()?))
 }
 
-/// The number of a float scalar; `None` for infinities and not-a-number.
+/// Parses a float scalar; `None` for infinities and NaN.
 pub(super) fn float(text: &str) -> Option<Number> {
     let digits = text.replace('_', "").to_lowercase();
     let (sign, digits) = match digits.as_bytes().first()? {
@@ -117,7 +116,7 @@ fn is_int(text: &str) -> bool {
     starts_with_digit(first) && all(first, is_digit_or_underscore) && parts.all(is_minute)
 }
 
-/// 0-59, one or two digits: a place of a number with base 60.
+/// One digit of a base-60 number: 0 to 59.
 fn is_minute(part: &str) -> bool {
     match part.as_bytes() {
         [ones] => ones.is_ascii_digit(),
@@ -162,7 +161,7 @@ fn is_float(text: &str) -> bool {
     }
 }
 
-/// `2024-01-02` or a date with a time: text for us, but quoted when a text looks so.
+/// `2024-01-02`, or a date with a time. These are read as strings, but must be quoted on output.
 fn is_timestamp(text: &str) -> bool {
     let Some((date, rest)) = split_date(text) else { return false };
     if rest.is_empty() {

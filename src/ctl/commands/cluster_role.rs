@@ -1,4 +1,4 @@
-//! `patronictl demote-cluster` and `patronictl promote-cluster` (CTL-21).
+//! `patronictl demote-cluster` and `patronictl promote-cluster`.
 
 use crate::cluster::{Member, PgState, Role};
 use crate::config::python::truth;
@@ -11,10 +11,10 @@ use hyper::Method;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// How often the cluster is looked at until it has its role.
+/// The polling interval while waiting for the new role.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What is to become of the cluster.
+/// The requested role of the cluster.
 enum Aim {
     /// A standby cluster with this section.
     Standby(Map<String, Value>),
@@ -23,7 +23,7 @@ enum Aim {
 }
 
 impl Aim {
-    /// "demot" or "promot": what all words of the texts begin with.
+    /// The common stem of "demote", "demotion" and so on, for messages.
     fn stem(&self) -> &'static str {
         if matches!(self, Self::Standby(_)) { "demot" } else { "promot" }
     }
@@ -33,7 +33,6 @@ impl Aim {
     }
 }
 
-/// Makes a standby cluster of a primary cluster.
 pub async fn demote(context: &mut Context<'_>, args: &DemoteCluster) -> Result<(), CtlError> {
     let section = json!({"host": args.host, "port": args.port, "primary_slot_name": args.primary_slot_name,
         "restore_command": args.restore_command});
@@ -46,7 +45,6 @@ pub async fn demote(context: &mut Context<'_>, args: &DemoteCluster) -> Result<(
     change(context, &name, args.force, &Aim::Standby(section)).await
 }
 
-/// Makes a standby cluster stand alone.
 pub async fn promote(context: &mut Context<'_>, args: &PromoteCluster) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     change(context, &name, args.force, &Aim::Standalone).await
@@ -87,14 +85,14 @@ async fn patch(context: &Context<'_>, name: &str, leader: Option<&Member>, aim: 
         Ok(answer) if answer.status == 200 => Ok(()),
         Ok(answer) => {
             let text = failed(format!("/config PATCH status code={}, ({})", answer.status, answer.text()));
-            // The original puts its own refusal into its words for any failure.
+            // Patroni wraps this error in its generic failure message a second time.
             Err(failed(text.to_string()))
         }
         Err(error) => Err(failed(error.to_string())),
     }
 }
 
-/// Prints how far the cluster is until its leader runs in the new role, and the old leader runs.
+/// Prints the progress until the leader runs in its new role and, after a demotion, the old leader runs too.
 async fn wait(context: &mut Context<'_>, name: &str, old: &str, aim: &Aim) -> Result<Clusters, CtlError> {
     loop {
         let clusters = context.load_all(name).await?;

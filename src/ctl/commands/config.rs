@@ -1,4 +1,4 @@
-//! `patronictl show-config` and `patronictl edit-config` (CTL-17, CTL-18).
+//! `patronictl show-config` and `patronictl edit-config`.
 
 use crate::config;
 use crate::ctl::args::{EditConfig, OneCluster};
@@ -20,7 +20,7 @@ pub async fn show(context: &mut Context<'_>, args: &OneCluster) -> Result<(), Ct
     Ok(())
 }
 
-/// Changes the dynamic configuration, unless somebody else does so meanwhile.
+/// Changes the dynamic configuration. Fails if it was modified concurrently.
 pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
@@ -31,7 +31,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
         Some(data) => (edit::text(&data), data),
         None => edit::in_editor(&before, &name)?,
     };
-    // The order of keys says nothing.
+    // Key order is irrelevant.
     if data == *stored.data {
         if !args.quiet {
             context.console.line("Not changed");
@@ -62,7 +62,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     Ok(())
 }
 
-/// The configuration after what the command line asks for; `None`: it asks for nothing.
+/// The configuration with the command-line changes applied; `None` if no option changes it.
 fn changed(
     context: &mut Context<'_>,
     args: &EditConfig,
@@ -92,10 +92,10 @@ fn is_stdin(file: &Path) -> bool {
 }
 
 fn read(context: &mut Context<'_>, file: &Path) -> Result<String, CtlError> {
-    if is_stdin(file) { context.console.read_all() } else { edit::read_file(file) }
+    if is_stdin(file) { context.console.read_config() } else { edit::read_file(file) }
 }
 
-/// Prints the changes; to a terminal in colours and through a pager.
+/// Prints the diff. On a terminal, uses colours and a pager.
 fn show_diff(context: &mut Context<'_>, before: &str, after: &str) -> Result<(), CtlError> {
     let lines = diff::unified(before, after);
     if !context.console.is_terminal() {
@@ -114,7 +114,7 @@ fn show_diff(context: &mut Context<'_>, before: &str, after: &str) -> Result<(),
     })?;
     let mut command = std::process::Command::new(&pager);
     if pager.file_name().is_some_and(|n| n == "less") {
-        // Leaves at once when it fits one screen, and keeps colours.
+        // Exit at once if the diff fits on one screen, and keep colours.
         command.arg("-FRSX");
     }
     let failed = |e: std::io::Error| CtlError::message(format!("{}: {e}", pager.display()));
@@ -126,7 +126,7 @@ fn show_diff(context: &mut Context<'_>, before: &str, after: &str) -> Result<(),
     {
         tracing::debug!("pager: {error}");
     }
-    // Some know none of these options, and have shown nothing.
+    // Some pagers reject these options and show nothing.
     if !child.wait().map_err(failed)?.success() {
         context.console.write(&text);
     }

@@ -3,21 +3,24 @@
 use crate::cluster::{CertificateFile, Cluster, Member};
 use crate::config::Global;
 use crate::ctl::CtlError;
-use crate::ctl::args::{Doctor, ReportFormat};
+use crate::ctl::args::Doctor;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
-use crate::diagnosis::doctor::{ClusterReport, Grade, MemberReport, examine, no_report, report, text, worst};
+use crate::ctl::output::ReportFormat;
+use crate::diagnosis::doctor::{
+    ClusterReport, DcsReport, Grade, MemberReport, examine, no_report, report, text, worst,
+};
 use crate::ha::forecast::succession;
 use crate::net::tls::{Holds, expiry, shown_expiry};
 use futures_util::future::join_all;
 use serde_json::Map;
 use std::time::Duration;
 
-/// An agent's look at its machine ends by its own deadlines before this.
+/// Longer than the deadlines of the agent's own host checks.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Examines a cluster. The exit code is that of the worst finding; 3 when nothing could be found out.
+/// Examines a cluster. The exit code is that of the worst finding, or 3 if the cluster could not be examined.
 pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let started = context.clock.mono();
@@ -26,11 +29,11 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     if clusters.members().next().is_none() {
         return Err(CtlError::message(format!("{name} cluster doesn't have any members")));
     }
-    let store_server = context.store(&name)?.server(TIMEOUT).await;
+    let dcs = check_dcs(context, &name).await?;
     let mut examined = Vec::new();
     for (group, cluster) in clusters.iter() {
         let gathered = gather(context, cluster, store).await;
-        let report = ClusterReport { expected: args.expect, store_server: store_server.clone(), ..gathered };
+        let report = ClusterReport { expected: args.expect, dcs: dcs.clone(), ..gathered };
         examined.push((group, examine(&report)));
     }
     let grade = worst(examined.iter().flat_map(|(_, findings)| findings));
@@ -50,7 +53,7 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     }
 }
 
-/// Says why nothing could be examined, where the findings would be; returns the exit code.
+/// Prints why the cluster could not be examined and returns the exit code.
 pub fn unexamined(console: &mut Console, args: &Doctor, error: &CtlError) -> u8 {
     let name = args.cluster_name.as_deref();
     match args.format {
@@ -58,6 +61,14 @@ pub fn unexamined(console: &mut Console, args: &Doctor, error: &CtlError) -> u8 
         ReportFormat::Json => console.line(&crate::cluster::json_text(&no_report(name, &error.to_string()))),
     }
     Grade::Unknown.code()
+}
+
+async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport, CtlError> {
+    // Only the embedded store has nodes.
+    let (dcs, nodes) = (context.store(cluster)?, context.nodes().ok());
+    let quorum = async { nodes?.quorum(TIMEOUT).await };
+    let (server, write, quorum) = tokio::join!(dcs.server(TIMEOUT), dcs.check_write(context.budget()), quorum);
+    Ok(DcsReport { server, write, quorum })
 }
 
 async fn gather<'c>(context: &Context<'_>, cluster: &'c Cluster, store: Duration) -> ClusterReport<'c> {
@@ -82,26 +93,26 @@ async fn gather<'c>(context: &Context<'_>, cluster: &'c Cluster, store: Duration
         global,
         complaints,
         store,
-        store_server: None,
+        dcs: DcsReport::default(),
         own_certificates: own_certificates(context),
         now: context.clock.wall(),
     }
 }
 
-/// The certificate that the member's REST API shows, which may be older than its file.
+/// The certificate that the member's REST API presents, which may be older than its file.
 async fn shown_certificate(member: &Member) -> Option<CertificateFile> {
     let url = member.data.api_url.as_deref()?;
     let address = url.strip_prefix("https://")?.split('/').next()?;
     let (expires, error) = match tokio::time::timeout(TIMEOUT, shown_expiry(address)).await {
         Ok(Ok(moment)) => (Some(moment), None),
         Ok(Err(reason)) => (None, Some(reason)),
-        Err(_) => (None, Some(format!("no answer within {} s", TIMEOUT.as_secs()))),
+        Err(_) => (None, Some(format!("no response within {} s", TIMEOUT.as_secs()))),
     };
     let setting = "shown by its REST API".to_owned();
     Some(CertificateFile { setting, path: address.to_owned(), expires, error })
 }
 
-/// Those that this program shows to members.
+/// The certificates that patronictl itself uses.
 fn own_certificates(context: &Context<'_>) -> Vec<CertificateFile> {
     let file = |(setting, path): (&str, &std::path::PathBuf)| {
         let (expires, error) = match expiry(path, Holds::of_setting(setting)) {

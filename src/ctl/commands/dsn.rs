@@ -1,4 +1,4 @@
-//! `patronictl dsn` (CTL-06).
+//! `patronictl dsn`.
 
 use crate::cluster::host_and_port;
 use crate::ctl::CtlError;

@@ -3,23 +3,24 @@
 use crate::cluster::Cluster;
 use crate::config::Global;
 use crate::ctl::CtlError;
-use crate::ctl::args::{Explain, ReportFormat};
+use crate::ctl::args::Explain;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
 use crate::ctl::groups::Clusters;
+use crate::ctl::output::ReportFormat;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
 use crate::ha::forecast::succession;
 use serde_json::{Map, Value};
 
-/// Of which cluster, and of which member alone.
+/// The cluster to explain and, optionally, a single member.
 struct Asked<'a> {
     name: String,
     clusters: Clusters,
     member: Option<&'a str>,
 }
 
-/// What the arguments mean. A single one that names no cluster is a member of the configured cluster.
+/// Resolves the arguments. A single argument that matches no cluster is a member of the configured cluster.
 async fn find<'a>(context: &mut Context<'_>, args: &'a Explain) -> Result<Asked<'a>, CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let clusters = context.load_all(&name).await?;
@@ -44,7 +45,6 @@ async fn find<'a>(context: &mut Context<'_>, args: &'a Explain) -> Result<Asked<
     Ok(Asked { name, clusters, member })
 }
 
-/// Asks all members what they do, and tells it.
 pub async fn run(context: &mut Context<'_>, args: &Explain) -> Result<(), CtlError> {
     let Asked { name, clusters, member } = find(context, args).await?;
     let (mut texts, mut objects) = (Vec::new(), Vec::new());
@@ -62,7 +62,7 @@ pub async fn run(context: &mut Context<'_>, args: &Explain) -> Result<(), CtlErr
     Ok(())
 }
 
-/// `wanted`: tells of this member alone.
+/// `wanted` limits the explanation to one member.
 async fn explain<'a>(
     context: &Context<'_>,
     name: &'a str,

@@ -1,4 +1,4 @@
-//! `patronictl flush`: forgets scheduled restarts or the scheduled switchover (CTL-15).
+//! `patronictl flush`: cancels scheduled restarts or the scheduled switchover.
 
 use super::report;
 use crate::cluster::Cluster;
@@ -10,7 +10,7 @@ use crate::ctl::select::{self, Selection};
 use crate::dcs::FailoverRequest;
 use hyper::Method;
 
-/// The last argument names what is forgotten.
+/// The last argument names what to cancel.
 pub async fn run(context: &mut Context<'_>, args: &Flush) -> Result<(), CtlError> {
     let (target, names) = args.members_and_target.split_last().unzip();
     let target = target.map_or("", String::as_str);

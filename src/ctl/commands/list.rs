@@ -7,7 +7,6 @@ use crate::ctl::query_args::Watch;
 use crate::ctl::watch::Repeat;
 use crate::ctl::{CtlError, progress, rows};
 
-/// What to show.
 struct Show<'a> {
     names: &'a [String],
     extended: bool,
@@ -16,14 +15,12 @@ struct Show<'a> {
     watch: Watch,
 }
 
-/// Members as a table or in another form.
 pub async fn list(context: &mut Context<'_>, args: &List) -> Result<(), CtlError> {
     let List { cluster_names: names, extended, timestamp, format, watch } = args;
     let show = Show { names, extended: *extended, timestamp: *timestamp, format: *format, watch: *watch };
     repeat(context, &show).await
 }
 
-/// Members as a tree.
 pub async fn topology(context: &mut Context<'_>, args: &Topology) -> Result<(), CtlError> {
     let (names, watch) = (&args.cluster_names, args.watch);
     repeat(context, &Show { names, extended: false, timestamp: false, format: Format::Topology, watch }).await

@@ -1,4 +1,4 @@
-//! One file a command.
+//! One file per command.
 
 mod cluster_role;
 mod config;
@@ -7,6 +7,7 @@ mod dsn;
 mod explain;
 mod flush;
 mod list;
+mod operation;
 mod pause;
 mod query;
 mod raft;
@@ -15,6 +16,7 @@ mod reload;
 mod remove;
 mod restart;
 mod switchover;
+mod upgrade;
 mod version;
 
 use super::args::Command;
@@ -22,10 +24,10 @@ use super::context::Context;
 use super::{CtlError, rows};
 use crate::net::http::HttpResponse;
 
-/// Carries a command out.
+/// Runs a command.
 ///
 /// # Errors
-/// As the command tells.
+/// The command failed.
 pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), CtlError> {
     match command {
         Command::Dsn(args) => dsn::run(context, args).await,
@@ -41,10 +43,11 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
             Ok(())
         }
         Command::List(args) => list::list(context, args).await,
+        Command::Operation(args) => operation::run(context, args).await,
         Command::Pause(args) => pause::run(context, args, true).await,
         Command::Query(args) => query::run(context, args).await,
         Command::Raft(args) => raft::run(context, args).await,
-        // Needs no configuration and is done before there is one.
+        // Handled before the configuration is loaded.
         Command::Completion(_) => Ok(()),
         Command::DemoteCluster(args) => cluster_role::demote(context, args).await,
         Command::PromoteCluster(args) => cluster_role::promote(context, args).await,
@@ -56,11 +59,12 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::ShowConfig(args) => config::show(context, args).await,
         Command::Switchover(args) => switchover::switchover(context, args).await,
         Command::Topology(args) => list::topology(context, args).await,
+        Command::Upgrade(args) => upgrade::run(context, args).await,
         Command::Version(args) => version::run(context, args).await,
     }
 }
 
-/// Prints how a request to a member ended; returns whether it was accepted.
+/// Prints the result of a request to a member and returns whether it was accepted.
 fn report(context: &mut Context<'_>, answer: &HttpResponse, member: &str, action: &str, quiet: bool) -> bool {
     if answer.status >= 400 {
         let (status, text) = (answer.status, answer.text());

@@ -1,4 +1,4 @@
-//! `patronictl pause` and `patronictl resume` (CTL-16).
+//! `patronictl pause` and `patronictl resume`.
 
 use crate::cluster::{Cluster, Member, Modes};
 use crate::ctl::CtlError;
@@ -9,10 +9,10 @@ use hyper::Method;
 use serde_json::json;
 use std::time::Duration;
 
-/// How often the members are looked at with `--wait`.
+/// The polling interval for `--wait`.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Sets or removes `pause` through the first member that answers.
+/// Sets or removes `pause` through the first member that responds.
 pub async fn run(context: &mut Context<'_>, args: &Pause, pause: bool) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
@@ -45,7 +45,7 @@ fn success(context: &mut Context<'_>, pause: bool) {
     context.console.line(&format!("Success: cluster management is {word}"));
 }
 
-/// Waits until every member that was there has published the new state.
+/// Waits until every member in `before` has published the new state.
 async fn wait(context: &mut Context<'_>, name: &str, before: &Cluster, pause: bool) -> Result<(), CtlError> {
     let word = if pause { "pause" } else { "resume" };
     context.console.line(&format!("'{word}' request sent, waiting until it is recognized by all nodes"));
@@ -61,7 +61,7 @@ async fn wait(context: &mut Context<'_>, name: &str, before: &Cluster, pause: bo
             break;
         }
         if context.clock.mono() >= end {
-            // A member that has written nothing since is taken for dead.
+            // A member that has not updated its key since then is assumed to be down.
             late.retain(|m| known(m).is_some_and(|k| k.revision != m.revision));
             if late.is_empty() {
                 break;

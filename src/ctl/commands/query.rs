@@ -1,4 +1,4 @@
-//! `patronictl query` (CTL-07).
+//! `patronictl query`.
 
 use crate::cluster::{Member, json_text};
 use crate::config::yaml;
@@ -18,11 +18,11 @@ use serde_json::{Map, Value};
 use std::path::Path;
 use std::time::Duration;
 
-/// Patience for each host.
+/// Per host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shown in `pg_stat_activity`.
 const APPLICATION_NAME: &str = "Patroni ctl";
-/// What libpq takes from the environment when nothing else says it.
+/// The libpq environment variables that supply defaults.
 const ENVIRONMENT: [(&str, &str); 11] = [
     ("user", "PGUSER"),
     ("password", "PGPASSWORD"),
@@ -37,14 +37,14 @@ const ENVIRONMENT: [(&str, &str); 11] = [
     ("channel_binding", "PGCHANNELBINDING"),
 ];
 
-/// What one run of the statements gave.
+/// The result of one execution.
 struct Outcome {
-    /// `None`: there is no result but a message, with its time before it.
+    /// `None`: the only row is a timestamp and a message.
     columns: Option<Vec<String>>,
     rows: Vec<Vec<SqlValue>>,
 }
 
-/// Runs SQL on a member, once or again and again.
+/// Runs SQL on a member, once or repeatedly.
 pub async fn run(context: &mut Context<'_>, args: &Query) -> Result<(), CtlError> {
     let file = args.file.as_deref().map(|path| read(context, path)).transpose()?;
     let sql = match (file, &args.command) {
@@ -126,7 +126,7 @@ fn refused(text: &str) -> String {
     format!("ERROR, SQLSTATE: {}", text.replace('\n', " "))
 }
 
-/// The store may be behind: a role that was asked for by name is looked up in the server.
+/// The DCS may be out of date, so an explicit role is verified on the server.
 async fn has_role(session: &mut TextSession, role: Option<RoleChoice>) -> Result<bool, SqlError> {
     let wanted = match role {
         None | Some(RoleChoice::Any | RoleChoice::Leader) => return Ok(true),
@@ -155,8 +155,8 @@ fn connection(member: &Member, args: &Query, password: Option<&str>) -> Result<C
         }
     }
     if !conn.contains_key("user") {
-        let user =
-            crate::sys::user_name().ok_or_else(|| CtlError::message("the user has no name: give one with -U"))?;
+        let user = crate::sys::user_name()
+            .ok_or_else(|| CtlError::message("the current user has no name: specify one with -U"))?;
         conn.insert("user".to_owned(), user);
     }
     Ok(conn)
@@ -166,7 +166,7 @@ fn application_name() -> String {
     std::env::var("PGAPPNAME").ok().filter(|n| !n.is_empty()).unwrap_or_else(|| APPLICATION_NAME.to_owned())
 }
 
-/// The rows; `Err`: why there are none.
+/// The result rows, or the reason why there are none.
 fn table(answer: Answer) -> Result<Outcome, String> {
     let (columns, rows) = match answer {
         Answer::Rows { columns, rows } => (columns, rows),

@@ -1,4 +1,4 @@
-//! `patronictl raft`: who keeps the embedded store. An addition to Patroni, which leaves this to a tool of its library.
+//! `patronictl raft`: manages the nodes of the embedded store. Patroni leaves this to a tool of its Raft library.
 
 use crate::ctl::CtlError;
 use crate::ctl::args::{Raft, RaftAction};
@@ -25,10 +25,10 @@ pub async fn run(context: &mut Context<'_>, args: &Raft) -> Result<(), CtlError>
 async fn remove(context: &mut Context<'_>, nodes: &Nodes, address: &str, force: bool) -> Result<(), CtlError> {
     let found = nodes.list(TIMEOUT).await;
     if found.iter().all(|node| node.member.is_none()) {
-        return Err(CtlError::message("No node of the store answers: it is not known who its members are"));
+        return Err(CtlError::message("No node of the store responds, so its membership is unknown"));
     }
     if !found.iter().any(|node| node.address == address && node.member.is_some()) {
-        return Err(CtlError::message(format!("{address} is no member of the store")));
+        return Err(CtlError::message(format!("{address} is not a member of the store")));
     }
     if !force {
         context.console.line(&render(&found, Format::Pretty));
@@ -37,7 +37,7 @@ async fn remove(context: &mut Context<'_>, nodes: &Nodes, address: &str, force: 
         }
     }
     nodes.remove(address, context.budget()).await.map_err(store_error)?;
-    context.console.line(&format!("Success: {address} is no member of the store any more"));
+    context.console.line(&format!("Success: {address} is no longer a member of the store"));
     Ok(())
 }
 
@@ -48,18 +48,18 @@ fn render(found: &[Found], format: Format) -> String {
     Rows { columns, right: &["Term", "Applied"], rows, ..Rows::default() }.render(format)
 }
 
-/// `is_known`: somebody has told who the members are.
+/// `is_known`: at least one node has reported the membership.
 fn row(found: &Found, is_known: bool) -> Vec<Value> {
     let role = match &found.member {
         Some(_) if found.leads() => "leader",
         Some(member) if member.voter => "voter",
         Some(_) => "learner",
-        None if is_known => "no member",
+        None if is_known => "not a member",
         None => "",
     };
     let (state, term, applied) = match &found.status {
         Ok(status) if status.initialized => ("running".to_owned(), json!(status.term), json!(status.applied)),
-        Ok(_) => ("waits for its partners".to_owned(), json!(""), json!("")),
+        Ok(_) => ("waiting for partners".to_owned(), json!(""), json!("")),
         Err(reason) => (reason.clone(), json!(""), json!("")),
     };
     vec![json!(found.address), json!(role), json!(state), term, applied]

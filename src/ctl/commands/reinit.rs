@@ -1,4 +1,4 @@
-//! `patronictl reinit` (CTL-11).
+//! `patronictl reinit`.
 
 use super::report;
 use crate::cluster::{Member, PgState};
@@ -11,13 +11,12 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How often members are looked at with `--wait`.
+/// The polling interval for `--wait`.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// So many looks long a server that is stopped is one whose copy is about to begin.
+/// During this many initial polls, a stopped server is assumed to be about to start its clone.
 const STOPPED_LOOKS: u32 = 5;
 
-/// Asks members to copy their data anew.
 pub async fn run(context: &mut Context<'_>, args: &Reinit) -> Result<(), CtlError> {
     let clusters = context.load_all(&args.cluster_name).await?;
     let selection = Selection {
@@ -38,7 +37,7 @@ pub async fn run(context: &mut Context<'_>, args: &Reinit) -> Result<(), CtlErro
     wait(context, started).await
 }
 
-/// Starts it on one member; offers to cancel what runs there.
+/// Starts the reinitialization of one member. Offers to cancel an operation that is running there.
 async fn start(context: &mut Context<'_>, args: &Reinit, member: &Member) -> Result<bool, CtlError> {
     let mut force = args.force;
     loop {
@@ -73,11 +72,11 @@ async fn wait(context: &mut Context<'_>, mut members: Vec<&Member>) -> Result<()
             if let Some(done) = progress::of_status(&status)
                 && told.insert(member.name.to_string(), done.percent()) != Some(done.percent())
             {
-                // Beside the output, which is that of the original.
+                // Progress goes to standard error, so that standard output matches Patroni's.
                 context.console.complain(&format!("{}: {}", member.name, progress::text(&done)));
             }
             let state = status.get("state").and_then(serde_json::Value::as_str).map(str::to_owned);
-            // The copy begins when the old server has stopped; what is no answer of an agent tells nothing.
+            // The clone starts after the old server has stopped. A response without a state is inconclusive.
             let goes_on = [PgState::Stopping, PgState::CreatingReplica].map(PgState::as_str);
             let begins = looks <= STOPPED_LOOKS && state.as_deref() == Some(PgState::Stopped.as_str());
             if begins || state.as_deref().is_none_or(|state| goes_on.contains(&state)) {

@@ -1,4 +1,4 @@
-//! `patronictl reload` (CTL-09).
+//! `patronictl reload`.
 
 use crate::ctl::CtlError;
 use crate::ctl::args::Reload;
@@ -6,7 +6,7 @@ use crate::ctl::context::{Context, QUICK};
 use crate::ctl::select::{self, Selection};
 use hyper::Method;
 
-/// Asks members to read their local configuration again. One that cannot be reached does not keep the others from it.
+/// Asks members to reread their local configuration. An unreachable member does not prevent the others from reloading.
 pub async fn run(context: &mut Context<'_>, args: &Reload) -> Result<(), CtlError> {
     let clusters = context.load_all(&args.cluster_name).await?;
     let selection = Selection {

@@ -1,11 +1,11 @@
-//! `patronictl remove` (CTL-08).
+//! `patronictl remove`.
 
 use crate::ctl::args::Remove;
 use crate::ctl::context::{Context, store_error};
 use crate::ctl::groups::{Extent, NO_GROUP};
 use crate::ctl::{CtlError, rows};
 
-/// Deletes every key of the cluster, after questions that no option skips.
+/// Deletes every key of the cluster. No option skips the confirmations.
 pub async fn run(context: &mut Context<'_>, args: &Remove) -> Result<(), CtlError> {
     let name = &args.cluster_name;
     if context.extent() == Extent::All {

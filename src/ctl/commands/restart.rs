@@ -1,17 +1,20 @@
-//! `patronictl restart` (CTL-10).
+//! `patronictl restart`.
 
-use super::report;
+use super::{operation, report};
 use crate::cluster::{Member, Modes, ScheduleTime};
 use crate::ctl::CtlError;
 use crate::ctl::args::Restart;
 use crate::ctl::context::{Context, LONG, QUICK};
-use crate::ctl::select::{self, Selection};
+use crate::ctl::select::{self, RoleChoice, Selection};
 use crate::types::check_version;
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-/// Restarts servers now, or has it done later.
+/// Restarts servers or schedules their restart.
 pub async fn run(context: &mut Context<'_>, args: &Restart) -> Result<(), CtlError> {
+    if args.rolling {
+        return rolling(context, args).await;
+    }
     let clusters = context.load_all(&args.cluster_name).await?;
     let selection = Selection {
         cluster_name: &args.cluster_name,
@@ -22,7 +25,7 @@ pub async fn run(context: &mut Context<'_>, args: &Restart) -> Result<(), CtlErr
     };
     let mut members = select::members(context.console, &clusters, &selection)?;
     let scheduled = when(context, args)?;
-    // Whether a scheduled restart is needed shows at its time.
+    // For a scheduled restart, the agent checks the condition at the scheduled time.
     if args.pending && scheduled.is_none() {
         members.retain(|m| m.data.pending_restart.unwrap_or(false));
     }
@@ -39,6 +42,25 @@ pub async fn run(context: &mut Context<'_>, args: &Restart) -> Result<(), CtlErr
         one(context, args, member, &body).await?;
     }
     Ok(())
+}
+
+async fn rolling(context: &mut Context<'_>, args: &Restart) -> Result<(), CtlError> {
+    let selects =
+        !args.member_names.is_empty() || args.any || args.role != RoleChoice::Any || args.pg_version.is_some();
+    if selects || args.scheduled.is_some() {
+        let text = "--rolling restarts all members now. It can be combined only with --pending, --timeout and --force";
+        return Err(CtlError::Usage(text.to_owned()));
+    }
+    let name = &args.cluster_name;
+    let which = if args.pending { "the members with a pending restart" } else { "all members" };
+    let question = format!("Restart {which} of {name} one at a time, the leader by a switchover?");
+    if !args.force && !context.console.confirm(&question)? {
+        return Err(CtlError::message("Aborted rolling restart"));
+    }
+    let begun =
+        operation::begin(context, name, json!({"kind": "restart", "pending": args.pending, "timeout": args.timeout}))
+            .await?;
+    operation::verdict(&operation::watch(context, name, begun).await?)
 }
 
 fn when(context: &mut Context<'_>, args: &Restart) -> Result<Option<ScheduleTime>, CtlError> {

@@ -1,4 +1,4 @@
-//! `patronictl switchover` and `patronictl failover` (CTL-12 to CTL-14).
+//! `patronictl switchover` and `patronictl failover`.
 
 use crate::cluster::{Cluster, Member, Modes};
 use crate::ctl::args::{Failover, Switchover};
@@ -11,7 +11,7 @@ use crate::net::http::{HttpError, HttpResponse};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-/// What was asked for.
+/// The arguments common to both commands.
 struct Wish<'a> {
     cluster: &'a str,
     switchover: bool,
@@ -27,7 +27,6 @@ impl Wish<'_> {
     }
 }
 
-/// The leader hands over.
 pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
     let (leader, candidate) = (args.leader.as_deref(), args.candidate.as_deref());
@@ -35,7 +34,6 @@ pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<
     run(context, &Wish { cluster, switchover: true, leader, candidate, scheduled, force: args.force }).await
 }
 
-/// Somebody takes over.
 pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
     let candidate = args.candidate.as_deref();
@@ -57,10 +55,10 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
         clusters = context.load_all(name).await?;
     }
     let request = complete(context, &clusters.main, wish)?;
-    // After the way over the store the members are shown as they were.
+    // After a fallback to the DCS, the table shows the previous state.
     let clusters = match send(context, &clusters.main, wish, &request).await {
         Ok(answer) if matches!(answer.status, 200 | 202) => {
-            // First: it is done, whether or not the store answers now.
+            // Print the result first, in case the DCS does not respond now.
             let now = context.timestamp(true);
             context.console.line(&format!("{now} {}", answer.text()));
             context.load_all(name).await?
@@ -84,7 +82,7 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
     Ok(())
 }
 
-/// Checks the wish and asks for what is missing.
+/// Validates the request and prompts for missing values.
 fn complete(context: &mut Context<'_>, cluster: &Cluster, wish: &Wish<'_>) -> Result<FailoverRequest, CtlError> {
     let modes = Modes::of(cluster);
     let current = cluster.leader_name().map(|n| n.as_str());
@@ -194,7 +192,7 @@ fn confirm(
     if context.console.confirm(&question)? { Ok(()) } else { Err(CtlError::message(refusal)) }
 }
 
-/// Asks the leader, or the candidate where there is no leader. `Err`: nobody could be asked.
+/// Sends the request to the leader or, without one, to the candidate. `Err`: no member could be reached.
 async fn send(
     context: &Context<'_>,
     cluster: &Cluster,
@@ -202,14 +200,14 @@ async fn send(
     request: &FailoverRequest,
 ) -> Result<HttpResponse, String> {
     let action = wish.action();
-    // A leader whose own key is gone cannot be asked, and nobody else is in its place.
+    // If the leader's member key is missing, the request is not sent to another member.
     let member = match cluster.leader_name() {
         Some(_) => cluster.leader_member(),
         None => request.candidate.as_deref().and_then(|c| cluster.member(c)),
     };
-    let member = member.ok_or("there is no member to ask")?;
+    let member = member.ok_or("there is no member to send the request to")?;
     let mut body = Map::new();
-    // Whoever was asked for a candidate and named none has given an empty one.
+    // As in Patroni, an empty answer to the prompt is sent as an empty string.
     let nobody = if wish.force && wish.candidate.is_none() { Value::Null } else { json!("") };
     body.insert("candidate".to_owned(), request.candidate.as_ref().map_or(nobody, |c| json!(c)));
     for (key, value) in [("leader", &request.leader), ("scheduled_at", &request.scheduled_at)] {
@@ -220,7 +218,7 @@ async fn send(
     let body = Value::Object(body);
     let shown = |e: HttpError| e.to_string();
     let answer = context.request(member, Method::POST, action, Some(&body), LONG).await.map_err(shown)?;
-    // Very old members know failover only.
+    // Very old members support only `/failover`.
     let unknown = answer.status == 501 && answer.text().contains("Server does not support this operation");
     if unknown && action == "switchover" {
         return context.request(member, Method::POST, "failover", Some(&body), LONG).await.map_err(shown);

@@ -1,4 +1,4 @@
-//! `patronictl version` (CTL-19).
+//! `patronictl version`.
 
 use crate::ctl::CtlError;
 use crate::ctl::args::Version;
@@ -7,7 +7,7 @@ use crate::diagnosis::units::server_version;
 use hyper::Method;
 use serde_json::Value;
 
-/// Prints the own version, and with a cluster those of its members.
+/// Prints patronictl's version and, given a cluster, the versions of its members.
 pub async fn run(context: &mut Context<'_>, args: &Version) -> Result<(), CtlError> {
     context.console.line(&format!("patronictl version {}", crate::PATRONI_VERSION));
     let Some(name) = &args.cluster_name else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! What Consul answers.
+//! Responses of Consul's HTTP API.
 
 use crate::dcs::DcsError;
 use base64::Engine;
@@ -7,16 +7,16 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use serde::Deserialize;
 
-/// How one try ended badly.
+/// Why one attempt failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Surely not done; a later try may do it.
+    /// Certainly not applied. A later attempt may succeed.
     NotDone(String),
-    /// The same, and Consul wants to be left alone for a moment.
+    /// Like `NotDone`, and Consul asks the client to back off.
     Busy(String),
-    /// Perhaps done.
+    /// Possibly applied.
     Lost(String),
-    /// Surely not done, and trying again does not help.
+    /// Certainly not applied. Retrying does not help.
     Refused(String),
 }
 
@@ -28,21 +28,21 @@ impl Failure {
     }
 }
 
-/// Errors of which it is known that nothing was done.
+/// Errors that mean the request was not applied.
 const NOT_DONE: [&str; 6] = [
     "No cluster leader",
     "No known Consul servers",
     "failed to get conn",
     "node is not the leader",
     "rate limit exceeded",
-    // A server that has just started does not know its own agent yet.
+    // A server that has just started has not registered its own agent yet.
     "Missing node registration",
 ];
-/// Errors that the next try would meet again.
+/// Permanent errors.
 const REFUSED: [&str; 5] =
     ["Permission denied", "ACL not found", "Invalid Session TTL", "Missing check", "is in critical state"];
 
-/// Whether this is an answer to the request: done, not found or a condition that does not hold.
+/// Accepts the conclusive responses (success, not found, failed condition) and classifies the others.
 pub(super) fn judge(status: StatusCode, body: &[u8]) -> Result<(), Failure> {
     if status.is_success() || matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
         return Ok(());
@@ -61,15 +61,14 @@ pub(super) fn judge(status: StatusCode, body: &[u8]) -> Result<(), Failure> {
     })
 }
 
-/// A key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Node {
-    /// Without a slash before it.
+    /// Has no leading slash.
     pub key: String,
-    /// In base64.
+    /// Base64.
     value: Option<String>,
-    /// To which it is bound.
+    /// The session that holds the key.
     pub session: Option<String>,
     /// Consul's index at the last write.
     pub modify_index: u64,
@@ -85,7 +84,7 @@ impl Node {
     }
 }
 
-/// The keys of an answer to a read; none for "not found".
+/// Parses the response to a read. "Not found" yields no keys.
 pub(super) fn nodes(status: StatusCode, body: &Bytes) -> Result<Vec<Node>, DcsError> {
     if status == StatusCode::NOT_FOUND {
         return Ok(Vec::new());
@@ -93,10 +92,10 @@ pub(super) fn nodes(status: StatusCode, body: &Bytes) -> Result<Vec<Node>, DcsEr
     serde_json::from_slice(body).map_err(|error| not_understood(&error))
 }
 
-/// Why a transaction was not carried out.
+/// Why a transaction was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// A key was not as expected, or is bound to another session.
+    /// A condition failed, or the key is bound to another session.
     Condition,
     /// The session that held the key has just ended.
     LockDelay,
@@ -104,7 +103,7 @@ pub(super) enum Refusal {
     NoSession,
 }
 
-/// What Consul says of a key that is not as expected.
+/// Consul's messages for a failed condition.
 const CONDITIONS: [&str; 4] = ["index is stale", "lock is already held", "doesn't exist", "current modify index"];
 
 #[derive(Deserialize)]
@@ -128,7 +127,7 @@ struct Problem {
     what: String,
 }
 
-/// The version of the last key of a transaction (0: Consul names none), or why nothing was done.
+/// The version of the transaction's last key (0 if Consul returns none), or why it was rolled back.
 pub(super) fn outcome(body: &Bytes) -> Result<Result<u64, Refusal>, DcsError> {
     let transaction: Transaction = serde_json::from_slice(body).map_err(|error| not_understood(&error))?;
     let Some(problem) = transaction.errors.unwrap_or_default().into_iter().next() else {
@@ -147,18 +146,17 @@ pub(super) fn outcome(body: &Bytes) -> Result<Result<u64, Refusal>, DcsError> {
     }
 }
 
-/// Something else than Consul answers, which may have done anything.
+/// The response is not from Consul, so the outcome is unknown.
 fn not_understood(error: &serde_json::Error) -> DcsError {
-    DcsError::Unknown(format!("Consul's answer is not understood: {error}"))
+    DcsError::Unknown(format!("cannot parse Consul's response: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    // rows: DCS-22, SEC-04
     #[test]
-    fn errors_say_whether_something_was_done() {
+    fn errors_show_whether_a_request_was_applied() {
         let judged = |status, body: &str| judge(StatusCode::from_u16(status).unwrap(), body.as_bytes());
         assert_eq!((judged(200, "true"), judged(404, ""), judged(409, "{}")), (Ok(()), Ok(()), Ok(())));
         assert!(matches!(judged(429, "slowly"), Err(Failure::Busy(_))));
@@ -179,9 +177,8 @@ mod tests {
         }
     }
 
-    // rows: DCS-22
     #[test]
-    fn transactions_tell_the_version_or_the_reason() {
+    fn transactions_return_the_version_or_the_reason() {
         let read = |text: &str| outcome(&Bytes::from(text.to_owned()));
         let done = r#"{"Results":[{"KV":{"Key":"a","Value":null,"ModifyIndex":5}},{"KV":{"Key":"a","ModifyIndex":6}}],"Errors":null}"#;
         assert_eq!(read(done), Ok(Ok(6)));

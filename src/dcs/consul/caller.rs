@@ -1,10 +1,10 @@
-//! Requests to Consul's agent with retries and deadlines.
+//! Sends requests to the Consul agent, with retries and deadlines.
 
 use super::answer::{Failure, judge};
 use super::options::{Consistency, Options};
 use super::request::Request;
 use crate::clock::Clock;
-use crate::dcs::failover::{Attempts, Effect, Next, Patience};
+use crate::dcs::failover::{Attempts, Effect, Next, Retries};
 use crate::dcs::{DcsError, locked};
 use crate::net::pool::{HttpPool, NoAnswer};
 use crate::net::{Names, TlsError};
@@ -17,35 +17,33 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// An answer larger than this is an error.
 const BODY_LIMIT: usize = 16 * 1024 * 1024;
 const TOKEN: &str = "x-consul-token";
-/// A busy Consul is left alone for so long, or for a part of the time that is left.
+/// The pause after a rate-limited request. It is limited to a quarter of the remaining budget.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two trials of another token, growing.
+/// The pause between tests of a new token grows from the first value to the last.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
 
-/// What Consul has answered.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// The moment before this very request was sent.
+    /// The time before the successful attempt was sent.
     pub sent: Mono,
-    /// An earlier try of this call got no answer: what is found in the store may be its work.
+    /// An earlier attempt of this call got no response and may have been applied.
     pub perhaps_done_before: bool,
 }
 
 impl Answer {
-    /// Consul's index when it answered; 0: it does not tell.
+    /// Consul's index at the time of the response, or 0 if it is missing.
     pub(super) fn index(&self) -> u64 {
         self.header("x-consul-index").and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// Keys were left out because the token does not allow to read them. Older versions do not tell.
+    /// Whether ACLs hid some keys from the response. Older Consul versions do not report this.
     pub(super) fn is_filtered(&self) -> bool {
         self.header("x-consul-results-filtered-by-acls") == Some("true")
     }
@@ -55,7 +53,7 @@ impl Answer {
     }
 }
 
-/// How to connect, and as whom.
+/// The token and TLS settings.
 pub(super) struct Access {
     pool: HttpPool,
     token: Option<HeaderValue>,
@@ -63,7 +61,7 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Reads the TLS files, so that unfit ones are known at once.
+    /// Reads the TLS files, so that invalid ones are reported immediately.
     fn new(options: &Options, names: Names) -> Result<Self, TlsError> {
         let tls = options.tls.as_ref().map(crate::net::ClientTls::load).transpose()?;
         let token = options.token.as_ref().and_then(|token| {
@@ -78,12 +76,12 @@ impl Access {
 pub(super) struct Caller {
     access: Mutex<Arc<Access>>,
     names: Names,
-    /// Counts the changes of settings: a later one ends the trials of the one before.
+    /// Counts changes of the settings. A change cancels the testing of the previous ones.
     adoptions: Mutex<u64>,
     pub clock: Clock,
     /// `http[s]://host:port`.
     agent: String,
-    datacenter: Option<String>,
+    pub datacenter: Option<String>,
 }
 
 impl Caller {
@@ -103,14 +101,9 @@ impl Caller {
         Arc::clone(&locked(&self.access))
     }
 
-    /// Asks until there is an answer or the budget is spent.
-    pub(super) async fn call(
-        &self,
-        patience: Patience,
-        budget: Duration,
-        request: &Request,
-    ) -> Result<Answer, DcsError> {
-        let mut attempts = Attempts::new(self.clock.mono(), budget, 1, patience);
+    /// Retries until there is a response or the budget is spent.
+    pub(super) async fn call(&self, retries: Retries, budget: Duration, request: &Request) -> Result<Answer, DcsError> {
+        let mut attempts = Attempts::new(self.clock.mono(), budget, 1, retries);
         let (mut lost, mut last) = (false, None);
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && request.effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
@@ -136,7 +129,7 @@ impl Caller {
             lost |= matches!(failure, Failure::Lost(_));
             let is_busy = matches!(failure, Failure::Busy(_));
             let text = failure.text();
-            // The first failure is worth a line; the many that follow while Consul is down are not.
+            // Log only the first failure as an error, because many follow while Consul is down.
             if last.is_none() {
                 tracing::error!("Request to Consul at {} failed: {text}", self.agent);
             } else {
@@ -150,7 +143,6 @@ impl Caller {
         }
     }
 
-    /// Asks once, for no longer than this.
     pub(super) async fn one_try(&self, access: &Access, time: Duration, request: &Request) -> Result<Answer, Failure> {
         let url = request.url(&self.agent, self.datacenter.as_deref());
         let mut message = hyper::Request::builder()
@@ -176,8 +168,8 @@ impl Caller {
         timeout(time, exchange).await.map_err(|_| Failure::Lost("timed out".to_owned()))?
     }
 
-    /// Uses these settings' token, certificates and consistency, and the present content of the files, as soon as Consul answers
-    /// to `trial` with them. Ends then, or when there are others.
+    /// Switches to the token, certificate files and consistency mode of these settings as soon as `trial` succeeds with
+    /// them. Returns when they are in use or have been superseded.
     pub(super) async fn adopt(&self, options: Options, trial: &Request) {
         let turn = {
             let mut adoptions = locked(&self.adoptions);
@@ -185,13 +177,13 @@ impl Caller {
             *adoptions
         };
         let names = self.names.clone();
-        // A disk may hang.
+        // The disk may hang.
         let access = match tokio::task::spawn_blocking(move || Access::new(&options, names)).await {
             Ok(Ok(access)) => Arc::new(access),
             Ok(Err(error)) => {
-                return tracing::error!("Consul is asked as before, for its settings cannot be used: {error}");
+                return tracing::error!("Keeping the old Consul settings, because the new ones are invalid: {error}");
             }
-            Err(error) => return tracing::error!("Consul is asked as before: {error}"),
+            Err(error) => return tracing::error!("Keeping the old Consul settings: {error}"),
         };
         let mut pause = FIRST_PAUSE;
         while *locked(&self.adoptions) == turn {
@@ -203,8 +195,8 @@ impl Caller {
                 Err(failure) => failure.text(),
             };
             tracing::error!(
-                "Consul at {} does not take the new token or certificates, and is asked as before: {failure}; \
-                 tried again in {} s",
+                "Consul at {} did not accept the new token or certificates; keeping the old ones: {failure}; \
+                 retrying in {} s",
                 self.agent,
                 pause.as_secs()
             );

@@ -1,29 +1,30 @@
-//! What ends with a member: its key and the leader lock, bound to its session.
+//! The keys that are bound to the member's session: its member key and the leader lock.
 
 use super::answer::{Node, Refusal};
 use super::request::Change;
 use super::session::Session;
 use super::{ConsulStore, changes_all_the_time};
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::key_value::{held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown};
 use crate::types::Mono;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// More turns than this in one operation mean that the store does not come to rest.
+/// An operation gives up if the key or the session changes this many times.
 const TURNS: usize = 4;
 /// Longer than the lock delay of a member's session.
 const LOCK_DELAY: Duration = Duration::from_millis(5);
-/// Within this part of its life a session need not be renewed for the member key: that was done in the same cycle.
+/// A write of the member key skips the renewal if the last one is less than this fraction of the session's lifetime
+/// ago, which means in the same cycle.
 const FRESH: u32 = 15;
 
 impl ConsulStore {
-    /// The lease that a renewed session gives.
+    /// The lease of a renewed session.
     ///
-    /// Consul ends a session when twice its time to live has passed on the leading server since the renewal, or since that server
-    /// came to lead. A renewal is no matter for a majority: a server that was suspended and does not know yet that it was replaced
-    /// may answer it. So the lease counts from before a read to which a majority has consented and that came before the renewal.
+    /// Consul expires a session after twice its TTL, measured on the Consul leader from the last renewal or from that
+    /// server's election. A renewal needs no majority, so a suspended server that does not yet know it was deposed may
+    /// acknowledge it. The lease therefore counts from before a quorum read that preceded the renewal.
     fn lease(looked: Mono, session: &Session) -> Lease {
         Lease { until: looked + session.lasts }
     }
@@ -76,12 +77,12 @@ impl ConsulStore {
         Err(changes_all_the_time("leader"))
     }
 
-    /// The leader key as a majority knows it, and the moment before it was asked.
+    /// A quorum read of the leader key, and the time before it was sent.
     async fn leader(&self, budget: Duration) -> Result<(Option<Node>, Mono), DcsError> {
-        self.read("leader", Patience::Budget, budget).await
+        self.read("leader", Retries::Budget, budget).await
     }
 
-    /// Makes the leader key, in the place of this version or of none.
+    /// Creates the leader key. It replaces version `over`, or requires that the key is absent.
     async fn bind_leader(
         &self,
         member: &str,
@@ -91,18 +92,18 @@ impl ConsulStore {
         budget: Duration,
     ) -> Result<Result<(), Refusal>, DcsError> {
         let key = self.keys.key("leader");
-        // A key that is there can be bound, too, if it is bound to nothing. So that there is none is a condition of its own.
+        // `lock` also succeeds on an existing key that has no session, so absence is a separate condition.
         let mut changes = match over {
             Some(version) => Change::delete_version(&key, version).into(),
             None => vec![Change::set_over(&key, member, 0)],
         };
         changes.push(Change::lock(&key, member, &session.id));
-        let written = self.write("leader", &changes, Patience::Budget, budget).await?;
+        let written = self.write("leader", &changes, Retries::Budget, budget).await?;
         *perhaps_done |= written.perhaps_done_before;
         self.settle(written.version.map(|_| ()), session).await
     }
 
-    /// Does what a refusal asks for before the next try.
+    /// Prepares for the next attempt after a refusal.
     async fn settle(&self, outcome: Result<(), Refusal>, session: &Session) -> Result<Result<(), Refusal>, DcsError> {
         match outcome {
             Err(Refusal::LockDelay) => sleep(LOCK_DELAY).await,
@@ -128,11 +129,11 @@ impl ConsulStore {
                 return Ok(session.number);
             }
             let lock = || Change::lock(&key, value, &session.id);
-            let mut written = self.write(&name, &[lock()], Patience::OneRound, left()).await?;
+            let mut written = self.write(&name, &[lock()], Retries::OneRound, left()).await?;
             if written.version == Err(Refusal::Condition) {
-                // An earlier process of this member holds it, or our own session from before a change of `ttl`.
-                let anew = [Change::delete(&key), lock()];
-                written = self.write(&name, &anew, Patience::OneRound, left()).await?;
+                // An earlier process of this member holds the key, or our own session from before a change of `ttl`.
+                let replace = [Change::delete(&key), lock()];
+                written = self.write(&name, &replace, Retries::OneRound, left()).await?;
             }
             if self.settle(written.version.map(|_| ()), &session).await?.is_ok() {
                 return Ok(session.number);

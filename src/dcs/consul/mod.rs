@@ -1,4 +1,4 @@
-//! Consul, by the HTTP API of its agent.
+//! The Consul back end, using the HTTP API of a Consul agent.
 
 mod answer;
 mod caller;
@@ -9,9 +9,9 @@ mod service;
 mod session;
 mod watch;
 
-use super::failover::Patience;
+use super::failover::Retries;
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, refused_write};
-use super::{ClientRole, ConnectError, DcsError, Lease, Place, StoreServer, countdown};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreServer, countdown};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -29,28 +29,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use watch::Watcher;
 
-/// The keys of one cluster in Consul.
 struct ConsulStore {
     keys: Keys,
     caller: Arc<Caller>,
-    /// Somebody without a session acts once, so what he reads must be right.
+    /// Other clients act on a single read, so they always use consistent reads.
     is_member: bool,
     sessions: Sessions,
     service: Service,
     watcher: Watcher,
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 struct Written {
-    /// The new version of the key that was written last; 0: it was deleted.
+    /// The new version of the last key written, or 0 if it was deleted.
     version: Result<u64, Refusal>,
-    /// An earlier try of it got no answer.
+    /// An earlier attempt got no response and may have been applied.
     perhaps_done_before: bool,
 }
 
-/// The keys of one cluster in Consul. Nothing is connected yet.
+/// Creates the client without connecting.
 pub(super) fn connect(
-    place: &Place<'_>,
+    place: &Scope<'_>,
     store: &Store,
     role: ClientRole<'_>,
     clock: &Clock,
@@ -59,7 +58,7 @@ pub(super) fn connect(
     let caller =
         Caller::new(&options, clock.clone()).map_err(|error| ConnectError::Invalid(format!("consul: {error}")))?;
     let (member, is_member) = (role.name().unwrap_or_default(), matches!(role, ClientRole::Member(_)));
-    // Nobody else has one to look after.
+    // Only members register a service.
     let service = if is_member { options.service } else { ServiceOptions::default() };
     Ok(Box::new(ConsulStore {
         keys: place.keys(),
@@ -72,24 +71,24 @@ pub(super) fn connect(
 }
 
 impl ConsulStore {
-    /// A key as a majority knows it, and the moment before it was asked.
-    async fn read(&self, name: &str, patience: Patience, budget: Duration) -> Result<(Option<Node>, Mono), DcsError> {
+    /// A quorum read of a key, and the time before it was sent.
+    async fn read(&self, name: &str, retries: Retries, budget: Duration) -> Result<(Option<Node>, Mono), DcsError> {
         let request = Request::key(&self.keys.key(name)).with("consistent", true);
-        let answer = self.caller.call(patience, budget, &request).await?;
+        let answer = self.caller.call(retries, budget, &request).await?;
         Ok((nodes(answer.status, &answer.body)?.pop(), answer.sent))
     }
 
-    /// Changes this key, or keys below it.
+    /// Runs a transaction on the key `name`, or on keys below it.
     async fn write(
         &self,
         name: &str,
         changes: &[Change],
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Written, DcsError> {
         let _writing = self.watcher.writing(name);
-        let answer = self.caller.call(patience, budget, &Request::transaction(changes)).await?;
-        // Of a condition Consul tells the version, too.
+        let answer = self.caller.call(retries, budget, &Request::transaction(changes)).await?;
+        // Consul also returns a version for a condition, even if the key is then deleted.
         let deleted = changes.last().is_some_and(Change::deletes);
         let version = outcome(&answer.body)?.map(|version| if deleted { 0 } else { version });
         if let Ok(version) = version {
@@ -115,14 +114,15 @@ impl KeyValueStore for ConsulStore {
             Consistency::Consistent => request.with("consistent", true),
             Consistency::Stale => request.with("stale", true),
         };
-        let answer = self.caller.call(Patience::Budget, left(), &request).await?;
+        let answer = self.caller.call(Retries::Budget, left(), &request).await?;
         let (index, nodes) = (answer.index(), nodes(answer.status, &answer.body)?);
         if answer.is_filtered() {
             return Err(DcsError::Refused("Consul: the token may not read all keys of the cluster".to_owned()));
         }
         if nodes.is_empty() {
-            // Keys that the token may not read are left out of a list; for a single one permission is refused.
-            self.read("leader", Patience::Budget, left()).await?;
+            // A list silently omits keys that the token may not read. Reading a single key reports the denied
+            // permission.
+            self.read("leader", Retries::Budget, left()).await?;
         }
         self.watcher.loaded(&nodes, index);
         Ok(nodes.into_iter().map(|node| self.entry(node)).collect())
@@ -133,7 +133,7 @@ impl KeyValueStore for ConsulStore {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
         let left = countdown(&self.caller.clock, budget);
@@ -141,16 +141,16 @@ impl KeyValueStore for ConsulStore {
         let change = match expect {
             Expect::Anything => Change::set(&key, value),
             Expect::Absent => Change::set_over(&key, value, 0),
-            // To Consul that would mean that there must be no such key.
+            // Consul treats index 0 as "the key must not exist".
             Expect::Version(Revision(0)) => return Err(changed_by_other(name)),
             Expect::Version(Revision(version)) => Change::set_over(&key, value, version),
         };
-        let written = self.write(name, &[change], patience, left()).await?;
+        let written = self.write(name, &[change], retries, left()).await?;
         match written.version {
             Ok(version) => Ok(Revision(version)),
             Err(_) if !written.perhaps_done_before => refused_write(name, value, false, None),
             Err(_) => {
-                let present = self.read(name, patience, left()).await;
+                let present = self.read(name, retries, left()).await;
                 let (present, _) = present.map_err(|error| DcsError::Unknown(error.to_string()))?;
                 let present = present.map(|node| (node.value(), Revision(node.modify_index)));
                 refused_write(name, value, true, present.as_ref().map(|(value, version)| (value.as_slice(), *version)))
@@ -165,10 +165,10 @@ impl KeyValueStore for ConsulStore {
             None => vec![Change::delete(&key)],
             Some(Revision(version)) => Change::delete_version(&key, version).into(),
         };
-        let written = self.write(name, &changes, Patience::Budget, left()).await?;
+        let written = self.write(name, &changes, Retries::Budget, left()).await?;
         match written.version {
             Ok(_) => Ok(()),
-            Err(_) if written.perhaps_done_before => match self.read(name, Patience::OneRound, left()).await {
+            Err(_) if written.perhaps_done_before => match self.read(name, Retries::OneRound, left()).await {
                 Ok((None, _)) => Ok(()),
                 Ok(_) => Err(changed_by_other(name)),
                 Err(error) => Err(DcsError::Unknown(error.to_string())),
@@ -179,7 +179,7 @@ impl KeyValueStore for ConsulStore {
 
     async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
         let changes = [Change::delete_all(&self.keys.prefix())];
-        self.write("", &changes, Patience::Budget, budget).await.map(|_| ())
+        self.write("", &changes, Retries::Budget, budget).await.map(|_| ())
     }
 
     async fn touch(
@@ -213,18 +213,18 @@ impl KeyValueStore for ConsulStore {
     }
 
     async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        let (leader, _) = self.read("leader", Patience::OneRound, budget).await?;
+        let (leader, _) = self.read("leader", Retries::OneRound, budget).await?;
         Ok(leader.map(|node| self.entry(node)))
     }
 
     async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
         let left = countdown(&self.caller.clock, budget);
-        let (leader, _) = self.read("leader", Patience::OneRound, left()).await?;
+        let (leader, _) = self.read("leader", Retries::OneRound, left()).await?;
         if leader.is_none_or(|leader| leader.modify_index != version.0 || leader.value() != member.as_bytes()) {
             return Ok(Release::NotFound);
         }
         let changes = Change::delete_version(&self.keys.key("leader"), version.0);
-        let written = self.write("leader", &changes, Patience::OneRound, left()).await?;
+        let written = self.write("leader", &changes, Retries::OneRound, left()).await?;
         Ok(match written.version {
             Ok(_) => Release::Done,
             Err(_) if written.perhaps_done_before => Release::PerhapsDone,
@@ -248,7 +248,7 @@ impl KeyValueStore for ConsulStore {
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        let answer = self.caller.call(Patience::OneRound, budget, &Request::agent()).await.ok()?;
+        let answer = self.caller.call(Retries::OneRound, budget, &Request::agent()).await.ok()?;
         let agent: Value = serde_json::from_slice(&answer.body).ok()?;
         let name = format!("Consul {}", agent.get("Config")?.get("Version")?.as_str()?);
         Some(StoreServer { name, fault: None })
@@ -256,5 +256,5 @@ impl KeyValueStore for ConsulStore {
 }
 
 fn changes_all_the_time(name: &str) -> DcsError {
-    DcsError::Unknown(format!("{name} changes all the time"))
+    DcsError::Unknown(format!("{name} keeps changing"))
 }

@@ -1,4 +1,4 @@
-//! The section `consul` (DCS-21).
+//! The configuration section `consul`.
 
 use crate::config::loose::{Count, Words};
 use crate::config::settings::Secret;
@@ -8,21 +8,20 @@ use crate::types::address::{UrlParts, is_one_host, join, split_host_port};
 use hyper::header::HeaderValue;
 use hyper::http::uri::Authority;
 
-/// Consul.
 pub const KIND: StoreKind = StoreKind { section: "consul", check: |section| drop(Options::read(section)) };
 
 const HOST: &str = "127.0.0.1";
 const PORT: u16 = 8500;
 
-/// Who has to agree to what is read.
+/// Consul's consistency mode for reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// The leading server, unless it does not know yet that it was replaced.
+    /// Served by the leader, which may not know yet that it was deposed.
     Default,
-    /// A majority of the servers.
+    /// Confirmed by a majority of the servers.
     #[default]
     Consistent,
-    /// Any server, however old its state is.
+    /// Served by any server, regardless of its lag.
     Stale,
 }
 
@@ -35,23 +34,20 @@ pub struct ServiceOptions {
     pub check_tls_server_name: Option<String>,
 }
 
-/// How Consul is reached.
 #[derive(Clone, PartialEq)]
 pub struct Options {
-    /// `http[s]://host:port` of the agent.
+    /// `http[s]://host:port` of the Consul agent.
     pub url: String,
-    /// `None`: no TLS.
     pub tls: Option<ClientTls>,
     pub token: Option<Secret>,
     pub datacenter: Option<String>,
     pub consistency: Consistency,
-    /// Health checks that end the session.
+    /// Health checks whose failure ends the session.
     pub checks: Vec<String>,
     pub service: ServiceOptions,
 }
 
 impl Options {
-    /// Those of this store.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         store.read(Self::read)
@@ -63,7 +59,7 @@ impl Options {
         let consistency = section.text_or_default("consistency");
         let token = section.text("token");
         if token.as_ref().is_some_and(|token| HeaderValue::from_str(token).is_err()) {
-            section.problem("token", "it has a letter in it that no token can have");
+            section.problem("token", "contains an invalid character");
         }
         let mut tags = words("service_tags");
         tags.sort();
@@ -92,7 +88,7 @@ impl Options {
     }
 }
 
-/// Whether it is TLS, and `host:port`. `url` hides the other keys.
+/// Returns whether TLS is used, and `host:port`. `url` overrides the other keys.
 fn address(section: &Section<'_>) -> (bool, String) {
     let fits = |host: &str, port: u16| {
         let joined = join(host, port);
@@ -104,7 +100,7 @@ fn address(section: &Section<'_>) -> (bool, String) {
         if let Some((url, host)) = url.zip(place.and_then(|(host, port)| fits(&host, port))) {
             return (url.scheme == "https", host);
         }
-        section.problem("url", "it is not http[s]://host[:port]");
+        section.problem("url", "expected http[s]://host[:port]");
         return (false, join(HOST, PORT));
     }
     let scheme = section.text_or_default("scheme").to_lowercase();
@@ -113,7 +109,7 @@ fn address(section: &Section<'_>) -> (bool, String) {
     }
     let port = section.get::<Count>("port").map(|port| u16::try_from(port.0).unwrap_or(0));
     if port == Some(0) {
-        section.problem("port", "it is not between 1 and 65535");
+        section.problem("port", "must be between 1 and 65535");
     }
     let host = section.text("host").unwrap_or_else(|| HOST.to_owned());
     let place = split_host_port(&host, PORT);
@@ -130,15 +126,15 @@ fn tls(section: &Section<'_>, https: bool) -> Option<ClientTls> {
     if !https {
         for key in ["cacert", "ca_cert", "cert", "key"] {
             if section.text(key).is_some() {
-                section.problem(key, "it protects nothing, because without consul.scheme: https there is no TLS");
+                section.unused_tls_file(key, "has no effect, because TLS is off without consul.scheme: https");
             }
         }
         return None;
     }
     if key_pair.is_none() && section.text("key").is_some() {
-        section.problem("key", "it needs consul.cert besides");
+        section.problem("key", "requires consul.cert");
     }
-    // Whoever names a CA wants it to be asked.
+    // A configured CA implies verification.
     let trusts_all = section.raw("verify").is_some() && !section.flag("verify") && ca_file.is_none();
     let verify = if trusts_all { Verify::None } else { Verify::Full };
     Some(ClientTls { ca_file, key_pair, verify, ..ClientTls::default() })
@@ -153,7 +149,6 @@ mod tests {
         Options::of(&Store::new("consul", section.as_object().cloned().unwrap()))
     }
 
-    // rows: DCS-21
     #[test]
     fn addresses_are_found() {
         for (section, url) in [
@@ -168,7 +163,6 @@ mod tests {
         }
     }
 
-    // rows: DCS-21, DCS-23
     #[test]
     fn the_other_keys_are_read() {
         let options = read(&json!({"host": "a"}));
@@ -183,7 +177,7 @@ mod tests {
         assert_eq!((options.datacenter.as_deref(), options.consistency), (Some("d"), Consistency::Stale));
         assert_eq!((options.checks.join(" "), options.service.tags.join(" ")), ("x".to_owned(), "b z".to_owned()));
         assert_eq!((options.service.is_wanted, options.service.check_interval.as_str()), (true, "7s"));
-        // A CA is asked whatever `verify` says.
+        // A CA enables verification regardless of `verify`.
         let verify = |section| read(&section).tls.map(|tls| tls.verify);
         assert_eq!(verify(json!({"url": "https://a", "verify": false, "cacert": "/c"})), Some(Verify::Full));
         assert_eq!(verify(json!({"url": "https://a"})), Some(Verify::Full));

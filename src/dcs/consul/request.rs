@@ -1,4 +1,4 @@
-//! Requests to Consul's HTTP API. Writes are transactions, because only these answer with the new version of a key.
+//! Requests of Consul's HTTP API. All writes are transactions, because only those return a key's new version.
 
 use crate::dcs::failover::Effect;
 use base64::Engine;
@@ -8,10 +8,9 @@ use hyper::body::Bytes;
 use serde_json::{Value, json};
 use std::fmt::Display;
 
-/// What stands before the path of what only the agent itself knows.
+/// The path prefix of the endpoints that the Consul agent serves locally.
 const AGENT: &str = "/v1/agent/";
 
-/// A request.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub method: Method,
@@ -26,40 +25,39 @@ impl Request {
         Self { method, path, parameters: Vec::new(), body: Bytes::new(), effect: Effect::Read }
     }
 
-    /// Reads a key.
     pub(super) fn key(key: &str) -> Self {
         Self::new(Method::GET, format!("/v1/kv/{}", encoded(of_consul(key))))
     }
 
-    /// Reads all keys that begin so.
+    /// Reads all keys with this prefix.
     pub(super) fn keys(prefix: &str) -> Self {
         Self::key(prefix).with("recurse", "true")
     }
 
-    /// What the agent says of itself.
+    /// Reads the Consul agent's configuration.
     pub(super) fn agent() -> Self {
         Self::new(Method::GET, format!("{AGENT}self"))
     }
 
-    /// Does all of it or nothing.
     pub(super) fn transaction(changes: &[Change]) -> Self {
         let changes: Vec<Value> = changes.iter().map(|change| json!({"KV": change.0})).collect();
         let request = Self::new(Method::PUT, "/v1/txn".to_owned()).body(&changes.into());
         Self { effect: Effect::Write, ..request }
     }
 
-    /// Something about a session. To do it twice does no harm: what is made twice expires.
+    /// A session operation. It is safe to repeat, because a duplicate session expires.
     pub(super) fn session(verb: &str) -> Self {
         Self::new(Method::PUT, format!("/v1/session/{verb}"))
     }
 
-    /// Makes a node known that has no agent. To do it twice is the same as to do it once.
-    pub(super) fn node(name: &str) -> Self {
-        let node = json!({"Node": name, "Address": "127.0.0.1"});
+    /// Registers a node that has no Consul agent. It is idempotent. This endpoint ignores the parameter `dc`. An empty
+    /// `Datacenter` means that of the agent.
+    pub(super) fn node(name: &str, datacenter: Option<&str>) -> Self {
+        let node = json!({"Node": name, "Address": "127.0.0.1", "Datacenter": datacenter.unwrap_or_default()});
         Self::new(Method::PUT, "/v1/catalog/register".to_owned()).body(&node)
     }
 
-    /// Something about a service of this agent. To do it twice is the same as to do it once.
+    /// A service operation on the Consul agent. It is idempotent.
     pub(super) fn service(verb: &str) -> Self {
         Self::new(Method::PUT, format!("{AGENT}service/{}", encoded(verb)))
     }
@@ -73,7 +71,6 @@ impl Request {
         Self { body: Bytes::from(body.to_string()), ..self }
     }
 
-    /// Its URL at this agent.
     pub(super) fn url(&self, agent: &str, datacenter: Option<&str>) -> String {
         let datacenter = datacenter.filter(|_| !self.path.starts_with(AGENT)).map(|name| ("dc", name));
         let parameters = self.parameters.iter().map(|(name, value)| (*name, value.as_str())).chain(datacenter);
@@ -83,7 +80,7 @@ impl Request {
     }
 }
 
-/// One step of a transaction.
+/// One operation of a transaction.
 pub(super) struct Change(Value);
 
 impl Change {
@@ -102,12 +99,11 @@ impl Change {
         self.with("Value", STANDARD.encode(value))
     }
 
-    /// Writes a key whatever is there.
     pub(super) fn set(key: &str, value: &str) -> Self {
         Self::new("set", key).value(value)
     }
 
-    /// Writes a key over this version only; 0: only if there is no such key.
+    /// Writes a key if it has this version. 0 means that it must not exist.
     pub(super) fn set_over(key: &str, value: &str, version: u64) -> Self {
         Self::new("cas", key).value(value).with("Index", version)
     }
@@ -121,7 +117,7 @@ impl Change {
         Self::new("delete", key)
     }
 
-    /// Deletes this version of a key. (Consul's own `delete-cas` takes a key that is not there for deleted.)
+    /// Deletes this version of a key. Consul's `delete-cas` is not used, because it succeeds for a missing key.
     pub(super) fn delete_version(key: &str, version: u64) -> [Self; 2] {
         [Self::new("check-index", key).with("Index", version), Self::delete(key)]
     }
@@ -130,18 +126,17 @@ impl Change {
         self.0.get("Verb").and_then(Value::as_str).is_some_and(|verb| verb.starts_with("delete"))
     }
 
-    /// Deletes all keys that begin so.
     pub(super) fn delete_all(prefix: &str) -> Self {
         Self::new("delete-tree", prefix)
     }
 }
 
-/// Keys of Consul have no slash before them.
+/// Consul's keys have no leading slash.
 fn of_consul(key: &str) -> &str {
     key.trim_start_matches('/')
 }
 
-/// A path as it stands in a URL.
+/// Percent-encodes a path for a URL.
 fn encoded(path: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(byte);
     let mut text = String::new();
@@ -159,7 +154,6 @@ fn encoded(path: &str) -> String {
 mod tests {
     use super::*;
 
-    // rows: DCS-02, DCS-21
     #[test]
     fn urls_have_no_second_slash_and_name_the_datacenter() {
         let url = |request: Request| request.url("http://a:1", Some("d 1"));
@@ -168,7 +162,6 @@ mod tests {
         assert_eq!(Request::keys("/s/").url("x", None), "x/v1/kv/s/?recurse=true");
     }
 
-    // rows: DCS-02
     #[test]
     fn values_of_a_transaction_are_encoded() {
         let request = Request::transaction(&[Change::set_over("/s/sync", "{}", 7)]);

@@ -1,49 +1,49 @@
-//! The service of a member in Consul's catalogue (DCS-23), by which others find the leader and the replicas.
+//! Registers the member as a service in Consul's catalog, so that clients can find the primary and the standbys.
 
 use super::caller::Caller;
 use super::options::ServiceOptions;
 use super::request::Request;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::{countdown, locked};
 use crate::types::address::{UrlParts, bare, split_host_port};
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The member key must not wait for the service.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Room for `replica.` and `.service.consul` in a name of the name service.
+/// Keeps the registration from delaying the member key update.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Leaves room for `replica.` and `.service.consul` in a DNS name.
 const LONGEST_NAME: usize = 230;
-/// A service whose check fails for so many times the session's time to live is gone.
+/// Consul deregisters a service whose check fails for this many session TTLs.
 const GONE_AFTER: u32 = 10;
 const PORT: u16 = 5432;
 
 pub(super) struct Service {
     scope: String,
     name: String,
-    /// Of the service, within the whole datacenter.
+    /// The service ID, unique in the datacenter.
     id: String,
     options: Mutex<ServiceOptions>,
     registered: tokio::sync::Mutex<Registered>,
-    /// The last failure, which is told once.
+    /// The last error, so that it is logged only once.
     complaint: Mutex<String>,
 }
 
-/// What Consul's agent has from us.
+/// The registration that the Consul agent has.
 #[derive(Default)]
 struct Registered {
-    /// Null: nothing; false: it is not known.
+    /// `null` if there is none, `false` if it is unknown.
     service: Value,
-    /// How often the agent had been away then.
+    /// The number of Consul outages at the last update.
     outages: u64,
 }
 
-/// What is to become of the service.
+/// The desired state of the service.
 #[derive(Debug, PartialEq)]
 enum Wanted {
     Registered(Value),
     Gone,
-    /// As it is: the server is on its way to somewhere.
+    /// PostgreSQL is in a transitional state.
     Unchanged,
 }
 
@@ -69,8 +69,9 @@ impl Service {
         *present = options;
     }
 
-    /// Makes the service what this content of the member key asks for. What fails is tried again with the next one, and what an
-    /// agent may have lost that was away since is registered again (`outages`: how often it was).
+    /// Updates the service to match `member`, the value of the member key. A failure is retried with the next call.
+    /// When the count of `outages` has changed, the service is registered again, because the Consul agent may have lost
+    /// it.
     pub(super) async fn update(
         &self,
         caller: &Caller,
@@ -79,7 +80,7 @@ impl Service {
         outages: u64,
         budget: Duration,
     ) {
-        let left = countdown(&caller.clock, budget.min(PATIENCE));
+        let left = countdown(&caller.clock, budget.min(TIMEOUT));
         let options = locked(&self.options).clone();
         let mut registered = self.registered.lock().await;
         if std::mem::replace(&mut registered.outages, outages) != outages && !registered.service.is_null() {
@@ -100,12 +101,12 @@ impl Service {
             }
             _ => return,
         };
-        let result = caller.call(Patience::OneRound, left(), &request).await;
+        let result = caller.call(Retries::OneRound, left(), &request).await;
         let complaint = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         registered.service = if result.is_ok() { service } else { json!(false) };
         let before = std::mem::replace(&mut *locked(&self.complaint), complaint.clone());
         if !complaint.is_empty() && complaint != before {
-            tracing::error!("The service {} is not as it should be in Consul: {complaint}", self.id);
+            tracing::error!("Failed to update the Consul service {}: {complaint}", self.id);
         }
     }
 
@@ -146,7 +147,7 @@ impl Service {
     }
 }
 
-/// The scope as the name service can have it (DCS-24).
+/// Converts the scope to a valid DNS name.
 fn service_name(scope: &str) -> String {
     let letter = |letter: char| match letter {
         'a'..='z' | '0'..='9' | '-' => letter.to_string(),
@@ -160,15 +161,13 @@ fn service_name(scope: &str) -> String {
 mod tests {
     use super::*;
 
-    // rows: DCS-24
     #[test]
-    fn names_fit_the_name_service() {
+    fn names_are_valid_in_dns() {
         assert_eq!(service_name("My_Cluster.x y-1"), "my-cluster-x-y-1");
         assert_eq!(service_name("a/ä"), "au0047u0228");
         assert_eq!(service_name(&"x".repeat(300)).len(), 230);
     }
 
-    // rows: DCS-23
     #[test]
     fn a_service_follows_its_member() {
         let options = ServiceOptions {

@@ -1,8 +1,8 @@
-//! The session of a member (DCS-22): the keys that are bound to it vanish with it.
+//! A member's session. The keys bound to it are deleted when it ends.
 
 use super::caller::Caller;
 use super::request::Request;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::{DcsError, countdown, locked};
 use crate::types::Mono;
 use hyper::StatusCode;
@@ -12,37 +12,37 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Consul ends a session when it was not renewed for so many times its time to live.
+/// Consul expires a session after this many TTLs without a renewal.
 const GRACE: u32 = 2;
-/// A new key can be bound this long after the end of the session that held it. 0 would mean the default of 15 s.
+/// How long a key cannot be locked after its session has ended. 0 would mean the default of 15 s.
 const LOCK_DELAY: &str = "0.001s";
-/// The least time to live that servers take, unless they are configured otherwise.
+/// Consul's default `session_ttl_min`.
 const USUAL_MINIMUM: Duration = Duration::from_secs(10);
 
-/// A session that was just begun or renewed.
+/// A session that was just created or renewed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
     pub id: String,
-    /// Counts the sessions of this process.
+    /// The sequence number among this process's sessions.
     pub number: u64,
     /// How long it lasts after a renewal.
     pub lasts: Duration,
-    /// What was wanted when it began.
+    /// The configured `ttl` when it was created.
     wanted: Duration,
     renewed: Mono,
 }
 
 pub(super) struct Sessions {
     name: String,
-    /// The node that it is bound to, unless it depends on checks of the agent's node.
+    /// The node for the session. `None` if it depends on health checks of the Consul agent's node.
     node: Option<String>,
-    /// Health checks that end it.
+    /// Health checks whose failure ends the session.
     checks: Vec<String>,
     wanted: Mutex<Duration>,
-    /// The least time to live that the servers take, as they have said.
+    /// The minimum TTL that the servers have reported.
     minimum: Mutex<Duration>,
     present: Mutex<Option<Session>>,
-    /// Who begins or renews it. Counts the sessions.
+    /// Serializes creation and renewal, and counts the sessions.
     turn: tokio::sync::Mutex<u64>,
 }
 
@@ -73,31 +73,31 @@ impl Sessions {
         locked(&self.present).clone()
     }
 
-    /// Consul does not know it any more.
+    /// Forgets a session that Consul no longer has.
     pub(super) fn forget(&self, session: &Session) {
         locked(&self.present).take_if(|present| present.id == session.id);
     }
 
-    /// Renews the session, unless that was done within `fresh`, or begins one. One with another time to live than is wanted now
-    /// is left to expire: it cannot be changed.
+    /// Renews the session, unless that was done within `fresh`, or creates one. A session's TTL cannot be changed, so
+    /// after a change of `ttl` the old session is left to expire.
     pub(super) async fn keep(&self, caller: &Caller, fresh: Duration, budget: Duration) -> Result<Session, DcsError> {
         let left = countdown(&caller.clock, budget);
         let waited = timeout(left(), self.turn.lock()).await;
         let mut count =
-            waited.map_err(|_| DcsError::Unreachable("Consul does not answer to the renewal of the session".into()))?;
+            waited.map_err(|_| DcsError::Unreachable("the renewal of the Consul session timed out".into()))?;
         let wanted = *locked(&self.wanted);
         if let Some(session) = self.present().filter(|session| session.wanted == wanted) {
             if caller.clock.mono().since(session.renewed) < fresh {
                 return Ok(session);
             }
             let answer =
-                caller.call(Patience::Budget, left(), &Request::session(&format!("renew/{}", session.id))).await?;
+                caller.call(Retries::Budget, left(), &Request::session(&format!("renew/{}", session.id))).await?;
             if answer.status != StatusCode::NOT_FOUND {
                 let session = Session { renewed: answer.sent, ..session };
                 *locked(&self.present) = Some(session.clone());
                 return Ok(session);
             }
-            tracing::warn!("Our session disappeared from Consul, and a new one is begun");
+            tracing::warn!("Our session disappeared from Consul; creating a new one");
             self.forget(&session);
         }
         *count += 1;
@@ -127,14 +127,14 @@ impl Sessions {
             if let (Some(node), Some(fields)) = (node, session.as_object_mut()) {
                 fields.insert("Node".to_owned(), node.into());
             }
-            let answer = match caller.call(Patience::Budget, left(), &Request::session("create").body(&session)).await {
+            let answer = match caller.call(Retries::Budget, left(), &Request::session("create").body(&session)).await {
                 Err(DcsError::Refused(text)) if text.contains("Invalid Session TTL") => {
                     let minimum = minimum(&text).unwrap_or(USUAL_MINIMUM);
                     if minimum <= ttl {
                         return Err(DcsError::Refused(text));
                     }
                     tracing::warn!(
-                        "Changing Session TTL from {} to {}: Consul's session_ttl_min allows no less, so the leader lock \
+                        "Changing Session TTL from {} to {}: that is Consul's session_ttl_min, so the leader lock \
                          lasts {} s instead of the configured ttl",
                         ttl.as_secs_f64(),
                         minimum.as_secs_f64(),
@@ -151,17 +151,17 @@ impl Sessions {
                 answer => answer?,
             };
             let created: Created = serde_json::from_slice(&answer.body)
-                .map_err(|error| DcsError::Unreachable(format!("Consul's new session is not understood: {error}")))?;
+                .map_err(|error| DcsError::Unreachable(format!("cannot parse Consul's new session: {error}")))?;
             let (id, lasts, renewed) = (created.id, ttl * GRACE, answer.sent);
             return Ok(Session { id, number, lasts, wanted, renewed });
         }
     }
 
-    /// The node for the session, which has no agent. Consul ends the sessions of a node when its agent leaves, and when its servers have
-    /// removed one of them that they cannot reach, both long before the lease has run out.
+    /// Registers a node without a Consul agent for the session. Consul ends a node's sessions when its agent leaves, or
+    /// when it is an unreachable server that the others have removed. Both happen long before the lease would expire.
     async fn register_node(&self, caller: &Caller, budget: Duration) -> Result<Option<&str>, DcsError> {
         let Some(name) = self.node.as_deref() else { return Ok(None) };
-        match caller.call(Patience::Budget, budget, &Request::node(name)).await {
+        match caller.call(Retries::Budget, budget, &Request::node(name, caller.datacenter.as_deref())).await {
             Ok(_) => Ok(Some(name)),
             Err(DcsError::Refused(text)) => {
                 warn_of_refusal(name, &text);
@@ -171,34 +171,34 @@ impl Sessions {
         }
     }
 
-    /// Ends the session with the keys that are bound to it.
+    /// Destroys the session, which deletes the keys bound to it.
     pub(super) async fn end(&self, caller: &Caller, budget: Duration) -> Result<(), DcsError> {
         let Some(session) = locked(&self.present).take() else { return Ok(()) };
-        caller.call(Patience::OneRound, budget, &Request::session(&format!("destroy/{}", session.id))).await.map(|_| ())
+        caller.call(Retries::OneRound, budget, &Request::session(&format!("destroy/{}", session.id))).await.map(|_| ())
     }
 }
 
 fn warn_of_refusal(node: &str, refusal: &str) {
     tracing::warn!(
-        "Consul does not let this member have a session on the node '{node}' ({refusal}). It has one on the node of its agent, and \
-         loses the leader lock when that agent leaves, or is a server that the others have removed: give the token `write` for \
-         `node` and `session` of '{node}', which counts from the next session on"
+        "Consul refused a session on the node '{node}' ({refusal}). Using the Consul agent's node instead, so this member \
+         loses the leader lock if that agent leaves or is removed as a failed server. Give the token `write` for \
+         `node` and `session` of '{node}'; that takes effect with the next session"
     );
 }
 
-/// One for all members of a cluster. Consul's name service wants such letters.
+/// All members of a cluster share this node. The name must be valid in Consul's DNS.
 fn node_name(scope: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     format!("patroni-{}", scope.chars().map(letter).collect::<String>())
 }
 
-/// The bound in "Invalid Session TTL '1000000000', must be between [10s=24h0m0s]".
+/// Extracts the lower bound from `Invalid Session TTL '1000000000', must be between [10s=24h0m0s]`.
 fn minimum(refusal: &str) -> Option<Duration> {
     let (_, bounds) = refusal.split_once('[')?;
     duration(bounds.split_once('=')?.0)
 }
 
-/// A length of time as Go writes it: "1m30s", "500ms".
+/// Parses a Go duration such as "1m30s" or "500ms".
 fn duration(text: &str) -> Option<Duration> {
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {
@@ -222,7 +222,6 @@ fn duration(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    // rows: DCS-22
     #[test]
     fn the_least_time_to_live_is_taken_from_the_refusal() {
         let text = |bounds: &str| format!("Consul: 500 Invalid Session TTL '5000000000', must be between [{bounds}]");

@@ -1,5 +1,4 @@
-//! The watch on all keys of the cluster: a question that Consul answers when one of them has changed. It only wakes, what changed
-//! is then read anew.
+//! The watch on all keys of the cluster: a blocking query. It only wakes the agent, which then reads the keys.
 
 use super::answer::{Failure, Node, nodes};
 use super::caller::{Answer, Caller};
@@ -16,14 +15,13 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
 
-/// Consul answers after this also when nothing has changed, a sixteenth later at most.
+/// The `wait` of the blocking query. Consul adds up to a sixteenth as jitter.
 const WAIT: Duration = Duration::from_secs(30);
-/// Whoever has said nothing until then is not there. Consul waits up to 7 s for a leading server.
+/// The timeout of the blocking query. Consul may wait up to 7 s more for a leader.
 const SILENT_AFTER: Duration = Duration::from_secs(42);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// What is known of a key.
 #[derive(Clone, Copy)]
 struct Known {
     /// Consul's index at the last write.
@@ -31,22 +29,22 @@ struct Known {
     is_there: bool,
 }
 
-/// What is known of all keys: from reads, from the watch and by our own writes.
+/// The known versions of all keys, from reads, the watch and our own writes.
 #[derive(Default)]
 struct Seen {
-    /// `None`: nothing was read yet.
+    /// `None` before the first read.
     keys: Option<BTreeMap<String, Known>>,
     /// Consul's index at the last read.
     index: u64,
-    /// Own writes that have no answer yet.
+    /// Our writes that have no response yet.
     writing: Vec<String>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The question that is open. It stays so while nobody waits for the answer.
+    /// The pending query. It stays open between calls.
     asked: Option<BoxFuture<'static, Result<Answer, String>>>,
-    /// Consul's index at the last answer; 0: there was none.
+    /// Consul's index in the last response, or 0.
     index: u64,
     broken: bool,
     pause: Duration,
@@ -55,14 +53,14 @@ struct State {
 pub(super) struct Watcher {
     keys: Keys,
     seen: std::sync::Mutex<Seen>,
-    /// Rings when an own write has ended.
+    /// Notified when one of our writes has finished.
     settled: Notify,
     state: Mutex<State>,
     lost: Notify,
     outages: AtomicU64,
 }
 
-/// An own write that is under way.
+/// Marks one of our writes as in progress.
 pub(super) struct Writing<'a> {
     watcher: &'a Watcher,
     name: String,
@@ -91,13 +89,13 @@ impl Watcher {
         }
     }
 
-    /// The watch may show a change before the writer has its answer: until then it is not known whose change it is.
+    /// The watch may show our own change before the write returns. Until it returns, the change cannot be attributed.
     pub(super) fn writing(&self, name: &str) -> Writing<'_> {
         locked(&self.seen).writing.push(name.to_owned());
         Writing { watcher: self, name: name.to_owned() }
     }
 
-    /// We have written this version of a key; 0: we have deleted it.
+    /// Records the version that we wrote, or 0 for a deletion.
     pub(super) fn note(&self, name: &str, version: u64) {
         let mut seen = locked(&self.seen);
         let Some(keys) = seen.keys.as_mut() else { return };
@@ -108,12 +106,12 @@ impl Watcher {
         }
     }
 
-    /// All keys were read when Consul's index was this one.
+    /// Records a read of all keys at this index.
     pub(super) fn loaded(&self, nodes: &[Node], index: u64) {
         let present = self.versions(nodes);
         let mut seen = locked(&self.seen);
         if index < std::mem::replace(&mut seen.index, index) {
-            // Consul has forgotten old deletions, or was made anew: what is known of versions may mean nothing any more.
+            // Consul has purged old deletions, or was recreated, so the known versions may be meaningless.
             seen.keys = None;
         }
         compare(seen.keys.get_or_insert_default(), &present, index);
@@ -125,17 +123,17 @@ impl Watcher {
         nodes.iter().filter_map(|node| Some((name(node)?, node.modify_index))).collect()
     }
 
-    /// Returns when an open watch has broken off.
+    /// Returns when an open watch breaks.
     pub(super) async fn lost(&self) {
         self.lost.notified().await;
     }
 
-    /// How often the watch has broken off.
+    /// How often the watch has broken.
     pub(super) fn outages(&self) -> u64 {
         self.outages.load(Ordering::Acquire)
     }
 
-    /// Returns when there is news. Dropping the future loses nothing: the question stays open for the next call.
+    /// Returns on a relevant change. Dropping the future loses nothing: the query stays open for the next call.
     pub(super) async fn changed(&self, caller: &Arc<Caller>, is_news: IsNews<'_>) {
         let mut state = self.state.lock().await;
         loop {
@@ -158,14 +156,14 @@ impl Watcher {
                         self.outages.fetch_add(1, Ordering::AcqRel);
                         self.lost.notify_one();
                     }
-                    // The next question is answered as soon as somebody can.
+                    // Do not block in the next query, so that it returns as soon as Consul is back.
                     state.index = 0;
                     state.pause = (state.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
                     continue;
                 }
             };
             let mut news = self.take(&self.versions(&nodes), index, is_news).await;
-            // An index that goes back means nothing any more.
+            // After the index goes backwards, anything may have changed.
             news |= index < state.index;
             state.index = index;
             state.pause = Duration::ZERO;
@@ -173,13 +171,13 @@ impl Watcher {
                 return;
             }
             if nodes.is_empty() {
-                // While there is no key, Consul answers to the changes of everybody's.
+                // While there are no keys, the query returns for any change in Consul.
                 sleep(MIN_PAUSE).await;
             }
         }
     }
 
-    /// Takes note of an answer. `true`: there is news in it.
+    /// Records a response and returns whether it contains a relevant change.
     async fn take(&self, present: &BTreeMap<String, u64>, index: u64, is_news: IsNews<'_>) -> bool {
         loop {
             let settled = self.settled.notified();
@@ -193,7 +191,7 @@ impl Watcher {
     }
 }
 
-/// Brings what is known up to what was `present` at this index, and returns what has changed.
+/// Updates `keys` to what was `present` at this index, and returns the changes.
 fn compare(keys: &mut BTreeMap<String, Known>, present: &BTreeMap<String, u64>, index: u64) -> Vec<(String, Change)> {
     let mut changes = Vec::new();
     for (name, version) in present {
@@ -206,7 +204,7 @@ fn compare(keys: &mut BTreeMap<String, Known>, present: &BTreeMap<String, u64>, 
         keys.insert(name.clone(), Known { version: *version, is_there: true });
     }
     for (name, known) in keys.iter_mut() {
-        // What was written after this answer is not missing in it.
+        // A key that was written after this response does not count as deleted.
         if known.is_there && known.version <= index && !present.contains_key(name) {
             known.is_there = false;
             changes.push((name.clone(), Change::Deleted));
@@ -215,7 +213,7 @@ fn compare(keys: &mut BTreeMap<String, Known>, present: &BTreeMap<String, u64>, 
     changes
 }
 
-/// Asks for the keys when Consul's index is beyond this one; 0: at once.
+/// Queries the keys, blocking until Consul's index exceeds this one. Does not block for 0.
 fn ask(caller: Arc<Caller>, keys: &Keys, index: u64) -> BoxFuture<'static, Result<Answer, String>> {
     let request = Request::keys(&keys.prefix());
     let request = if index == 0 {
@@ -233,9 +231,8 @@ fn ask(caller: Arc<Caller>, keys: &Keys, index: u64) -> BoxFuture<'static, Resul
 mod tests {
     use super::*;
 
-    // rows: DCS-10
     #[test]
-    fn late_answers_are_no_news() {
+    fn late_responses_report_no_change() {
         let mut keys = BTreeMap::new();
         let mut changes = |present: &[(&str, u64)], index| {
             let present = present.iter().map(|(name, version)| ((*name).to_owned(), *version)).collect();
@@ -244,7 +241,7 @@ mod tests {
         let leader = |change| vec![("leader".to_owned(), change)];
         assert_eq!(changes(&[("leader", 5)], 5), leader(Change::Created));
         assert_eq!(changes(&[("leader", 7)], 7), leader(Change::Modified));
-        // An answer from before the key was written, and one from before it was written last.
+        // One response from before the key was created, and one from before its last write.
         assert!(changes(&[], 4).is_empty() && changes(&[("leader", 5)], 6).is_empty());
         assert_eq!(changes(&[], 8), leader(Change::Deleted));
         assert!(changes(&[("leader", 7)], 7).is_empty());

@@ -1,22 +1,22 @@
-//! What etcd answers.
+//! Responses of etcd's v2 API.
 
 use crate::dcs::DcsError;
 use serde::Deserialize;
 
-/// Numbers of etcd's errors.
+/// etcd error codes.
 pub(super) mod code {
     pub const KEY_NOT_FOUND: u32 = 100;
     pub const COMPARE_FAILED: u32 = 101;
     pub const KEY_EXISTS: u32 = 105;
     pub const UNAUTHORIZED: u32 = 110;
-    /// "Raft Internal Error": etcd gave up waiting for the outcome.
+    /// "Raft Internal Error": etcd timed out waiting for the result.
     pub const RAFT_INTERNAL: u32 = 300;
     /// "During Leader Election".
     pub const LEADER_ELECT: u32 = 301;
     pub const INDEX_CLEARED: u32 = 401;
 }
 
-/// A key, or a folder of keys.
+/// A key or a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct Node {
     #[serde(default)]
@@ -30,7 +30,7 @@ pub(super) struct Node {
     /// etcd's index at the last write.
     #[serde(default, rename = "modifiedIndex")]
     pub modified: u64,
-    /// etcd's index at the creation.
+    /// etcd's index when the key was created.
     #[serde(default, rename = "createdIndex")]
     pub created: u64,
 }
@@ -52,7 +52,7 @@ pub(super) struct Event {
     pub before: Option<Node>,
 }
 
-/// Why etcd did not do what it was asked for.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Refusal {
     #[serde(rename = "errorCode")]
@@ -64,17 +64,17 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    /// The key was not as the request wanted it.
+    /// Whether a precondition failed.
     pub(super) fn is_condition(&self) -> bool {
         matches!(self.code, code::KEY_NOT_FOUND | code::COMPARE_FAILED | code::KEY_EXISTS)
     }
 
-    /// The value that a comparison has found: the cause is "[wanted != present]".
+    /// The value that a failed comparison found. `cause` has the form `[expected != actual]`.
     pub(super) fn present(&self) -> &str {
         self.cause.split_once(" != ").map_or("another member", |(_, present)| present.trim_end_matches(']'))
     }
 
-    /// The error for a refusal that no condition explains.
+    /// The error for a response that is not a failed precondition.
     pub(super) fn unexpected(&self) -> DcsError {
         DcsError::Refused(self.to_string())
     }
@@ -90,7 +90,6 @@ impl std::fmt::Display for Refusal {
 mod tests {
     use super::*;
 
-    // rows: DCS-20
     #[test]
     fn keys_are_found_at_any_depth() {
         let text = r#"{"action":"get","node":{"key":"/s/c","dir":true,"nodes":[
@@ -102,9 +101,8 @@ mod tests {
         assert_eq!(found, [("/s/c/members/a".to_owned(), 7, 5), ("/s/c/initialize".to_owned(), 3, 3)]);
     }
 
-    // rows: DCS-20
     #[test]
-    fn a_refusal_names_who_holds_the_lock() {
+    fn a_refusal_names_the_lock_holder() {
         let text = r#"{"errorCode":101,"message":"Compare failed","cause":"[b != a]","index":5}"#;
         let refusal: Refusal = serde_json::from_str(text).unwrap();
         assert!(refusal.is_condition());

@@ -1,11 +1,11 @@
-//! Requests with rotation of endpoints, retries and deadlines.
+//! Sends requests, with endpoint rotation, retries and deadlines.
 
 use super::answer::{Event, Node, Refusal, code};
 use super::request::Request;
 use crate::clock::Clock;
 use crate::dcs::etcd3::Discovery;
 use crate::dcs::etcd3::EtcdSettings;
-use crate::dcs::failover::{Attempts, Effect, Next, Patience, Rotation, TermGuard};
+use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
 use crate::dcs::{DcsError, StoreServer, locked};
 use crate::net::pool::{HttpPool, NoAnswer};
 use crate::net::{ClientTls, KeyPair, Names, TlsError};
@@ -20,45 +20,43 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// An answer larger than this is an error.
 const BODY_LIMIT: usize = 8 * 1024 * 1024;
-/// The etcd cluster is asked for its members anew after this (DCS-12).
-const LOOK_AROUND_EVERY: Duration = Duration::from_secs(300);
+/// How often etcd's member list is refreshed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two trials of another login, growing.
+/// The pause between tests of new credentials grows from the first value to the last.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
 
-/// What etcd has answered.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub node: Result<Node, Refusal>,
     /// etcd's index.
     pub index: u64,
-    /// The moment before this very request was sent.
+    /// The time before the successful attempt was sent.
     pub sent: Mono,
-    /// An earlier try of this call got no answer: what is found in the store may be its work.
+    /// An earlier attempt of this call got no response and may have been applied.
     pub perhaps_done_before: bool,
 }
 
-/// How one try ended badly.
+/// Why one attempt failed.
 enum Failure {
-    /// Surely not done; another server may do it.
+    /// Certainly not applied. Another server may succeed.
     NotDone(String),
-    /// Perhaps done.
+    /// Possibly applied.
     Lost(String),
-    /// Surely not done, and trying again does not help.
+    /// Certainly not applied. Retrying does not help.
     Refused(String),
 }
 
-/// How to connect and log in.
+/// Credentials and TLS settings.
 pub(super) struct Access {
     pool: HttpPool,
     names: Names,
 }
 
 impl Access {
-    /// Reads the TLS files, so that unfit ones are known at once.
+    /// Reads the TLS files, so that invalid ones are reported immediately.
     pub(super) fn new(settings: &EtcdSettings, names: Names) -> Result<Self, TlsError> {
         let key_pair = settings.cert.as_ref().map(|cert| KeyPair {
             cert: cert.clone(),
@@ -66,7 +64,7 @@ impl Access {
             password: None,
         });
         let files = ClientTls { ca_file: settings.cacert.clone(), key_pair, ..ClientTls::default() };
-        // Records of the name service may ask for TLS later.
+        // SRV records may require TLS later.
         let tls = (settings.https || settings.srv.is_some()).then(|| files.load()).transpose()?;
         let login = settings.authentication.as_ref().map(|a| (a.username.as_str(), a.password.reveal()));
         Ok(Self { pool: HttpPool::new(names.clone(), tls.as_ref(), login)?, names })
@@ -75,18 +73,18 @@ impl Access {
 
 pub(super) struct Caller {
     access: Mutex<Arc<Access>>,
-    /// Counts the changes of settings: a later one ends the trials of the one before.
+    /// Counts changes of the settings. A change cancels the testing of the previous credentials.
     adoptions: Mutex<u64>,
     clock: Clock,
     rotation: Mutex<Rotation>,
     guard: Mutex<TermGuard>,
     discovery: Option<Discovery>,
-    /// Not where the servers stand behind proxies.
+    /// False if the endpoints are proxies.
     asks_members: bool,
     looked_around: Mutex<Option<Mono>>,
-    /// When the present endpoint last answered.
+    /// When the current endpoint last responded.
     heard: Mutex<Mono>,
-    /// Rung when an endpoint was left.
+    /// Notified when an endpoint is abandoned.
     pub left: Notify,
 }
 
@@ -120,7 +118,6 @@ impl Caller {
         locked(&self.rotation)
     }
 
-    /// When the present endpoint last answered.
     pub(super) fn heard(&self) -> Mono {
         *locked(&self.heard)
     }
@@ -129,18 +126,18 @@ impl Caller {
         *locked(&self.heard) = self.clock.mono();
     }
 
-    /// Asks endpoint after endpoint until one answers or the budget is spent.
+    /// Tries the endpoints in turn until one responds or the budget is spent.
     pub(super) async fn call(
         &self,
         effect: Effect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
         request: &Request,
     ) -> Result<Answer, DcsError> {
         let begun = self.clock.mono();
         self.discover(true, budget / 2).await;
         let budget = budget.saturating_sub(self.clock.mono().since(begun));
-        let mut attempts = Attempts::new(self.clock.mono(), budget, self.rotation().len(), patience);
+        let mut attempts = Attempts::new(self.clock.mono(), budget, self.rotation().len(), retries);
         let (mut lost, mut first_failed, mut last) = (false, None, "no time left".to_owned());
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
@@ -176,7 +173,7 @@ impl Caller {
                     text
                 }
             };
-            // The first failure is worth a line; the many that follow while etcd is down are not.
+            // Log only the first failure as an error, because many follow while etcd is down.
             if first_failed.is_none() {
                 tracing::error!("Request to server {endpoint} failed: {failure}");
             } else {
@@ -212,7 +209,7 @@ impl Caller {
         Ok(Answer { node, index: index(&headers), sent, perhaps_done_before: false })
     }
 
-    /// Sends the request; the answer's body is still to be read.
+    /// Sends the request without reading the response body.
     async fn open(&self, access: &Access, endpoint: &str, request: &Request) -> Result<Response<Incoming>, Failure> {
         let (url, body) = request.url_and_body(endpoint);
         self.exchange(access, request.method(), &url, body).await
@@ -237,7 +234,7 @@ impl Caller {
         })
     }
 
-    /// Opens a stream of changes at the present endpoint.
+    /// Opens a stream of changes.
     pub(super) async fn watch(&self, endpoint: &str, request: &Request) -> Result<Response<Incoming>, String> {
         let access = Arc::clone(&locked(&self.access));
         match self.open(&access, endpoint, request).await {
@@ -249,20 +246,19 @@ impl Caller {
         }
     }
 
-    /// This endpoint has just said something by a watch.
+    /// Records that the watch received data.
     pub(super) fn told(&self) {
         self.note_heard();
     }
 
-    /// Something is wrong with this endpoint: the next one is asked from now on.
+    /// Abandons a failed endpoint and moves on to the next one.
     pub(super) fn leave(&self, endpoint: &str) {
         locked(&self.access).names.doubt();
         self.rotation().failed(endpoint);
         self.left.notify_waiters();
     }
 
-    /// Refuses what a server read that was left behind by the others. What was written counts: it cannot have been without a
-    /// majority.
+    /// Rejects reads from a stale server. Writes are accepted, because they needed a majority.
     fn check_term(&self, headers: &HeaderMap, effect: Effect) -> Result<(), Failure> {
         let cluster = headers.get("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
         let term = number(headers, "x-raft-term");
@@ -273,18 +269,18 @@ impl Caller {
         Err(Failure::NotDone(format!("this Etcd node is stale: raft term {term}")))
     }
 
-    /// Looks for endpoints by the name service, if that is configured and they were never found or are not `enough`.
-    async fn discover(&self, enough: bool, patience: Duration) {
+    /// Looks up SRV records if they are configured, and none were found yet or the known endpoints are not `enough`.
+    async fn discover(&self, enough: bool, time_limit: Duration) {
         if let Some(discovery) = &self.discovery {
-            discovery.refresh(&self.rotation, &self.clock, enough, patience).await;
+            discovery.refresh(&self.rotation, &self.clock, enough, time_limit).await;
         }
     }
 
-    /// Asks the etcd cluster for its members, beside everything else, when it is time.
-    pub(super) fn look_around(self: &Arc<Self>) {
+    /// Refreshes etcd's member list in the background when that is due.
+    pub(super) fn refresh_endpoints(self: &Arc<Self>) {
         let now = self.clock.mono();
         let mut looked = locked(&self.looked_around);
-        if !self.asks_members || looked.is_some_and(|at| now.since(at) < LOOK_AROUND_EVERY) {
+        if !self.asks_members || looked.is_some_and(|at| now.since(at) < REFRESH_INTERVAL) {
             return;
         }
         *looked = Some(now);
@@ -292,7 +288,7 @@ impl Caller {
         tokio::spawn(async move {
             let Some(endpoint) = caller.rotation().current().map(str::to_owned) else { return };
             let Some(members) = caller.text(&endpoint, "/v2/machines", LOOK_TIMEOUT).await else {
-                return tracing::debug!("{endpoint} does not tell the members of the etcd cluster");
+                return tracing::debug!("{endpoint} did not return the etcd member list");
             };
             let https = endpoint.starts_with("https://");
             let urls = members.split(',').map(|url| url.trim().trim_end_matches('/'));
@@ -301,8 +297,8 @@ impl Caller {
         });
     }
 
-    /// What stands at this path, if it can be had.
-    pub(super) async fn text(&self, endpoint: &str, path: &str, patience: Duration) -> Option<String> {
+    /// The body of a successful GET of this path.
+    pub(super) async fn text(&self, endpoint: &str, path: &str, time_limit: Duration) -> Option<String> {
         let access = Arc::clone(&locked(&self.access));
         let url = format!("{endpoint}{path}");
         let asking = async {
@@ -311,12 +307,12 @@ impl Caller {
             let body = Limited::new(response.into_body(), BODY_LIMIT).collect().await.ok()?.to_bytes();
             is_good.then(|| String::from_utf8_lossy(&body).into_owned())
         };
-        let text = timeout(patience, asking).await.ok()??;
+        let text = timeout(time_limit, asking).await.ok()??;
         self.note_heard();
         Some(text)
     }
 
-    /// The server that is asked now; `None`: it does not tell.
+    /// Queries the version of the current server. Returns `None` if the request fails.
     pub(super) async fn server(&self, budget: Duration) -> Option<StoreServer> {
         let endpoint = self.rotation().current().map(str::to_owned)?;
         let version: Value = serde_json::from_str(&self.text(&endpoint, "/version", budget).await?).ok()?;
@@ -324,8 +320,8 @@ impl Caller {
         Some(StoreServer { name, fault: None })
     }
 
-    /// Uses these settings' login and certificates, and the present content of the files, as soon as etcd answers to `trial`
-    /// with them. Ends then, or when there are others.
+    /// Switches to the credentials and certificate files of these settings as soon as `trial` succeeds with them.
+    /// Returns when they are in use or have been superseded.
     pub(super) async fn adopt(&self, etcd: EtcdSettings, trial: &Request) {
         let turn = {
             let mut adoptions = locked(&self.adoptions);
@@ -333,13 +329,13 @@ impl Caller {
             *adoptions
         };
         let names = locked(&self.access).names.clone();
-        // A disk may hang.
+        // The disk may hang.
         let access = match tokio::task::spawn_blocking(move || Access::new(&etcd, names)).await {
             Ok(Ok(access)) => Arc::new(access),
             Ok(Err(error)) => {
-                return tracing::error!("Etcd is asked as before, for its settings cannot be used: {error}");
+                return tracing::error!("Keeping the old Etcd settings, because the new ones are invalid: {error}");
             }
-            Err(error) => return tracing::error!("Etcd is asked as before: {error}"),
+            Err(error) => return tracing::error!("Keeping the old Etcd settings: {error}"),
         };
         let mut pause = FIRST_PAUSE;
         while *locked(&self.adoptions) == turn {
@@ -352,8 +348,8 @@ impl Caller {
                 Err(Failure::NotDone(text) | Failure::Lost(text) | Failure::Refused(text)) => text,
             };
             tracing::error!(
-                "Etcd at {endpoint} does not take the new login or certificates, and is asked as before: {failure}; \
-                 tried again in {} s",
+                "Etcd at {endpoint} did not accept the new credentials or certificates; keeping the old ones: {failure}; \
+                 retrying in {} s",
                 pause.as_secs()
             );
             sleep(pause).await;
@@ -362,7 +358,7 @@ impl Caller {
     }
 }
 
-/// Reads the body of an answer.
+/// Parses a response body.
 fn read(body: &[u8]) -> Result<Result<Node, Refusal>, Failure> {
     if let Ok(refusal) = serde_json::from_slice::<Refusal>(body) {
         return match refusal.code {
@@ -373,15 +369,15 @@ fn read(body: &[u8]) -> Result<Result<Node, Refusal>, Failure> {
     }
     match serde_json::from_slice::<Event>(body) {
         Ok(event) => Ok(Ok(event.node)),
-        // A proxy, or etcd without this API.
+        // The response comes from a proxy, or from an etcd without the v2 API.
         Err(_) => {
             let text: String = String::from_utf8_lossy(body).trim().chars().take(200).collect();
-            Err(Failure::Lost(format!("it answers '{text}'")))
+            Err(Failure::Lost(format!("unexpected response '{text}'")))
         }
     }
 }
 
-/// etcd's index when it answered.
+/// etcd's index at the time of the response.
 pub(super) fn index(headers: &HeaderMap) -> u64 {
     number(headers, "x-etcd-index")
 }
@@ -394,9 +390,8 @@ fn number(headers: &HeaderMap, name: &str) -> u64 {
 mod tests {
     use super::*;
 
-    // rows: DCS-20
     #[test]
-    fn what_leaves_open_whether_it_was_done_is_lost() {
+    fn inconclusive_errors_count_as_lost() {
         let answer = |code: u32| read(format!(r#"{{"errorCode":{code},"message":"m","cause":"c"}}"#).as_bytes());
         assert!(matches!(answer(300), Err(Failure::Lost(_))) && matches!(answer(301), Err(Failure::Lost(_))));
         assert!(matches!(answer(110), Err(Failure::Refused(_))) && matches!(answer(100), Ok(Err(_))));

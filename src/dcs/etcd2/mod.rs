@@ -1,7 +1,7 @@
-//! etcd by its version 2 API, which has no sessions: keys have a time to live of their own.
+//! The etcd back end, using the v2 API. That API has no sessions: each key has its own TTL.
 //!
-//! A key is this client's when it was created by it. Refreshing a key or changing its value keeps the index at which it was
-//! created.
+//! A key belongs to this client if it has the creation index that this client recorded. Refreshing a key or updating
+//! its value keeps that index.
 
 mod answer;
 mod caller;
@@ -9,11 +9,11 @@ mod request;
 mod watch;
 
 use super::etcd3::{self, Discovery, EtcdSettings};
-use super::failover::{Effect, Patience, Rotation};
+use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{
     Entry, Expect, IsNews, KeyValueStore, Release, Seen, changed_by_other, held_by, not_acquired, refused_write,
 };
-use super::{ClientRole, ConnectError, DcsError, Lease, Place, StoreServer, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreServer, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::{Store, StoreKind};
@@ -28,41 +28,39 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use watch::Watcher;
 
-/// The keys of one cluster in etcd.
 struct Etcd2Store {
     keys: Keys,
     caller: Arc<Caller>,
-    /// Time to live of our keys, in seconds.
+    /// The TTL of our keys in seconds.
     ttl: AtomicU64,
-    /// Stands for this process where other stores have a session.
+    /// A random ID of this process, used in place of a session ID.
     session: u64,
-    /// The index at which we have created the leader key; 0: we have not.
+    /// The creation index of our leader key, or 0.
     leader: AtomicU64,
-    /// This process acts for a member whose agent is gone, and may be back.
+    /// This process acts on behalf of an agent that has exited and may have been restarted.
     is_deputy: bool,
     member: Mutex<Option<OwnMember>>,
     seen: Mutex<Seen>,
     watcher: Watcher,
 }
 
-/// The key of this member as we have written it.
+/// The member key as we last wrote it.
 #[derive(Clone, Debug)]
 struct OwnMember {
     name: String,
     created: u64,
     modified: u64,
-    /// The moment before the last write or refresh was sent.
+    /// The time before the last write or refresh was sent.
     renewed: Mono,
     /// In seconds.
     ttl: u64,
 }
 
-/// The store of the section `etcd`.
 pub const KIND: StoreKind = StoreKind { section: "etcd", check: etcd3::KIND.check };
 
-/// The keys of one cluster in etcd. Nothing is connected yet.
+/// Creates the client without connecting.
 pub(super) fn connect(
-    place: &Place<'_>,
+    place: &Scope<'_>,
     store: &Store,
     role: ClientRole<'_>,
     clock: &Clock,
@@ -72,11 +70,9 @@ pub(super) fn connect(
 }
 
 impl Etcd2Store {
-    /// Prepares; nothing is connected yet.
-    ///
     /// # Errors
-    /// When the settings name something that cannot be had: unfit TLS files, no hosts.
-    fn new(place: &Place<'_>, etcd: &EtcdSettings, name: &str, clock: Clock) -> Result<Self, ConnectError> {
+    /// The TLS files are invalid, or no host is configured.
+    fn new(place: &Scope<'_>, etcd: &EtcdSettings, name: &str, clock: Clock) -> Result<Self, ConnectError> {
         let scheme = if etcd.https { "https" } else { "http" };
         let hosts: Vec<String> = etcd.hosts.iter().map(|host| format!("{scheme}://{host}")).collect();
         let discovery = Discovery::new(etcd);
@@ -85,7 +81,7 @@ impl Etcd2Store {
         }
         let access = Access::new(etcd, Names::system(clock.clone()))
             .map_err(|error| ConnectError::Invalid(format!("etcd: {error}")))?;
-        // Members begin at different hosts.
+        // Members start at different hosts.
         let rotation = Rotation::new(hosts, name.bytes().map(usize::from).sum());
         let keys = place.keys();
         Ok(Self {
@@ -105,17 +101,17 @@ impl Etcd2Store {
         self.ttl.load(Ordering::Acquire)
     }
 
-    async fn write(&self, patience: Patience, budget: Duration, request: Request) -> Result<Answer, DcsError> {
-        let answer = self.caller.call(Effect::Write, patience, budget, &request).await?;
+    async fn write(&self, retries: Retries, budget: Duration, request: Request) -> Result<Answer, DcsError> {
+        let answer = self.caller.call(Effect::Write, retries, budget, &request).await?;
         if let Ok(node) = &answer.node {
             locked(&self.seen).note_own(node.modified);
         }
         Ok(answer)
     }
 
-    async fn read(&self, name: &str, patience: Patience, budget: Duration) -> Result<Option<Node>, DcsError> {
+    async fn read(&self, name: &str, retries: Retries, budget: Duration) -> Result<Option<Node>, DcsError> {
         let request = Request::get(self.keys.key(name));
-        let answer = self.caller.call(Effect::Read, patience, budget, &request).await?;
+        let answer = self.caller.call(Effect::Read, retries, budget, &request).await?;
         match answer.node {
             Ok(node) => Ok(Some(node)),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Ok(None),
@@ -123,7 +119,7 @@ impl Etcd2Store {
         }
     }
 
-    /// The version of the leader key is the index of its creation: it is refreshed all the time.
+    /// The version of the leader key is its creation index, because every refresh changes its modification index.
     fn entry(&self, node: Node) -> Entry {
         let leads = node.key == self.keys.key("leader");
         let own = if leads {
@@ -143,11 +139,11 @@ impl Etcd2Store {
         Lease { until: answer.sent + Duration::from_secs(ttl) }
     }
 
-    /// Extends the time to live of the leader key if it has our name. `None`: there is no such key.
+    /// Extends the TTL of the leader key if it has our name. Returns `None` if the key is missing.
     async fn refresh_leader(&self, member: &str, budget: Duration) -> Result<Option<Lease>, DcsError> {
         let ttl = self.ttl();
         let request = Request::put(self.keys.key("leader")).refresh(ttl).with("prevValue", member);
-        let answer = self.write(Patience::Budget, budget, request).await?;
+        let answer = self.write(Retries::Budget, budget, request).await?;
         match &answer.node {
             Ok(node) => {
                 self.leader.store(node.created, Ordering::Release);
@@ -159,18 +155,18 @@ impl Etcd2Store {
         }
     }
 
-    /// Creates the leader key. `None`: it exists.
+    /// Creates the leader key. Returns `None` if it exists.
     async fn create_leader(&self, member: &str, budget: Duration) -> Result<Option<Lease>, DcsError> {
         let left = countdown(self.caller.clock(), budget);
         let ttl = self.ttl();
         let request = Request::put(self.keys.key("leader")).value(member).ttl(ttl).with("prevExist", "false");
-        let answer = self.write(Patience::Budget, left(), request).await?;
+        let answer = self.write(Retries::Budget, left(), request).await?;
         match &answer.node {
             Ok(node) => {
                 self.leader.store(node.created, Ordering::Release);
                 Ok(Some(self.lease(&answer, ttl)))
             }
-            // An earlier try, whose answer was lost, may have been the one that created it.
+            // An earlier attempt whose response was lost may have created the key.
             Err(refusal) if refusal.code == code::KEY_EXISTS && answer.perhaps_done_before => {
                 match self.refresh_leader(member, left()).await {
                     Err(DcsError::Conflict(_)) => Ok(None),
@@ -182,15 +178,15 @@ impl Etcd2Store {
         }
     }
 
-    /// Extends the time to live of the member key, unless that was done a moment ago in the same cycle. `false`: the key is not
-    /// as we have written it.
+    /// Extends the TTL of the member key, unless that was just done in the same cycle. Returns `false` if the key has
+    /// changed or is missing.
     async fn refresh_member(&self, own: &OwnMember, budget: Duration) -> Result<bool, DcsError> {
         let (ttl, now) = (self.ttl(), self.caller.clock().mono());
         if own.ttl == ttl && now.since(own.renewed) < Duration::from_secs(ttl) / 15 {
             return Ok(true);
         }
         let request = Request::put(self.keys.member(&own.name)).refresh(ttl).with("prevIndex", own.modified);
-        let answer = self.write(Patience::OneRound, budget, request).await?;
+        let answer = self.write(Retries::OneRound, budget, request).await?;
         match answer.node {
             Ok(node) => {
                 self.note_member(&own.name, &node, answer.sent, ttl);
@@ -212,14 +208,14 @@ impl KeyValueStore for Etcd2Store {
     async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
         let before = locked(&self.seen).revision();
         let request = Request::get(self.keys.prefix()).with("recursive", "true");
-        let answer = self.caller.call(Effect::Read, Patience::Budget, budget, &request).await?;
+        let answer = self.caller.call(Effect::Read, Retries::Budget, budget, &request).await?;
         let nodes = match answer.node {
             Ok(node) => node.leaves(),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Vec::new(),
             Err(refusal) => return Err(refusal.unexpected()),
         };
         locked(&self.seen).note_read(before, answer.index);
-        self.caller.look_around();
+        self.caller.refresh_endpoints();
         Ok(nodes.into_iter().map(|node| self.entry(node)).collect())
     }
 
@@ -228,7 +224,7 @@ impl KeyValueStore for Etcd2Store {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
         let left = countdown(self.caller.clock(), budget);
@@ -236,17 +232,17 @@ impl KeyValueStore for Etcd2Store {
         let request = match expect {
             Expect::Anything => request,
             Expect::Absent => request.with("prevExist", "false"),
-            // To etcd that would be no condition.
+            // etcd treats `prevIndex=0` as no condition.
             Expect::Version(Revision(0)) => return Err(changed_by_other(name)),
             Expect::Version(Revision(index)) => request.with("prevIndex", index),
         };
-        let answer = self.write(patience, left(), request).await?;
+        let answer = self.write(retries, left(), request).await?;
         match answer.node {
             Ok(node) => Ok(Revision(node.modified)),
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),
             Err(_) if !answer.perhaps_done_before => refused_write(name, value, false, None),
             Err(_) => {
-                let present = self.read(name, patience, left()).await;
+                let present = self.read(name, retries, left()).await;
                 let present = present.map_err(|error| DcsError::Unknown(error.to_string()))?;
                 let present = present.as_ref().map(|node| (node.value.as_bytes(), Revision(node.modified)));
                 refused_write(name, value, true, present)
@@ -261,7 +257,7 @@ impl KeyValueStore for Etcd2Store {
             Some(Revision(0)) => return Err(changed_by_other(name)),
             Some(Revision(index)) => request.with("prevIndex", index),
         };
-        let answer = self.write(Patience::Budget, budget, request).await?;
+        let answer = self.write(Retries::Budget, budget, request).await?;
         match answer.node {
             Ok(_) => Ok(()),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND && (expect.is_none() || answer.perhaps_done_before) => {
@@ -274,7 +270,7 @@ impl KeyValueStore for Etcd2Store {
 
     async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
         let request = Request::delete(self.keys.prefix()).with("recursive", "true");
-        match self.write(Patience::Budget, budget, request).await?.node {
+        match self.write(Retries::Budget, budget, request).await?.node {
             Err(refusal) if refusal.code != code::KEY_NOT_FOUND => Err(refusal.unexpected()),
             _ => Ok(()),
         }
@@ -297,7 +293,7 @@ impl KeyValueStore for Etcd2Store {
         let ttl = self.ttl();
         let put = || Request::put(self.keys.member(member)).value(value).ttl(ttl);
         if let Some(own) = own {
-            let answer = self.write(Patience::OneRound, left(), put().with("prevIndex", own.modified)).await?;
+            let answer = self.write(Retries::OneRound, left(), put().with("prevIndex", own.modified)).await?;
             match answer.node {
                 Ok(node) => {
                     self.note_member(member, &node, answer.sent, ttl);
@@ -307,8 +303,8 @@ impl KeyValueStore for Etcd2Store {
                 Err(_) => {}
             }
         }
-        // Whatever is there is from an earlier process. This creates the key anew.
-        let answer = self.write(Patience::OneRound, left(), put()).await?;
+        // An existing key is left over from an earlier process. This write recreates it.
+        let answer = self.write(Retries::OneRound, left(), put()).await?;
         let node = answer.node.map_err(|refusal| refusal.unexpected())?;
         self.note_member(member, &node, answer.sent, ttl);
         Ok(self.session)
@@ -317,7 +313,7 @@ impl KeyValueStore for Etcd2Store {
     async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
         let Some(own) = locked(&self.member).take() else { return Ok(()) };
         let request = Request::delete(self.keys.member(&own.name)).with("prevIndex", own.modified);
-        match self.write(Patience::OneRound, budget, request).await?.node {
+        match self.write(Retries::OneRound, budget, request).await?.node {
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),
             _ => Ok(()),
         }
@@ -337,28 +333,28 @@ impl KeyValueStore for Etcd2Store {
             return Ok(lease);
         }
         let created = self.create_leader(member, left()).await?;
-        created.ok_or_else(|| DcsError::Conflict("somebody else took the leader lock".to_owned()))
+        created.ok_or_else(|| DcsError::Conflict("another member took the leader lock".to_owned()))
     }
 
     async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        Ok(self.read("leader", Patience::OneRound, budget).await?.map(|node| self.entry(node)))
+        Ok(self.read("leader", Retries::OneRound, budget).await?.map(|node| self.entry(node)))
     }
 
     async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
         if self.is_deputy {
-            // An agent that is back refreshes the key of the one before it, and no version of the key tells.
+            // A restarted agent refreshes its predecessor's key, which does not change the key's version.
             let reason =
-                "this API cannot tell the lock of a lost agent from that of the next one: it is left to expire";
+                "the etcd v2 API cannot show whether a restarted agent holds the lock, so it is left to expire";
             return Err(DcsError::Refused(reason.to_owned()));
         }
         let left = countdown(self.caller.clock(), budget);
-        let Some(leader) = self.read("leader", Patience::OneRound, left()).await? else { return Ok(Release::NotFound) };
+        let Some(leader) = self.read("leader", Retries::OneRound, left()).await? else { return Ok(Release::NotFound) };
         if leader.created != version.0 || leader.value != member {
             return Ok(Release::NotFound);
         }
-        // It is refreshed, or created anew, with another index only.
+        // A refresh or a recreation changes the modification index, so a late request cannot delete a newer lock.
         let request = Request::delete(self.keys.key("leader")).with("prevIndex", leader.modified);
-        let answer = self.write(Patience::OneRound, left(), request).await?;
+        let answer = self.write(Retries::OneRound, left(), request).await?;
         match answer.node {
             Ok(_) => Ok(Release::Done),
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),

@@ -1,9 +1,8 @@
-//! A request to etcd: method, key and parameters.
+//! Requests of etcd's v2 API.
 
 use hyper::Method;
 use std::fmt::Display;
 
-/// A request for a key.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     method: Method,
@@ -16,7 +15,7 @@ impl Request {
         Self { method, key, parameters: Vec::new() }
     }
 
-    /// Reads with the consent of a majority.
+    /// A quorum read.
     pub(super) fn get(key: String) -> Self {
         Self::new(Method::GET, key).with("quorum", "true")
     }
@@ -29,8 +28,7 @@ impl Request {
         Self::new(Method::DELETE, key)
     }
 
-    /// The changes of all keys below this one from an index on, in one answer that does not end.
-    /// `None`: from now on.
+    /// Streams the changes of all keys below `key`, starting at `index` (`None`: now).
     pub(super) fn watch(key: String, index: Option<u64>) -> Self {
         let request = Self::new(Method::GET, key).with("wait", "true").with("recursive", "true").with("stream", "true");
         match index {
@@ -53,7 +51,7 @@ impl Request {
         self.with("ttl", ttl)
     }
 
-    /// Keeps the value and wakes no watch.
+    /// Extends the TTL without changing the value or triggering watches.
     pub(super) fn refresh(self, ttl: u64) -> Self {
         self.with("refresh", "true").ttl(ttl)
     }
@@ -62,7 +60,6 @@ impl Request {
         &self.method
     }
 
-    /// Its URL at this endpoint, and its body.
     pub(super) fn url_and_body(&self, endpoint: &str) -> (String, String) {
         let url = format!("{endpoint}/v2/keys{}", encoded_path(&self.key));
         if self.method == Method::PUT {
@@ -77,7 +74,7 @@ impl Request {
     }
 }
 
-/// The key as it stands in a URL.
+/// Percent-encodes a key for a URL.
 fn encoded_path(key: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(byte);
     let mut path = String::new();
@@ -95,7 +92,6 @@ fn encoded_path(key: &str) -> String {
 mod tests {
     use super::*;
 
-    // rows: DCS-20
     #[test]
     fn names_and_values_are_encoded() {
         assert_eq!(encoded_path("/service/a b/mémbers/"), "/service/a%20b/m%C3%A9mbers");

@@ -1,4 +1,4 @@
-//! The watch on all keys of the cluster: a stream of changes. It only wakes, what changed is then read anew.
+//! The watch on all keys of the cluster. It only wakes the agent, which then reads the keys.
 
 use super::answer::{Event, Refusal, code};
 use super::caller::{Caller, index};
@@ -13,23 +13,22 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
-/// A watch must be there within this.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A server that has been silent for so long is asked for a sign of life, and left when it gives none in time. Cycles read often
-/// enough, as a rule, so that nothing has to be asked.
+/// A server that has been silent for this long is probed, and abandoned if the probe times out. The reads of the cycles
+/// are usually frequent enough that no probe is needed.
 const PROBE_AFTER: Duration = Duration::from_secs(12);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// No change is longer than this.
+/// The maximum size of one event.
 const LINE_LIMIT: usize = 8 * 1024 * 1024;
 
 struct Open {
     endpoint: String,
-    /// etcd's index when the stream began.
+    /// etcd's index when the stream was opened.
     since: u64,
     stream: Incoming,
-    /// What has arrived of the next line.
+    /// The incomplete next line.
     rest: Vec<u8>,
 }
 
@@ -37,9 +36,9 @@ struct Open {
 struct State {
     open: Option<Open>,
     alarm: Option<Alarm>,
-    /// The first index that was not seen yet; 0: none was.
+    /// The first unseen index, or 0 before the first event.
     next: u64,
-    /// How often the store had been replaced when that was so.
+    /// The value of `Seen::replaced` to which `next` belongs.
     replaced: u64,
     broken: bool,
     pause: Duration,
@@ -56,18 +55,18 @@ impl Watcher {
         Self { prefix, state: Mutex::default(), lost: Notify::new() }
     }
 
-    /// Returns when an open watch has broken off.
+    /// Returns when an open watch breaks.
     pub(super) async fn lost(&self) {
         self.lost.notified().await;
     }
 
-    /// Returns when there is news. Dropping the future loses nothing: the stream stays open for the next call.
+    /// Returns on a relevant change. Dropping the future loses nothing: the stream stays open for the next call.
     pub(super) async fn changed(&self, caller: &Caller, seen: &std::sync::Mutex<Seen>, is_news: IsNews<'_>) {
         let mut state = self.state.lock().await;
         loop {
             let replaced = locked(seen).replaced();
             if state.replaced != replaced {
-                // Indexes of the former store mean nothing in this one.
+                // etcd was recreated or restored, so the old indexes are meaningless.
                 state.open = None;
                 (state.next, state.replaced) = (0, replaced);
             }
@@ -81,7 +80,7 @@ impl Watcher {
             };
             if caller.rotation().current() != Some(open.endpoint.as_str()) {
                 tracing::debug!("watch: requests to {} fail", open.endpoint);
-                // It is opened anew where it stands, so nothing is missed.
+                // The watch is reopened at the same index, so no event is missed.
                 state.open = None;
                 continue;
             }
@@ -103,7 +102,7 @@ impl Watcher {
                 () = alarm.until(silent_at) => {
                     let is_silent = caller.clock().mono() >= caller.heard() + PROBE_AFTER;
                     if is_silent && caller.text(&open.endpoint, "/version", PROBE_TIMEOUT).await.is_none() {
-                        tracing::debug!("watch: {} gives no sign of life", open.endpoint);
+                        tracing::debug!("watch: {} does not respond", open.endpoint);
                         self.close(&mut state, caller);
                     }
                 }
@@ -111,7 +110,7 @@ impl Watcher {
         }
     }
 
-    /// Opens the watch. `true`: it was broken before, so there may be news.
+    /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
     async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Seen>) -> bool {
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
@@ -146,7 +145,7 @@ impl Watcher {
     }
 }
 
-/// Takes the lines that have arrived. `true`: there is news among them.
+/// Consumes the complete lines and returns whether any is a relevant change.
 fn take(state: &mut State, seen: &Seen, is_news: IsNews<'_>) -> bool {
     let Some(open) = state.open.as_mut() else { return false };
     let Some(end) = open.rest.iter().rposition(|byte| *byte == b'\n') else { return false };
@@ -159,14 +158,14 @@ fn take(state: &mut State, seen: &Seen, is_news: IsNews<'_>) -> bool {
             state.next = state.next.max(event.node.modified + 1);
             news |= seen.is_news(event.node.modified) && matters(&event, is_news);
             if event.node.modified <= since {
-                // etcd looks up one change of the past, and sends nothing after it.
+                // When etcd serves an event from its history, it sends nothing further on that stream.
                 state.open = None;
             }
             continue;
         }
-        // The stream ends with it.
+        // An error ends the stream.
         if serde_json::from_slice::<Refusal>(line).is_ok_and(|refusal| refusal.code == code::INDEX_CLEARED) {
-            // So much has happened that it is not known any more: the next read shows it.
+            // The events are no longer in etcd's history. The next read covers them.
             (state.next, state.open) = (0, None);
             return true;
         }
@@ -177,11 +176,11 @@ fn take(state: &mut State, seen: &Seen, is_news: IsNews<'_>) -> bool {
 fn matters(event: &Event, is_news: IsNews<'_>) -> bool {
     let change = match event.action.as_str() {
         "delete" | "expire" | "compareAndDelete" => Change::Deleted,
-        // Members in Python write the leader key with its old value in every cycle.
+        // Python Patroni rewrites the leader key with the same value in every cycle.
         _ if event.before.as_ref().is_some_and(|before| before.value == event.node.value) => return false,
         _ if event.before.is_some() => Change::Modified,
         _ => Change::Created,
     };
-    // The whole cluster was deleted.
+    // A deleted directory means that the whole cluster was removed.
     event.node.dir && change == Change::Deleted || is_news(&event.node.key, change)
 }

@@ -1,4 +1,4 @@
-//! The login and certificates in force, and those that are to take their place.
+//! The credentials and certificates in use, and their pending replacement.
 
 use super::endpoint::Access;
 use super::error::Failure;
@@ -9,13 +9,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How to connect and log in now, and perhaps soon.
 pub(super) struct Accesses {
     in_force: watch::Sender<Arc<Access>>,
     offered: Mutex<Option<Arc<Access>>>,
-    /// A key that is read for trial: whoever may not read it is of no use.
+    /// The key that is read to test new credentials. Credentials that cannot read it are useless.
     trial_key: String,
-    /// Held by the one thread that reads certificates: on a disk that hangs there are no more of them.
+    /// Held by the thread that reads certificates, so that a hung disk blocks only one thread.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -33,17 +32,17 @@ impl Accesses {
         self.in_force.borrow().clone()
     }
 
-    /// Tells when another one is in force.
+    /// Notifies when the credentials in use change.
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Access>> {
         self.in_force.subscribe()
     }
 
-    /// What is to be tried next.
+    /// The pending credentials.
     pub(super) fn offered(&self) -> Option<Arc<Access>> {
         locked(&self.offered).clone()
     }
 
-    /// `None`: it is in force or on offer already.
+    /// Returns `None` if these credentials are already in use or pending.
     pub(super) fn offer(&self, access: Access) -> Option<Arc<Access>> {
         let mut offered = locked(&self.offered);
         if *self.in_force() == access {
@@ -62,7 +61,7 @@ impl Accesses {
         locked(&self.offered).as_ref().is_some_and(|offered| Arc::ptr_eq(offered, access))
     }
 
-    /// Whether it still was the one on offer.
+    /// Activates `access` if it is still the pending one, and returns whether it was.
     pub(super) fn put_in_force(&self, access: Arc<Access>) -> bool {
         let mut offered = locked(&self.offered);
         if !offered.as_ref().is_some_and(|o| Arc::ptr_eq(o, &access)) {
@@ -73,7 +72,7 @@ impl Accesses {
         true
     }
 
-    /// Puts `renewed` in the place of `former`, unless that is not in force any more.
+    /// Replaces `former` with `renewed`, unless `former` is no longer in use.
     pub(super) fn replace(&self, former: &Arc<Access>, renewed: Arc<Access>) -> bool {
         self.in_force.send_if_modified(|access| {
             let stands = Arc::ptr_eq(access, former);
@@ -84,7 +83,7 @@ impl Accesses {
         })
     }
 
-    /// What has become of this one in its files; `None`: nothing that is of use.
+    /// Rereads the certificate files. Returns `None` if they are unchanged or unusable.
     pub(super) async fn read_again(&self, former: &Arc<Access>) -> Option<Access> {
         let turn = Arc::clone(&self.reading).lock_owned().await;
         let former = Arc::clone(former);
@@ -100,14 +99,14 @@ impl Accesses {
         &self,
         access: &Access,
         endpoint: &str,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Client, Failure> {
         let trial = async {
-            let mut client = access.client(endpoint, patience.mul_f32(0.9)).await?;
+            let mut client = access.client(endpoint, time_limit.mul_f32(0.9)).await?;
             client.get(self.trial_key.as_str(), None).await.map_err(|error| Failure::of(&error))?;
             Ok(client)
         };
-        timeout(patience, trial).await.unwrap_or_else(|_| Err(Failure::NotDone("timed out".to_owned())))
+        timeout(time_limit, trial).await.unwrap_or_else(|_| Err(Failure::NotDone("timed out".to_owned())))
     }
 }
 
@@ -127,7 +126,7 @@ mod tests {
         let settings = EtcdSettings { https: true, cacert: Some(files.cert.clone()), ..settings };
         let access = Access::new(&settings, Names::system(Clock::system())).unwrap();
         let accesses = Accesses::new(access, String::new());
-        // Opening a pipe takes until somebody writes to it.
+        // Opening a FIFO blocks until there is a writer.
         std::fs::remove_file(&files.cert).unwrap();
         assert!(Command::new("mkfifo").arg(&files.cert).status().unwrap().success());
         let runtime =

@@ -1,17 +1,16 @@
-//! The keys as they were read last, kept up to date by the watch, so that a quiet cycle needs no read.
+//! The last read, kept up to date by the watch, so that an idle cycle of the leader needs no read.
 //!
-//! Only the positions that members publish are taken from the watch. Any other change, and any doubt, empties the cache. So every
-//! decision on who leads rests on a read to which a majority has consented.
+//! Only updates of `status` and of existing member keys are taken from the watch. Any other change, and any failure,
+//! clears the cache. Every decision about leadership is therefore based on a quorum read.
+//!
+//! A watch can lose events on a working connection. The leader still checks its lock with each renewal. A standby has
+//! no such check and would miss the expiry of the lock, so it always reads.
 
 use crate::cluster::Keys;
 use crate::dcs::wake::Change;
 use crate::types::Mono;
 use std::time::Duration;
 
-/// Bounds the harm of a watch that loses events on a connection that works.
-const MAX_AGE: Duration = Duration::from_secs(60);
-
-/// A key as etcd has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub key: String,
@@ -22,7 +21,7 @@ pub(super) struct Item {
 
 struct Contents {
     items: Vec<Item>,
-    /// They are complete up to this revision.
+    /// The items are complete up to this revision.
     revision: u64,
     read_at: Mono,
 }
@@ -31,9 +30,9 @@ pub(super) struct Cache {
     keys: Keys,
     contents: Option<Contents>,
     is_watched: bool,
-    /// Counts the doubts, so that a read from before one is not kept.
+    /// Incremented by each `clear`, so that a read sent before it is not cached.
     generation: u64,
-    /// Contents before this revision lack something that this member has read or written.
+    /// Contents older than this revision lack something that this member has read or written.
     needed: u64,
     last_event: u64,
 }
@@ -43,22 +42,22 @@ impl Cache {
         Self { keys, contents: None, is_watched: false, generation: 0, needed: 0, last_event: 0 }
     }
 
-    pub(super) fn items(&self, now: Mono) -> Option<&[Item]> {
-        let contents = self.contents.as_ref()?;
-        (contents.revision >= self.needed && now.since(contents.read_at) < MAX_AGE).then_some(&contents.items)
+    /// The keys, if the leader key is bound to `lease` and the last read is less than `ttl` old.
+    pub(super) fn items(&self, now: Mono, lease: i64, ttl: Duration) -> Option<&[Item]> {
+        let (contents, leader) = (self.contents.as_ref()?, self.keys.key("leader"));
+        let leads = contents.items.iter().any(|item| item.key == leader && item.lease == lease);
+        (leads && contents.revision >= self.needed && now.since(contents.read_at) < ttl).then_some(&contents.items)
     }
 
     pub(super) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Keeps a read that was sent in `generation`.
+    /// Caches a read that was sent in `generation`.
     pub(super) fn fill(&mut self, generation: u64, items: Vec<Item>, revision: u64, read_at: Mono) {
-        let leader = self.keys.key("leader");
         let is_current = self.is_watched && generation == self.generation && revision >= self.last_event;
-        let is_led = items.iter().any(|item| item.key == leader);
         self.needed = self.needed.max(revision);
-        self.contents = (is_current && is_led).then_some(Contents { items, revision, read_at });
+        self.contents = is_current.then_some(Contents { items, revision, read_at });
     }
 
     pub(super) fn clear(&mut self) {
@@ -66,7 +65,7 @@ impl Cache {
         self.generation += 1;
     }
 
-    /// The store was restored or made anew: its revisions begin again.
+    /// Call when etcd was restored or recreated, which restarts its revisions.
     pub(super) fn reset(&mut self) {
         self.clear();
         (self.needed, self.last_event) = (0, 0);
@@ -81,7 +80,7 @@ impl Cache {
         self.needed = self.needed.max(revision);
     }
 
-    /// Applies the events of one message. Those of a transaction share their revision and come together.
+    /// Applies the events of one message. The events of a transaction share a revision and arrive together.
     pub(super) fn apply(&mut self, events: Vec<(Change, Item)>) {
         let known = self.contents.as_ref().map_or(0, |contents| contents.revision);
         for (change, item) in events {
@@ -105,7 +104,7 @@ mod tests {
     use Change::{Created, Deleted, Modified};
 
     fn item(name: &str, revision: u64) -> Item {
-        Item { key: format!("/s/c/{name}"), value: Vec::new(), revision, lease: 0 }
+        Item { key: format!("/s/c/{name}"), value: Vec::new(), revision, lease: 7 }
     }
 
     fn read(cache: &mut Cache, generation: u64, revision: u64) {
@@ -123,8 +122,10 @@ mod tests {
         cache.set_watched(true);
         read(&mut cache, 1, 5);
         steps.iter().for_each(|step| step(&mut cache));
-        assert_eq!(cache.items(Mono(MAX_AGE)), None);
-        cache.items(Mono::default()).map(|items| items.iter().map(|item| item.revision).collect())
+        let ttl = Duration::from_secs(20);
+        assert_eq!(cache.items(Mono(ttl), 7, ttl), None, "it is too old");
+        assert_eq!(cache.items(Mono::default(), 8, ttl), None, "another member is the leader");
+        cache.items(Mono::default(), 7, ttl).map(|items| items.iter().map(|item| item.revision).collect())
     }
 
     #[test]

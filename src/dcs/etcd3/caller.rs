@@ -1,11 +1,11 @@
-//! Requests with rotation of endpoints, retries, logins and deadlines.
+//! Sends requests, with endpoint rotation, retries, logins and deadlines.
 
 use super::accesses::Accesses;
 use super::cache::Cache;
 use super::discovery::Discovery;
 use super::error::Failure;
 use crate::clock::Clock;
-use crate::dcs::failover::{Attempts, Effect, Next, Patience, Rotation, TermGuard};
+use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
 use crate::dcs::{DcsError, StoreServer, locked};
 use crate::types::Mono;
 use etcd_client::{
@@ -17,28 +17,25 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How a call ended badly, for those who can do something about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CallError {
-    /// The lease is gone; nothing was done by this last try.
+    /// The lease does not exist. The last attempt was not applied.
     LeaseNotFound,
-    /// The caller's error.
     Dcs(DcsError),
 }
 
-/// A good end.
 #[derive(Debug)]
 pub(super) struct Reply<T> {
     pub response: T,
-    /// The moment before this very request was sent.
+    /// The time before the successful attempt was sent.
     pub sent: Mono,
-    /// Who answered.
+    /// The endpoint that responded.
     pub endpoint: String,
-    /// The highest raft term that this endpoint had shown before; 0: none.
+    /// The Raft term that this endpoint had reported before, or 0.
     pub term_before: u64,
-    /// Its term now.
+    /// The Raft term in this response.
     pub term: u64,
-    /// An earlier try of this call got no answer: what is found in the store may be its work.
+    /// An earlier attempt of this call got no response and may have been applied.
     pub perhaps_done_before: bool,
 }
 
@@ -67,36 +64,36 @@ impl HasHeader for () {
 struct Known {
     client: Option<Client>,
     term: u64,
-    /// Counts the clients that were given up.
+    /// How many clients of this endpoint were discarded.
     left: u64,
     heard: Mono,
 }
 
 pub(super) struct Caller {
     accesses: Accesses,
-    /// Here, because every request that fails clears it.
+    /// Owned by the caller, because every failed request clears it.
     cache: Mutex<Cache>,
     clock: Clock,
     rotation: Mutex<Rotation>,
     known: Mutex<BTreeMap<String, Known>>,
     guard: Mutex<TermGuard>,
     discovery: Option<Discovery>,
-    /// Rung when an endpoint has answered or was left.
+    /// Notified when an endpoint has responded or was abandoned.
     bell: tokio::sync::Notify,
-    /// What the servers have said of themselves.
+    /// The last reported server version.
     server: Mutex<Option<StoreServer>>,
 }
 
-/// What is known of a connection: for the watch, which shares it.
+/// The state of a connection, for the watch that shares it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Connection {
-    /// Which of the endpoint's connections this is.
+    /// Changes when the connection to the endpoint is replaced.
     pub number: u64,
-    /// When the endpoint last answered.
+    /// When the endpoint last responded.
     pub heard: Mono,
 }
 
-/// What one call remembers between its tries.
+/// The state of one call across its attempts.
 struct Course {
     effect: Effect,
     lost: bool,
@@ -126,10 +123,10 @@ impl Caller {
         }
     }
 
-    /// Looks for endpoints by the name service, if that is configured and they were never found or are not `enough`.
-    async fn discover(&self, enough: bool, patience: Duration) {
+    /// Looks up SRV records if they are configured, and none were found yet or the known endpoints are not `enough`.
+    async fn discover(&self, enough: bool, time_limit: Duration) {
         if let Some(discovery) = &self.discovery {
-            discovery.refresh(&self.rotation, &self.clock, enough, patience).await;
+            discovery.refresh(&self.rotation, &self.clock, enough, time_limit).await;
         }
     }
 
@@ -141,12 +138,11 @@ impl Caller {
         &self.accesses
     }
 
-    /// The last raft term that was seen.
+    /// The last accepted Raft term.
     pub(super) fn term(&self) -> u64 {
         locked(&self.guard).term()
     }
 
-    /// What is known of the servers.
     pub(super) fn known_server(&self) -> MutexGuard<'_, Option<StoreServer>> {
         locked(&self.server)
     }
@@ -159,11 +155,11 @@ impl Caller {
         locked(&self.rotation)
     }
 
-    /// Asks endpoint after endpoint until one answers or the budget is spent. `request` may be sent several times.
+    /// Tries the endpoints in turn until one responds or the budget is spent. `request` may be sent several times.
     pub(super) async fn call<T, F, A>(
         &self,
         effect: Effect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
         request: F,
     ) -> Result<Reply<T>, CallError>
@@ -175,7 +171,7 @@ impl Caller {
         let begun = self.clock.mono();
         self.discover(true, budget / 2).await;
         let budget = budget.saturating_sub(self.clock.mono().since(begun));
-        let mut attempts = Attempts::new(self.clock.mono(), budget, self.rotation().len(), patience);
+        let mut attempts = Attempts::new(self.clock.mono(), budget, self.rotation().len(), retries);
         let mut course = Course::new(effect);
         loop {
             let time = match attempts.next(self.clock.mono()) {
@@ -212,7 +208,7 @@ impl Caller {
         }
     }
 
-    /// One try at one endpoint, with at most one new login.
+    /// One attempt at one endpoint, with at most one new login.
     async fn one_try<T, F, A>(
         &self,
         endpoint: &str,
@@ -228,7 +224,8 @@ impl Caller {
         let until = self.clock.mono() + time;
         loop {
             let left = until.since(self.clock.mono());
-            // Connecting gets less than the whole: then a host that is down is known to have done nothing.
+            // The connect timeout is shorter than the attempt's, so that a host that is down is known not to have
+            // applied the request.
             let client = timeout(left, self.client(endpoint, left.mul_f32(0.9)));
             let client = client.await.map_err(|_| Failure::NotDone("login timed out".to_owned()))??;
             let term_before = self.with_known(endpoint, |known| known.term);
@@ -247,10 +244,10 @@ impl Caller {
             };
             let text = match failure {
                 Failure::Login(text) => text,
-                // Authentication was switched on meanwhile. Whoever shows a certificate is known by its name, so the missing
-                // token is not complained about.
+                // Authentication was enabled after this client connected. etcd identifies a client with a certificate
+                // by its common name, so it reports a denied permission instead of a missing token.
                 Failure::Denied(text) if self.accesses.in_force().lacks_token(endpoint) => text,
-                // The connection may be older than the certificates in their files.
+                // The certificate files may have been renewed since the connection was opened.
                 Failure::Denied(text) => {
                     let left = until.since(self.clock.mono());
                     match self.take_up_renewed(endpoint, left / 2).await {
@@ -272,14 +269,14 @@ impl Caller {
                 return Err(Failure::NotDone(text));
             }
             course.logged_in_again.push(endpoint.to_owned());
-            tracing::error!("Login to Etcd has lapsed: {text}");
+            tracing::error!("The Etcd login has expired: {text}");
             let log_in = async { access.log_in(endpoint, &mut self.client(endpoint, left / 2).await?).await };
             let log_in = timeout(until.since(self.clock.mono()), log_in);
             log_in.await.map_err(|_| Failure::NotDone("login timed out".to_owned()))??;
         }
     }
 
-    /// The client of an endpoint, made if need be.
+    /// Returns the client of an endpoint, creating it if necessary.
     pub(super) async fn client(&self, endpoint: &str, connect_timeout: Duration) -> Result<Client, Failure> {
         if let Some(client) = self.with_known(endpoint, |known| known.client.clone()) {
             return Ok(client);
@@ -292,14 +289,14 @@ impl Caller {
         }
         let access = self.accesses.in_force();
         let client = access.client(endpoint, connect_timeout).await?;
-        // Another one may have been put in force meanwhile.
+        // The credentials may have been replaced in the meantime.
         if Arc::ptr_eq(&access, &self.accesses.in_force()) {
             self.with_known(endpoint, |known| known.client = Some(client.clone()));
         }
         Ok(client)
     }
 
-    /// Something is wrong with this endpoint: the next one is asked from now on, and this one by a new connection.
+    /// Abandons a failed endpoint: moves on to the next one and drops the connection.
     pub(super) fn leave(&self, endpoint: &str) {
         self.forget_client(endpoint);
         self.accesses.in_force().doubt_names();
@@ -314,28 +311,27 @@ impl Caller {
         self.ring();
     }
 
-    /// What is known of the connection to this endpoint.
     pub(super) fn connection(&self, endpoint: &str) -> Connection {
         self.with_known(endpoint, |known| Connection { number: known.left, heard: known.heard })
     }
 
-    /// This endpoint has just said something.
+    /// Records a response from this endpoint.
     pub(super) fn heard(&self, endpoint: &str) {
         let now = self.clock.mono();
         self.with_known(endpoint, |known| known.heard = now);
     }
 
-    /// Ends the waits of [`Self::rung`].
+    /// Wakes the waiters of [`Self::rung`].
     fn ring(&self) {
         self.bell.notify_waiters();
     }
 
-    /// Waits until something may be new of a connection.
+    /// Waits until the state of a connection may have changed.
     pub(super) fn rung(&self) -> tokio::sync::futures::Notified<'_> {
         self.bell.notified()
     }
 
-    /// All other clients were made with an access that does not count any more.
+    /// Drops all other clients, because they use the old credentials.
     pub(super) fn use_only(&self, endpoint: &str, client: &Client) {
         for known in locked(&self.known).values_mut() {
             known.client = None;
@@ -343,15 +339,15 @@ impl Caller {
         self.with_known(endpoint, |known| known.client = Some(client.clone()));
     }
 
-    /// Takes note of the raft term; refuses what a member read that was left behind. What was written counts: it
-    /// cannot have been without a majority.
+    /// Records the Raft term and rejects reads from a stale server. Writes are accepted, because they needed a
+    /// majority.
     fn note_header(&self, endpoint: &str, header: Option<&ResponseHeader>, effect: Effect) -> Result<u64, Failure> {
         let Some(header) = header else { return Ok(self.with_known(endpoint, |known| known.term)) };
         let term = header.raft_term();
-        // A member's idea of its own address ("localhost") may lead us into somebody else's etcd.
+        // An advertised address such as "localhost" may lead to a different etcd cluster.
         let foreign = locked(&self.guard).is_other_cluster(header.cluster_id());
         if foreign && !self.rotation().is_configured(endpoint) {
-            return Err(Failure::NotDone("it belongs to another Etcd cluster".to_owned()));
+            return Err(Failure::NotDone("the server belongs to another Etcd cluster".to_owned()));
         }
         self.with_known(endpoint, |known| known.term = term);
         if locked(&self.guard).accept(header.cluster_id(), term, self.clock.mono()) || effect == Effect::Write {
@@ -375,7 +371,7 @@ impl Course {
         Self { effect, lost: false, logged_in_again: Vec::new(), first_failed: None, last }
     }
 
-    /// The first failure is worth a line; the many that follow while etcd is down are not.
+    /// Logs only the first failure as an error, because many follow while etcd is down.
     fn report(&mut self, endpoint: &str, text: &str) {
         if self.first_failed.is_none() {
             tracing::error!("Request to server {endpoint} failed: {text}");

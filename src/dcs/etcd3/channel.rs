@@ -1,7 +1,6 @@
-//! The connection to one etcd server: TCP without delay, TLS by OpenSSL.
+//! The connection to one etcd server: TCP with `TCP_NODELAY`, and TLS through OpenSSL.
 
 use super::error::Failure;
-use super::http2;
 use crate::net::Names;
 use crate::net::pool::tcp_connector;
 use crate::net::tls::LoadedTls;
@@ -10,8 +9,9 @@ use hyper_openssl::client::legacy::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use openssl::ssl::{SslConnector, SslMethod};
 use std::time::Duration;
+use tonic::transport::Endpoint;
 
-/// gRPC is spoken over HTTP/2 only (RFC 7301 names it so, behind its length).
+/// gRPC requires HTTP/2. This is its length-prefixed ALPN name (RFC 7301).
 const ALPN_HTTP_2: &[u8] = b"\x02h2";
 
 /// A channel that connects with its first request.
@@ -24,12 +24,14 @@ pub(super) fn open(
     names: Names,
     connect_timeout: Duration,
 ) -> Result<Channel, Failure> {
-    let origin: hyper::Uri = url.parse().map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
+    let endpoint =
+        Endpoint::from_shared(url.to_owned()).map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
+    let endpoint = endpoint.connect_timeout(connect_timeout);
     let tcp = tcp_connector(names, connect_timeout);
-    Ok(match tls.filter(|_| url.starts_with("https://")) {
-        None => http2::channel(tcp, origin, connect_timeout),
-        Some(tls) => http2::channel(with_tls(tcp, tls)?, origin, connect_timeout),
-    })
+    Ok(Channel::Tonic(match tls.filter(|_| url.starts_with("https://")) {
+        None => endpoint.connect_with_connector_lazy(tcp),
+        Some(tls) => endpoint.connect_with_connector_lazy(with_tls(tcp, tls)?),
+    }))
 }
 
 fn with_tls(tcp: HttpConnector<Names>, tls: &LoadedTls) -> Result<HttpsConnector<HttpConnector<Names>>, Failure> {
@@ -39,3 +41,7 @@ fn with_tls(tcp: HttpConnector<Names>, tls: &LoadedTls) -> Result<HttpsConnector
     tls.apply(&mut builder).map_err(|e| refused(e.to_string()))?;
     HttpsConnector::with_connector(tcp, builder).map_err(|e| refused(e.to_string()))
 }
+
+#[cfg(test)]
+#[path = "channel_tests.rs"]
+mod tests;

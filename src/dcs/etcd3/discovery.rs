@@ -1,4 +1,4 @@
-//! etcd's servers by SRV records (DCS-13).
+//! Discovery of etcd servers through DNS SRV records.
 
 use super::settings::EtcdSettings;
 use crate::clock::Clock;
@@ -11,40 +11,38 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The name service is not asked more often while there are endpoints.
+/// The minimum interval between lookups while endpoints are known.
 const SEARCH_EVERY: Duration = Duration::from_secs(10);
-/// Patience with one server of etcd that is to name its members.
+/// The timeout for requesting the member list from one server.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A service under which etcd's servers may be found.
+/// An SRV service name for etcd.
 #[derive(Debug, PartialEq)]
 struct Service {
     name: String,
     https: bool,
-    /// The records lead to the ports of the members among themselves, which name those for clients.
+    /// The records point to peer ports, which report the client URLs.
     peers: bool,
 }
 
 type NameServers = Box<dyn Fn() -> std::io::Result<Vec<SocketAddr>> + Send + Sync>;
 
-/// What came of the search so far.
 #[derive(Default)]
 struct Search {
     found: bool,
     tried: Option<Mono>,
 }
 
-/// Where to look.
 pub(in crate::dcs) struct Discovery {
     domain: String,
     suffix: Option<String>,
     name_servers: NameServers,
-    /// One call at a time looks.
+    /// Allows one lookup at a time.
     search: tokio::sync::Mutex<Search>,
 }
 
 impl Discovery {
-    /// `None`: `srv` is not set.
+    /// Returns `None` if `srv` is not set.
     pub(in crate::dcs) fn new(etcd: &EtcdSettings) -> Option<Self> {
         let suffix = etcd.srv_suffix.clone();
         etcd.srv.clone().map(|domain| Self {
@@ -55,18 +53,18 @@ impl Discovery {
         })
     }
 
-    /// Looks for endpoints if they were never found or are not `enough`.
+    /// Looks up endpoints if none were found yet or the known ones are not `enough`.
     pub(in crate::dcs) async fn refresh(
         &self,
         rotation: &Mutex<Rotation>,
         clock: &Clock,
         enough: bool,
-        patience: Duration,
+        time_limit: Duration,
     ) {
         let looking = async {
             let mut search = self.search.lock().await;
             let now = clock.mono();
-            // Without any endpoint there is nothing else to do.
+            // The interval does not apply while no endpoint is known.
             let rests = search.tried.is_some_and(|at| now.since(at) < SEARCH_EVERY) && !locked(rotation).is_empty();
             if rests || search.found && enough {
                 return;
@@ -78,12 +76,12 @@ impl Discovery {
                 locked(rotation).named(found);
             }
         };
-        if timeout(patience, looking).await.is_err() {
-            tracing::warn!("the name service gives no SRV records in time");
+        if timeout(time_limit, looking).await.is_err() {
+            tracing::warn!("The DNS lookup of SRV records timed out");
         }
     }
 
-    /// In the order in which they are tried; the first that leads anywhere counts.
+    /// The services in lookup order. The first that yields endpoints is used.
     fn services(&self) -> Vec<Service> {
         let service = |part: &str| {
             let suffix = self.suffix.as_ref().map(|suffix| format!("-{suffix}")).unwrap_or_default();
@@ -96,7 +94,7 @@ impl Discovery {
         ["-client-ssl", "-client", "-ssl", "", "-server-ssl", "-server"].map(service).into()
     }
 
-    /// Addresses of etcd's servers (`https://host:port`); empty, with a warning, when there are none.
+    /// The URLs of the etcd servers (`https://host:port`). Logs a warning if there are none.
     async fn endpoints(&self) -> Vec<String> {
         match (self.name_servers)() {
             Ok(servers) => self.ask(&servers).await,
@@ -129,9 +127,9 @@ impl Discovery {
     }
 }
 
-/// What the first that answers says of all members.
+/// The client URLs of all etcd members, from the first peer that responds.
 async fn members(peers: &[String], reason: &mut String) -> Vec<String> {
-    // As Python's Patroni does: these ports speak with the certificates of the members among themselves.
+    // Not verified, as in Patroni: peer ports present the peer certificates.
     let tls = ClientTls { verify: Verify::None, ..ClientTls::default() };
     let client = HttpClient::new(HttpOptions { tls, ..HttpOptions::default() });
     for peer in peers {
@@ -143,7 +141,7 @@ async fn members(peers: &[String], reason: &mut String) -> Vec<String> {
                 let urls =
                     list.as_array().into_iter().flatten().filter_map(|member| member.get("clientURLs")?.as_array());
                 let urls = urls.flatten().filter_map(|url| Some(url.as_str()?.trim_end_matches('/').to_owned()));
-                // No order is better than another; not everybody should begin with the same one.
+                // Spread the clients over the servers.
                 let mut urls: Vec<String> = urls.collect();
                 fastrand::shuffle(&mut urls);
                 return urls;
@@ -173,7 +171,7 @@ mod tests {
         }
     }
 
-    /// A name server that knows these services; and the names that it was asked for.
+    /// Starts a name server with these services. Also returns the names that it is queried for.
     async fn name_server(known: &'static [(&'static str, u16)]) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let (address, asked) = (socket.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
@@ -202,9 +200,8 @@ mod tests {
         (address, asked)
     }
 
-    // rows: DCS-13
     #[test]
-    fn services_have_their_order_and_the_suffix_stands_behind() {
+    fn services_are_ordered_and_get_the_suffix() {
         let names =
             |suffix| discovery(suffix).services().into_iter().map(|s| (s.name, s.https, s.peers)).collect::<Vec<_>>();
         let wanted = [
@@ -222,7 +219,6 @@ mod tests {
         }
     }
 
-    // rows: DCS-13
     #[tokio::test]
     async fn the_first_service_with_records_counts() {
         let (server, asked) = name_server(&[("_etcd-ssl", 1), ("_etcd-ssl", 2), ("_etcd", 3)]).await;
@@ -235,9 +231,8 @@ mod tests {
         assert_eq!(asked.lock().unwrap().len(), 6);
     }
 
-    // rows: DCS-13
     #[tokio::test]
-    async fn members_are_asked_for_the_ports_of_clients() {
+    async fn peers_are_queried_for_client_urls() {
         let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", peer.local_addr().unwrap());
         tokio::spawn(async move {
@@ -257,12 +252,11 @@ mod tests {
         assert!(reason.contains("127.0.0.1:1"), "{reason}");
     }
 
-    // rows: DCS-13
     #[tokio::test]
-    async fn the_first_call_asks_whom_the_records_name_and_the_configured_hosts_come_last() {
+    async fn the_first_call_uses_srv_records_and_the_configured_hosts_come_last() {
         use crate::dcs::etcd3::caller::Caller;
         use crate::dcs::etcd3::endpoint::Access;
-        use crate::dcs::failover::{Effect, Patience};
+        use crate::dcs::failover::{Effect, Retries};
         let (server, asked) = name_server(&[("_etcd-client", 7), ("_etcd-client", 8)]).await;
         let settings = EtcdSettings::of(&crate::test_settings::settings(|_| ()).store);
         let clock = Clock::system();
@@ -274,10 +268,10 @@ mod tests {
         let caller = Caller::new(accesses, cache, clock, configured, Some(records));
         let fails = |_| async { Err::<etcd_client::GetResponse, _>(etcd_client::Error::InvalidArgs("no".into())) };
         for _ in 0..2 {
-            let end = caller.call(Effect::Read, Patience::OneRound, Duration::from_secs(4), fails).await;
+            let end = caller.call(Effect::Read, Retries::OneRound, Duration::from_secs(4), fails).await;
             assert!(end.is_err());
         }
-        // Found once is found.
+        // The second call does not repeat the lookup.
         assert_eq!(asked.lock().unwrap().len(), 2);
         assert!(caller.rotation().is_configured("http://localhost:7"));
         let all: Vec<String> = (0..3)

@@ -1,4 +1,5 @@
-//! The client of one endpoint. Each has its own: a shared one hands requests to dead endpoints as well.
+//! The client of one endpoint. Each endpoint has its own, because a shared client also sends requests to dead
+//! endpoints.
 
 use super::channel;
 use super::error::{AUTH_NOT_ENABLED, Failure};
@@ -11,23 +12,23 @@ use std::collections::HashSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How to connect and log in.
+/// Credentials and TLS settings.
 pub(super) struct Access {
     login: Option<(String, String)>,
     tls: Option<Tls>,
     names: Names,
-    /// Endpoints that wanted no login when they were asked for one: there the client has no token.
+    /// Endpoints that had authentication disabled at login. Their clients have no token.
     open: Mutex<HashSet<String>>,
 }
 
 #[derive(Clone, PartialEq)]
 struct Tls {
     files: ClientTls,
-    /// What they held when this was made: new content counts from the moment at which etcd has taken it.
+    /// The file contents at creation. Newer contents are used only after etcd has accepted them.
     held: LoadedTls,
 }
 
-/// What is shown to etcd.
+/// Compares only what is presented to etcd.
 impl PartialEq for Access {
     fn eq(&self, other: &Self) -> bool {
         (&self.login, &self.tls) == (&other.login, &other.tls)
@@ -35,7 +36,7 @@ impl PartialEq for Access {
 }
 
 impl Access {
-    /// Reads the TLS files, so that unfit ones are known at once.
+    /// Reads the TLS files, so that invalid ones are reported immediately.
     pub(super) fn new(settings: &EtcdSettings, names: Names) -> Result<Self, TlsError> {
         let key_pair = settings.cert.as_ref().map(|cert| KeyPair {
             cert: cert.clone(),
@@ -43,13 +44,13 @@ impl Access {
             password: None,
         });
         let files = ClientTls { ca_file: settings.cacert.clone(), key_pair, ..ClientTls::default() };
-        // Records of the name service may ask for TLS later.
+        // SRV records may require TLS later.
         let tls = (settings.https || settings.srv.is_some()).then(|| Tls::read(files)).transpose()?;
         let login = settings.authentication.as_ref().map(|a| (a.username.clone(), a.password.reveal().to_owned()));
         Ok(Self { login, tls, names, open: Mutex::default() })
     }
 
-    /// The same with what the TLS files hold by now; `None`: that has not changed, or is of no use.
+    /// A copy with the current contents of the TLS files, or `None` if they are unchanged or unusable.
     pub(super) fn renewed(&self) -> Option<Self> {
         let Tls { files, held } = self.tls.as_ref()?;
         let new = files.load().ok().filter(|new| new != held && new.connector().is_ok())?;
@@ -57,7 +58,7 @@ impl Access {
         Some(Self { login: self.login.clone(), tls: Some(tls), names: self.names.clone(), open: Mutex::default() })
     }
 
-    /// A client that is logged in. Connects only when there is a login, else with the first request.
+    /// Returns a logged-in client. Without credentials, it connects with its first request.
     pub(super) async fn client(&self, url: &str, connect_timeout: Duration) -> Result<Client, Failure> {
         let channel = channel::open(url, self.tls.as_ref().map(|tls| &tls.held), self.names.clone(), connect_timeout)?;
         let options = ConnectOptions::new().with_require_leader(true);
@@ -66,7 +67,7 @@ impl Access {
         Ok(client)
     }
 
-    /// Gets a (new) token, if a login is configured and wanted.
+    /// Gets a new token, if credentials are configured and authentication is enabled.
     pub(super) async fn log_in(&self, url: &str, client: &mut Client) -> Result<(), Failure> {
         let Some(login) = &self.login else { return Ok(()) };
         tracing::info!("Trying to authenticate on Etcd...");
@@ -81,14 +82,14 @@ impl Access {
                 Ok(())
             }
             Err(error) => Err(match Failure::of(&error) {
-                // Logging in does nothing that could be half done.
+                // A lost login has no side effects.
                 Failure::Lost(text) | Failure::Login(text) => Failure::NotDone(text),
                 other => other,
             }),
         }
     }
 
-    /// A connection has failed: host names may have moved.
+    /// Call after a connection failure: the host names may resolve to new addresses.
     pub(super) fn doubt_names(&self) {
         self.names.doubt();
     }
@@ -101,7 +102,7 @@ impl Access {
         self.login.is_some()
     }
 
-    /// There is a login, but this endpoint did not want it when the client was made.
+    /// Whether credentials are configured but this endpoint had authentication disabled at login.
     pub(super) fn lacks_token(&self, url: &str) -> bool {
         locked(&self.open).contains(url)
     }

@@ -1,27 +1,28 @@
-//! What an answer of etcd means for the question whether something was done.
+//! Classifies etcd errors by whether the request may have been applied.
 
 use etcd_client::Error;
 use std::error::Error as _;
 use tonic::ConnectError;
 
-/// How one try ended badly.
+/// Why one attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// It never reached the server, or the server says that it did nothing: another endpoint may do better.
+    /// The request never reached the server, or the server reports that it was not applied. Another endpoint may
+    /// succeed.
     NotDone(String),
-    /// No answer, or one that leaves open what was done. Everything that is not known to be otherwise is this.
+    /// There was no response, or an inconclusive one. This is the default for unknown errors.
     Lost(String),
-    /// The login has lapsed; nothing was done.
+    /// The token is missing or has expired. Not applied.
     Login(String),
-    /// Whoever etcd takes us for may not do this; nothing was done.
+    /// Permission denied. Not applied.
     Denied(String),
-    /// The lease is gone; nothing was done.
+    /// The lease does not exist. Not applied.
     LeaseNotFound,
-    /// The server understood and refuses for good; nothing was done.
+    /// A permanent error. Not applied.
     Refused(String),
 }
 
-/// Numbers of gRPC's status codes.
+/// gRPC status codes.
 mod code {
     pub const INVALID_ARGUMENT: i32 = 3;
     pub const NOT_FOUND: i32 = 5;
@@ -33,11 +34,11 @@ mod code {
 
 const LEASE_NOT_FOUND: &str = "requested lease not found";
 const USER_EMPTY: &str = "user name is empty";
-/// The second is what 3.5.0, 3.5.1 and some versions of 3.4 say.
+/// etcd 3.5.0, 3.5.1 and some 3.4 versions use the second message.
 const OLD_AUTH_REVISION: [&str; 2] = ["revision of auth store is old", "revision in header is old"];
 const INVALID_TOKEN: &str = "invalid auth token";
 const TOO_BUSY: &str = "etcdserver: too many requests";
-/// Etcd's answer to a login when it wants none.
+/// etcd's response to a login while authentication is disabled.
 pub(super) const AUTH_NOT_ENABLED: &str = "authentication is not enabled";
 
 impl Failure {
@@ -45,10 +46,10 @@ impl Failure {
         let text = full_text(error);
         match error {
             _ if never_connected(error) => Self::NotDone(text),
-            // Not etcd's word but the client's, of a connection that broke under the request.
+            // A status with a source comes from the client, not from etcd: the connection broke during the request.
             Error::GRpcStatus(status) if status.source().is_some() => Self::Lost(text),
             Error::GRpcStatus(status) => Self::of_status(status.code() as i32, status.message(), text),
-            // What the client says of a keep-alive for a lease that the server does not have.
+            // The client's error for a keep-alive of a lease that the server does not have.
             Error::LeaseKeepAliveError(_) if text.contains("lease not found") => Self::LeaseNotFound,
             Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::InvalidMetadataValue(_) => Self::Refused(text),
             _ => Self::Lost(text),
@@ -64,10 +65,10 @@ impl Failure {
             }
             code::PERMISSION_DENIED => Self::Denied(text),
             code::INVALID_ARGUMENT | code::UNIMPLEMENTED => Self::Refused(text),
-            // Turned away before it was proposed. "database space exceeded" is also said of a write that was carried out and
-            // has filled the space.
+            // Rejected before it was proposed. In contrast, etcd also returns "database space exceeded" for the write
+            // that was applied and filled the space.
             code::RESOURCE_EXHAUSTED if message.contains(TOO_BUSY) => Self::NotDone(text),
-            // "no leader", "request timed out", "leader changed", "not a primary lessor" and whatever comes up later.
+            // "no leader", "request timed out", "leader changed", "not a primary lessor" and any future error.
             _ => Self::Lost(text),
         }
     }
@@ -82,8 +83,8 @@ impl Failure {
     }
 }
 
-/// Whether the connection itself failed (address, TCP, TLS or their time), so that nothing can have been sent. The system's
-/// reason alone does not tell: "host unreachable" also ends a connection that has carried the request.
+/// Whether connecting failed (name resolution, TCP, TLS or their timeout), so that nothing was sent. The OS error alone
+/// does not show that: "host unreachable" can also end a connection that has carried the request.
 fn never_connected(error: &Error) -> bool {
     causes(error).any(<dyn std::error::Error>::is::<ConnectError>)
 }
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_told_apart() {
+    fn errors_are_classified() {
         assert_eq!(of(5, "etcdserver: requested lease not found"), Failure::LeaseNotFound);
         for (code, message) in [
             (16, "etcdserver: invalid auth token"),
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_perhaps_done() {
+    fn unknown_errors_count_as_possibly_applied() {
         for code in [1, 2, 4, 5, 6, 9, 10, 11, 13, 14, 15, 17, 99] {
             assert!(matches!(of(code, "etcdserver: something new"), Failure::Lost(_)), "{code}");
         }
@@ -156,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_connection_that_never_was_has_surely_carried_nothing() {
+    fn only_a_failure_to_connect_counts_as_not_applied() {
         let unreachable = || std::io::Error::from(std::io::ErrorKind::HostUnreachable);
         let failure = |status: Status| Failure::of(&Error::GRpcStatus(status));
         let connecting = ConnectError(Box::new(unreachable()));
         assert!(matches!(failure(Status::from_error(Box::new(connecting))), Failure::NotDone(_)));
         assert!(matches!(Failure::of(&Error::IoError(unreachable())), Failure::Lost(_)));
-        // What the client makes of a stream that the other side has reset: ENHANCE_YOUR_CALM, INADEQUATE_SECURITY.
+        // The client maps stream resets (ENHANCE_YOUR_CALM, INADEQUATE_SECURITY) to these codes.
         for code in [Code::Unavailable, Code::ResourceExhausted, Code::PermissionDenied, Code::Unauthenticated] {
             let mut status = Status::new(code, "h2 protocol error: etcdserver: too many requests");
             status.set_source(Arc::new(unreachable()));

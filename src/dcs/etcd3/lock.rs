@@ -1,10 +1,10 @@
-//! The leader key: acquire, renew, release (DCS-17 to DCS-19).
+//! Acquires, renews and releases the leader key.
 
 use super::Etcd3Store;
 use super::caller::{CallError, Reply};
 use super::session::{Held, KeepAlive};
 use crate::cluster::Revision;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Release, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown};
 use etcd_client::{
@@ -12,14 +12,14 @@ use etcd_client::{
 };
 use std::time::Duration;
 
-/// More turns than this in one operation means that the store does not come to rest.
+/// An operation gives up if the lease, the key or etcd's leader changes this many times.
 const TURNS: usize = 3;
 
-/// What a look at the leader key showed.
+/// The state of the leader key.
 enum Holder {
     /// Our name, bound to our lease.
     Us,
-    /// Our name, bound to another lease, in this version of the key. Version 0: there is no key.
+    /// Our name, bound to another lease, in this version of the key. Version 0 means that the key is missing.
     Unbound(i64),
     Other(String),
 }
@@ -28,11 +28,11 @@ impl Etcd3Store {
     pub(super) async fn acquire_lock(&self, name: &str, budget: Duration) -> Result<Lease, DcsError> {
         let left = countdown(self.caller.clock(), budget);
         for _ in 0..TURNS {
-            // Nothing is written before the lease is there.
+            // Nothing is written until there is a lease.
             let held = self.session.ensure(&self.caller, KeepAlive::Always, left()).await.map_err(not_done)?;
             match self.create_leader(name, &held, left()).await {
                 Ok(Some(true)) => return Ok(held.lease()),
-                // The lock is ours, but until when?
+                // We hold the lock, but the keep-alive is unconfirmed, so the expiry is unknown.
                 Ok(Some(false)) => return self.renew_lock(name, left()).await,
                 Ok(None) => return Err(not_acquired()),
                 Err(CallError::LeaseNotFound) => {
@@ -42,12 +42,11 @@ impl Etcd3Store {
                 Err(CallError::Dcs(error)) => return Err(error),
             }
         }
-        Err(DcsError::Unreachable("Our lease disappeared from Etcd again and again".to_owned()))
+        Err(DcsError::Unreachable("Our lease disappeared from Etcd repeatedly".to_owned()))
     }
 
-    /// A keep-alive is answered by whoever believes to lead the etcd cluster. It counts only when the same node, still in
-    /// the same raft term, then reads the leader key with the consent of a majority: a leader that was voted out
-    /// cannot promise anything.
+    /// Any server that believes it is the etcd leader responds to a keep-alive, even a deposed one. So a keep-alive
+    /// counts only if the same server, still in the same Raft term, then serves a quorum read of the leader key.
     pub(super) async fn renew_lock(&self, name: &str, budget: Duration) -> Result<Lease, DcsError> {
         let left = countdown(self.caller.clock(), budget);
         for _ in 0..TURNS {
@@ -68,7 +67,7 @@ impl Etcd3Store {
                 },
             }
         }
-        Err(DcsError::Unknown("Etcd changes its leader: the renewal is not certain".to_owned()))
+        Err(DcsError::Unknown("the Etcd leader keeps changing, so the renewal is unconfirmed".to_owned()))
     }
 
     pub(super) async fn release_lock(
@@ -85,7 +84,7 @@ impl Etcd3Store {
                 Compare::mod_revision(key.clone(), CompareOp::Equal, version),
             ])
             .and_then([TxnOp::delete(key, None)]);
-        let reply = self.txn(Patience::OneRound, budget, txn).await.map_err(plain)?;
+        let reply = self.txn(Retries::OneRound, budget, txn).await.map_err(plain)?;
         Ok(match (reply.response.succeeded(), reply.perhaps_done_before) {
             (true, _) => Release::Done,
             (false, true) => Release::PerhapsDone,
@@ -93,48 +92,48 @@ impl Etcd3Store {
         })
     }
 
-    /// Creates the key; says whether that proves the keep-alive before it. `None`: somebody holds the lock.
+    /// Creates the key and returns whether the reply confirms the preceding keep-alive. `None` if the lock is taken.
     async fn create_leader(&self, name: &str, held: &Held, budget: Duration) -> Result<Option<bool>, CallError> {
         let key = self.keys.key("leader");
         let txn = Txn::new()
             .when([Compare::create_revision(key.clone(), CompareOp::Equal, 0)])
             .and_then([TxnOp::put(key.clone(), name, Some(PutOptions::new().with_lease(held.id)))])
             .or_else([TxnOp::get(key, None)]);
-        let reply = self.txn(Patience::Budget, budget, txn).await?;
-        // An earlier try, whose answer was lost, may have been the one that created it.
+        let reply = self.txn(Retries::Budget, budget, txn).await?;
+        // An earlier attempt whose response was lost may have created the key.
         let found = || found(&reply.response);
         let ours = reply.response.succeeded()
             || found().is_some_and(|kv| kv.value() == name.as_bytes() && kv.lease() == held.id);
         Ok(ours.then(|| held.is_proven_by(&reply)))
     }
 
-    /// Binds this version of the key to our lease. `false`: the key has changed. Without the version a request that arrives late
-    /// could bind the key to a former lease, which ends sooner than the one that the primary relies on.
+    /// Binds this version of the key to our lease. Returns `false` if the key has changed. Without the version check, a
+    /// late request could bind the key to an old lease that expires before the one that the primary relies on.
     async fn rebind_leader(&self, name: &str, version: i64, held: &Held, budget: Duration) -> Result<bool, CallError> {
         let key = self.keys.key("leader");
         let txn = Txn::new()
             .when([Compare::mod_revision(key.clone(), CompareOp::Equal, version)])
             .and_then([TxnOp::put(key, name, Some(PutOptions::new().with_lease(held.id)))]);
-        Ok(self.txn(Patience::Budget, budget, txn).await?.response.succeeded())
+        Ok(self.txn(Retries::Budget, budget, txn).await?.response.succeeded())
     }
 
-    /// Who holds the lock, and whether that proves the keep-alive before it.
+    /// Reads the lock holder, and returns whether the reply confirms the preceding keep-alive.
     async fn look(&self, name: &str, held: &Held, budget: Duration) -> Result<(Holder, bool), DcsError> {
-        // The keep-alive was perhaps heard.
-        let reply = self.read_lock(Patience::Budget, budget).await.map_err(|error| match error {
+        // The keep-alive may have been applied.
+        let reply = self.read_lock(Retries::Budget, budget).await.map_err(|error| match error {
             DcsError::Unreachable(text) => DcsError::Unknown(text),
             other => other,
         })?;
         Ok((holder_of(reply.response.kvs().first(), name, held.id), held.is_proven_by(&reply)))
     }
 
-    pub(super) async fn read_lock(&self, patience: Patience, budget: Duration) -> Result<Reply<GetResponse>, DcsError> {
+    pub(super) async fn read_lock(&self, retries: Retries, budget: Duration) -> Result<Reply<GetResponse>, DcsError> {
         let key = self.keys.key("leader");
         let request = |mut client: Client| {
             let key = key.clone();
             async move { client.get(key, None).await }
         };
-        self.caller.call(Effect::Read, patience, budget, request).await.map_err(plain)
+        self.caller.call(Effect::Read, retries, budget, request).await.map_err(plain)
     }
 }
 
@@ -155,7 +154,7 @@ pub(super) fn found(response: &TxnResponse) -> Option<KeyValue> {
     })
 }
 
-/// A failure before the write that matters.
+/// Maps a failure that occurred before the actual write was sent.
 pub(super) fn not_done(error: DcsError) -> DcsError {
     match error {
         DcsError::Unknown(text) => DcsError::Unreachable(text),

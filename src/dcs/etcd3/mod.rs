@@ -1,4 +1,4 @@
-//! etcd by its version 3 API.
+//! The etcd back end, using the v3 API.
 
 mod accesses;
 mod cache;
@@ -7,7 +7,6 @@ mod channel;
 mod discovery;
 mod endpoint;
 mod error;
-mod http2;
 mod lock;
 mod renewal;
 mod session;
@@ -16,9 +15,9 @@ mod version;
 mod watch;
 mod write;
 
-use super::failover::{Effect, Patience, Rotation};
+use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, Seen};
-use super::{ClientRole, ConnectError, DcsError, Lease, Place, StoreServer, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreServer, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -39,11 +38,10 @@ use std::time::Duration;
 use watch::Watcher;
 use write::{item, revision_of};
 
-/// The etcd cluster is asked for its members and its version anew after this (DCS-12).
-const LOOK_AROUND_EVERY: Duration = Duration::from_secs(300);
+/// How often etcd's member list and version are refreshed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The keys of one cluster in etcd.
 struct Etcd3Store {
     keys: Keys,
     caller: Arc<Caller>,
@@ -51,15 +49,15 @@ struct Etcd3Store {
     seen: Mutex<Seen>,
     watcher: Watcher,
     looked_around: Mutex<Option<Mono>>,
-    /// The agents ask for etcd's version, `patronictl` does not.
+    /// Agents query etcd's version; `patronictl` does not.
     asks_version: bool,
-    /// Not where they stand behind proxies.
+    /// False if the endpoints are proxies.
     asks_members: bool,
 }
 
-/// The keys of one cluster in etcd. Nothing is connected yet.
+/// Creates the client without connecting.
 pub(super) fn connect(
-    place: &Place<'_>,
+    place: &Scope<'_>,
     store: &Store,
     role: ClientRole<'_>,
     clock: &Clock,
@@ -68,11 +66,11 @@ pub(super) fn connect(
 }
 
 impl Etcd3Store {
-    /// Prepares; nothing is connected yet. `name` is the member's, or `None` for a store without session.
+    /// `name` is the member's name, or `None` for a client without a session.
     ///
     /// # Errors
-    /// When the settings name something that cannot be had: unfit TLS files, no hosts.
-    fn new(place: &Place<'_>, etcd: &EtcdSettings, name: Option<&str>, clock: Clock) -> Result<Self, ConnectError> {
+    /// The TLS files are invalid, or no host is configured.
+    fn new(place: &Scope<'_>, etcd: &EtcdSettings, name: Option<&str>, clock: Clock) -> Result<Self, ConnectError> {
         let scheme = if etcd.https { "https" } else { "http" };
         let hosts: Vec<String> = etcd.hosts.iter().map(|host| format!("{scheme}://{host}")).collect();
         let discovery = Discovery::new(etcd);
@@ -83,7 +81,7 @@ impl Etcd3Store {
             .map_err(|error| ConnectError::Invalid(format!("etcd3: {error}")))?;
         let keys = place.keys();
         let accesses = Accesses::new(access, keys.key("leader"));
-        // Members begin at different hosts.
+        // Members start at different hosts.
         let start = name.unwrap_or_default().bytes().map(usize::from).sum();
         Ok(Self {
             caller: Arc::new(Caller::new(
@@ -112,11 +110,11 @@ impl Etcd3Store {
         items.iter().map(|item| self.entry(item.clone())).collect()
     }
 
-    /// Asks the etcd cluster for its members and its version, beside everything else, when it is time.
-    fn look_around(&self) {
+    /// Refreshes etcd's member list and version in the background when that is due.
+    fn refresh_endpoints(&self) {
         let now = self.caller.clock().mono();
         let mut looked = locked(&self.looked_around);
-        if looked.is_some_and(|at| now.since(at) < LOOK_AROUND_EVERY) {
+        if looked.is_some_and(|at| now.since(at) < REFRESH_INTERVAL) {
             return;
         }
         *looked = Some(now);
@@ -139,7 +137,7 @@ async fn find_members(caller: &Caller) {
         client.member_list().await.ok()
     };
     let Ok(Some(list)) = tokio::time::timeout(LOOK_TIMEOUT, asking).await else {
-        tracing::debug!("{endpoint} does not tell the members of the etcd cluster");
+        tracing::debug!("{endpoint} did not return the etcd member list");
         return;
     };
     let https = endpoint.starts_with("https://");
@@ -153,7 +151,7 @@ impl KeyValueStore for Etcd3Store {
     async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
         let now = self.caller.clock().mono();
         if self.session.allows_cached_reads(now)
-            && let Some(items) = self.caller.cache().items(now)
+            && let Some(items) = self.caller.cache().items(now, self.session.id(), self.session.ttl())
         {
             return Ok(self.entries(items));
         }
@@ -168,10 +166,10 @@ impl KeyValueStore for Etcd3Store {
             let prefix = prefix.clone();
             async move { client.get(prefix, Some(GetOptions::new().with_prefix())).await }
         };
-        let reply = self.caller.call(Effect::Read, Patience::Budget, budget, request).await.map_err(plain)?;
+        let reply = self.caller.call(Effect::Read, Retries::Budget, budget, request).await.map_err(plain)?;
         let revision = revision_of(reply.response.header());
         locked(&self.seen).note_read(before, revision);
-        self.look_around();
+        self.refresh_endpoints();
         let items: Vec<Item> = reply.response.kvs().iter().map(item).collect();
         let entries = self.entries(&items);
         self.caller.cache().fill(generation, items, revision, reply.sent);
@@ -183,10 +181,10 @@ impl KeyValueStore for Etcd3Store {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
-        self.write(name, value, expect, patience, budget).await
+        self.write(name, value, expect, retries, budget).await
     }
 
     async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
@@ -224,7 +222,7 @@ impl KeyValueStore for Etcd3Store {
     }
 
     async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        let reply = self.read_lock(Patience::OneRound, budget).await?;
+        let reply = self.read_lock(Retries::OneRound, budget).await?;
         Ok(reply.response.kvs().first().map(|kv| self.entry(item(kv))))
     }
 

@@ -1,5 +1,5 @@
-//! Other logins and certificates while the session goes on: new ones count from the moment at which etcd has taken them,
-//! and until then the former ones do.
+//! Changes credentials and certificates without ending the session. The old ones are used until etcd accepts the new
+//! ones.
 
 use super::caller::Caller;
 use super::endpoint::Access;
@@ -10,57 +10,57 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Patience with one trial.
+/// The timeout for testing new credentials.
 const TRIAL: Duration = Duration::from_secs(5);
-/// Between two trials, growing.
+/// The pause between tests grows from the first value to the last.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
 
 impl Caller {
-    /// Tries what is on offer at this endpoint; from a success on it is in force, and all is asked over new connections.
-    /// `None`: nothing is on offer.
-    pub(super) async fn take_up(&self, endpoint: &str, patience: Duration) -> Option<Result<Client, Failure>> {
+    /// Tests the pending credentials at this endpoint. On success they are activated, and all requests use new
+    /// connections. Returns `None` if nothing is pending.
+    pub(super) async fn take_up(&self, endpoint: &str, time_limit: Duration) -> Option<Result<Client, Failure>> {
         let accesses = self.accesses();
         let access = accesses.offered()?;
-        let taken = accesses.is_taken(&access, endpoint, patience).await;
+        let taken = accesses.is_taken(&access, endpoint, time_limit).await;
         if let Ok(client) = &taken
             && accesses.put_in_force(access)
         {
             self.use_only(endpoint, client);
-            tracing::info!("Etcd is asked with other login or certificates from now on");
+            tracing::info!("Switched to the new Etcd credentials or certificates");
         }
         Some(taken)
     }
 
-    /// Tries certificates that have been renewed in their files without a reload: those in force may have run out.
-    /// `None`: there are none that this endpoint takes.
-    pub(super) async fn take_up_renewed(&self, endpoint: &str, patience: Duration) -> Option<Client> {
+    /// Tests certificates whose files were renewed without a reload, since those in use may have expired. Returns
+    /// `None` if there are none that this endpoint accepts.
+    pub(super) async fn take_up_renewed(&self, endpoint: &str, time_limit: Duration) -> Option<Client> {
         let accesses = self.accesses();
         let former = accesses.in_force();
         if !former.has_tls() {
             return None;
         }
-        // A disk may hang.
-        let renewed = Arc::new(timeout(patience / 2, accesses.read_again(&former)).await.ok()??);
-        let client = accesses.is_taken(&renewed, endpoint, patience / 2).await.ok()?;
+        // The disk may hang.
+        let renewed = Arc::new(timeout(time_limit / 2, accesses.read_again(&former)).await.ok()??);
+        let client = accesses.is_taken(&renewed, endpoint, time_limit / 2).await.ok()?;
         if accesses.replace(&former, renewed) {
             self.use_only(endpoint, &client);
-            tracing::info!("Etcd is asked with the renewed certificates from now on");
+            tracing::info!("Switched to the renewed Etcd certificates");
         }
         Some(client)
     }
 
-    /// Sees to it that these settings' login and certificates, and the present content of the files, are used as soon as
-    /// etcd takes them. Ends when they are in force, or others are wanted.
+    /// Switches to the credentials and certificate files of these settings as soon as etcd accepts them. Returns when
+    /// they are in use or have been superseded.
     pub(super) async fn renew_access(&self, etcd: EtcdSettings) {
         let names = self.accesses().in_force().names();
-        // A disk may hang.
+        // The disk may hang.
         let access = match tokio::task::spawn_blocking(move || Access::new(&etcd, names)).await {
             Ok(Ok(access)) => access,
             Ok(Err(error)) => {
-                return tracing::error!("Etcd is asked as before, for its settings cannot be used: {error}");
+                return tracing::error!("Keeping the old Etcd settings, because the new ones are invalid: {error}");
             }
-            Err(error) => return tracing::error!("Etcd is asked as before: {error}"),
+            Err(error) => return tracing::error!("Keeping the old Etcd settings: {error}"),
         };
         let Some(offer) = self.accesses().offer(access) else { return };
         let mut pause = FIRST_PAUSE;
@@ -70,8 +70,8 @@ impl Caller {
                 && let Some(Err(failure)) = self.take_up(&endpoint, TRIAL).await
             {
                 tracing::error!(
-                    "Etcd at {endpoint} does not take the new login or certificates, and is asked as before: {}; \
-                     tried again in {} s",
+                    "Etcd at {endpoint} did not accept the new credentials or certificates; keeping the old ones: {}; \
+                     retrying in {} s",
                     failure.text(),
                     pause.as_secs()
                 );

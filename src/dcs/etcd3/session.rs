@@ -1,7 +1,7 @@
 //! The lease to which the keys of this member are bound.
 
 use super::caller::{CallError, Caller, Reply};
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::{DcsError, Lease};
 use crate::types::Mono;
 use crate::types::lease::allows_unconfirmed_reads;
@@ -11,21 +11,24 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// What is held.
+/// The time that etcd gets to end the stream of a keep-alive. The renewal does not wait for it.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The current lease.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     pub id: i64,
-    /// As the store granted it.
+    /// The TTL that etcd granted.
     ttl: Duration,
-    /// As it was asked for, in seconds.
+    /// The requested TTL in seconds.
     asked: u64,
-    /// The moment before the last grant or keep-alive that succeeded was sent.
+    /// The time before the last successful grant or keep-alive was sent.
     renewed: Mono,
-    /// Who answered it.
+    /// The endpoint that responded to it.
     pub endpoint: String,
-    /// The raft term which that endpoint had shown before.
+    /// The Raft term that this endpoint had reported before.
     pub term_before: u64,
-    /// The raft term in which it was granted.
+    /// The Raft term in which the lease was granted.
     granted_in: u64,
 }
 
@@ -34,26 +37,25 @@ impl Held {
         Lease { until: self.renewed + self.ttl }
     }
 
-    /// Whether this reply, which a majority stands behind, proves that the keep-alive before it was heard by the true
-    /// leader of the etcd cluster: the same node answered, and no election came between.
+    /// Whether this quorum reply proves that the preceding keep-alive reached the real etcd leader: the same server
+    /// responded, and there was no election in between.
     pub(super) fn is_proven_by<T>(&self, reply: &Reply<T>) -> bool {
         reply.endpoint == self.endpoint && reply.term == self.term_before
     }
 }
 
-/// When a lease that is there needs no keep-alive.
+/// When to send a keep-alive for an existing lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeepAlive {
-    /// Never: it is what was asked for.
     Always,
-    /// When the last one was a moment ago, in the same cycle.
+    /// Skips it if the last one was sent just before, in the same cycle.
     UnlessFresh,
 }
 
 #[derive(Debug)]
 pub(super) struct Session {
     held: Mutex<Option<Held>>,
-    /// The lease's number, 0 for none: readable while a keep-alive is under way.
+    /// The lease ID, or 0. It can be read while a keep-alive holds the mutex.
     id: AtomicI64,
     ttl: AtomicU64,
 }
@@ -67,21 +69,25 @@ impl Session {
         self.id.load(Ordering::Acquire)
     }
 
-    /// Whether a cycle may go by the cache.
+    pub(super) fn ttl(&self) -> Duration {
+        Duration::from_secs(self.ttl.load(Ordering::Acquire))
+    }
+
+    /// Whether a cycle may use the cache.
     pub(super) fn allows_cached_reads(&self, now: Mono) -> bool {
         let is_safe = |held: &Held| allows_unconfirmed_reads(held.ttl, now.since(held.renewed));
         self.held.try_lock().is_ok_and(|held| held.as_ref().is_some_and(is_safe))
     }
 
-    /// The next keep-alive grants a lease of this length instead. The old one is left to expire: keys that are still
-    /// bound to it live on until they are bound to the new one.
+    /// The next renewal requests a new lease with this TTL. The old lease is left to expire, so that its keys survive
+    /// until they are bound to the new one.
     pub(super) fn set_ttl(&self, ttl: Duration) {
         self.ttl.store(ttl.as_secs().max(1), Ordering::Release);
     }
 
-    /// The store says that this lease is gone.
+    /// Forgets a lease that etcd reported as missing.
     pub(super) fn lost(&self, id: i64) {
-        // Whoever holds the lock keeps the lease alive just now and will be told the same.
+        // If the mutex is held, a keep-alive is in progress and will get the same error.
         let Ok(mut held) = self.held.try_lock() else { return };
         if held.as_ref().is_some_and(|h| h.id == id) {
             *held = None;
@@ -89,7 +95,7 @@ impl Session {
         }
     }
 
-    /// Sees to it that there is a lease: keeps it alive once, or is granted one when there is none (any more).
+    /// Renews the lease once, or requests a new one if there is none.
     pub(super) async fn ensure(&self, caller: &Caller, mode: KeepAlive, budget: Duration) -> Result<Held, DcsError> {
         let started = caller.clock().mono();
         let left = || budget.saturating_sub(caller.clock().mono().since(started));
@@ -102,9 +108,9 @@ impl Session {
             if mode == KeepAlive::UnlessFresh && fresh {
                 return Ok(lease.clone());
             }
-            // A leader of etcd that was replaced while its disk hung may, when it goes on, end the leases that it knew and
-            // believes to have run out. It does not know those that were granted after it. Where etcd grants none (it is out
-            // of space) the old one is better than nothing.
+            // An etcd leader that was deposed while its disk hung may, when it resumes, revoke the leases that it
+            // believes have expired. It does not know leases granted in a later term, so request a new one. If the
+            // grant fails (etcd is out of space), keep the old lease.
             if lease.granted_in != caller.term()
                 && !caller.keeps_leases()
                 && let Ok(granted) = grant(caller, asked, left() / 2).await
@@ -125,7 +131,7 @@ impl Session {
         Ok(granted)
     }
 
-    /// Ends the lease, and with it every key that is bound to it.
+    /// Revokes the lease, which deletes every key bound to it.
     pub(super) async fn revoke(&self, caller: &Caller, budget: Duration) -> Result<(), DcsError> {
         let Ok(mut held) = timeout(budget, self.held.lock()).await else {
             return Err(DcsError::Unreachable("the lease is in use".to_owned()));
@@ -133,21 +139,25 @@ impl Session {
         let Some(lease) = held.take() else { return Ok(()) };
         self.id.store(0, Ordering::Release);
         let request = |mut client: etcd_client::Client| async move { client.lease_revoke(lease.id).await.map(|_| ()) };
-        match caller.call(Effect::Write, Patience::OneRound, budget, request).await {
+        match caller.call(Effect::Write, Retries::OneRound, budget, request).await {
             Ok(_) | Err(CallError::LeaseNotFound) => Ok(()),
             Err(CallError::Dcs(error)) => Err(error),
         }
     }
 }
 
-/// `false`: the lease is gone.
+/// Returns `false` if the lease does not exist.
 async fn keep_alive(caller: &Caller, lease: &mut Held, budget: Duration) -> Result<bool, DcsError> {
     let id = lease.id;
-    // One request, one answer: the stream ends with them. On a stream that stays open, etcd's gRPC proxy renews by itself.
+    // Use one stream per keep-alive. While a stream stays open, etcd's gRPC proxy renews the lease automatically.
     let request = |client: etcd_client::Client| async move {
-        client.lease_client().keep_alive(id).await.map(|(_keeper, _stream)| ())
+        let (requests, mut stream) = client.lease_client().keep_alive(id).await?;
+        // Dropping an open stream resets it, which etcd counts as a failed request. So end the request and let etcd end the response.
+        drop(requests);
+        tokio::spawn(timeout(CLOSE_TIMEOUT, async move { drop(stream.message().await) }));
+        Ok(())
     };
-    match caller.call(Effect::Write, Patience::Budget, budget, request).await {
+    match caller.call(Effect::Write, Retries::Budget, budget, request).await {
         Ok(reply) => {
             lease.renewed = reply.sent;
             lease.endpoint = reply.endpoint;
@@ -165,8 +175,8 @@ async fn grant(caller: &Caller, asked: u64, budget: Duration) -> Result<Held, Dc
         let granted = client.lease_grant(seconds, None).await?;
         if granted.ttl() > 0 { Ok(granted) } else { Err(Error::Internal("a lease without time to live".to_owned())) }
     };
-    // A lease that was granted without our knowing binds nothing.
-    let reply = caller.call(Effect::Read, Patience::Budget, budget, request).await.map_err(|error| match error {
+    // Counts as a read: a lease whose grant response was lost has no keys.
+    let reply = caller.call(Effect::Read, Retries::Budget, budget, request).await.map_err(|error| match error {
         CallError::LeaseNotFound => DcsError::Unreachable("Failed to keepalive/grant lease".to_owned()),
         CallError::Dcs(error) => error,
     })?;
@@ -176,7 +186,7 @@ async fn grant(caller: &Caller, asked: u64, budget: Duration) -> Result<Held, Dc
         asked,
         renewed: reply.sent,
         endpoint: reply.endpoint,
-        // A grant goes through a majority, so it needs no proof.
+        // A grant needs a majority, so it needs no confirmation.
         term_before: reply.term,
         granted_in: reply.term,
     })

@@ -1,4 +1,4 @@
-//! The sections `etcd3` and `etcd` (DCS-12 to DCS-14).
+//! The configuration sections `etcd3` and `etcd`.
 
 use crate::config::loose::{Count, Words};
 use crate::config::settings::{BasicAuth, Secret};
@@ -7,36 +7,29 @@ use crate::types::address::{UrlParts, is_one_host, join, split_host_port};
 use hyper::http::uri::Authority;
 use std::path::PathBuf;
 
-/// etcd by its version 3 API.
 pub const KIND: StoreKind = StoreKind { section: "etcd3", check: |section| drop(EtcdSettings::read(section)) };
 
 const PORT: u16 = 2379;
 
-/// How etcd is reached.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EtcdSettings {
     /// host:port of each endpoint (`host`, `hosts`, `url`, `proxy`); IPv6 hosts in brackets. Empty only with `srv`.
     pub hosts: Vec<String>,
     /// `protocol` or the scheme of `url`/`proxy` is https.
     pub https: bool,
-    /// The endpoints are proxies (`use_proxies`, `proxy`): the member list is not asked for.
+    /// The endpoints are proxies (`use_proxies`, `proxy`), so the member list is not requested.
     pub use_proxies: bool,
-    /// `srv`: domain to look the endpoints up in.
+    /// The domain whose SRV records list the endpoints.
     pub srv: Option<String>,
-    /// `srv_suffix`.
     pub srv_suffix: Option<String>,
-    /// `cacert`.
     pub cacert: Option<PathBuf>,
-    /// `cert`.
     pub cert: Option<PathBuf>,
-    /// `key`.
     pub key: Option<PathBuf>,
     /// `username` and `password`.
     pub authentication: Option<BasicAuth>,
 }
 
 impl EtcdSettings {
-    /// Those of this store.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         store.read(Self::read)
@@ -58,7 +51,7 @@ impl EtcdSettings {
                         login = url.login;
                     }
                 }
-                None => section.problem(key, "it is not http[s]://host[:port]"),
+                None => section.problem(key, "expected http[s]://host[:port]"),
             }
         } else if section.raw("hosts").is_some() {
             let port = port(section);
@@ -75,7 +68,7 @@ impl EtcdSettings {
         let etcd = Self {
             hosts,
             https: https.unwrap_or_default(),
-            use_proxies: proxy.is_some() || section.flag("use_proxies"),
+            use_proxies: proxy.is_some() || section.truth("use_proxies"),
             srv,
             srv_suffix: section.text("srv_suffix"),
             cacert: section.path("cacert"),
@@ -92,22 +85,22 @@ impl EtcdSettings {
         etcd
     }
 
-    /// What protects takes effect, or is refused.
+    /// Rejects security settings that would have no effect.
     fn check_protection(&self, section: &Section<'_>) {
         let name = section.name();
-        // Records of the name service say themselves whether it is TLS.
+        // With SRV records, the service name determines whether TLS is used.
         if !self.https && self.srv.is_none() {
             for key in ["cacert", "cert", "key"] {
                 if section.text(key).is_some() {
-                    let reason = format!("it protects nothing, because without {name}.protocol: https there is no TLS");
-                    section.problem(key, &reason);
+                    let reason = format!("has no effect, because TLS is off without {name}.protocol: https");
+                    section.unused_tls_file(key, &reason);
                 }
             }
         } else if self.cert.is_none() && self.key.is_some() {
-            section.problem("key", &format!("it needs {name}.cert besides"));
+            section.problem("key", &format!("requires {name}.cert"));
         }
         if self.authentication.is_none() && section.text("password").is_some() {
-            section.problem("password", &format!("it needs {name}.username besides"));
+            section.problem("password", &format!("requires {name}.username"));
         }
     }
 }
@@ -120,7 +113,7 @@ fn port(section: &Section<'_>) -> u16 {
     })
 }
 
-/// `host:port`, or the same as a URL, whose scheme then says whether TLS is spoken (`https`: what is known of it so far).
+/// Parses `host:port` or a URL. A URL's scheme sets `https`, and must agree with it if it is already set.
 fn endpoint(
     section: &Section<'_>,
     key: &str,
@@ -138,29 +131,29 @@ fn endpoint(
             return refused("is not host:port");
         }
         Some(url) if url.login.is_some() => {
-            return refused("has a login in it, which belongs to username and password");
+            return refused("contains credentials; set username and password instead");
         }
         Some(url) => {
             let said = url.scheme == "https";
             if *https.get_or_insert(said) != said {
-                return refused("says otherwise whether TLS is spoken than protocol or another host");
+                return refused("has a scheme that conflicts with protocol or with another host");
             }
             url.address
         }
     };
     match split_host_port(address, default_port) {
-        Some((hosts, _)) if hosts.contains(',') => refused("is more than one, which belong to hosts"),
+        Some((hosts, _)) if hosts.contains(',') => refused("lists several hosts; use hosts instead"),
         place => place.and_then(|(host, port)| for_url(&host, port)).or_else(|| refused("is not host:port")),
     }
 }
 
-/// `host:port` as it can stand in a URL; `None`: no server can be reached there.
+/// Formats `host:port` for a URL. Returns `None` if it is not a valid server address.
 fn for_url(host: &str, port: u16) -> Option<String> {
     let joined = join(host, port);
     (port != 0 && is_one_host(host) && joined.parse::<Authority>().is_ok()).then_some(joined)
 }
 
-/// What matters of `http[s]://[user[:password]@]host[:port][/...]`.
+/// The relevant parts of `http[s]://[user[:password]@]host[:port][/...]`.
 struct Url {
     https: bool,
     host: String,

@@ -1,17 +1,17 @@
-//! Which etcd this is, and whether it has a fault that a cluster should know of.
+//! Detects etcd versions with a bug that can cause a failover.
 
 use super::caller::Caller;
 use crate::dcs::StoreServer;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use etcd_client::Client;
 use std::time::Duration;
 
-/// A leader of etcd whose disk hangs is replaced, and does not know it. When it goes on, it ends the
-/// leases that it believes to have run out, whoever has renewed them meanwhile.
-const FORGETS_RENEWALS: &str = "after one of its servers was slow it may end leases that were renewed, and with them the leader \
-                                key; 3.4.31, 3.5.13 and later do not";
+/// An etcd leader whose disk hangs is deposed without noticing. When it resumes, it revokes the leases that it believes
+/// have expired, even if they were renewed in the meantime.
+const FORGETS_RENEWALS: &str = "after a server stalls, it may revoke renewed leases and so delete the leader \
+                                key; this is fixed in 3.4.31, 3.5.13 and later";
 
-/// Whether this version is known not to end leases that were renewed.
+/// Whether this version is known not to revoke renewed leases.
 pub(super) fn keeps_leases(version: &str) -> bool {
     // "3.5.0-rc.1" comes before 3.5.0, and both before 3.5.13.
     let mut numbers = version.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
@@ -24,10 +24,10 @@ pub(super) fn keeps_leases(version: &str) -> bool {
 }
 
 impl Caller {
-    /// The server that is asked now; `None`: it does not tell.
+    /// Queries the version of the current server. Returns `None` if the request fails.
     pub(super) async fn server(&self, budget: Duration) -> Option<StoreServer> {
         let request = |mut client: Client| async move { client.status().await };
-        let reply = self.call(Effect::Read, Patience::OneRound, budget, request).await.ok()?;
+        let reply = self.call(Effect::Read, Retries::OneRound, budget, request).await.ok()?;
         let version = reply.response.version();
         let fault = (!keeps_leases(version)).then_some(FORGETS_RENEWALS);
         let server = StoreServer { name: format!("etcd {version}"), fault };
@@ -35,18 +35,18 @@ impl Caller {
         Some(server)
     }
 
-    /// Whether a lease that was renewed is known to last.
+    /// Whether the server is known not to revoke renewed leases.
     pub(super) fn keeps_leases(&self) -> bool {
         self.known_server().as_ref().is_some_and(|server| server.fault.is_none())
     }
 
-    /// Looks at the server, and warns of its fault when that is news.
+    /// Queries the server version, and warns once if it has the bug.
     pub(super) async fn look_at_server(&self, budget: Duration) {
         let known = self.known_server().as_ref().is_some_and(|server| server.fault.is_some());
         if let Some(StoreServer { name, fault: Some(fault) }) = self.server(budget).await
             && !known
         {
-            tracing::warn!("This is {name}: {fault}");
+            tracing::warn!("Known bug in {name}: {fault}");
         }
     }
 }

@@ -15,29 +15,27 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
-/// A watch must be there within this.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A server that has been silent for so long is asked for a sign of life, and left when it gives none in time: a watch has
-/// no other way to notice that its server is gone. Cycles renew the lease often enough, as a rule, so that nothing has to be asked.
+/// A server that has been silent for this long is probed, and abandoned if the probe times out. A watch has no other
+/// way to detect a dead server. Lease renewals are usually frequent enough that no probe is needed.
 const PROBE_AFTER: Duration = Duration::from_secs(12);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A watch that is open.
 struct Open {
     endpoint: String,
-    /// Number of the connection that carries the stream.
+    /// The number of the connection that carries the stream.
     connection: u64,
     stream: WatchStream,
-    /// Tells when it should be opened with other login or certificates.
+    /// Signals that the watch must be reopened with new credentials or certificates.
     access: tokio::sync::watch::Receiver<Arc<Access>>,
 }
 
-/// What may happen to an open watch.
+/// An event on an open watch.
 enum Turn {
     Message(Result<Option<WatchResponse>, Error>),
-    /// Something may be new of the connection.
+    /// The state of the connection may have changed.
     Rung,
     Silent,
 }
@@ -46,9 +44,9 @@ enum Turn {
 struct State {
     open: Option<Open>,
     alarm: Option<Alarm>,
-    /// The first revision that was not seen yet; 0: none was.
+    /// The first unseen revision, or 0 before the first event.
     next: u64,
-    /// How often the store had been replaced when that was so.
+    /// The value of `Seen::replaced` to which `next` belongs.
     replaced: u64,
     broken: bool,
     pause: Duration,
@@ -65,18 +63,18 @@ impl Watcher {
         Self { prefix, state: Mutex::default(), lost: Notify::new() }
     }
 
-    /// Returns when an open watch has broken off.
+    /// Returns when an open watch breaks.
     pub(super) async fn lost(&self) {
         self.lost.notified().await;
     }
 
-    /// Returns when there is news. Dropping the future loses nothing: the stream stays open for the next call.
+    /// Returns on a relevant change. Dropping the future loses nothing: the stream stays open for the next call.
     pub(super) async fn changed(&self, caller: &Caller, seen: &std::sync::Mutex<Seen>, is_news: IsNews<'_>) {
         let mut state = self.state.lock().await;
         loop {
             let replaced = locked(seen).replaced();
             if state.replaced != replaced {
-                // Revisions of the former store mean nothing in this one.
+                // etcd was recreated or restored, so the old revisions are meaningless.
                 state.open = None;
                 (state.next, state.replaced) = (0, replaced);
                 caller.cache().reset();
@@ -92,13 +90,13 @@ impl Watcher {
             let connection = caller.connection(&open.endpoint);
             if connection.number != open.connection {
                 tracing::debug!("watch: requests to {} fail", open.endpoint);
-                // It is opened anew where it stands, so nothing is missed.
+                // The watch is reopened at the same revision, so no event is missed.
                 state.open = None;
                 continue;
             }
             let turn = tokio::select! {
                 message = open.stream.message() => Turn::Message(message),
-                // The caller that it belongs to lives as long as this.
+                // The sender belongs to `caller`, so it cannot have been dropped.
                 _ = open.access.changed() => {
                     state.open = None;
                     continue;
@@ -111,7 +109,7 @@ impl Watcher {
                 Turn::Silent => !self.is_alive(caller, &open.endpoint).await,
                 Turn::Message(Ok(Some(message))) if message.canceled() => {
                     tracing::debug!("watch canceled: {}", message.cancel_reason());
-                    // What was compacted away is found by the next read.
+                    // The next read covers the compacted revisions.
                     state.next = state.next.max(version(message.compact_revision()).0);
                     true
                 }
@@ -137,7 +135,7 @@ impl Watcher {
         }
     }
 
-    /// Asks the server for a sign of life: any answer is one.
+    /// Probes the server. Any response counts, even an error.
     async fn is_alive(&self, caller: &Caller, endpoint: &str) -> bool {
         let asking = async {
             let mut client = caller.client(endpoint, PROBE_TIMEOUT).await?;
@@ -150,14 +148,14 @@ impl Watcher {
             Err(_) => Some(Failure::Lost("timed out".to_owned())),
         };
         if let Some(failure @ (Failure::NotDone(_) | Failure::Lost(_))) = failure {
-            tracing::debug!("watch: {endpoint} gives no sign of life: {}", failure.text());
+            tracing::debug!("watch: {endpoint} does not respond: {}", failure.text());
             return false;
         }
         caller.heard(endpoint);
         true
     }
 
-    /// Opens the watch. `true`: it was broken before, so there may be news.
+    /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
     async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Seen>) -> bool {
         caller.cache().set_watched(false);
         if state.broken {
@@ -179,7 +177,7 @@ impl Watcher {
         let error = match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(stream)) => {
                 caller.heard(&endpoint);
-                // Without a first revision it is not known from when on it reports.
+                // Without a start revision, it is unknown from which point the watch reports changes.
                 caller.cache().set_watched(start > 0);
                 state.open = Some(Open { endpoint, connection, stream, access });
                 return std::mem::take(&mut state.broken);
@@ -214,7 +212,7 @@ fn change_of(event: &Event) -> Option<(Change, Item)> {
     Some((change, item(kv)))
 }
 
-/// Whether any of the events is news.
+/// Records the events and returns whether any is relevant.
 fn take(state: &mut State, events: &[(Change, Item)], seen: &Seen, is_news: IsNews<'_>) -> bool {
     state.pause = Duration::ZERO;
     let mut news = false;

@@ -1,4 +1,4 @@
-//! Writing keys, with and without conditions.
+//! Conditional and unconditional writes.
 
 use super::Etcd3Store;
 use super::cache::Item;
@@ -6,7 +6,7 @@ use super::caller::{CallError, Reply};
 use super::lock::{found, not_done, plain};
 use super::session::KeepAlive;
 use crate::cluster::Revision;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Expect, changed_by_other, refused_write};
 use crate::dcs::{DcsError, countdown, locked};
 use etcd_client::{
@@ -17,7 +17,7 @@ use std::time::Duration;
 impl Etcd3Store {
     pub(super) async fn txn(
         &self,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
         txn: Txn,
     ) -> Result<Reply<TxnResponse>, CallError> {
@@ -25,7 +25,7 @@ impl Etcd3Store {
             let txn = txn.clone();
             async move { client.txn(txn).await }
         };
-        let reply = self.caller.call(Effect::Write, patience, budget, request).await?;
+        let reply = self.caller.call(Effect::Write, retries, budget, request).await?;
         if reply.response.succeeded() {
             let revision = revision_of(reply.response.header());
             locked(&self.seen).note_own(revision);
@@ -36,13 +36,13 @@ impl Etcd3Store {
         Ok(reply)
     }
 
-    /// Writes a key that is bound to no session. Returns its new version.
+    /// Writes a key without a lease. Returns its new version.
     pub(super) async fn write(
         &self,
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
         let key = self.keys.key(name);
@@ -55,12 +55,12 @@ impl Etcd3Store {
             }
         };
         let put = TxnOp::put(key.clone(), value, None);
-        // The builder wants "when" first.
+        // The builder requires `when` first.
         let txn = match condition {
             None => Txn::new().and_then([put]),
             Some(condition) => Txn::new().when([condition]).and_then([put]).or_else([TxnOp::get(key, None)]),
         };
-        let reply = self.txn(patience, budget, txn).await.map_err(plain)?;
+        let reply = self.txn(retries, budget, txn).await.map_err(plain)?;
         if reply.response.succeeded() {
             return Ok(Revision(revision_of(reply.response.header())));
         }
@@ -69,7 +69,7 @@ impl Etcd3Store {
         refused_write(name, value, reply.perhaps_done_before, present)
     }
 
-    /// Deletes a key, with `expect` only that version.
+    /// Deletes a key. With `expect`, only if it has that version.
     pub(super) async fn delete_key(
         &self,
         name: &str,
@@ -86,7 +86,7 @@ impl Etcd3Store {
                 Txn::new().when([condition]).and_then([delete]).or_else([TxnOp::get(key, None)])
             }
         };
-        let reply = self.txn(Patience::Budget, budget, txn).await.map_err(plain)?;
+        let reply = self.txn(Retries::Budget, budget, txn).await.map_err(plain)?;
         if reply.response.succeeded() || reply.perhaps_done_before && found(&reply.response).is_none() {
             return Ok(());
         }
@@ -99,10 +99,10 @@ impl Etcd3Store {
             let prefix = prefix.clone();
             async move { client.delete(prefix, Some(DeleteOptions::new().with_prefix())).await }
         };
-        self.caller.call(Effect::Write, Patience::Budget, budget, request).await.map(|_| ()).map_err(plain)
+        self.caller.call(Effect::Write, Retries::Budget, budget, request).await.map(|_| ()).map_err(plain)
     }
 
-    /// Writes the key of this member unless it got this value in the present lease.
+    /// Writes the member key, unless it already got this value under the current lease.
     pub(super) async fn write_member(
         &self,
         name: &str,
@@ -120,7 +120,7 @@ impl Etcd3Store {
             }
             let lease = PutOptions::new().with_lease(held.id);
             let txn = Txn::new().and_then([TxnOp::put(self.keys.member(name), value, Some(lease))]);
-            match self.txn(Patience::OneRound, left(), txn).await {
+            match self.txn(Retries::OneRound, left(), txn).await {
                 Ok(_) => return Ok(session),
                 Err(CallError::LeaseNotFound) => {
                     tracing::error!("Our lease disappeared from Etcd, can not \"touch_member\"");
@@ -146,7 +146,7 @@ pub(super) fn version(revision: i64) -> Revision {
     Revision(u64::try_from(revision).unwrap_or(0))
 }
 
-/// The revision of the whole store.
+/// The revision of the whole etcd cluster.
 pub(super) fn revision_of(header: Option<&ResponseHeader>) -> u64 {
     version(header.map_or(0, ResponseHeader::revision)).0
 }

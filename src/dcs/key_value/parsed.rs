@@ -1,4 +1,4 @@
-//! The last read as a [`Cluster`], so that only the keys that have changed since are parsed.
+//! Caches the last read as a [`Cluster`], so that only changed keys are parsed.
 
 use super::Entry;
 use crate::cluster::{Cluster, Keys};
@@ -11,11 +11,11 @@ pub(super) struct Parsed {
 }
 
 impl Parsed {
-    /// The same as [`Cluster::from_keys`] of these entries.
+    /// Equivalent to [`Cluster::from_keys`] on these entries.
     pub(super) fn update(&mut self, keys: &Keys, entries: Vec<Entry>) -> Arc<Cluster> {
         if entries != self.entries {
             let changed = || self.entries.iter().zip(&entries).filter(|(old, new)| old != new);
-            // What `optime/leader` means depends on another key.
+            // The meaning of `optime/leader` depends on another key.
             let in_place = entries.len() == self.entries.len()
                 && changed().all(|(old, new)| old.key == new.key && !new.key.ends_with("optime/leader"));
             self.cluster = Arc::new(if in_place {

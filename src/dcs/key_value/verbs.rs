@@ -1,14 +1,14 @@
-//! The verbs of [`Dcs`] over the keys of a cluster.
+//! Implements [`Dcs`] on top of a [`KeyValueStore`].
 
 use super::parsed::Parsed;
 use super::written::Written;
-use super::{Entry, Expect, KeyValueStore, Release, held_by};
+use super::{Entry, Expect, KeyValueStore, Release, WRITE_CHECK, held_by};
 use crate::clock::Clock;
 use crate::cluster::{
-    Cluster, Failover, History, Keys, MemberData, Revision, Status, SyncState, TimelineState, compact_json,
+    Cluster, Failover, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState, compact_json,
 };
 use crate::config::Store;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::wake::Wakes;
 use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreServer, countdown, locked};
 use crate::types::{SystemId, Wall};
@@ -18,26 +18,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// More turns than this in one release mean that the store does not come to rest.
+/// A release gives up if the leader key changes this many times.
 const TURNS: usize = 3;
 
-/// The store of one cluster: a tree of keys.
 pub struct KeyValueDcs {
     store: Box<dyn KeyValueStore>,
     keys: Keys,
-    /// `None`: no session (patronictl).
+    /// `None` for a client without a session (patronictl).
     name: Option<String>,
     clock: Clock,
     wakes: Wakes,
     parsed: Mutex<Parsed>,
     written: Mutex<Written>,
-    /// The last read showed this member as the leader.
+    /// Whether the last read showed this member as the leader.
     leads: AtomicBool,
     last_seen: Mutex<Option<Wall>>,
 }
 
 impl KeyValueDcs {
-    /// For the member `name`, or without session.
+    /// `name` is the member's name, or `None` for a client without a session.
     #[must_use]
     pub fn new(store: Box<dyn KeyValueStore>, keys: Keys, name: Option<&str>, clock: Clock) -> Self {
         Self {
@@ -75,10 +74,10 @@ impl KeyValueDcs {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
-        self.store.put(name, value, expect, patience, budget).await
+        self.store.put(name, value, expect, retries, budget).await
     }
 }
 
@@ -128,7 +127,7 @@ impl Dcs for KeyValueDcs {
                 Release::PerhapsDone => perhaps_done = true,
             }
         }
-        Err(DcsError::Unknown("the leader key changes all the time".to_owned()))
+        Err(DcsError::Unknown("the leader key keeps changing".to_owned()))
     }
 
     async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError> {
@@ -139,7 +138,7 @@ impl Dcs for KeyValueDcs {
         match self.store.holder(left()).await? {
             None => Ok(()),
             Some(holder) if holder.value == name.as_bytes() => {
-                Err(DcsError::Conflict("the leader lock was taken anew".to_owned()))
+                Err(DcsError::Conflict("the leader lock was acquired again".to_owned()))
             }
             Some(holder) => Err(held_by(&String::from_utf8_lossy(&holder.value))),
         }
@@ -153,7 +152,7 @@ impl Dcs for KeyValueDcs {
     ) -> Result<(), DcsError> {
         let value = system_id.map(|id| id.to_string()).unwrap_or_default();
         let expect = if create_only { Expect::Absent } else { Expect::Anything };
-        self.put("initialize", &value, expect, Patience::Budget, budget).await.map(|_| ())
+        self.put("initialize", &value, expect, Retries::Budget, budget).await.map(|_| ())
     }
 
     async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError> {
@@ -167,7 +166,7 @@ impl Dcs for KeyValueDcs {
         budget: Duration,
     ) -> Result<(), DcsError> {
         let value = compact_json(&Value::Object(data.clone()));
-        self.put("config", &value, over(expect), Patience::OneRound, budget).await.map(|_| ())
+        self.put("config", &value, over(expect), Retries::OneRound, budget).await.map(|_| ())
     }
 
     async fn write_failover(
@@ -178,36 +177,41 @@ impl Dcs for KeyValueDcs {
     ) -> Result<(), DcsError> {
         let FailoverRequest { leader, candidate, scheduled_at } = request;
         let value = Failover::to_json(leader.as_deref(), candidate.as_deref(), scheduled_at.as_deref());
-        self.put("failover", &value, over(expect), Patience::OneRound, budget).await.map(|_| ())
+        self.put("failover", &value, over(expect), Retries::OneRound, budget).await.map(|_| ())
     }
 
     async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
         let left = countdown(&self.clock, budget);
         let whole = locked(&self.written).status_to_write(status);
         if let Some(whole) = whole {
-            self.put("status", &whole.to_json(), Expect::Anything, Patience::OneRound, left()).await?;
+            self.put("status", &whole.to_json(), Expect::Anything, Retries::OneRound, left()).await?;
             locked(&self.written).status(whole);
         }
         let optime = locked(&self.written).optime_to_write(status);
         if let Some(lsn) = optime {
-            self.put("optime/leader", &lsn.0.to_string(), Expect::Anything, Patience::OneRound, left()).await?;
+            self.put("optime/leader", &lsn.0.to_string(), Expect::Anything, Retries::OneRound, left()).await?;
             locked(&self.written).optime(lsn);
         }
         Ok(())
     }
 
     async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError> {
-        self.put("history", &history.to_json(), Expect::Anything, Patience::OneRound, budget).await.map(|_| ())
+        self.put("history", &history.to_json(), Expect::Anything, Retries::OneRound, budget).await.map(|_| ())
     }
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         let expect = state.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("sync", &state.to_json(), expect, Patience::Budget, budget).await
+        self.put("sync", &state.to_json(), expect, Retries::Budget, budget).await
+    }
+
+    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
+        let expect = operation.revision.map_or(Expect::Absent, Expect::Version);
+        self.put("operation", &operation.to_json(), expect, Retries::Budget, budget).await
     }
 
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
         let expect = state.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("timeline", &state.to_json(), expect, Patience::Budget, budget).await
+        self.put("timeline", &state.to_json(), expect, Retries::Budget, budget).await
     }
 
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {
@@ -216,7 +220,7 @@ impl Dcs for KeyValueDcs {
 
     async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError> {
         let Some(value) = locked(&self.written).failsafe_to_write(map) else { return Ok(()) };
-        self.put("failsafe", &value, Expect::Anything, Patience::OneRound, budget).await?;
+        self.put("failsafe", &value, Expect::Anything, Retries::OneRound, budget).await?;
         locked(&self.written).failsafe(value);
         Ok(())
     }
@@ -247,10 +251,10 @@ impl Dcs for KeyValueDcs {
             return;
         }
         let left = countdown(&self.clock, budget);
-        // A leader key that is still bound to the session would vanish with it.
+        // Ending the session would delete a leader key that is still bound to it.
         let ended = match self.load_now(left()).await {
             Ok(cluster) if cluster.leader.as_ref().is_some_and(|leader| leader.own_session) => {
-                return tracing::info!("The session holds the leader key still and is left to expire");
+                return tracing::info!("The session still holds the leader key and is left to expire");
             }
             Ok(_) => self.store.end_session(left()).await,
             Err(error) => Err(error),
@@ -262,6 +266,19 @@ impl Dcs for KeyValueDcs {
 
     fn last_seen(&self) -> Option<Wall> {
         *locked(&self.last_seen)
+    }
+
+    async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
+        let left = countdown(&self.clock, budget);
+        // The time makes each write a change: Kubernetes does not store a write that changes nothing.
+        let now = self.clock.wall().to_string();
+        let written = self.put(WRITE_CHECK, &now, Expect::Anything, Retries::OneRound, left()).await;
+        Some(match written {
+            Ok(_) => self.store.delete(WRITE_CHECK, None, left()).await,
+            // Another client runs the same test.
+            Err(DcsError::Conflict(_)) => Ok(()),
+            Err(error) => Err(error),
+        })
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

@@ -1,20 +1,20 @@
-//! What this member wrote last, so that the same is not written twice (DCS-06, DCS-33, DCS-34).
+//! Remembers what this member last wrote, to skip writes that change nothing.
 
 use crate::cluster::{Cluster, MemberData, Status, compact_json};
 use crate::types::Lsn;
 use serde_json::{Map, Value};
 
-/// Agents from this version on read `status`; older ones need `optime/leader`.
+/// Patroni reads `status` from this version on; older versions need `optime/leader`.
 const STATUS_SINCE: [u32; 3] = [2, 1, 0];
 
-/// Values known to stand in the store. In doubt as soon as a write of them fails.
+/// Values known to be in the DCS. A failed write makes the value unknown.
 #[derive(Debug, Default)]
 pub struct Written {
     member: Option<(u64, String)>,
     serialised: Option<(MemberData, String)>,
-    /// The last one known: parts that a later write does not mention are taken from it.
+    /// The last known value. It supplies the fields that a later write omits.
     status: Option<Status>,
-    /// A write of `status` has not been answered.
+    /// A write of `status` got no response.
     status_in_doubt: bool,
     optime: Option<Lsn>,
     failsafe: Option<String>,
@@ -22,7 +22,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Takes over what a fresh view shows.
+    /// Updates the known values from a fresh read.
     pub fn loaded(&mut self, cluster: &Cluster, name: &str) {
         if !cluster.member(name).is_some_and(|m| m.own_session) {
             self.member = None;
@@ -44,50 +44,51 @@ impl Written {
         self.serialised.get_or_insert_with(|| (data.clone(), data.to_json())).1.clone()
     }
 
-    /// The session in which the member key got this value; `None`: it has to be written.
+    /// The session in which the member key got this value, or `None` if it must be written.
     pub fn member_to_write(&mut self, value: &str) -> Option<u64> {
-        // Until the answer is there it is not known which value the key has.
+        // The stored value is unknown until the response arrives.
         self.member.take_if(|(_, written)| written != value);
         self.member.as_ref().map(|(session, _)| *session)
     }
 
-    /// The member key has this value and is bound to this session.
+    /// Records that the member key has this value and is bound to this session.
     pub fn member(&mut self, session: u64, value: String) {
         self.member = Some((session, value));
     }
 
-    /// What `status` must become; `None`: it stands so already.
+    /// The `status` to write, or `None` if it is unchanged.
     pub fn status_to_write(&mut self, update: &Status) -> Option<Status> {
         let whole = self.status.as_ref().map_or_else(|| update.clone(), |last| update.over(last));
-        let stands = !self.status_in_doubt && self.status.as_ref().is_some_and(|last| last.has_same_json(&whole));
+        let stands =
+            !self.status_in_doubt && self.status.as_ref().is_some_and(|last| last.to_json() == whole.to_json());
         self.status_in_doubt |= !stands;
         (!stands).then_some(whole)
     }
 
-    /// `status` was written.
+    /// Records a successful write.
     pub fn status(&mut self, written: Status) {
         self.status_in_doubt = false;
         self.status = Some(written);
     }
 
-    /// What `optime/leader` must become for the sake of old members; `None`: nothing to write.
+    /// The `optime/leader` to write for members with old versions, if any.
     pub fn optime_to_write(&self, update: &Status) -> Option<Lsn> {
         update.optime.filter(|lsn| self.has_old_members && self.optime != Some(*lsn))
     }
 
-    /// `optime/leader` was written.
+    /// Records a successful write.
     pub fn optime(&mut self, written: Lsn) {
         self.optime = Some(written);
     }
 
-    /// What `failsafe` must become; `None`: it stands so already.
+    /// The `failsafe` value to write, or `None` if it is unchanged.
     pub fn failsafe_to_write(&mut self, map: &Map<String, Value>) -> Option<String> {
         let value = compact_json(&Value::Object(map.clone()));
         self.failsafe.take_if(|written| *written != value);
         self.failsafe.is_none().then_some(value)
     }
 
-    /// `failsafe` was written.
+    /// Records a successful write.
     pub fn failsafe(&mut self, written: String) {
         self.failsafe = Some(written);
     }
@@ -112,7 +113,6 @@ mod tests {
         )
     }
 
-    // rows: DCS-33
     #[test]
     fn the_same_status_is_not_written_twice_and_parts_not_mentioned_stay() {
         let mut written = Written::default();
@@ -125,12 +125,11 @@ mod tests {
             written.status_to_write(&next).map(|s| s.to_json()).as_deref(),
             Some(r#"{"optime":6,"slots":{"a":1}}"#)
         );
-        // One that was not answered is repeated, whole.
+        // After a write without a response, the full value is written again.
         let again = written.status_to_write(&update).map(|s| s.to_json());
         assert_eq!(again.as_deref(), Some(r#"{"optime":5,"slots":{"a":1}}"#));
     }
 
-    // rows: DCS-34
     #[test]
     fn old_members_get_their_own_key() {
         let mut written = Written::default();
@@ -143,7 +142,6 @@ mod tests {
         assert_eq!(written.optime_to_write(&update), None);
     }
 
-    // rows: DCS-06
     #[test]
     fn the_member_key_is_written_again_for_another_session_or_when_it_is_gone() {
         let mut written = Written::default();
@@ -152,7 +150,7 @@ mod tests {
         assert_eq!(written.member_to_write("{}"), Some(7));
         written.loaded(&view(&[]), "me");
         assert_eq!(written.member_to_write("{}"), None);
-        // Another value that may have been written puts the former one in doubt.
+        // An attempt to write another value makes the stored value unknown.
         written.member(7, "{}".into());
         assert_eq!((written.member_to_write("{x"), written.member_to_write("{}")), (None, None));
     }

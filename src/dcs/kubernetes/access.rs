@@ -1,4 +1,4 @@
-//! How the API is reached: the service account of a pod, or a kubeconfig.
+//! Access to the Kubernetes API, through a pod's service account or a kubeconfig.
 
 use super::connector::{certified_name, connector};
 use super::options::Options;
@@ -20,33 +20,31 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tower::ServiceExt;
 
-/// Where a pod finds its service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The context that is used when none is configured, if there is one of this name.
+/// The context that is used, if it exists, when none is configured.
 const DEFAULT_CONTEXT: &str = "kind-kind";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A token is read anew after this: Kubernetes renews it in its file.
+/// How often the token file is reread. Kubernetes rotates the token in place.
 const TOKEN_FRESH: Duration = Duration::from_secs(60);
 
-/// Certificates, login and connections.
+/// Certificates, credentials and connections.
 pub(super) struct Access {
     config: Config,
     clock: Clock,
-    /// The file of the token, if it stands in one.
     token_file: Option<PathBuf>,
-    /// The token as it was read last, and when.
+    /// The token, and when it was last read.
     token: Arc<Mutex<Option<(HeaderValue, Mono)>>>,
     names: Names,
-    /// By the URL of the server.
+    /// Keyed by server URL.
     clients: Mutex<HashMap<String, Client>>,
 }
 
 impl Access {
-    /// Reads the files that the options name. They may hang: not to be called on a thread that others wait for.
+    /// Reads the files that the options name. This may block, so call it on a blocking thread.
     ///
     /// # Errors
-    /// There is no way to the API, in words for the user.
+    /// A message for the user if there is no usable configuration.
     pub(super) fn read(options: &Options, clock: &Clock) -> Result<Self, String> {
         let service = (std::env::var("KUBERNETES_SERVICE_HOST"), std::env::var("KUBERNETES_SERVICE_PORT"));
         let account = Path::new(SERVICE_ACCOUNT);
@@ -57,7 +55,7 @@ impl Access {
             _ => by_kubeconfig(options.context.as_deref())?,
         };
         config.default_retry = false;
-        // The library takes the newline for a part of the token that editors and `echo` put behind it.
+        // Read the file here: `kube` would treat a trailing newline as part of the token.
         let token_file = config.auth_info.token_file.take().map(PathBuf::from);
         let agent = concat!("Patroni/", env!("CARGO_PKG_VERSION"));
         config.headers.push((hyper::header::USER_AGENT, HeaderValue::from_static(agent)));
@@ -66,7 +64,14 @@ impl Access {
         Ok(Self { config, names: Names::system(clock.clone()), clients: Mutex::default(), clock, token_file, token })
     }
 
-    /// What a request has to show, if the connection does not say who we are.
+    /// Without credentials.
+    #[cfg(test)]
+    pub(super) fn to(server: &str, clock: Clock) -> Self {
+        let (config, names) = (Config::new(server.parse().unwrap()), Names::system(clock.clone()));
+        Self { config, names, clients: Mutex::default(), clock, token_file: None, token: Arc::default() }
+    }
+
+    /// The `Authorization` header, if the token comes from a file.
     pub(super) fn token(&self) -> Option<HeaderValue> {
         let (file, now) = (self.token_file.as_ref()?, self.clock.mono());
         let mut token = crate::dcs::locked(&self.token);
@@ -74,7 +79,7 @@ impl Access {
         if now.since(*read) >= TOKEN_FRESH {
             *read = now;
             let (file, token) = (file.clone(), Arc::clone(&self.token));
-            // A disk may hang. Until there is another one the former may do.
+            // The disk may hang. Use the old token until the new one is read.
             tokio::task::spawn_blocking(move || match read_token(&file) {
                 Ok(fresh) => crate::dcs::locked(&token).iter_mut().for_each(|token| token.0 = fresh.clone()),
                 Err(error) => tracing::error!("Failed to refresh service account token: {error}"),
@@ -83,13 +88,13 @@ impl Access {
         Some(value.clone())
     }
 
-    /// The server that the configuration names.
+    /// The configured server.
     pub(super) fn server(&self) -> String {
         self.config.cluster_url.to_string().trim_end_matches('/').to_owned()
     }
 
-    /// A client for this server, which the configured one may have named. Its certificate has to be for the configured one, as that
-    /// of every API server of a cluster is.
+    /// A client for the configured server or a discovered one. The certificate is checked against the configured name,
+    /// which the certificate of every API server of a cluster includes.
     pub(super) fn client(&self, server: &str) -> Result<Client, String> {
         let mut clients = crate::dcs::locked(&self.clients);
         if let Some(client) = clients.get(server) {
@@ -105,7 +110,7 @@ impl Access {
         Ok(client)
     }
 
-    /// A connection has failed: what the name service said may be old.
+    /// Call after a connection failure: cached DNS results may be stale.
     pub(super) fn doubt(&self) {
         self.names.doubt();
     }
@@ -114,7 +119,7 @@ impl Access {
 fn read_token(file: &Path) -> Result<HeaderValue, String> {
     let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let value = HeaderValue::from_str(&format!("Bearer {}", text.trim()));
-    let mut value = value.map_err(|_| format!("{}: it is no token", file.display()))?;
+    let mut value = value.map_err(|_| format!("{}: the file does not contain a valid token", file.display()))?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -132,7 +137,7 @@ fn build(config: &Config, names: Names) -> Result<Client, tower::BoxError> {
 }
 
 fn within_pod(host: &str, port: &str, account: &Path, cacert: Option<&Path>) -> Result<Config, String> {
-    let port = port.parse().map_err(|_| format!("KUBERNETES_SERVICE_PORT is '{port}', which is no port"))?;
+    let port = port.parse().map_err(|_| format!("KUBERNETES_SERVICE_PORT is '{port}', which is not a port number"))?;
     let url = format!("https://{}", crate::types::address::join(host, port));
     let mut config = Config::new(url.parse().map_err(|error| format!("{url}: {error}"))?);
     let cacert = cacert.map_or_else(|| account.join("ca.crt"), Path::to_owned);
@@ -144,15 +149,15 @@ fn within_pod(host: &str, port: &str, account: &Path, cacert: Option<&Path>) -> 
 }
 
 fn by_kubeconfig(context: Option<&str>) -> Result<Config, String> {
-    let help = "within a pod mount its service account, elsewhere name a kubeconfig in KUBECONFIG";
+    let help = "in a pod, mount its service account; elsewhere, set KUBECONFIG";
     let file = Kubeconfig::read().map_err(|error| format!("{}; {help}", full_text(&error)))?;
     let has_default = file.contexts.iter().any(|context| context.name == DEFAULT_CONTEXT);
     let context = context.or(has_default.then_some(DEFAULT_CONTEXT)).map(str::to_owned);
     let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
-    // It only reads files.
+    // The future only reads files, so it completes immediately.
     let config = futures_util::FutureExt::now_or_never(Config::from_custom_kubeconfig(file, &options));
     config
-        .ok_or("the kubeconfig could not be read at once")?
+        .ok_or("the kubeconfig could not be read synchronously")?
         .map_err(|error| format!("kubeconfig: {}", full_text(&error)))
 }
 
@@ -164,9 +169,8 @@ mod tests {
         access.token().unwrap().to_str().unwrap().to_owned()
     }
 
-    // rows: K8S-11, SEC-10
     #[tokio::test]
-    async fn a_token_is_read_anew_and_kept_when_its_file_is_gone() {
+    async fn a_token_is_reread_and_kept_when_its_file_is_missing() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("token");
         std::fs::write(&file, "first\n").unwrap();
@@ -193,7 +197,6 @@ mod tests {
         assert_eq!(shown(&access), "Bearer second");
     }
 
-    // rows: K8S-11
     #[test]
     fn what_a_pod_lacks_is_named() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,107 +1,78 @@
-//! Requests to the API, with retries and deadlines.
+//! Sends requests to the API, with retries and deadlines.
 
 use super::access::Access;
+use super::exchange::{Answer, Failure, Request, is_server_trouble, of_error, refusal, retry_after};
 use super::objects::{List, Object};
 use super::options::Options;
 use crate::clock::Clock;
-use crate::dcs::failover::{Attempts, Effect, Next, Patience, Rotation};
+use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation};
 use crate::dcs::{DcsError, locked};
 use crate::net::http::full_text;
 use crate::types::Mono;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::{BodyExt, Limited};
 use hyper::Method;
-use hyper::body::Bytes;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use kube::client::Body;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// An answer larger than this is an error. Annotations have 256 KiB at most, and two thousand pods fit.
-const BODY_LIMIT: usize = 64 * 1024 * 1024;
-/// The list of API servers is read anew after this, and the login after a failure.
-const LOOK_AROUND_EVERY: Duration = Duration::from_secs(60);
+/// The maximum response size. Annotations are limited to 256 KiB per object, and 2,000 pods fit.
+pub(super) const BODY_LIMIT: usize = 64 * 1024 * 1024;
+/// How often the list of API servers is refreshed, and the credentials are reread after a failure.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two trials of other settings, growing.
+/// The pause between tests of new settings grows from the first value to the last.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
-/// Where the API tells the addresses of its servers.
+/// The end of a budget is reserved for a last attempt regardless of `Retry-After`, because a renewal may depend on it.
+const LAST_TRY: Duration = Duration::from_secs(1);
+/// Limits `Retry-After` for watches, because a member cannot run a cycle without them.
+const MAX_WATCH_WAIT: Duration = Duration::from_secs(2);
+/// The Endpoints that list the API servers.
 const API_SERVERS: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
 
-/// A request to the API.
-#[derive(Clone, Debug)]
-pub(super) struct Request {
-    pub method: Method,
-    /// With its query.
-    pub path: String,
-    pub body: Option<Value>,
+/// The `Retry-After` deadlines of one call, by server.
+struct Waits {
+    last_try: Mono,
+    deadline: Mono,
+    until: Mutex<HashMap<String, Mono>>,
 }
 
-impl Request {
-    pub(super) fn get(path: String) -> Self {
-        Self { method: Method::GET, path, body: None }
+impl Waits {
+    fn new(now: Mono, budget: Duration) -> Self {
+        let deadline = now + budget;
+        Self { last_try: deadline - LAST_TRY.min(budget / 2), deadline, until: Mutex::default() }
     }
 
-    pub(super) fn patch(path: String, body: Value) -> Self {
-        Self { method: Method::PATCH, path, body: Some(body) }
+    fn note(&self, server: &str, now: Mono, wait: Duration) {
+        let limit = if now < self.last_try { self.last_try } else { self.deadline };
+        locked(&self.until).insert(server.to_owned(), (now + wait).min(limit));
     }
 
-    pub(super) fn post(path: String, body: Value) -> Self {
-        Self { method: Method::POST, path, body: Some(body) }
+    /// Like [`Attempts::next`], but pauses first if the server sent `Retry-After`.
+    fn next(&self, attempts: &mut Attempts, server: Option<&str>, now: Mono) -> Next {
+        let until = server.and_then(|server| locked(&self.until).get(server).copied());
+        match until.filter(|until| *until > now && matches!(attempts.clone().next(now), Next::Try(_))) {
+            Some(until) => Next::Pause(until.since(now)),
+            None => attempts.next(now),
+        }
     }
-
-    fn message(&self, access: &Access) -> Result<hyper::Request<kube::client::Body>, String> {
-        let content = if self.method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
-        let body = self.body.as_ref().map(Value::to_string).unwrap_or_default();
-        let message = hyper::Request::builder().method(&self.method).uri(&self.path).header(CONTENT_TYPE, content);
-        let message = message.body(body.into_bytes().into());
-        let mut message = message.map_err(|error| format!("{}: {error}", self.path))?;
-        message.headers_mut().extend(access.token().map(|token| (AUTHORIZATION, token)));
-        Ok(message)
-    }
-}
-
-/// What the API has answered: done, or why not.
-#[derive(Debug)]
-pub(super) struct Answer {
-    pub code: u16,
-    body: Bytes,
-    /// The moment before this very request was sent.
-    pub sent: Mono,
-    /// Another try of this call got no answer: what is found in the store may be its work.
-    pub perhaps_done_before: bool,
-}
-
-impl Answer {
-    pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, DcsError> {
-        serde_json::from_slice(&self.body).map_err(|error| DcsError::Unknown(format!("Kubernetes API: {error}")))
-    }
-}
-
-/// How one try ended badly.
-enum Failure {
-    /// Surely not done; another try may do it.
-    NotDone(String),
-    /// Perhaps done.
-    Lost(String),
-    /// Surely not done, and trying again does not help.
-    Refused(String),
 }
 
 pub(super) struct Caller {
     clock: Clock,
     options: Mutex<Arc<Options>>,
     access: Mutex<Option<Arc<Access>>>,
-    /// One reads the files while the others wait.
+    /// Lets only one task read the files.
     reading: tokio::sync::Mutex<()>,
-    /// Counts the changes of settings: a later one ends the trials of the one before.
+    /// Counts changes of the settings. A change cancels the testing of the previous ones.
     adoptions: Mutex<u64>,
     rotation: Mutex<Rotation>,
-    /// When the API servers were asked for last, and which there were.
+    /// The time and result of the last API server discovery.
     looked_around: Mutex<(Option<Mono>, Vec<String>)>,
-    /// When the files behind the connection were read.
+    /// When the credential and certificate files were last read.
     read_at: Mutex<Mono>,
 }
 
@@ -127,38 +98,40 @@ impl Caller {
         Arc::clone(&locked(&self.options))
     }
 
-    /// Sends a request until it is answered or the budget is spent; with `also_again`, answers with these codes are no answers.
-    /// Each try asks for its own message, since a renewal tells the time.
+    /// Sends a request until it gets a response or the budget is spent. The status codes in `also_again` are retried
+    /// too. Each attempt builds its own request, because a renewal contains the current time.
     ///
-    /// A try that has used up its share of the budget stays open beside the next one, and the first answer counts. So a slow
-    /// server has the whole budget, and a silent one costs only a share.
+    /// An attempt that has used up its share of the budget stays open alongside the next one, and the first response is
+    /// used. A slow server therefore gets the whole budget, and a silent one costs only a share.
     pub(super) async fn ask(
         &self,
         effect: Effect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
         also_again: &[u16],
         request: &(dyn Fn() -> Request + Send + Sync),
     ) -> Result<Answer, DcsError> {
-        let mut attempts = Attempts::new(self.clock.mono(), budget, locked(&self.rotation).len(), patience);
+        let mut attempts = Attempts::new(self.clock.mono(), budget, locked(&self.rotation).len(), retries);
         let (mut lost, mut is_first, mut last) = (false, true, "no time left".to_owned());
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
         };
+        let waits = Waits::new(self.clock.mono(), budget);
         let mut open = FuturesUnordered::new();
         loop {
             let now = self.clock.mono();
-            let (wait, asked) = match attempts.next(now) {
+            let server = locked(&self.rotation).current().map(str::to_owned);
+            let (wait, asked) = match waits.next(&mut attempts, server.as_deref(), now) {
                 Next::GiveUp if open.is_empty() => {
                     let text = format!("Kubernetes API is not responding properly: {last}");
                     return Err(bad_end(lost, text, DcsError::Unreachable));
                 }
-                // The open tries end with the budget.
+                // The open attempts time out with the budget.
                 Next::GiveUp => (budget, None),
                 Next::Pause(time) => (time, None),
                 Next::Try(share) => {
-                    open.push(self.one_try(attempts.remaining(now), also_again, request()));
-                    (share, locked(&self.rotation).current().map(str::to_owned))
+                    open.push(self.one_try(attempts.remaining(now), also_again, request(), &waits));
+                    (share, server)
                 }
             };
             let end = tokio::select! {
@@ -181,7 +154,7 @@ impl Caller {
                     text
                 }
             };
-            // The first failure is worth a line; the many that follow while the server is away are not.
+            // Log only the first failure as an error, because many follow while the server is down.
             if is_first {
                 tracing::error!("Request to the Kubernetes API failed: {last}");
             } else {
@@ -191,17 +164,25 @@ impl Caller {
         }
     }
 
-    async fn one_try(&self, time: Duration, also_again: &[u16], request: Request) -> Result<Answer, Failure> {
+    /// Sends a request to the current server, and stores its URL in `server`.
+    async fn send(&self, request: &Request, server: &mut String) -> Result<hyper::Response<Body>, Failure> {
+        let access = self.access().await.map_err(Failure::NotDone)?;
+        *server = self.server(&access);
+        let client = access.client(server).map_err(Failure::NotDone)?;
+        client.send(request.message(&access).map_err(Failure::Refused)?).await.map_err(|error| of_error(&error))
+    }
+
+    async fn one_try(
+        &self,
+        time: Duration,
+        also_again: &[u16],
+        request: Request,
+        waits: &Waits,
+    ) -> Result<Answer, Failure> {
         let sent = self.clock.mono();
         let mut server = String::new();
         let exchange = async {
-            let access = self.access().await.map_err(Failure::NotDone)?;
-            server = self.server(&access);
-            let client = access.client(&server).map_err(Failure::NotDone)?;
-            let response = client
-                .send(request.message(&access).map_err(Failure::Refused)?)
-                .await
-                .map_err(|error| of_error(&error))?;
+            let response = self.send(&request, &mut server).await?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, BODY_LIMIT).collect().await;
             Ok((head, body.map_err(|error| Failure::Lost(error.to_string()))?.to_bytes()))
@@ -214,14 +195,21 @@ impl Caller {
         })?;
         let code = head.status.as_u16();
         let is_done = head.status.is_success();
-        let again = head.headers.contains_key(RETRY_AFTER) || self.options().retried_codes.contains(&code);
-        if !is_done && (again || also_again.contains(&code)) {
+        let wait = retry_after(&head.headers).filter(|_| !is_done);
+        if let Some(wait) = wait {
+            waits.note(&server, self.clock.mono(), wait);
+        }
+        let is_trouble = is_server_trouble(code) || wait.is_some();
+        if is_trouble {
+            self.leave(&server);
+        }
+        if !is_done && (is_trouble || self.options().retried_codes.contains(&code) || also_again.contains(&code)) {
             let text = refusal(code, &body);
-            // An overloaded server has not begun; behind one that failed it may have been carried out.
+            // A denied or rate-limited request was not applied. After a server or gateway error, it may have been.
             return Err(if matches!(code, 403 | 429) { Failure::NotDone(text) } else { Failure::Lost(text) });
         }
         match code {
-            // Nothing can be made where there is no namespace.
+            // The namespace does not exist.
             404 if request.method == Method::POST => {
                 return Err(Failure::Refused(format!("Kubernetes API: {}", refusal(code, &body))));
             }
@@ -232,7 +220,7 @@ impl Caller {
         Ok(Answer { code, body, sent, perhaps_done_before: false })
     }
 
-    /// The way to the API; read from its files when there was none yet.
+    /// Returns the credentials, reading their files on first use.
     async fn access(&self) -> Result<Arc<Access>, String> {
         let present = || locked(&self.access).clone();
         if let Some(access) = present() {
@@ -258,7 +246,7 @@ impl Caller {
         locked(&self.rotation).current().map_or_else(|| access.server(), str::to_owned)
     }
 
-    /// A server does not answer: another one is asked from now on, if there is one.
+    /// Abandons a failed server and moves on to the next one, if any.
     fn leave(&self, server: &str) {
         locked(&self.rotation).failed(server);
         if let Some(access) = locked(&self.access).as_ref() {
@@ -266,9 +254,9 @@ impl Caller {
         }
     }
 
-    /// Where requests have failed, the files behind the connection may have changed: they are read anew from time to time.
+    /// Call after a failure: rereads the credential and certificate files, at most once per [`REFRESH_INTERVAL`].
     pub(super) fn renew_access(self: &Arc<Self>, trial: &str) {
-        let is_old = self.clock.mono().since(*locked(&self.read_at)) > LOOK_AROUND_EVERY;
+        let is_old = self.clock.mono().since(*locked(&self.read_at)) > REFRESH_INTERVAL;
         if !is_old || locked(&self.access).is_none() {
             return;
         }
@@ -282,8 +270,8 @@ impl Caller {
         });
     }
 
-    /// Uses these options, and the present content of the files that they name, as soon as the API answers to a GET of `trial`
-    /// with them. Until then the former ones are used.
+    /// Switches to these options, rereading their files, as soon as a GET of `trial` succeeds with them. The old ones
+    /// are used until then.
     pub(super) fn adopt(self: &Arc<Self>, options: Options, trial: &str) {
         let turn = {
             let mut adoptions = locked(&self.adoptions);
@@ -303,7 +291,7 @@ impl Caller {
                 };
                 let seconds = pause.as_secs();
                 tracing::error!(
-                    "The Kubernetes API is asked as before, for it does not answer to the new settings or files: {error}; tried again in {seconds} s"
+                    "The new Kubernetes settings or files do not work; keeping the old ones: {error}; retrying in {seconds} s"
                 );
                 sleep(pause).await;
                 pause = (pause * 2).min(LAST_PAUSE);
@@ -320,23 +308,23 @@ impl Caller {
         if status.is_success() { Ok(access) } else { Err(status.to_string()) }
     }
 
-    /// Asks for the API servers behind their service, beside everything else, when that is wanted and it is time.
-    pub(super) fn look_around(self: &Arc<Self>) {
+    /// With `bypass_api_service`, refreshes the list of API servers in the background when that is due.
+    pub(super) fn refresh_endpoints(self: &Arc<Self>) {
         let now = self.clock.mono();
         let mut looked = locked(&self.looked_around);
-        if !self.options().bypass_api_service || looked.0.is_some_and(|at| now.since(at) < LOOK_AROUND_EVERY) {
+        if !self.options().bypass_api_service || looked.0.is_some_and(|at| now.since(at) < REFRESH_INTERVAL) {
             return;
         }
         looked.0 = Some(now);
         let caller = Arc::clone(self);
         tokio::spawn(async move {
             let request = || Request::get(API_SERVERS.to_owned());
-            match caller.ask(Effect::Read, Patience::OneRound, LOOK_TIMEOUT, &[], &request).await {
+            match caller.ask(Effect::Read, Retries::OneRound, LOOK_TIMEOUT, &[], &request).await {
                 Ok(answer) => {
                     let servers = answer.read::<Object>().map(|object| addresses(&object)).unwrap_or_default();
                     let before = std::mem::replace(&mut locked(&caller.looked_around).1, servers.clone());
                     if before != servers {
-                        // Members begin at different servers.
+                        // Members start at different servers.
                         let mut servers = servers;
                         fastrand::shuffle(&mut servers);
                         locked(&caller.rotation).named(servers);
@@ -355,19 +343,37 @@ impl Caller {
         });
     }
 
-    /// For a watch: the client of the present server, and the token to show.
-    pub(super) async fn client(&self) -> Result<(kube::Client, Option<HeaderValue>), String> {
-        let access = self.access().await?;
-        Ok((access.client(&self.server(&access))?, access.token()))
+    /// Opens a watch and returns its stream of events. After a `Retry-After`, the error is delayed unless another
+    /// server can be tried.
+    pub(super) async fn open_watch(&self, path: String, time: Duration) -> Result<Body, String> {
+        let (mut server, mut wait) = (String::new(), None);
+        let opening = async {
+            let response = self.send(&Request::get(path), &mut server).await.map_err(|failure| failure.to_string())?;
+            let (head, body) = response.into_parts();
+            if head.status.is_success() {
+                return Ok(body);
+            }
+            wait = retry_after(&head.headers);
+            let body = Limited::new(body, BODY_LIMIT).collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+            Err(refusal(head.status.as_u16(), &body))
+        };
+        let opened = timeout(time, opening).await.unwrap_or_else(|_| Err("timed out".to_owned()));
+        if opened.is_err() {
+            self.leave(&server);
+        }
+        if let Some(wait) = wait.filter(|_| locked(&self.rotation).current() == Some(&server)) {
+            sleep(wait.min(MAX_WATCH_WAIT)).await;
+        }
+        opened
     }
 
-    /// The objects at this path, as a majority of the servers' store has them now.
-    pub(super) async fn list(&self, path: &str, patience: Patience, budget: Duration) -> Result<List, DcsError> {
-        self.ask(Effect::Read, patience, budget, &[], &|| Request::get(path.to_owned())).await?.read()
+    /// Lists the objects at this path with a quorum read.
+    pub(super) async fn list(&self, path: &str, retries: Retries, budget: Duration) -> Result<List, DcsError> {
+        self.ask(Effect::Read, retries, budget, &[], &|| Request::get(path.to_owned())).await?.read()
     }
 }
 
-/// A disk may hang, and a kubeconfig may name a program that gets the login.
+/// Uses a blocking thread: the disk may hang, and a kubeconfig may run a credential plugin.
 async fn read_access(options: Arc<Options>, clock: Clock) -> Result<Arc<Access>, String> {
     let reading = tokio::task::spawn_blocking(move || {
         let access = Access::read(&options, &clock)?;
@@ -376,7 +382,7 @@ async fn read_access(options: Arc<Options>, clock: Clock) -> Result<Arc<Access>,
     reading.await.map_err(|error| error.to_string())?
 }
 
-/// `https` addresses of Endpoints, sorted.
+/// The sorted `https` addresses of an Endpoints object.
 fn addresses(object: &Object) -> Vec<String> {
     let mut found = Vec::new();
     for subset in &object.subsets {
@@ -390,22 +396,6 @@ fn addresses(object: &Object) -> Vec<String> {
     found
 }
 
-fn of_error(error: &kube::Error) -> Failure {
-    let text = full_text(error);
-    let is_unsent = match error {
-        kube::Error::Service(cause) => {
-            cause.downcast_ref::<hyper_util::client::legacy::Error>().is_some_and(|error| error.is_connect())
-        }
-        kube::Error::Auth(_) => true,
-        _ => false,
-    };
-    if is_unsent { Failure::NotDone(text) } else { Failure::Lost(text) }
-}
-
-/// What the API says of a request that it has not carried out.
-fn refusal(code: u16, body: &[u8]) -> String {
-    let status: Value = serde_json::from_slice(body).unwrap_or_default();
-    let message = status.get("message").and_then(Value::as_str).map(str::to_owned);
-    let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().chars().take(200).collect());
-    format!("{code}: {message}")
-}
+#[cfg(test)]
+#[path = "caller_tests.rs"]
+mod tests;

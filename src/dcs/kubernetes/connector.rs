@@ -1,7 +1,7 @@
 //! Connections to an API server.
 //!
-//! The TLS context of `kube` parses all authorities of the system before it replaces them with the cluster's, and the heap keeps
-//! about 1 MiB of that. A pod has an authority and a token, so its context is made here.
+//! `kube`'s TLS context parses all system CAs before it replaces them with the cluster's, which leaves about 1 MiB on
+//! the heap. So the context is built here for the usual case in a pod: a CA and a token.
 
 use crate::net::Names;
 use hyper::Uri;
@@ -23,7 +23,6 @@ use tower::{BoxError, ServiceExt};
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 type Connector = BoxCloneSyncService<Uri, Stream, BoxError>;
 
-/// Connects to the server of this configuration.
 pub(super) fn connector(config: &Config, tcp: HttpConnector<Names>) -> Result<Connector, BoxError> {
     let login = &config.auth_info;
     let shows_certificate =
@@ -40,7 +39,7 @@ pub(super) fn connector(config: &Config, tcp: HttpConnector<Names>) -> Result<Co
 pub(super) fn certified_name(config: &Config) -> Option<String> {
     let named = config.tls_server_name.as_deref().filter(|name| !name.is_empty());
     let name = named.or(config.cluster_url.host())?.trim_matches(['[', ']']);
-    // OpenSSL takes an empty name for "any".
+    // OpenSSL treats an empty name as "any".
     (!name.is_empty()).then(|| name.to_owned())
 }
 
@@ -48,7 +47,7 @@ fn context(authorities: &[Vec<u8>]) -> Result<SslContext, ErrorStack> {
     let mut context = SslContext::builder(SslMethod::tls_client())?;
     context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
     context.set_verify(SslVerifyMode::PEER);
-    // A write that would block is repeated from a buffer that may have moved.
+    // A write that would block is retried from a buffer that may have moved.
     context.set_mode(SslMode::ACCEPT_MOVING_WRITE_BUFFER | SslMode::ENABLE_PARTIAL_WRITE | SslMode::RELEASE_BUFFERS);
     for authority in authorities {
         context.cert_store_mut().add_cert(X509::from_der(authority)?)?;
@@ -81,10 +80,9 @@ mod tests {
     use crate::net::tls::{ClientCertificates, KeyPair, ServerTls};
     use std::time::Duration;
 
-    // rows: SEC-10
     #[tokio::test]
     async fn a_server_needs_the_authority_and_the_name() {
-        // Both are for 127.0.0.2.
+        // Both certificates are for 127.0.0.2.
         let (own, other) = (self_signed(), self_signed());
         let key_pair = KeyPair { cert: own.cert.clone(), key: Some(own.key.clone()), password: None };
         let tls = ServerTls { key_pair, ca_file: None, ciphers: None, clients: ClientCertificates::Ignored };

@@ -1,15 +1,14 @@
-//! Groups of a Citus cluster: each has objects of its own, and a label tells whose an object or a pod is.
+//! Citus groups. Each group has its own objects, and a label assigns objects and pods to a group.
 
-use super::objects::{Object, Place, value};
+use super::objects::{Object, ObjectKind, value};
 use super::{Entry, KubernetesStore, Resource};
 use crate::dcs::DcsError;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use std::time::Duration;
 
-/// The label with the number of the group.
 pub(super) const GROUP_LABEL: &str = "citus-group";
 
-/// What the names of a cluster's objects begin with.
+/// The name prefix of a cluster's objects.
 pub(super) fn object_prefix(scope: &str, group: Option<u32>) -> String {
     group.map_or_else(|| scope.to_owned(), |group| format!("{scope}-{group}"))
 }
@@ -19,16 +18,16 @@ fn group(object: &Object) -> Option<u32> {
 }
 
 impl KubernetesStore {
-    /// The keys of all groups, as `0/leader`. Nothing is remembered.
+    /// Lists the keys of all groups, named like `0/leader`. Nothing is cached.
     pub(super) async fn list_groups(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        let list = async |resource| self.caller.list(&self.path(resource), Patience::Budget, budget).await;
+        let list = async |resource| self.caller.list(&self.path(resource), Retries::Budget, budget).await;
         let (pods, objects) = tokio::try_join!(list(Resource::Pods), list(Resource::Objects))?;
         let mut entries = Vec::new();
         for object in &objects.items {
             let Some(group) = group(object) else { continue };
             let prefix = object_prefix(&self.scope, Some(group));
-            let is_named = |place: &Place| place.object(&prefix, self.use_endpoints) == object.metadata.name;
-            for name in Place::ALL.iter().filter(|place| is_named(place)).flat_map(|place| place.keys()) {
+            let is_named = |place: &ObjectKind| place.object(&prefix, self.use_endpoints) == object.metadata.name;
+            for name in ObjectKind::ALL.iter().filter(|place| is_named(place)).flat_map(|place| place.keys()) {
                 entries.extend(value(name, object).map(|value| self.entry(&format!("{group}/{name}"), value, object)));
             }
         }

@@ -1,10 +1,10 @@
-//! The leader lock: who wrote his name over a version that nobody has changed since has it (K8S-08, K8S-13).
+//! The leader lock. It belongs to the member whose compare-and-swap on the leader object succeeded last.
 
-use super::caller::{Answer, Request};
-use super::objects::{Object, Place};
+use super::exchange::{Answer, Request};
+use super::objects::{Object, ObjectKind};
 use super::{KubernetesStore, record};
 use crate::cluster::Revision;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Release, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown, locked};
 use serde_json::{Map, Value, json};
@@ -12,41 +12,41 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-/// More turns than this in one call mean that the object does not come to rest.
+/// An operation gives up if the object changes this many times.
 const TURNS: usize = 5;
 
-/// What this process knows of its own lock.
+/// This process's hold on the lock.
 #[derive(Debug, Default)]
 pub(super) struct Tenure {
     /// `acquireTime` as this process wrote it.
     pub acquired: Option<String>,
-    /// Length of the last lease that was confirmed.
+    /// The length of the last confirmed lease.
     lease: Duration,
 }
 
-/// What became of a write over one version of the leader object.
+/// The result of a compare-and-swap on the leader object.
 enum Written {
     Done(Lease),
-    /// There is another version, or none.
+    /// The object has another version or is missing.
     Conflict,
 }
 
 impl KubernetesStore {
-    /// Writes to the leader object go one after the other: each needs the version that the one before made.
+    /// Serializes writes to the leader object, because each needs the version that the previous one produced.
     pub(super) async fn turn(&self, budget: Duration) -> Result<MutexGuard<'_, ()>, DcsError> {
         let waited = tokio::time::timeout(budget, self.leader_writes.lock()).await;
-        waited.map_err(|_| DcsError::Unreachable("Kubernetes API: an earlier write has no answer yet".to_owned()))
+        waited.map_err(|_| DcsError::Unreachable("Kubernetes API: an earlier write has no response yet".to_owned()))
     }
 
     pub(super) async fn take_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
         let left = countdown(self.caller.clock(), budget);
         let _turn = self.turn(left()).await?;
-        // What was decided rests on the objects as they were read: if the lock has been somebody's meanwhile, it is void.
+        // The decision to acquire is based on the last read. It is void if the leader object has changed since.
         let read = *locked(&self.basis);
         let present = match read {
-            None => self.read_object(Place::Leader, left()).await?,
+            None => self.read_object(ObjectKind::Leader, left()).await?,
             Some(read) => {
-                let present = locked(&self.state).object(Place::Leader).cloned();
+                let present = locked(&self.state).object(ObjectKind::Leader).cloned();
                 if present.as_ref().map_or(0, Object::version) != read {
                     return Err(not_acquired());
                 }
@@ -60,14 +60,14 @@ impl KubernetesStore {
         match self.write_record(member, &acquired, present.as_ref(), left()).await? {
             Written::Done(lease) => Ok(lease),
             Written::Conflict => {
-                let present = self.read_object(Place::Leader, left()).await?;
+                let present = self.read_object(ObjectKind::Leader, left()).await?;
                 let is_mine = |object: &Object| {
                     object.annotation("leader") == Some(member) && object.annotation("acquireTime") == Some(&acquired)
                 };
                 if !present.as_ref().is_some_and(is_mine) {
                     return Err(not_acquired());
                 }
-                // An earlier try of this write got through without an answer.
+                // An earlier attempt of this write succeeded, but its response was lost.
                 locked(&self.tenure).acquired = Some(acquired);
                 self.renew_in_turn(member, left()).await
             }
@@ -82,14 +82,14 @@ impl KubernetesStore {
 
     async fn renew_in_turn(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
         let left = countdown(self.caller.clock(), budget);
-        let known = locked(&self.state).object(Place::Leader).cloned();
-        let mut present = if known.is_some() { known } else { self.read_object(Place::Leader, left()).await? };
+        let known = locked(&self.state).object(ObjectKind::Leader).cloned();
+        let mut present = if known.is_some() { known } else { self.read_object(ObjectKind::Leader, left()).await? };
         for _ in 0..TURNS {
             let holder = present.as_ref().and_then(|object| object.annotation("leader")).unwrap_or_default();
             if !holder.is_empty() && holder != member {
                 return Err(held_by(holder));
             }
-            // The one who takes over the lock of an earlier process of this member begins a tenure of his own.
+            // Taking over the lock from an earlier process of this member starts a new tenure.
             let own = locked(&self.tenure).acquired.clone();
             let goes_on =
                 holder == member && present.as_ref().and_then(|o| o.annotation("acquireTime")) == own.as_deref();
@@ -97,13 +97,13 @@ impl KubernetesStore {
             if let Written::Done(lease) = self.write_record(member, &acquired, present.as_ref(), left()).await? {
                 return Ok(lease);
             }
-            tracing::warn!("Concurrent update of {}", locked(&self.state).name(Place::Leader));
-            present = self.read_object(Place::Leader, left()).await?;
+            tracing::warn!("Concurrent update of {}", locked(&self.state).name(ObjectKind::Leader));
+            present = self.read_object(ObjectKind::Leader, left()).await?;
         }
-        Err(DcsError::Unknown("the leader object changes all the time".to_owned()))
+        Err(DcsError::Unknown("the leader object keeps changing".to_owned()))
     }
 
-    /// Writes the record over the `present` version of the leader object.
+    /// Writes the lock record if the leader object still has the `present` version.
     async fn write_record(
         &self,
         member: &str,
@@ -112,7 +112,8 @@ impl KubernetesStore {
         budget: Duration,
     ) -> Result<Written, DcsError> {
         let (ttl, last) = (*locked(&self.ttl), locked(&self.tenure).lease);
-        // A shorter time to live counts for the others as soon as it is written, answer or not: so first the own lease gets shorter.
+        // Other members apply a shorter TTL as soon as it is written, even if the response is lost. So our own lease is
+        // shortened first, and the record in the next renewal.
         let told = ttl.max(last).as_secs().to_string();
         let transitions = record::transitions(present, member).to_string();
         let subsets = self.subsets(member, present);
@@ -121,9 +122,9 @@ impl KubernetesStore {
                 "leader": member, "ttl": told, "renewTime": self.now(), "acquireTime": acquired, "transitions": transitions,
             });
             let annotations = annotations.as_object().cloned().unwrap_or_default();
-            self.write_request(Place::Leader, annotations, present.map(Object::version), subsets.clone())
+            self.write_request(ObjectKind::Leader, annotations, present.map(Object::version), subsets.clone())
         };
-        let answer = self.caller.ask(Effect::Write, Patience::Budget, budget, &[403], &request).await?;
+        let answer = self.caller.ask(Effect::Write, Retries::Budget, budget, &[403], &request).await?;
         if self.take_answer(&answer)?.is_none() {
             return Ok(Written::Conflict);
         }
@@ -131,8 +132,8 @@ impl KubernetesStore {
         Ok(Written::Done(Lease { until: answer.sent + ttl }))
     }
 
-    /// Takes over the object that a write has answered with, and returns the version that the write has made. (A watch may know a later
-    /// one by now, of somebody else.) `None`: it was refused for its version.
+    /// Caches the object from a write's response and returns the version that the write produced. A watch may already
+    /// have seen a later version from another client. Returns `None` on a version conflict.
     pub(super) fn take_answer(&self, answer: &Answer) -> Result<Option<Revision>, DcsError> {
         if matches!(answer.code, 404 | 409) {
             return Ok(None);
@@ -143,10 +144,11 @@ impl KubernetesStore {
         Ok(Some(version))
     }
 
-    /// The request that writes annotations: over this version, over any, or as a new object.
+    /// Builds the request that writes annotations. `over` is the required version, [`ANY`], or `None` to create the
+    /// object.
     pub(super) fn write_request(
         &self,
-        place: Place,
+        place: ObjectKind,
         annotations: Map<String, Value>,
         over: Option<u64>,
         subsets: Option<Value>,
@@ -177,8 +179,8 @@ impl KubernetesStore {
     ) -> Result<Release, DcsError> {
         let left = countdown(self.caller.clock(), budget);
         let _turn = self.turn(left()).await?;
-        let known = locked(&self.state).object(Place::Leader).cloned();
-        let mut present = if known.is_some() { known } else { self.read_object(Place::Leader, left()).await? };
+        let known = locked(&self.state).object(ObjectKind::Leader).cloned();
+        let mut present = if known.is_some() { known } else { self.read_object(ObjectKind::Leader, left()).await? };
         let mut perhaps_done = false;
         for _ in 0..TURNS {
             let is_there =
@@ -188,18 +190,19 @@ impl KubernetesStore {
             };
             let nobody = Map::from_iter([("leader".to_owned(), Value::Null)]);
             let subsets = (self.use_endpoints && !object.subsets.is_empty()).then(|| json!([]));
-            let request = || self.write_request(Place::Leader, nobody.clone(), Some(object.version()), subsets.clone());
-            let answer = self.caller.ask(Effect::Write, Patience::Budget, left(), &[], &request).await?;
+            let request =
+                || self.write_request(ObjectKind::Leader, nobody.clone(), Some(object.version()), subsets.clone());
+            let answer = self.caller.ask(Effect::Write, Retries::Budget, left(), &[], &request).await?;
             if self.take_answer(&answer)?.is_some() {
                 return Ok(Release::Done);
             }
             perhaps_done |= answer.perhaps_done_before;
-            present = self.read_object(Place::Leader, left()).await?;
+            present = self.read_object(ObjectKind::Leader, left()).await?;
         }
-        Err(DcsError::Unknown("the leader object changes all the time".to_owned()))
+        Err(DcsError::Unknown("the leader object keeps changing".to_owned()))
     }
 
-    /// When the present lock ends unless it is renewed.
+    /// When the current lock expires unless it is renewed.
     pub(super) fn lock_end(&self) -> Option<crate::types::Mono> {
         locked(&self.observed).end(*locked(&self.ttl))
     }
@@ -209,10 +212,10 @@ impl KubernetesStore {
     }
 }
 
-/// Stands for any version of an object that exists.
+/// Matches any version of an existing object.
 pub(super) const ANY: u64 = 0;
 
-/// Serialises writes to the leader object.
+/// Serializes writes to the leader object.
 pub(super) type LeaderWrites = tokio::sync::Mutex<()>;
 /// The version of the leader object at the last read.
 pub(super) type Basis = Mutex<Option<u64>>;

@@ -1,10 +1,10 @@
-//! The member's pod: its annotation `status` is the member key, its labels tell services the role (K8S-05, K8S-06).
+//! The member's pod. Its annotation `status` is the member key, and its labels let Services select by role.
 
-use super::objects::{Object, Place};
+use super::objects::{Object, ObjectKind};
 use super::options::RoleLabels;
 use super::{KubernetesStore, Resource};
 use crate::cluster::{MemberData, PgState, Role};
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::{DcsError, countdown, locked};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -12,16 +12,17 @@ use std::time::Duration;
 impl KubernetesStore {
     pub(super) async fn touch_pod(&self, member: &str, text: &str, budget: Duration) -> Result<(), DcsError> {
         let left = countdown(self.caller.clock(), budget);
-        // The record of a lock that has ended stays until somebody else takes it.
+        // The record of an expired lock remains until another member acquires the lock.
         let is_free = self.is_free();
         let (leads, present) = {
             let state = locked(&self.state);
-            let leader = state.object(Place::Leader).and_then(|object| object.annotation("leader"));
+            let leader = state.object(ObjectKind::Leader).and_then(|object| object.annotation("leader"));
             (leader == Some(member) && !is_free, state.pods.get(member).cloned())
         };
         let data = MemberData::parse(text.as_bytes());
         let labels = self.roles.of(&data, leads);
-        // Another process of the member may have written the same: from now on it is ours.
+        // Write at least once, even if another process of this member stored the same value, so that the key counts as
+        // ours.
         let stands = |pod: &Object| {
             let has =
                 |(name, value): (&String, &Value)| pod.metadata.labels.get(name).map(String::as_str) == value.as_str();
@@ -31,11 +32,13 @@ impl KubernetesStore {
         if !(is_ours && present.as_ref().is_some_and(stands)) {
             let metadata = json!({"annotations": {"status": text}, "labels": labels});
             let path = format!("{}/{}", self.pods_path(), super::segment(member));
-            let request = || super::caller::Request::patch(path.clone(), json!({"metadata": metadata}));
-            let answer = self.caller.ask(Effect::Write, Patience::OneRound, left(), &[], &request).await?;
+            let request = || super::exchange::Request::patch(path.clone(), json!({"metadata": metadata}));
+            let answer = self.caller.ask(Effect::Write, Retries::OneRound, left(), &[], &request).await?;
             if answer.code == 404 {
-                let text =
-                    format!("there is no pod {member} in {}: the member needs the name of its pod", self.namespace);
+                let text = format!(
+                    "there is no pod {member} in {}: the member's name must be the name of its pod",
+                    self.namespace
+                );
                 return Err(DcsError::Refused(text));
             }
             let pod: Object = answer.read()?;
@@ -53,7 +56,7 @@ impl KubernetesStore {
 }
 
 impl RoleLabels {
-    /// The labels of a member's pod; null takes one away.
+    /// The labels of a member's pod. Null removes a label.
     fn of(&self, data: &MemberData, leads: bool) -> Map<String, Value> {
         let is_standby_leader = data.role == Some(Role::StandbyLeader);
         let (role, tmp_role) = match data.role {
@@ -86,7 +89,6 @@ impl RoleLabels {
 mod tests {
     use super::*;
 
-    // rows: K8S-06
     #[test]
     fn labels_follow_the_lock_and_the_state() {
         let labels = RoleLabels {

@@ -1,12 +1,15 @@
-//! Objects of Kubernetes as the store: Endpoints or ConfigMaps hold the cluster, pods its members.
+//! The Kubernetes back end. Endpoints or ConfigMaps hold the cluster's keys, and pods hold the member keys.
 //!
-//! What is read comes from watches, so a cycle costs no request but the renewal. Where a decision could be wrong by a change that a
-//! watch has not told yet, the objects are listed: before a race, and when the rules ask for a fresh view.
+//! Reads are served from watches, so the renewal is the only request of a cycle. The objects are listed when a change
+//! that the watch has not yet delivered could cause a wrong decision: before a leader race, and when the rules request
+//! a fresh view.
 
 mod access;
 mod caller;
 mod connector;
+mod exchange;
 mod groups;
+mod history;
 mod lock;
 mod member;
 mod objects;
@@ -16,9 +19,9 @@ mod state;
 mod watch;
 mod write;
 
-use super::failover::Patience;
+use super::failover::Retries;
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release};
-use super::{ClientRole, ConnectError, DcsError, Lease, Place as ClusterPlace, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -26,7 +29,7 @@ use async_trait::async_trait;
 use caller::Caller;
 use groups::GROUP_LABEL;
 use lock::{Basis, LeaderWrites, Tenure};
-use objects::{Object, Place, Port, value};
+use objects::{Object, ObjectKind, Port, value};
 pub use options::{KIND, Options as KubernetesSettings};
 use options::{Options, RoleLabels};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -38,11 +41,10 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use watch::{Bells, Watch};
 
-/// The objects of one cluster.
 struct KubernetesStore {
     keys: Keys,
     scope: String,
-    /// `None`: somebody who asks once, and keeps no watch.
+    /// `None` for a one-off client, which has no watches.
     member: Option<String>,
     namespace: String,
     labels: BTreeMap<String, String>,
@@ -54,21 +56,20 @@ struct KubernetesStore {
     state: Arc<Mutex<State>>,
     observed: Arc<Mutex<Observed>>,
     bells: Arc<Bells>,
-    /// The tasks of the watches.
     watches: Mutex<Vec<AbortHandle>>,
     ttl: Mutex<Duration>,
     tenure: Mutex<Tenure>,
     basis: Basis,
     leader_writes: LeaderWrites,
-    /// The member key as this process has written it.
+    /// The member key as this process last wrote it.
     member_written: Mutex<Option<String>>,
-    /// The service that keeps the Endpoints of the configuration has yet to be made.
+    /// The Service that protects the config Endpoints has yet to be created.
     wants_service: Mutex<bool>,
 }
 
-/// The objects of one cluster. Nothing is connected yet.
+/// Creates the client without connecting.
 pub(super) fn connect(
-    place: &ClusterPlace<'_>,
+    place: &Scope<'_>,
     store: &Store,
     role: ClientRole<'_>,
     clock: &Clock,
@@ -91,7 +92,9 @@ pub(super) fn connect(
         pod_ip: options.pod_ip.clone(),
         ports: options.ports.clone(),
         roles: options.roles.clone(),
-        state: Arc::new(Mutex::new(State::new(Place::ALL.map(|place| place.object(cluster, options.use_endpoints))))),
+        state: Arc::new(Mutex::new(State::new(
+            ObjectKind::ALL.map(|place| place.object(cluster, options.use_endpoints)),
+        ))),
         observed: Arc::default(),
         bells: Arc::default(),
         watches: Mutex::default(),
@@ -107,7 +110,7 @@ pub(super) fn connect(
 
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// A part of a path.
+/// Percent-encodes a path segment.
 fn segment(text: &str) -> String {
     utf8_percent_encode(text, SEGMENT).to_string()
 }
@@ -122,7 +125,7 @@ impl KubernetesStore {
         format!("/api/v1/namespaces/{}/pods", segment(&self.namespace))
     }
 
-    /// The query for what belongs to the cluster.
+    /// The query string that selects the cluster's objects.
     fn selector(&self) -> String {
         let labels: Vec<String> = self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
         format!("labelSelector={}", segment(&labels.join(",")))
@@ -133,7 +136,7 @@ impl KubernetesStore {
         format!("{path}?{}", self.selector())
     }
 
-    /// Begins the watches, if that was not done.
+    /// Starts the watches unless they are running.
     fn watch(&self) {
         let mut watches = locked(&self.watches);
         if !watches.is_empty() {
@@ -152,14 +155,14 @@ impl KubernetesStore {
         }
     }
 
-    /// Lists the objects now.
+    /// Refreshes the cache with a list request.
     async fn list(&self, resource: Resource, budget: Duration) -> Result<(), DcsError> {
-        let list = self.caller.list(&self.path(resource), Patience::Budget, budget).await?;
+        let list = self.caller.list(&self.path(resource), Retries::Budget, budget).await?;
         let now = self.caller.clock().mono();
         let mut state = locked(&self.state);
         state.read(resource, list, now);
         if resource == Resource::Objects {
-            locked(&self.observed).note(state.object(Place::Leader), now);
+            locked(&self.observed).note(state.object(ObjectKind::Leader), now);
         }
         Ok(())
     }
@@ -168,14 +171,14 @@ impl KubernetesStore {
         self.lock_end().is_none_or(|end| end <= self.caller.clock().mono())
     }
 
-    /// What is known, as the keys of other stores. Nothing of it is news any more.
+    /// Returns the cached objects as keys, and marks all changes as read.
     fn entries(&self) -> Vec<Entry> {
         let is_free = self.is_free();
         let mut state = locked(&self.state);
         state.news.clear();
-        *locked(&self.basis) = Some(state.object(Place::Leader).map_or(0, Object::version));
+        *locked(&self.basis) = Some(state.object(ObjectKind::Leader).map_or(0, Object::version));
         let mut entries = Vec::new();
-        for (place, object) in Place::ALL.into_iter().filter_map(|place| Some((place, state.object(place)?))) {
+        for (place, object) in ObjectKind::ALL.into_iter().filter_map(|place| Some((place, state.object(place)?))) {
             for name in place.keys().iter().filter(|name| **name != "leader" || !is_free) {
                 entries.extend(value(name, object).map(|value| self.entry(name, value, object)));
             }
@@ -221,9 +224,9 @@ impl KeyValueStore for KubernetesStore {
             return self.read_now(budget).await;
         }
         let left = countdown(self.caller.clock(), budget);
-        self.caller.look_around();
+        self.caller.refresh_endpoints();
         self.wait_for_watches(left()).await?;
-        // Whoever races must not do so by a `sync` that the last leader has changed since the watch was heard.
+        // A member must not race with a stale `sync`: the last leader may have changed it after the last watch event.
         if self.is_free() {
             self.list(Resource::Objects, left()).await?;
         }
@@ -244,10 +247,10 @@ impl KeyValueStore for KubernetesStore {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
-        self.write(name, value, expect, patience, budget).await
+        self.write(name, value, expect, retries, budget).await
     }
 
     async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
@@ -262,7 +265,7 @@ impl KeyValueStore for KubernetesStore {
         self.touch_pod(member, value, budget).await.map(|()| 0)
     }
 
-    /// A member lives as long as its pod.
+    /// The member key exists as long as the pod does.
     async fn end_session(&self, _: Duration) -> Result<(), DcsError> {
         Ok(())
     }
@@ -280,7 +283,7 @@ impl KeyValueStore for KubernetesStore {
     }
 
     async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        let object = self.read_object(Place::Leader, budget).await?;
+        let object = self.read_object(ObjectKind::Leader, budget).await?;
         Ok(object.and_then(|object| Some(self.entry("leader", value("leader", &object)?, &object))))
     }
 

@@ -1,11 +1,12 @@
-//! The objects that hold a cluster, and what of other stores' keys stands in the annotations of which.
+//! The objects that hold a cluster, and the mapping of keys to their annotations.
 
 use crate::cluster::compact_json;
+use crate::dcs::key_value::WRITE_CHECK;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// The API may write null for what is empty.
+/// The API may send null for an empty value.
 fn or_null<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
@@ -15,13 +16,13 @@ fn or_null<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserialize
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Object {
     pub metadata: Metadata,
-    /// Of Endpoints.
+    /// Endpoints only.
     #[serde(deserialize_with = "or_null")]
     pub subsets: Vec<Subset>,
-    /// Of pods.
+    /// Pods only.
     #[serde(deserialize_with = "or_null")]
     pub status: PodStatus,
-    /// Of pods.
+    /// Pods only.
     #[serde(deserialize_with = "or_null")]
     pub spec: PodSpec,
 }
@@ -53,7 +54,7 @@ pub(super) struct Address {
     pub ip: String,
 }
 
-/// A port of Endpoints, as the API and the configuration have it.
+/// An Endpoints port, in the format of both the API and the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Port {
@@ -76,7 +77,6 @@ pub(super) struct PodSpec {
     pub node_name: Option<String>,
 }
 
-/// Items of a list.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct List {
@@ -86,7 +86,7 @@ pub(super) struct List {
 }
 
 impl Metadata {
-    /// The version as a number: only so can two be compared.
+    /// The resource version as a number, so that versions can be ordered.
     pub(super) fn version(&self) -> u64 {
         self.resource_version.parse().unwrap_or(0)
     }
@@ -102,34 +102,36 @@ impl Object {
     }
 }
 
-/// An object of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ObjectKind {
     Leader,
     Config,
     Failover,
     Sync,
+    /// Only for the write check. In any other object, the check would change the version that members compare and swap.
+    WriteCheck,
 }
 
-impl Place {
-    pub(super) const ALL: [Self; 4] = [Self::Leader, Self::Config, Self::Failover, Self::Sync];
+impl ObjectKind {
+    pub(super) const ALL: [Self; 5] = [Self::Leader, Self::Config, Self::Failover, Self::Sync, Self::WriteCheck];
 
-    /// Where this key stands.
+    /// The object that stores this key.
     pub(super) fn of(key: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|place| place.keys().contains(&key))
     }
 
-    /// The keys that stand there.
+    /// The keys that this object stores.
     pub(super) const fn keys(self) -> &'static [&'static str] {
         match self {
             Self::Leader => &["leader", "status", "failsafe"],
-            Self::Config => &["initialize", "config", "history", "timeline"],
+            Self::Config => &["initialize", "config", "history", "timeline", "operation"],
             Self::Failover => &["failover"],
             Self::Sync => &["sync"],
+            Self::WriteCheck => &[WRITE_CHECK],
         }
     }
 
-    /// The name of the object. Endpoints of the leader have the name of the cluster, as the service has that clients use.
+    /// The object's name. The leader Endpoints have the cluster's name, to match the Service that clients use.
     pub(super) fn object(self, cluster: &str, use_endpoints: bool) -> String {
         let suffix = match self {
             Self::Leader if use_endpoints => return cluster.to_owned(),
@@ -137,12 +139,13 @@ impl Place {
             Self::Config => "config",
             Self::Failover => "failover",
             Self::Sync => "sync",
+            Self::WriteCheck => "write-check",
         };
         format!("{cluster}-{suffix}")
     }
 }
 
-/// The annotations into which the fields of a key are spread. Empty: the key is one annotation.
+/// The annotations that hold the fields of a key. Empty if the key is a single annotation.
 const fn fields(key: &str) -> &'static [&'static str] {
     match key.as_bytes() {
         b"status" => &["optime", "slots", "retain_slots", "confirmed"],
@@ -152,7 +155,7 @@ const fn fields(key: &str) -> &'static [&'static str] {
     }
 }
 
-/// The annotations that give a key this value, or take it away.
+/// The annotations that set a key to this value or remove it.
 pub(super) fn annotations(key: &str, value: Option<&str>) -> Map<String, Value> {
     let fields = fields(key);
     if fields.is_empty() {
@@ -175,7 +178,7 @@ pub(super) fn value(key: &str, object: &Object) -> Option<String> {
     }
     let there = |field: &&&str| object.annotation(field).map(|text| ((**field).to_owned(), Value::from(text)));
     let given: Map<String, Value> = fields.iter().filter_map(|field| there(&field)).collect();
-    // A request for a failover is emptied after use, and stays.
+    // A failover request is emptied after use, not deleted.
     (key == "failover" || !given.is_empty()).then(|| compact_json(&Value::Object(given)))
 }
 
@@ -184,12 +187,11 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    // rows: K8S-01
     #[test]
     fn objects_have_patronis_names() {
-        let names = |endpoints| Place::ALL.map(|place| place.object("demo", endpoints)).join(" ");
-        assert_eq!(names(true), "demo demo-config demo-failover demo-sync");
-        assert_eq!(names(false), "demo-leader demo-config demo-failover demo-sync");
+        let names = |endpoints| ObjectKind::ALL.map(|place| place.object("demo", endpoints)).join(" ");
+        assert_eq!(names(true), "demo demo-config demo-failover demo-sync demo-write-check");
+        assert_eq!(names(false), "demo-leader demo-config demo-failover demo-sync demo-write-check");
     }
 
     #[test]
@@ -205,7 +207,6 @@ mod tests {
         assert_eq!((list.metadata.version(), list.items.len()), (5, 0));
     }
 
-    // rows: K8S-02, K8S-03, K8S-04
     #[test]
     fn keys_are_spread_over_annotations_and_read_from_them() {
         let status = r#"{"optime":5,"slots":{"a":1},"retain_slots":["a"]}"#;

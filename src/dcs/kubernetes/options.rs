@@ -1,4 +1,4 @@
-//! The section `kubernetes` (K8S-06, K8S-11, K8S-15).
+//! The configuration section `kubernetes`.
 
 use super::objects::Port;
 use crate::config::loose::parse_int;
@@ -8,30 +8,26 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Objects of Kubernetes as the store.
 pub const KIND: StoreKind = StoreKind { section: "kubernetes", check: |section| drop(Options::read(section)) };
 
-/// Answers after which a request is sent again, whatever the configuration adds.
-const RETRIED: [u16; 3] = [500, 503, 504];
 const POSTGRESQL_PORT: u16 = 5432;
 
-/// How the API is reached, and what is kept where.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// That of the pods.
     pub namespace: String,
-    /// Of the kubeconfig.
+    /// The kubeconfig context.
     pub context: Option<String>,
-    /// CA of the API server, for a client within a pod.
+    /// The API server's CA, for a client in a pod.
     pub cacert: Option<PathBuf>,
-    /// Ask the API servers themselves, not the service in front of them.
+    /// Connect to the API servers directly instead of through their Service.
     pub bypass_api_service: bool,
+    /// Status codes that are retried in addition to 408, 429 and 5xx.
     pub retried_codes: Vec<u16>,
-    /// What all objects and pods of the cluster have, but for the label with its name.
+    /// The labels of all of the cluster's objects and pods, apart from `scope_label`.
     pub labels: BTreeMap<String, String>,
-    /// The label with the name of the cluster.
+    /// The label that holds the cluster name.
     pub scope_label: String,
-    /// Endpoints, not ConfigMaps.
+    /// Use Endpoints instead of ConfigMaps.
     pub use_endpoints: bool,
     /// The address of this member in Endpoints.
     pub pod_ip: Option<String>,
@@ -39,16 +35,16 @@ pub struct Options {
     pub roles: RoleLabels,
 }
 
-/// The labels of a pod that tell the role of its member.
+/// The pod labels that show the member's role.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RoleLabels {
     pub role: String,
     pub leader: String,
     pub follower: String,
     pub standby_leader: String,
-    /// A second label, for the time of a change of the first one's values.
+    /// A second role label, used while migrating the values of the first.
     pub tmp_role: Option<String>,
-    /// Only while data is made.
+    /// Set only while the data directory is being created.
     pub bootstrap: BTreeMap<String, String>,
 }
 
@@ -70,7 +66,7 @@ impl Options {
             retried_codes: retried_codes(section),
             labels: labels(section, "labels"),
             scope_label: section.text_or_default("scope_label"),
-            use_endpoints: section.flag("use_endpoints"),
+            use_endpoints: section.truth("use_endpoints"),
             pod_ip: section.text("pod_ip"),
             ports: ports(section),
             roles: RoleLabels {
@@ -89,25 +85,25 @@ impl Options {
 fn labels(section: &Section<'_>, key: &str) -> BTreeMap<String, String> {
     let written = section.written(key).and_then(Value::as_object);
     let text = |value: &Value| if value.is_null() { String::new() } else { text(value) };
-    // A section that is no mapping is reported by this.
+    // This call reports a value that is not a mapping.
     drop(section.section(key));
     written.into_iter().flatten().map(|(name, value)| (name.clone(), text(value))).collect()
 }
 
-/// A number, a list, or a text with commas.
+/// Accepts a number, a list or a comma-separated string.
 fn retried_codes(section: &Section<'_>) -> Vec<u16> {
     let key = "retriable_http_codes";
     let words: Vec<String> = match section.raw(key) {
-        // To Python a boolean is the number 0 or 1.
+        // Python treats a boolean as 0 or 1, which matches no status code.
         None | Some(Value::Bool(_)) => Vec::new(),
         Some(Value::Array(items)) => items.iter().map(text).collect(),
         Some(value) => text(value).split(',').map(str::to_owned).collect(),
     };
-    let mut codes = RETRIED.to_vec();
+    let mut codes = Vec::new();
     for word in words.iter().map(|word| word.trim()).filter(|word| !word.is_empty()) {
         match word.parse() {
             Ok(code) => codes.push(code),
-            Err(_) => section.problem(key, &format!("'{word}' is no HTTP status code")),
+            Err(_) => section.problem(key, &format!("'{word}' is not an HTTP status code")),
         }
     }
     codes
@@ -144,7 +140,6 @@ mod tests {
         Options::of(&Store::new("kubernetes", section.as_object().cloned().unwrap()))
     }
 
-    // rows: K8S-06, K8S-11, K8S-15
     #[test]
     fn sections_are_read() {
         let options = read(&json!({"labels": {"application": "patroni", "batman": null}}));
@@ -155,20 +150,14 @@ mod tests {
             [&roles.role, &roles.leader, &roles.follower, &roles.standby_leader],
             ["role", "primary", "replica", "primary"]
         );
-        assert_eq!(
-            (options.ports, options.retried_codes),
-            (vec![Port { port: 5432, ..Port::default() }], vec![500, 503, 504])
-        );
+        assert_eq!((options.ports, options.retried_codes), (vec![Port { port: 5432, ..Port::default() }], vec![]));
         for codes in [json!([401, "429"]), json!("401, 429")] {
             let section =
                 json!({"labels": {"a": "b"}, "retriable_http_codes": codes, "ports": [{"name": "x", "port": "6432"}]});
             let options = read(&section);
-            assert_eq!(options.retried_codes, [500, 503, 504, 401, 429]);
+            assert_eq!(options.retried_codes, [401, 429]);
             assert_eq!(options.ports, [Port { name: Some("x".into()), port: 6432, protocol: None }]);
         }
-        assert_eq!(
-            read(&json!({"labels": {"a": "b"}, "retriable_http_codes": 401})).retried_codes,
-            [500, 503, 504, 401]
-        );
+        assert_eq!(read(&json!({"labels": {"a": "b"}, "retriable_http_codes": 401})).retried_codes, [401]);
     }
 }

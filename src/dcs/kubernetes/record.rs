@@ -1,26 +1,26 @@
-//! The record of the lock: annotations of the leader object. The API ends no lock; each member measures on its own clock for how
-//! long the record has not changed (K8S-02, K8S-07).
+//! The lock record: annotations of the leader object. Kubernetes does not expire the lock. Each member measures on its
+//! own clock how long the record has been unchanged.
 
 use super::objects::Object;
 use crate::cluster::Revision;
 use crate::types::{Mono, Wall};
 use std::time::Duration;
 
-/// The annotations of which one changes in each renewal.
+/// Each renewal changes at least one of these annotations.
 const FIELDS: [&str; 5] = ["leader", "ttl", "renewTime", "acquireTime", "transitions"];
 
-/// The record as it was seen last.
+/// The record as it was last seen.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
     fields: [Option<String>; 5],
-    /// Since when it is so, at the latest.
+    /// When this record was first seen. It was written no later than that.
     since: Mono,
-    /// Its end was reported as a change.
+    /// Its expiry has been reported as a change.
     pub end_is_told: bool,
 }
 
 impl Observed {
-    /// Takes note of the leader object, or of its absence.
+    /// Records the leader object or its absence.
     pub(super) fn note(&mut self, object: Option<&Object>, now: Mono) {
         let fields = FIELDS.map(|name| object.and_then(|object| object.annotation(name)).map(str::to_owned));
         if fields != self.fields {
@@ -28,12 +28,12 @@ impl Observed {
         }
     }
 
-    /// Who is named.
     pub(super) fn holder(&self) -> Option<&str> {
         self.fields[0].as_deref().filter(|name| !name.is_empty())
     }
 
-    /// When the lock ends unless it is renewed. `None`: nobody is named. `ttl`: what holds where the record does not tell.
+    /// When the lock expires unless it is renewed, or `None` if it has no holder. `ttl` applies if the record has no
+    /// valid TTL.
     pub(super) fn end(&self, ttl: Duration) -> Option<Mono> {
         self.holder()?;
         let told = self.fields[1].as_deref().and_then(|text| text.trim().parse().ok()).filter(|seconds| *seconds > 0);
@@ -41,13 +41,13 @@ impl Observed {
     }
 }
 
-/// When the lock was acquired, as a version of it: renewals leave it as it is.
+/// The acquisition time serves as the lock's version, because renewals do not change it.
 pub(super) fn tenure(object: &Object) -> Revision {
     let text = object.annotation("acquireTime").unwrap_or_default();
     Revision(text.parse::<Wall>().map_or(0, |at| u64::try_from(at.as_microsecond()).unwrap_or(0)))
 }
 
-/// How often the lock has changed hands, when `member` takes or renews it.
+/// The number of leader changes after `member` acquires or renews the lock.
 pub(super) fn transitions(object: Option<&Object>, member: &str) -> u64 {
     let Some(object) = object else { return 0 };
     let Some(before) = object.annotation("transitions").and_then(|text| text.parse::<u64>().ok()) else { return 0 };
@@ -68,14 +68,13 @@ mod tests {
         Mono(Duration::from_secs(seconds))
     }
 
-    // rows: K8S-07
     #[test]
-    fn the_lock_ends_its_time_to_live_after_the_last_change_that_was_seen() {
+    fn the_lock_expires_one_ttl_after_the_last_observed_change() {
         let (mut observed, ttl) = (Observed::default(), Duration::from_secs(30));
         let record = |renewed| object(&[("leader", "a"), ("ttl", "20"), ("renewTime", renewed)]);
         observed.note(Some(&record("1")), at(100));
         assert_eq!((observed.holder(), observed.end(ttl)), (Some("a"), Some(at(120))));
-        // Seen again, and with another position: no renewal.
+        // A changed WAL position is not a renewal.
         let mut same = record("1");
         same.metadata.annotations.insert("optime".into(), "5".into());
         observed.note(Some(&same), at(110));
@@ -94,7 +93,6 @@ mod tests {
         }
     }
 
-    // rows: K8S-02
     #[test]
     fn a_tenure_has_a_version_and_a_number() {
         let record =

@@ -1,15 +1,14 @@
-//! What is known of the cluster's objects: kept by watches, and by the answers to our own requests.
+//! The cache of the cluster's objects, updated by watches and by the responses to our own requests.
 
-use super::objects::{List, Object, Place, value};
+use super::objects::{List, Object, ObjectKind, value};
 use crate::dcs::wake::Change;
 use crate::types::Mono;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A watch that has not told of a change after this time, though the API has answered with it, is silent.
+/// A watch counts as stalled if it has not delivered a change this long after a response showed it.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// What is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
     Pods,
@@ -21,17 +20,17 @@ pub(super) enum Resource {
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     objects: HashMap<String, Object>,
-    /// Whatever happened up to this version is known: an object that is not here is gone.
+    /// Everything up to this version is known: an older object that is not cached was deleted.
     known: u64,
-    /// What the watch has told.
+    /// The last version that the watch delivered.
     told: u64,
-    /// A change that the watch has yet to tell of, and since when.
+    /// A version that the watch has yet to deliver, and since when.
     awaited: Option<(u64, Mono)>,
-    /// A watch keeps it.
+    /// Whether a watch is keeping the cache current.
     pub is_kept: bool,
 }
 
-/// A change that was not read yet.
+/// An unread change.
 #[derive(Debug)]
 pub(super) struct News {
     version: u64,
@@ -48,23 +47,23 @@ impl Cache {
         self.objects.values()
     }
 
-    /// Where the next watch has to begin.
+    /// The version at which the next watch starts.
     pub(super) fn told(&self) -> u64 {
         self.told
     }
 
-    /// Takes an object over unless a later version of it is known; tells what stood there before.
+    /// Caches an object unless the same or a later version is known. If it does, it returns the previous entry.
     fn insert(&mut self, object: Object) -> Option<Option<Object>> {
         let version = object.version();
         match self.objects.get(&object.metadata.name) {
             Some(known) if known.version() >= version => None,
-            // It was deleted after that.
+            // The object was deleted after this version.
             None if version <= self.known => None,
             _ => Some(self.objects.insert(object.metadata.name.clone(), object)),
         }
     }
 
-    /// What the API has answered to a request of ours.
+    /// Caches an object from a response to our own request.
     fn answered(&mut self, object: Object, now: Mono) {
         if object.version() > self.told && self.awaited.is_none() {
             self.awaited = Some((object.version(), now));
@@ -72,7 +71,7 @@ impl Cache {
         self.insert(object);
     }
 
-    /// Whether the watch has not told of what the API has answered long ago.
+    /// Whether the watch has stalled. See [`SILENT_AFTER`].
     pub(super) fn is_silent(&self, now: Mono) -> bool {
         self.is_kept && self.awaited.is_some_and(|(_, since)| now.since(since) > SILENT_AFTER)
     }
@@ -85,7 +84,7 @@ impl Cache {
         }
     }
 
-    /// Takes a whole list over; tells what has changed by it, as it was and as it is.
+    /// Applies a full list. Returns the changes as (before, after) pairs.
     fn replace(&mut self, list: List) -> Vec<(Option<Object>, Option<Object>)> {
         let version = list.metadata.version();
         let names: Vec<String> = list.items.iter().map(|object| object.metadata.name.clone()).collect();
@@ -104,22 +103,21 @@ impl Cache {
     }
 }
 
-/// All that is known.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub pods: Cache,
     pub objects: Cache,
     pub news: Vec<News>,
-    /// Why the last watch ended before its time.
+    /// Why the last watch failed.
     pub trouble: Option<String>,
-    /// The store was out of reach and has come back.
+    /// The API is reachable again after an outage.
     pub is_back: bool,
-    /// Names of the objects.
-    pub names: [String; 4],
+    /// The object names, indexed by [`ObjectKind`].
+    pub names: [String; ObjectKind::ALL.len()],
 }
 
 impl State {
-    pub(super) fn new(names: [String; 4]) -> Self {
+    pub(super) fn new(names: [String; ObjectKind::ALL.len()]) -> Self {
         Self { names, ..Self::default() }
     }
 
@@ -130,22 +128,22 @@ impl State {
         }
     }
 
-    pub(super) fn name(&self, place: Place) -> &str {
+    pub(super) fn name(&self, place: ObjectKind) -> &str {
         &self.names[place as usize]
     }
 
-    pub(super) fn object(&self, place: Place) -> Option<&Object> {
+    pub(super) fn object(&self, place: ObjectKind) -> Option<&Object> {
         self.objects.get(self.name(place))
     }
 
-    /// The answer to our own request: it is no news.
+    /// Applies the response to our own request, which does not count as an unread change.
     pub(super) fn answered(&mut self, resource: Resource, object: Object, now: Mono) {
         let version = object.version();
         self.news.retain(|news| news.version != version);
         self.cache(resource).answered(object, now);
     }
 
-    /// What a watch tells.
+    /// Applies a watch event that adds or modifies an object.
     pub(super) fn told(&mut self, resource: Resource, object: Object) {
         let (version, after) = (object.version(), object.clone());
         let before = self.cache(resource).insert(object);
@@ -155,7 +153,7 @@ impl State {
         }
     }
 
-    /// A watch tells that an object is gone.
+    /// Applies a watch event that deletes an object.
     pub(super) fn told_deleted(&mut self, resource: Resource, object: &Object) {
         let cache = self.cache(resource);
         let known = cache.objects.get(&object.metadata.name).map(Object::version);
@@ -170,15 +168,15 @@ impl State {
         }
     }
 
-    /// A watch tells how far it is.
+    /// Applies a watch bookmark.
     pub(super) fn told_version(&mut self, resource: Resource, version: u64) {
         self.cache(resource).advance(version);
     }
 
-    /// A list with which a watch begins.
+    /// Applies the list that precedes a watch.
     pub(super) fn begin(&mut self, resource: Resource, list: List) {
         let version = list.metadata.version();
-        // The versions of a store that was made anew, or restored, begin anew.
+        // Versions restart when the Kubernetes cluster is recreated or restored.
         if version < self.cache(resource).known {
             *self.cache(resource) = Cache::default();
         }
@@ -189,7 +187,7 @@ impl State {
         (cache.told, cache.awaited) = (version, None);
     }
 
-    /// A list that is read at once: nothing in it is news.
+    /// Applies a list that the caller reads immediately, so it adds no unread changes.
     pub(super) fn read(&mut self, resource: Resource, list: List, now: Mono) {
         let cache = self.cache(resource);
         cache.replace(list);
@@ -199,7 +197,7 @@ impl State {
         }
     }
 
-    /// Remembers which keys differ.
+    /// Records the keys that differ.
     fn note(&mut self, resource: Resource, before: Option<&Object>, after: Option<&Object>) {
         let Some(object) = after.or(before) else { return };
         let (version, name) = (object.version(), object.metadata.name.as_str());
@@ -216,7 +214,7 @@ impl State {
             let status = |object: &Object| object.annotation("status").map(str::to_owned);
             return differs(format!("members/{name}"), before.and_then(status), after.and_then(status));
         }
-        let Some(place) = Place::ALL.into_iter().find(|place| self.names[*place as usize] == name) else { return };
+        let Some(place) = ObjectKind::ALL.into_iter().find(|place| self.names[*place as usize] == name) else { return };
         for key in place.keys() {
             let read = |object: Option<&Object>| object.and_then(|object| value(key, object));
             differs((*key).to_owned(), read(before), read(after));

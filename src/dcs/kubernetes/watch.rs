@@ -1,32 +1,31 @@
-//! The watches that keep what is known of pods and objects (K8S-12).
+//! The watches that keep the cache of pods and objects current.
 
-use super::objects::{Object, Place};
+use super::objects::{Object, ObjectKind};
 use super::state::{Resource, State};
 use super::{KubernetesStore, record::Observed};
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::key_value::IsNews;
-use crate::dcs::kubernetes::caller::Caller;
+use crate::dcs::kubernetes::caller::{BODY_LIMIT, Caller};
 use crate::dcs::{DcsError, locked};
+use crate::net::http::full_text;
 use crate::sys::Alarm;
-use futures_util::StreamExt;
+use http_body_util::BodyExt;
 use kube::api::WatchEvent;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// A list or a watch must be there within this.
+/// The timeout for a list and for opening a watch.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// One that lasts no longer is no watch: the next one has to wait.
+/// If a watch ends sooner than this, the next one is delayed.
 const BRIEF: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// One watch, with what it tells and whom.
 pub(super) struct Watch {
     pub resource: Resource,
-    /// What is watched, with its selector.
+    /// Includes the label selector.
     pub path: String,
     pub caller: Arc<Caller>,
     pub state: Arc<Mutex<State>>,
@@ -34,27 +33,60 @@ pub(super) struct Watch {
     pub bells: Arc<Bells>,
 }
 
-/// What watches ring.
+/// Notifications between the watches and the client.
 #[derive(Default)]
 pub(super) struct Bells {
-    /// Something is known that was not.
+    /// The cache has changed.
     pub told: Notify,
-    /// A watch that worked has broken off.
+    /// A working watch has broken.
     pub lost: Notify,
-    /// The watches are silent and have to begin anew.
+    /// The watches have stalled and must be restarted.
     pub silent: Notify,
 }
 
 /// How a watch ended.
 enum End {
-    /// In good order: the next one goes on where it stood.
+    /// It ended cleanly. The next watch resumes at the same version.
     GoesOn,
-    /// What happened since is not known any more.
+    /// The version is too old to resume from.
     TooOld,
 }
 
+/// The lines of a watch. kube's reader is not used: it logs errors in Rust's debug format and hides `Retry-After`.
+struct Events {
+    body: kube::client::Body,
+    unread: Vec<u8>,
+}
+
+impl Events {
+    /// `None`: the stream has ended or was cut off, and can be resumed after the last complete event.
+    async fn next(&mut self) -> Result<Option<WatchEvent<Object>>, String> {
+        loop {
+            if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.unread.drain(..=end).collect();
+                if line.trim_ascii().is_empty() {
+                    continue;
+                }
+                let event = serde_json::from_slice(&line);
+                return event.map(Some).map_err(|error| format!("cannot parse a watch event: {error}"));
+            }
+            if self.unread.len() > BODY_LIMIT {
+                return Err("a watch event is too large".to_owned());
+            }
+            match self.body.frame().await {
+                Some(Ok(frame)) => self.unread.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Some(Err(error)) => {
+                    tracing::debug!("a watch was cut off: {}", full_text(&error));
+                    return Ok(None);
+                }
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
 impl Watch {
-    /// Never ends.
+    /// Never returns.
     pub(super) async fn keep(self) {
         let (mut pause, mut begins, mut is_broken) = (Duration::ZERO, true, false);
         loop {
@@ -62,7 +94,7 @@ impl Watch {
             match self.once(begins, &mut is_broken).await {
                 Ok(end) => begins = matches!(end, End::TooOld),
                 Err(error) => {
-                    tracing::debug!("watch of {:?}: {error}", self.resource);
+                    tracing::debug!("watch of {}: {error}", self.path);
                     self.caller.renew_access(&self.path);
                     let mut state = locked(&self.state);
                     state.trouble = Some(error);
@@ -80,10 +112,11 @@ impl Watch {
         }
     }
 
-    /// Watches until it ends. `begins`: after a new list; `is_broken`: the watch before broke off.
+    /// Runs one watch until it ends. With `begins`, lists the objects first. `is_broken` means that the previous watch
+    /// failed.
     async fn once(&self, begins: bool, is_broken: &mut bool) -> Result<End, String> {
         if begins {
-            let list = self.caller.list(&self.path, Patience::OneRound, OPEN_TIMEOUT).await;
+            let list = self.caller.list(&self.path, Retries::OneRound, OPEN_TIMEOUT).await;
             let list = list.map_err(|error| error.to_string())?;
             let mut state = locked(&self.state);
             state.begin(self.resource, list);
@@ -92,27 +125,19 @@ impl Watch {
         }
         let from = locked(&self.state).cache(self.resource).told();
         let path = format!("{}&watch=true&allowWatchBookmarks=true&resourceVersion={from}", self.path);
-        let opening = async {
-            let (client, token) = self.caller.client().await?;
-            let mut request = hyper::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
-            request.headers_mut().extend(token.map(|token| (hyper::header::AUTHORIZATION, token)));
-            client.request_events::<Object>(request).await.map_err(|error| error.to_string())
-        };
-        let opened = timeout(OPEN_TIMEOUT, opening).await.map_err(|_| "timed out".to_owned())?;
-        let mut events = pin!(opened?);
+        let mut events = Events { body: self.caller.open_watch(path, OPEN_TIMEOUT).await?, unread: Vec::new() };
         locked(&self.state).cache(self.resource).is_kept = true;
         self.bells.told.notify_waiters();
         loop {
             let event = tokio::select! {
-                event = events.next() => event,
-                () = self.bells.silent.notified() => return Err("it is silent".to_owned()),
+                event = events.next() => event?,
+                () = self.bells.silent.notified() => return Err("the watch has stalled".to_owned()),
             };
             match event {
                 None => return Ok(End::GoesOn),
-                Some(Err(error)) => return Err(error.to_string()),
-                Some(Ok(WatchEvent::Error(status))) if status.code == 410 => return Ok(End::TooOld),
-                Some(Ok(WatchEvent::Error(status))) => return Err(status.message),
-                Some(Ok(event)) => self.take(event),
+                Some(WatchEvent::Error(status)) if status.code == 410 => return Ok(End::TooOld),
+                Some(WatchEvent::Error(status)) => return Err(format!("{}: {}", status.code, status.message)),
+                Some(event) => self.take(event),
             }
         }
     }
@@ -134,7 +159,7 @@ impl Watch {
 
     fn note_lock(&self, state: &State) {
         if self.resource == Resource::Objects {
-            locked(&self.observed).note(state.object(Place::Leader), self.caller.clock().mono());
+            locked(&self.observed).note(state.object(ObjectKind::Leader), self.caller.clock().mono());
         }
     }
 }
@@ -153,7 +178,7 @@ impl KubernetesStore {
             }
         };
         timeout(budget, waiting).await.map_err(|_| {
-            let trouble = locked(&self.state).trouble.clone().unwrap_or_else(|| "no answer yet".to_owned());
+            let trouble = locked(&self.state).trouble.clone().unwrap_or_else(|| "no response yet".to_owned());
             DcsError::Unreachable(format!("Kubernetes API is not responding properly: {trouble}"))
         })
     }
@@ -168,7 +193,7 @@ impl KubernetesStore {
         state.pods.is_kept && state.objects.is_kept
     }
 
-    /// Returns when something changed that was not read yet, or when the lock of another member ends.
+    /// Returns on a relevant unread change, or when the lock expires.
     pub(super) async fn wait_for_news(&self, is_news: IsNews<'_>) {
         self.watch();
         let alarm = Alarm::new(self.caller.clock().clone());

@@ -1,26 +1,28 @@
-//! Keys that are bound to no session: annotations of the objects beside the lock.
+//! Writes the keys other than the lock and the member keys, as annotations.
 
+use super::exchange::Request;
+use super::history;
 use super::lock::ANY;
-use super::objects::{Object, Place, annotations, value};
+use super::objects::{Object, ObjectKind, annotations, value};
 use super::{KubernetesStore, Resource};
 use crate::cluster::Revision;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Expect, changed_by_other};
 use crate::dcs::{DcsError, countdown, locked};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// More turns than this in one call mean that the object does not come to rest.
+/// An operation gives up if the object changes this many times.
 const TURNS: usize = 5;
 
 impl KubernetesStore {
-    /// The object as a majority of the servers' store has it now.
-    pub(super) async fn read_object(&self, place: Place, budget: Duration) -> Result<Option<Object>, DcsError> {
+    /// Reads the object with a quorum read.
+    pub(super) async fn read_object(&self, place: ObjectKind, budget: Duration) -> Result<Option<Object>, DcsError> {
         let path = format!("{}/{}", self.objects_path(), locked(&self.state).name(place));
-        let request = || super::caller::Request::get(path.clone());
-        let answer = self.caller.ask(Effect::Read, Patience::Budget, budget, &[], &request).await?;
+        let request = || Request::get(path.clone());
+        let answer = self.caller.ask(Effect::Read, Retries::Budget, budget, &[], &request).await?;
         if answer.code == 404 {
-            if place == Place::Leader {
+            if place == ObjectKind::Leader {
                 locked(&self.observed).note(None, self.caller.clock().mono());
             }
             return Ok(None);
@@ -35,111 +37,116 @@ impl KubernetesStore {
         name: &str,
         text: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
-        // `optime/leader` of old members: here they find the position where the new ones do.
-        let Some(place) = Place::of(name) else { return Ok(Revision(0)) };
+        // `optime/leader` needs no write: on Kubernetes, old and new versions read the same annotation.
+        let Some(place) = ObjectKind::of(name) else { return Ok(Revision(0)) };
         let left = countdown(self.caller.clock(), budget);
-        let wanted = annotations(name, Some(text));
-        let stands = |object: &Object| wanted.iter().all(|(name, value)| object.annotation(name) == value.as_str());
-        let _turn = if place == Place::Leader { Some(self.turn(left()).await?) } else { None };
+        let _turn = if place == ObjectKind::Leader { Some(self.turn(left()).await?) } else { None };
         let mut present = locked(&self.state).object(place).cloned();
-        let leads = place == Place::Leader && self.holds(present.as_ref());
+        let leads = place == ObjectKind::Leader && self.holds(present.as_ref());
         let mut perhaps_done = false;
         for _ in 0..TURNS {
+            let mut wanted = annotations(name, Some(text));
+            let is_basis =
+                |object: &&Object| !matches!(expect, Expect::Version(version) if version.0 != object.version());
+            let rewrites =
+                place == ObjectKind::Config && history::make_room(&mut wanted, present.as_ref().filter(is_basis));
+            let stands = |object: &Object| wanted.iter().all(|(name, value)| object.annotation(name) == value.as_str());
             let over = match expect {
                 Expect::Version(version) => Some(version.0),
                 Expect::Absent if present.as_ref().is_some_and(|object| value(name, object).is_some()) => {
                     return Err(changed_by_other(name));
                 }
                 Expect::Absent => present.as_ref().map(Object::version),
-                // What a former leader says of himself must not stand beside the next one's name.
+                // A former leader's status must not be stored with the next leader's name.
                 Expect::Anything if leads && !self.holds(present.as_ref()) => return Err(changed_by_other(name)),
-                Expect::Anything if leads => present.as_ref().map(Object::version),
+                Expect::Anything if leads || rewrites => present.as_ref().map(Object::version),
                 Expect::Anything => present.as_ref().map(|_| ANY),
             };
-            if over.is_none() && place == Place::Config {
+            if over.is_none() && place == ObjectKind::Config {
                 self.make_config_service(left()).await;
             }
             let request = || self.write_request(place, wanted.clone(), over, None);
-            let answer = self.caller.ask(Effect::Write, patience, left(), &[], &request).await?;
+            let answer = self.caller.ask(Effect::Write, retries, left(), &[], &request).await?;
             if let Some(version) = self.take_answer(&answer)? {
                 return Ok(version);
             }
             perhaps_done |= answer.perhaps_done_before;
             present = self.read_object(place, left()).await?;
-            // An earlier try got through without an answer. An empty text is written by everybody.
+            // An earlier attempt succeeded, but its response was lost. An empty value proves nothing, because all
+            // members write it.
             if let Some(object) = present.as_ref().filter(|object| perhaps_done && !text.is_empty() && stands(object)) {
                 return Ok(Revision(object.version()));
             }
             if perhaps_done && expect != Expect::Anything {
-                return Err(DcsError::Unknown(format!("the answer to a write of {name} was lost")));
+                return Err(DcsError::Unknown(format!("the response to a write of {name} was lost")));
             }
             if matches!(expect, Expect::Version(_)) {
                 return Err(changed_by_other(name));
             }
         }
-        Err(DcsError::Unknown(format!("the object of {name} changes all the time")))
+        Err(DcsError::Unknown(format!("the object of {name} keeps changing")))
     }
 
     pub(super) async fn remove(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        let Some(place) = Place::of(name) else { return Ok(()) };
+        let Some(place) = ObjectKind::of(name) else { return Ok(()) };
         let nothing = annotations(name, None);
         let over = expect.map_or(ANY, |version| version.0);
         let request = || self.write_request(place, nothing.clone(), Some(over), None);
-        let answer = self.caller.ask(Effect::Write, Patience::OneRound, budget, &[], &request).await?;
+        let answer = self.caller.ask(Effect::Write, Retries::OneRound, budget, &[], &request).await?;
         if self.take_answer(&answer)?.is_some() || expect.is_none() && answer.code == 404 {
             return Ok(());
         }
         if answer.perhaps_done_before {
-            return Err(DcsError::Unknown(format!("the answer to the removal of {name} was lost")));
+            return Err(DcsError::Unknown(format!("the response to the removal of {name} was lost")));
         }
         Err(changed_by_other(name))
     }
 
-    /// Deletes all objects of the cluster. Pods are not ours to delete.
+    /// Deletes all objects of the cluster, but not its pods.
     pub(super) async fn remove_all(&self, budget: Duration) -> Result<(), DcsError> {
         let path = format!("{}?{}", self.objects_path(), self.selector());
-        let request = || super::caller::Request { method: hyper::Method::DELETE, path: path.clone(), body: None };
-        self.caller.ask(Effect::Write, Patience::Budget, budget, &[], &request).await.map(drop)
+        let request = || Request { method: hyper::Method::DELETE, path: path.clone(), body: None };
+        self.caller.ask(Effect::Write, Retries::Budget, budget, &[], &request).await.map(drop)
     }
 
-    /// Takes over an object that the API has answered with.
+    /// Caches an object from a response.
     pub(super) fn note_object(&self, object: Object) {
         let now = self.caller.clock().mono();
         let mut state = locked(&self.state);
         state.answered(Resource::Objects, object, now);
-        locked(&self.observed).note(state.object(Place::Leader), now);
+        locked(&self.observed).note(state.object(ObjectKind::Leader), now);
     }
 
-    /// Whether the lock is that of this very process.
+    /// Whether this process holds the lock.
     fn holds(&self, leader: Option<&Object>) -> bool {
         let tenure = locked(&self.tenure);
         tenure.acquired.is_some()
             && leader.and_then(|object| object.annotation("acquireTime")) == tenure.acquired.as_deref()
     }
 
-    /// Kubernetes removes Endpoints that no service has the name of (K8S-10).
+    /// Kubernetes removes Endpoints that have no Service of the same name.
     pub(super) async fn make_config_service(&self, budget: Duration) {
         if !*locked(&self.wants_service) {
             return;
         }
-        let name = locked(&self.state).name(Place::Config).to_owned();
+        let name = locked(&self.state).name(ObjectKind::Config).to_owned();
         let metadata = json!({"name": name, "namespace": self.namespace, "labels": self.labels});
         let body = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"clusterIP": "None"}});
         let path = format!("/api/v1/namespaces/{}/services", super::segment(&self.namespace));
-        let request = || super::caller::Request::post(path.clone(), body.clone());
-        match self.caller.ask(Effect::Write, Patience::OneRound, budget, &[], &request).await {
+        let request = || Request::post(path.clone(), body.clone());
+        match self.caller.ask(Effect::Write, Retries::OneRound, budget, &[], &request).await {
             Ok(_) => {}
-            // Somebody who may do it will have done so.
-            Err(DcsError::Refused(error)) => tracing::debug!("the service {name} was not made: {error}"),
+            // Assume that an administrator has created it.
+            Err(DcsError::Refused(error)) => tracing::debug!("the service {name} was not created: {error}"),
             Err(error) => return tracing::error!("create_config_service failed: {error}"),
         }
         *locked(&self.wants_service) = false;
     }
 
-    /// The addresses of the leader's Endpoints, if they have to change (K8S-09).
+    /// The addresses for the leader's Endpoints, if they must change.
     pub(super) fn subsets(&self, member: &str, leader: Option<&Object>) -> Option<Value> {
         if !self.use_endpoints {
             return None;

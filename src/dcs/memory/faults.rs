@@ -1,32 +1,29 @@
-//! What can go wrong between a member and the store, on demand.
+//! Injected faults between a member and the in-memory DCS.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What gets lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing.
     #[default]
     None,
-    /// The connection is refused: an error at once, surely not done.
+    /// The connection is refused: the request fails immediately and is not applied.
     Connection,
-    /// The request: never done, and the member waits out its budget.
+    /// The request is lost: it is not applied, and the client times out.
     Request,
-    /// The answer: done, but the member waits out its budget and does not know.
+    /// The response is lost: the request is applied, but the client times out.
     Reply,
 }
 
-/// The fate of one request. A request that is delayed beyond its budget is still carried out when it arrives.
+/// The faults of one request. A request that is delayed beyond its budget is still applied when it arrives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fate {
-    /// Time until the request arrives.
+    /// The delay of the request.
     pub request: Duration,
-    /// Time until the answer arrives.
+    /// The delay of the response.
     pub reply: Duration,
-    /// What gets lost.
     pub loss: Loss,
 }
 
-/// Decides the fate of each request of each member, from a seed if the caller likes.
+/// Chooses the faults of each request, given the member's name.
 pub type Faults = Arc<dyn Fn(&str) -> Fate + Send + Sync>;

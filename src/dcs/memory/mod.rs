@@ -1,6 +1,6 @@
-//! The store in memory: for simulation and tests. One [`MemoryStore`], many sessions, faults on demand.
+//! An in-memory DCS with fault injection, for simulation and tests.
 //!
-//! Time comes from the [`Clock`] and tokio's timers alone, so on a paused runtime it all runs in virtual time.
+//! It uses only the [`Clock`] and tokio's timers, so on a paused runtime it runs in virtual time.
 
 mod faults;
 mod session;
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A store that all its sessions share. Clones are the same store.
+/// Clones share the same data.
 #[derive(Clone)]
 pub struct MemoryStore {
     shared: Arc<Shared>,
@@ -33,13 +33,12 @@ struct Shared {
     state: Mutex<State>,
     faults: Mutex<Option<Faults>>,
     cut: Mutex<BTreeSet<String>>,
-    /// Rings at every change of keys or connections.
+    /// Signals every change of keys or connections.
     bell: watch::Sender<()>,
     sessions: AtomicU64,
 }
 
 impl MemoryStore {
-    /// An empty store.
     #[must_use]
     pub fn new(clock: Clock) -> Self {
         let shared = Shared {
@@ -53,19 +52,19 @@ impl MemoryStore {
         Self { shared: Arc::new(shared) }
     }
 
-    /// A session for a member. A second one of the same name is another process of that member.
+    /// Opens a session for a member. A second session with the same name acts as another process of that member.
     #[must_use]
     pub fn session(&self, keys: &Keys, name: &str, ttl: Duration) -> KeyValueDcs {
         self.open(keys, Some(name), ttl)
     }
 
-    /// Access without session, as patronictl has it.
+    /// A client without a session, like patronictl's.
     #[must_use]
     pub fn without_session(&self, keys: &Keys) -> KeyValueDcs {
         self.open(keys, None, Duration::from_secs(30))
     }
 
-    /// All groups of a Citus cluster, whose folders lie in that of these keys.
+    /// A client for all Citus groups below the directory of these keys.
     #[must_use]
     pub fn all_groups(&self, keys: &Keys) -> AllGroups {
         AllGroups::new(Box::new(self.client(keys, "", Duration::from_secs(30))), keys.clone())
@@ -81,13 +80,13 @@ impl MemoryStore {
         KeyValueDcs::new(Box::new(session), keys.clone(), name, self.shared.clock.clone())
     }
 
-    /// From now on `faults` decides what becomes of requests; `None`: all is well.
+    /// Sets the faults for later requests. `None` disables them.
     pub fn set_faults(&self, faults: Option<Faults>) {
         *locked(&self.shared.faults) = faults;
     }
 
-    /// Cuts the connection between a member and the store, or mends it: requests vanish, watches are silent. A watch that
-    /// was cut counts as changed when it is mended.
+    /// Cuts or restores a member's connection. While it is cut, requests are lost and watches are silent. Restoring it
+    /// counts as a change for the watch.
     pub fn cut(&self, name: &str, cut: bool) {
         let mut names = locked(&self.shared.cut);
         let _ = if cut { names.insert(name.to_owned()) } else { names.remove(name) };
@@ -95,19 +94,18 @@ impl MemoryStore {
         self.shared.ring();
     }
 
-    /// Writes any key as somebody outside would.
+    /// Writes any key, as an external client would.
     pub fn put(&self, key: &str, value: &str) {
         self.shared.state().put(key, value, 0, 0);
         self.shared.ring();
     }
 
-    /// Deletes any key as somebody outside would.
+    /// Deletes any key, as an external client would.
     pub fn delete(&self, key: &str) {
         self.shared.state().delete(key, 0);
         self.shared.ring();
     }
 
-    /// All keys and values at this moment.
     #[must_use]
     pub fn entries(&self) -> BTreeMap<String, String> {
         self.shared.state().entries.iter().map(|(key, entry)| (key.clone(), entry.value.clone())).collect()
@@ -115,7 +113,7 @@ impl MemoryStore {
 }
 
 impl Shared {
-    /// The state at this moment: what has expired is gone.
+    /// The current state, after expiring leases.
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = locked(&self.state);
         state.expire(self.clock.mono());
@@ -138,7 +136,7 @@ impl Shared {
         faults.map_or_else(Fate::default, |decide| decide(name))
     }
 
-    /// Until the next lease ends, if there is any.
+    /// The time until the next lease expires.
     fn until_expiry(&self) -> Option<Duration> {
         let now: Mono = self.clock.mono();
         self.state().next_expiry().map(|at| at.since(now))

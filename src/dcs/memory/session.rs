@@ -1,10 +1,10 @@
-//! One member's access to the store in memory.
+//! A client of the in-memory DCS.
 
 use super::state::{Logged, State};
 use super::{Effect, Fate, Loss, Shared};
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, locked};
 use crate::types::Mono;
@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// One member's session, or access without one.
 pub(super) struct MemorySession {
     shared: Arc<Shared>,
     keys: Keys,
@@ -23,23 +22,23 @@ pub(super) struct MemorySession {
     watch: Mutex<Watch>,
 }
 
-/// The lease; 0: none.
+/// The lease ID, or 0.
 struct Session {
     lease: u64,
-    /// Time to live of the lease.
+    /// The TTL of the current lease.
     granted: Duration,
-    /// Time to live that is wanted.
+    /// The configured TTL.
     ttl: Duration,
 }
 
 #[derive(Default)]
 struct Watch {
-    /// The first revision that was not seen yet; `None`: nothing was read or watched yet.
+    /// The first unseen revision. `None` before the first read or watch.
     next: Option<u64>,
     was_cut: bool,
 }
 
-/// What carries out a request within the store.
+/// The server side of a request.
 type Work<T> = Box<dyn FnOnce(&mut State, Mono) -> Result<T, DcsError> + Send>;
 
 impl MemorySession {
@@ -48,15 +47,15 @@ impl MemorySession {
         Self { shared, keys, name: name.to_owned(), number, session, watch: Mutex::default() }
     }
 
-    /// Sends a request through the faults.
+    /// Sends a request, subject to the injected faults.
     async fn send<T: Send + 'static>(&self, effect: Effect, budget: Duration, work: Work<T>) -> Result<T, DcsError> {
         let Fate { request, reply, loss } = self.shared.fate(&self.name);
         let lost = || match effect {
-            Effect::Read => DcsError::Unreachable("the store does not answer".to_owned()),
-            Effect::Write => DcsError::Unknown("the store does not answer".to_owned()),
+            Effect::Read => DcsError::Unreachable("the DCS does not respond".to_owned()),
+            Effect::Write => DcsError::Unknown("the DCS does not respond".to_owned()),
         };
         match loss {
-            Loss::Connection => return Err(DcsError::Unreachable("the store is not there".to_owned())),
+            Loss::Connection => return Err(DcsError::Unreachable("the DCS refused the connection".to_owned())),
             Loss::Request => {
                 sleep(budget).await;
                 return Err(lost());
@@ -75,7 +74,7 @@ impl MemorySession {
             result
         };
         if request >= budget && !budget.is_zero() {
-            // It arrives when nobody waits for the answer any more, and is carried out all the same.
+            // The request arrives after the client has timed out, and is still applied.
             tokio::spawn(async move { drop(carry_out.await) });
             sleep(budget).await;
             return Err(lost());
@@ -92,7 +91,7 @@ impl MemorySession {
         result
     }
 
-    /// As [`Self::send`], for work that needs the lease: it is kept alive, or granted anew, on arrival.
+    /// Like [`Self::send`], but first renews the lease, or grants a new one, when the request arrives.
     async fn send_with_lease<T: Send + 'static>(
         &self,
         budget: Duration,
@@ -112,13 +111,13 @@ impl MemorySession {
         self.send(Effect::Write, budget, Box::new(with_lease)).await
     }
 
-    /// Whether a change since the last look is news.
+    /// Whether a change since the last check satisfies `is_news`.
     fn has_news(&self, is_news: IsNews<'_>) -> bool {
         let mut watch = locked(&self.watch);
         let state = self.shared.state();
         let next = *watch.next.get_or_insert(state.revision + 1);
         watch.next = Some(state.revision.max(next.saturating_sub(1)) + 1);
-        // What was forgotten may have been news. Revisions in the log have no gaps.
+        // Changes dropped from the log may have been relevant. Revisions in the log have no gaps.
         let forgotten = state.log.front().is_some_and(|first| first.revision > next);
         let prefix = self.keys.prefix();
         let new = |l: &&Logged| l.by != self.number && l.key.starts_with(&prefix);
@@ -143,7 +142,7 @@ impl KeyValueStore for MemorySession {
         name: &str,
         value: &str,
         expect: Expect,
-        _: Patience,
+        _: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
         let (key, name, value, by) = (self.keys.key(name), name.to_owned(), value.to_owned(), self.number);
@@ -269,7 +268,7 @@ impl KeyValueStore for MemorySession {
         }
     }
 
-    /// A test that cuts a member off wants to see what cycles find by themselves.
+    /// Never returns: tests that cut a member off check what the cycle detects without this signal.
     async fn lost(&self) {
         std::future::pending().await
     }

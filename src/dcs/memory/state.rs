@@ -7,7 +7,7 @@ use crate::types::Mono;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-/// So many changes are remembered for watches; who fell further behind counts as changed.
+/// How many changes are kept for watches. A watch that falls further behind reports a change.
 const LOG_LENGTH: usize = 4096;
 
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Logged {
     pub revision: u64,
     pub key: String,
     pub change: Change,
-    /// The session that wrote; 0: expiry, or somebody without session.
+    /// The session that made the change. 0 for an expiry or an external client.
     pub by: u64,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Ends leases whose time has come, and deletes their keys. To be called before anything else.
+    /// Removes expired leases and their keys. Call it before any other operation.
     pub(super) fn expire(&mut self, now: Mono) {
         let mut ended: Vec<u64> = self.leases.iter().filter(|(_, l)| l.until <= now).map(|(id, _)| *id).collect();
         ended.sort_unstable();
@@ -61,7 +61,7 @@ impl State {
         self.last_lease
     }
 
-    /// `false`: there is no such lease (any more).
+    /// Returns `false` if the lease does not exist.
     pub(super) fn keep_alive(&mut self, lease: u64, now: Mono) -> bool {
         let record = self.leases.get_mut(&lease);
         record.is_some_and(|record| {
@@ -83,7 +83,7 @@ impl State {
         self.entries.get(key)
     }
 
-    /// Returns the key's new version. `lease` 0: bound to none.
+    /// Returns the key's new version. `lease` is 0 for a key without a lease.
     pub(super) fn put(&mut self, key: &str, value: &str, lease: u64, by: u64) -> Revision {
         self.revision += 1;
         let entry = Record { value: value.to_owned(), revision: self.revision, lease };
@@ -107,7 +107,7 @@ impl State {
         }
     }
 
-    /// The keys that begin so, as the owner of this lease sees them.
+    /// The keys with this prefix, as the owner of `own_lease` sees them.
     pub(super) fn read(&self, prefix: &str, own_lease: u64) -> Vec<Entry> {
         let found = self.entries.iter().filter(|(key, _)| key.starts_with(prefix));
         let entry = |(key, record): (&String, &Record)| Entry {

@@ -1,4 +1,4 @@
-//! What only the store in memory can do: virtual time and faults. The contract itself is in `tests/dcs_conformance.rs`.
+//! Tests of virtual time and fault injection. The DCS contract is tested in `tests/dcs_conformance.rs`.
 
 use super::*;
 use crate::cluster::MemberData;
@@ -32,7 +32,7 @@ async fn a_refused_connection_is_surely_not_done_and_a_lost_answer_is_perhaps_do
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_request_is_carried_out_when_nobody_waits_any_more() {
+async fn a_late_request_is_applied_after_the_client_timed_out() {
     let (store, keys) = store();
     let a = store.session(&keys, "a", TTL);
     store.set_faults(always(Fate { request: BUDGET * 2, ..Fate::default() }));
@@ -51,7 +51,7 @@ async fn the_lease_counts_from_before_the_request() {
     store.set_faults(always(Fate { request: Duration::from_secs(2), reply: Duration::from_secs(3), loss: Loss::None }));
     assert_eq!(a.acquire_leader(BUDGET).await.unwrap().until, before + TTL);
     assert_eq!(clock.mono(), before + Duration::from_secs(5));
-    // The store itself counts from the arrival: its end is never earlier than ours.
+    // The DCS counts from the arrival of the request, so its lease never expires before ours.
     store.set_faults(None);
     tokio::time::sleep(TTL - Duration::from_secs(4)).await;
     assert_eq!(store.entries().len(), 1);
@@ -60,7 +60,7 @@ async fn the_lease_counts_from_before_the_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_watch_is_silent_and_counts_as_changed_when_mended() {
+async fn a_cut_watch_is_silent_and_counts_as_changed_when_restored() {
     let (store, keys) = store();
     let (a, b) = (store.session(&keys, "a", TTL), store.session(&keys, "b", TTL));
     a.load(BUDGET).await.unwrap();
@@ -79,7 +79,7 @@ async fn an_hour_of_expiry_and_watching_takes_no_time() {
     for _ in 0..120 {
         b.touch_member(&MemberData::default(), BUDGET).await.unwrap();
         a.load(BUDGET).await.unwrap();
-        // Nothing keeps b's key alive; its end wakes a.
+        // b's key is not renewed. Its expiry wakes a.
         assert!(tokio::time::timeout(TTL * 2, a.changed()).await.is_ok());
         assert!(a.load(BUDGET).await.unwrap().members.is_empty());
     }

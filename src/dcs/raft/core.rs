@@ -1,4 +1,4 @@
-//! A node at work: openraft and what goes on beside it, from one opening of the file to its closing.
+//! A running node: openraft and its supporting state, from opening the file to closing it.
 
 use super::machine::{Machine, Replica};
 use super::network::Network;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A snapshot is a few KB and sent at once.
+/// A snapshot is a few KB and is sent in one message.
 const SNAPSHOT_BUDGET: Duration = Duration::from_secs(10);
 
 pub(super) struct Core {
@@ -26,13 +26,13 @@ pub(super) struct Core {
     pub raft: Raft<Types>,
     pub replica: Arc<Replica>,
     pub touch: Touch,
-    /// Held by whoever changes the membership: one after the other.
+    /// Serializes membership changes.
     pub membership_turn: tokio::sync::Mutex<()>,
     pub storage: Storage,
 }
 
 impl Core {
-    /// Starts on an open file. `Err` tells in words what is wrong with the file or the options.
+    /// Starts on an open file. `Err` describes what is wrong with the file or the options.
     pub async fn start(
         options: NodeOptions,
         clock: Clock,
@@ -47,20 +47,20 @@ impl Core {
         let node = storage.node();
         let raft =
             Raft::new(node, config, network.clone(), storage.clone(), machine).await.map_err(|e| e.to_string())?;
-        // Its first answer means that it has read the file and told how it is.
+        // openraft's first response means that it has read the file and published its metrics.
         raft.is_initialized().await.map_err(|error| error.to_string())?;
         let touch = Touch::new(clock.clone(), &options, Arc::clone(&replica));
         let membership_turn = tokio::sync::Mutex::new(());
         Ok(Self { options, clock, transport, network, node, raft, replica, touch, membership_turn, storage })
     }
 
-    /// Waits for the end of openraft; returns its reason.
+    /// Waits until openraft stops, and returns the reason.
     pub async fn end(&self) -> String {
-        // This channel closes with openraft. The one that has the reason changes with every heartbeat.
+        // This channel closes when openraft stops. The channel that has the reason would wake us with every heartbeat.
         drop(self.raft.server_metrics().wait_for(|_| false).await);
         match &self.raft.metrics().borrow().running_state {
             Err(reason) => reason.to_string(),
-            Ok(()) => "it broke down".to_owned(),
+            Ok(()) => "it stopped unexpectedly".to_owned(),
         }
     }
 
@@ -74,18 +74,18 @@ impl Core {
 
     async fn until(&self, is_wanted: fn(ServerState) -> bool) {
         if self.raft.server_metrics().wait_for(|metrics| is_wanted(metrics.state)).await.is_err() {
-            // openraft has ended, which is noticed elsewhere.
+            // openraft has stopped, which `Self::end` detects.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Ends openraft and closes the file.
+    /// Stops openraft and closes the file.
     pub async fn close(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("The store's node did not end well: {error}");
+            tracing::warn!("The Raft node did not shut down cleanly: {error}");
         }
         if let Err(error) = self.storage.close() {
-            tracing::warn!("The store's file was not closed well: {error}");
+            tracing::warn!("The Raft file was not closed cleanly: {error}");
         }
     }
 
@@ -102,7 +102,7 @@ impl Core {
         self.membership().voter_ids().any(|id| id == self.node)
     }
 
-    /// Whether the store's members look for this node where it is.
+    /// Whether the membership lists this node with its current address.
     pub fn is_found(&self) -> bool {
         self.address_of(self.node).is_some_and(|known| known == self.options.address)
     }
@@ -111,7 +111,7 @@ impl Core {
         self.raft.server_metrics().borrow().state == ServerState::Leader
     }
 
-    /// Whether there is anything in the log: then it belongs to a store.
+    /// Whether the log has entries, which means that the node belongs to a store.
     pub fn is_initialized(&self) -> bool {
         self.raft.metrics().borrow().last_log_index.is_some()
     }
@@ -147,7 +147,7 @@ impl Core {
         })
     }
 
-    /// Asks a node how it is. `None`: it does not say, or not in time.
+    /// Requests a node's status. Returns `None` on failure or timeout.
     pub async fn status_of(&self, address: &str, budget: Duration) -> Option<NodeStatus> {
         let question = Question::new(budget, Request::Status);
         match timeout(budget, self.transport.ask(address, &question)).await {
@@ -159,13 +159,13 @@ impl Core {
 
 fn config(options: &NodeOptions) -> Result<Config, String> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    // Elections are called in `election.rs`. What is left of openraft's own times: the longest one is how long a node that
-    // has heard its leader votes for nobody else.
+    // `election.rs` starts the elections. openraft's maximum election timeout now only sets how long after a heartbeat
+    // a node refuses to vote for another candidate.
     let lease = millis(options.election.0);
     let config = Config {
         cluster_name: "patroni".to_owned(),
         enable_elect: false,
-        // Heartbeats are sent in `work.rs`. openraft still ticks by this interval, so it is the longest that is allowed.
+        // `work.rs` sends the heartbeats. openraft still ticks at this interval, so use the longest one that it allows.
         enable_heartbeat: false,
         heartbeat_interval: lease.saturating_sub(2),
         election_timeout_min: lease.saturating_sub(1),

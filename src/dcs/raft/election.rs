@@ -1,12 +1,13 @@
-//! Who takes the lead when nobody has it.
+//! Starts Raft elections.
 //!
-//! A node stands for election only after a majority has told it that they hear of no leader either, and have nothing in
-//! their logs that it lacks. So one that was cut off and comes back does not unseat the leader, does not write a vote to its
-//! disk every other second meanwhile, and one that cannot win does not stand in the way of one that can.
+//! A node becomes a candidate only after a pre-vote: a majority must report no leader and no log entries that the node
+//! lacks. So a node that returns from isolation does not depose the leader, and does not keep writing votes to disk
+//! while isolated. A node that cannot win does not obstruct one that can.
 //!
-//! When the leader is known to have ended, all stand at once. openraft has a node that heard its leader a moment ago vote for
-//! nobody but itself; having stood, it is free. Of several votes in one term the one for the greatest id counts, if it lacks
-//! nothing; otherwise the next round decides, which comes soon.
+//! When the leader is known to have exited, all nodes become candidates immediately. In openraft, a node that recently
+//! heard from its leader refuses other candidates; becoming a candidate lifts that restriction. Of several candidates
+//! in one term, the one with the greatest ID wins if its log is complete. Otherwise the next round decides, which
+//! follows quickly.
 
 use super::core::Core;
 use super::protocol::NodeId;
@@ -17,12 +18,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// So long the others get to notice the leader's end as well.
+/// Gives the other nodes time to notice the leader's exit too.
 const NOTICING: Duration = Duration::from_millis(50);
-/// So many rounds follow soon after the leader's end.
+/// The number of quick rounds after the leader's exit.
 const SOON: u32 = 3;
 
-/// Stands for election whenever it is time.
 pub(super) async fn elections(core: &Core) -> Infallible {
     let mut since = core.clock.mono();
     let mut ends = core.touch.ends();
@@ -34,9 +34,9 @@ pub(super) async fn elections(core: &Core) -> Infallible {
         let mut vote_before = vote();
         let is_end = loop {
             core.while_leader().await;
-            let patience = if soon > 0 { core.options.heartbeat } else { patience(core, share) };
+            let election_timeout = if soon > 0 { core.options.heartbeat } else { election_timeout(core, share) };
             let silence = core.clock.mono().since(core.touch.last().map_or(since, |last| last.max(since)));
-            let left = patience.saturating_sub(silence);
+            let left = election_timeout.saturating_sub(silence);
             if left.is_zero() {
                 break false;
             }
@@ -50,11 +50,11 @@ pub(super) async fn elections(core: &Core) -> Infallible {
             }
         };
         soon = if is_end { SOON } else { soon.saturating_sub(1) };
-        // Who stands right after voting for another node unseats it, and cannot win itself.
+        // A node that becomes a candidate right after voting for another would depose that one and could not win.
         let is_settled = || core.touch.is_held() || soon == 0 && vote() != vote_before;
         if core.is_voter() && !core.is_leader() && is_wanted(core, is_end).await && !is_settled() {
             since = core.clock.mono();
-            // It fails only when openraft has ended, which is noticed elsewhere.
+            // This fails only when openraft has stopped, which `Core::end` detects.
             if let Err(error) = core.raft.trigger().elect().await {
                 tracing::debug!("No election: {error}");
             }
@@ -63,8 +63,8 @@ pub(super) async fn elections(core: &Core) -> Infallible {
     }
 }
 
-/// How long this node waits for a leader this time: each another while, so that they do not stand against each other.
-fn patience(core: &Core, share: f64) -> Duration {
+/// The election timeout for this round. It is random, to avoid split votes.
+fn election_timeout(core: &Core, share: f64) -> Duration {
     if core.membership().voter_ids().all(|id| id == core.node) {
         return Duration::ZERO;
     }
@@ -72,7 +72,8 @@ fn patience(core: &Core, share: f64) -> Duration {
     least + most.saturating_sub(least).mul_f64(share)
 }
 
-/// Whether a majority is there without a leader, and would have this node. After a leader's end that is left to the election.
+/// The pre-vote: whether a majority has no leader and would vote for this node. After a leader's exit, the comparison
+/// of logs is left to the election.
 async fn is_wanted(core: &Core, is_end: bool) -> bool {
     let membership = core.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -80,7 +81,7 @@ async fn is_wanted(core: &Core, is_end: bool) -> bool {
     let others = membership.nodes().filter(|(id, _)| **id != core.node && voters.contains(*id));
     let mut answers: FuturesUnordered<_> =
         others.map(|(id, node)| async { (*id, core.status_of(&node.addr, core.options.heartbeat).await) }).collect();
-    // While the membership changes there are two of them, and a majority in each counts.
+    // A joint configuration needs a majority of each set.
     let is_majority = |willing: &BTreeSet<NodeId>| {
         let sets = membership.membership().get_joint_config();
         sets.iter().all(|set| set.intersection(willing).count() * 2 > set.len())

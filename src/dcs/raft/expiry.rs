@@ -1,6 +1,5 @@
-//! The end of sessions that are not heard of any more. The leading node proposes it; the state refuses when there was a sign
-//! of life meanwhile. While there is no majority nobody can give one: whoever lives tells so as soon as there is, and gets a
-//! moment for it.
+//! Expires sessions. The Raft leader proposes the expiry, and the state machine ignores it if the session was renewed
+//! in the meantime. No session can be renewed without a majority, so there is a grace period after an outage.
 
 use super::core::Core;
 use super::protocol::{Action, Command};
@@ -8,7 +7,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Ends sessions whenever it is time.
 pub(super) async fn expiries(core: &Core) -> Infallible {
     let mut news = (core.replica.bell(), core.raft.server_metrics(), core.touch.times());
     loop {
@@ -18,10 +16,10 @@ pub(super) async fn expiries(core: &Core) -> Infallible {
         news.2.mark_unchanged();
         let overdue = core.replica.overdue();
         let mut wait = Duration::MAX;
-        let patience =
+        let time_limit =
             core.touch.back().map_or(Duration::ZERO, |back| (back + core.options.grace()).since(core.clock.mono()));
-        if !patience.is_zero() {
-            wait = patience;
+        if !time_limit.is_zero() {
+            wait = time_limit;
         } else if overdue.is_empty() {
             if let Some(next) = core.replica.next_deadline() {
                 wait = next.since(core.clock.mono());
@@ -29,7 +27,7 @@ pub(super) async fn expiries(core: &Core) -> Infallible {
         } else if core.touch.is_held() {
             let id = fastrand::u64(..);
             let command = Command { id, writer: 0, session: None, action: Action::Expire { sessions: overdue } };
-            // What became of it shows in the state.
+            // The result shows in the state.
             drop(timeout(core.options.election.1, core.raft.client_write(command)).await);
             wait = core.options.heartbeat;
         }

@@ -1,8 +1,8 @@
-//! The thread in which this process's node lives: opened once, shared by all clients in the process, closed in order at
-//! its end. A client may be built anew while the node goes on.
+//! The thread that runs this process's node. All clients in the process share it, and it keeps running when a client is
+//! recreated. It is closed cleanly when the process exits.
 
 use super::listener::Listener;
-use super::protocol::{Answer, Failure, Item, Question};
+use super::protocol::{Answer, Failure, Question};
 use super::security::Security;
 use super::settings::RaftSettings;
 use super::wire::Wire;
@@ -11,30 +11,34 @@ use crate::clock::Clock;
 use crate::dcs::{ConnectError, locked};
 use crate::sys::BLOCKING_KEPT;
 use async_trait::async_trait;
+use std::convert::Infallible;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Between two tries to open a node: a disk may be full, an address or a file still be held by an agent that ends.
+/// The interval between attempts to open a node. The disk may be full, or an exiting agent may still hold the address
+/// or the file.
 const AGAIN: Duration = Duration::from_secs(5);
-/// Threads for name look-ups, which may block.
+/// The interval between checks of the voters for the metrics. The first check comes sooner.
+const QUORUM_EVERY: Duration = Duration::from_secs(30);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Threads for name lookups, which may block.
 const BLOCKING_THREADS: usize = 2;
 
 /// The nodes of this process: one, except in tests.
 static HOSTS: Mutex<Vec<Arc<Host>>> = Mutex::new(Vec::new());
 
-/// How it stands with the node.
 #[derive(Clone)]
 enum Stand {
     Opening,
     Open(Arc<Node>),
-    /// Why it cannot be opened.
+    /// The reason why it cannot be opened.
     Closed(String),
 }
 
-/// A node in a thread of its own.
+/// A node in its own thread.
 pub struct Host {
     address: String,
     security: Arc<Security>,
@@ -44,7 +48,7 @@ pub struct Host {
     ended: Mutex<Receiver<()>>,
 }
 
-/// What the thread works with.
+/// The state of the thread.
 struct Work {
     address: String,
     raft: RaftSettings,
@@ -52,15 +56,15 @@ struct Work {
     clock: Clock,
     stand: watch::Sender<Stand>,
     stop: watch::Receiver<bool>,
-    /// Dropped at the end.
+    /// Dropped when the thread exits.
     _ended: Sender<()>,
 }
 
-/// This process's node at this address, started if need be. That it cannot be opened is told by the log and by its answers,
-/// and tried again: the partners can keep the store meanwhile.
+/// Returns this process's node for this address, starting it if necessary. A failure to open it is logged, returned in
+/// its responses, and retried. The partners can keep the store available in the meantime.
 ///
 /// # Errors
-/// Certificates cannot be used, or the system gives no thread.
+/// The certificates are invalid, or the thread cannot be created.
 pub(super) fn host(raft: &RaftSettings, address: &str, clock: &Clock) -> Result<Arc<Host>, ConnectError> {
     let mut hosts = locked(&HOSTS);
     if let Some(host) = hosts.iter().find(|host| host.address == address) {
@@ -71,11 +75,11 @@ pub(super) fn host(raft: &RaftSettings, address: &str, clock: &Clock) -> Result<
     Ok(host)
 }
 
-/// Closes all nodes of this process, with no more than this patience for each.
-pub(in crate::dcs) fn end_all(patience: Duration) {
+/// Closes all nodes of this process, waiting at most `time_limit` for each.
+pub(in crate::dcs) fn end_all(time_limit: Duration) {
     let hosts = std::mem::take(&mut *locked(&HOSTS));
     for host in hosts {
-        host.end(patience);
+        host.end(time_limit);
     }
 }
 
@@ -83,7 +87,7 @@ impl Host {
     /// Starts the thread.
     ///
     /// # Errors
-    /// Certificates cannot be used, or the system gives no thread.
+    /// The certificates are invalid, or the thread cannot be created.
     pub fn start(raft: &RaftSettings, address: &str, clock: &Clock) -> Result<Self, ConnectError> {
         let security = Security::new(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
         let security = Arc::new(security);
@@ -100,24 +104,23 @@ impl Host {
             _ended: ending,
         };
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || work.run());
-        thread.map_err(|error| ConnectError::Invalid(format!("raft: no thread: {error}")))?;
+        thread.map_err(|error| ConnectError::Invalid(format!("raft: cannot create a thread: {error}")))?;
         let (address, clock, ended) = (address.to_owned(), clock.clone(), Mutex::new(ended));
         Ok(Self { address, security, clock, stand, stop, ended })
     }
 
-    /// What connections to the partners need.
     #[must_use]
     pub fn security(&self) -> Arc<Security> {
         Arc::clone(&self.security)
     }
 
-    /// Closes the node and waits until its thread has ended, no longer than this.
-    pub fn end(&self, patience: Duration) {
+    /// Closes the node and waits at most `time_limit` for its thread to exit.
+    pub fn end(&self, time_limit: Duration) {
         self.stop.send_replace(true);
         let ended = locked(&self.ended);
-        // Nothing is ever sent: the end shows by the sender's.
-        if ended.recv_timeout(patience) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            tracing::warn!("The store's node did not close in time; it will check its file at the next start");
+        // Nothing is ever sent: the thread drops the sender when it exits.
+        if ended.recv_timeout(time_limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            tracing::warn!("The Raft node did not close in time; it will check its file at the next start");
         }
     }
 }
@@ -136,10 +139,17 @@ impl Service for Host {
             Ok(Stand::Opening) | Err(_) => Answer::Failed(Failure::NotDone("the node is closed".to_owned())),
         }
     }
+}
 
-    fn local_items(&self, prefix: &str) -> Option<(u64, Vec<Item>)> {
-        let Stand::Open(node) = self.stand.borrow().clone() else { return None };
-        node.local_items(prefix)
+/// Every node checks the voters itself, because the Raft leader may be a `patroni_raft_controller`, which serves no
+/// metrics.
+async fn export_quorum(node: &Node) -> Infallible {
+    sleep(AGAIN).await;
+    loop {
+        if let Some(quorum) = node.quorum(QUORUM_TIMEOUT).await {
+            quorum.export();
+        }
+        sleep(QUORUM_EVERY).await;
     }
 }
 
@@ -150,11 +160,11 @@ impl Work {
         match builder.build() {
             Ok(runtime) => {
                 runtime.block_on(self.live());
-                // A name look-up that hangs is not waited for.
+                // Do not wait for a hung name lookup.
                 runtime.shutdown_background();
             }
             Err(error) => {
-                let reason = format!("the store's node has no runtime: {error}");
+                let reason = format!("cannot create the runtime of the Raft node: {error}");
                 tracing::error!("{reason}");
                 self.stand.send_replace(Stand::Closed(reason));
             }
@@ -170,7 +180,7 @@ impl Work {
                 _ = stop.wait_for(|stop| *stop) => return self.close().await,
             };
             if reason != told {
-                tracing::error!("The store's node {} cannot be opened, which is tried again: {reason}", self.address);
+                tracing::error!("The Raft node {} cannot be opened, retrying: {reason}", self.address);
                 told.clone_from(&reason);
             }
             self.stand.send_replace(Stand::Closed(reason));
@@ -181,11 +191,11 @@ impl Work {
         }
     }
 
-    /// Opens the node and lets others in for as long as it lives; returns why it does not.
+    /// Opens the node and serves connections. Returns the reason when that fails.
     async fn keep(&self) -> String {
         let RaftSettings { bind_addr, partner_addrs, data_dir, .. } = &self.raft;
         let bind_addr = bind_addr.as_ref().unwrap_or(&self.address);
-        // Before the node: one that nobody can reach must not take part.
+        // Bind first: an unreachable node must not take part.
         let listener = match Listener::bind(bind_addr, Arc::clone(&self.security), self.clock.clone()).await {
             Ok(listener) => listener,
             Err(error) => return format!("{bind_addr}: {error}"),
@@ -201,8 +211,11 @@ impl Work {
         match Node::open(options, self.clock.clone(), transport).await {
             Ok(node) => {
                 self.stand.send_replace(Stand::Open(Arc::clone(&node)));
-                listener.serve(node.local()).await;
-                "nobody listens any more".to_owned()
+                tokio::select! {
+                    () = listener.serve(node.local()) => {}
+                    never = export_quorum(&node) => match never {},
+                }
+                "the listener has stopped".to_owned()
             }
             Err(error) => error.to_string(),
         }

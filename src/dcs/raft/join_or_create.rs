@@ -1,4 +1,4 @@
-//! How a node comes to belong to a store: it joins the one that its partners have, or makes the first one with them.
+//! A new node joins its partners' store, or forms a new store with them.
 
 use super::core::Core;
 use super::protocol::{Answer, NodeStatus, Question, Request, StoreMember};
@@ -9,18 +9,18 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Time between two looks at the partners, and for their answers.
+/// The interval between polls of the partners, and their timeout.
 const ROUND: Duration = Duration::from_secs(1);
-/// Being taken up means to be sent the whole state.
+/// Joining includes the transfer of the whole state.
 const JOIN_BUDGET: Duration = Duration::from_secs(10);
 
-/// Sees to it that this node belongs to a store and is known by its present address, once after its start. One that is
-/// removed while it runs stays outside.
+/// Ensures once, at startup, that this node belongs to a store under its current address. A node that is removed while
+/// it runs does not rejoin.
 pub(super) async fn join_or_create(core: &Core) -> Infallible {
     let start = core.clock.mono();
     let mut said = String::new();
     while !(core.is_voter() && core.is_found() && core.touch.is_held()) {
-        // Who belonged to a store gives its members time to find each other.
+        // A node that is already a voter first gives the others time to elect a leader.
         let is_early = core.is_voter() && core.clock.mono().since(start) < core.options.election.1 * 2;
         if !is_early
             && let Some(obstacle) = step(core).await
@@ -34,10 +34,10 @@ pub(super) async fn join_or_create(core: &Core) -> Infallible {
     std::future::pending().await
 }
 
-/// One look at the partners, and what follows from it. Returns what stands in the way, if it is worth a word.
+/// Polls the partners and acts on the result. Returns the obstacle to log, if any.
 async fn step(core: &Core) -> Option<String> {
     if core.is_leader() && !core.is_found() {
-        // The others would pass its question on to where it was.
+        // The others would forward the request to this node's old address.
         return match core.answer(joining(core)).await {
             Answer::Failed(failure) => Some(format!("The store does not know this node's address yet: {failure}")),
             _ => None,
@@ -62,7 +62,7 @@ async fn step(core: &Core) -> Option<String> {
         let (theirs, ours) = (status.configured.join(", "), configured.join(", "));
         return Some(format!("The store cannot be formed: {address} is configured for {theirs}, this node for {ours}"));
     }
-    // All know all, so all know who of them does it.
+    // All nodes have the same sorted list, so they agree that the first one forms the store.
     if configured.first() != Some(&core.options.address) {
         return None;
     }
@@ -82,17 +82,17 @@ fn joining(core: &Core) -> Question {
     Question::new(JOIN_BUDGET, Request::Join { node: core.node, address: core.options.address.clone() })
 }
 
-/// Asks to be taken up, through whoever answers.
+/// Requests to join, through any node that responds.
 async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>) -> Option<String> {
     let mut obstacle = None;
     for (address, status) in stores {
         let own = status.members.iter().find(|member| member.node == core.node && member.voter);
         if own.is_some_and(|own| own.address == core.options.address) {
             if status.leader.is_some() {
-                // This node will hear of him.
+                // The leader will contact this node.
                 return None;
             }
-            // Who is out of touch may have been removed, too.
+            // A partner without a leader may have an outdated membership.
             continue;
         }
         let reason = match core.transport.ask(address, &joining(core)).await {
@@ -102,23 +102,24 @@ async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>)
                 return None;
             }
             Ok(Answer::Failed(failure)) => failure.to_string(),
-            Ok(_) => "the answer is to another question".to_owned(),
+            Ok(_) => "unexpected response".to_owned(),
             Err(error) => error.to_string(),
         };
-        obstacle = Some(format!("Not taken up into the store through {address} yet: {reason}"));
+        obstacle = Some(format!("Cannot join the store through {address} yet: {reason}"));
     }
     obstacle
 }
 
-/// A node that comes back with another address has another file, so to the store it is another node, and what it was goes on
-/// counting: after a second such move the majority may be gone. It cannot be told from one that is merely stopped, also not
-/// by its file, since several nodes may have one folder. So whoever has moved it is told.
+/// Warns of unreachable voters. A node that restarts with another address has another file and so is a new node, while
+/// the old one still counts as a voter. After a second such move, the majority may be lost. The old node cannot be
+/// distinguished from a stopped one, not even by its file, because several nodes may share a directory. So the operator
+/// has to decide.
 async fn name_silent(core: &Core, members: &[StoreMember]) {
     for StoreMember { node, address, voter } in members {
         let is_other = *voter && *node != core.node && *address != core.options.address;
         if is_other && core.status_of(address, ROUND).await.is_none() {
             tracing::warn!(
-                "The store counts on {address}, which does not answer. If this node had that address before, remove it \
+                "The Raft voter {address} does not respond. If this node had that address before, remove it \
                  before another node is moved: patronictl raft remove {address}"
             );
         }

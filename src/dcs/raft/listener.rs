@@ -1,4 +1,4 @@
-//! The door of a node: lets partners and clients in, and brings their questions to it.
+//! Accepts connections from partners and clients, and passes their requests to the node.
 
 use super::Service;
 use super::protocol::{Answer, Failure, Question};
@@ -16,20 +16,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Who is not known after this is sent away.
+/// The timeout for authentication.
 const GREETING: Duration = Duration::from_secs(5);
-/// Who asks nothing for so long has forgotten the connection.
+/// An idle connection is closed after this time.
 const IDLE: Duration = Duration::from_secs(60);
-/// An answer that nobody takes.
+/// The timeout for sending a response.
 const TAKING: Duration = Duration::from_secs(10);
-/// So many connections at a time; a cluster of some members has a tenth of it.
+/// The connection limit. A small cluster uses about a tenth of it.
 const CONNECTIONS: usize = 256;
-/// After an error that is not of one connection, as too many open files.
+/// The pause after a failed `accept`, for example with too many open files.
 const PAUSE: Duration = Duration::from_millis(200);
-/// One line in this time about members with another configuration; the others are debug messages.
+/// Limits the warnings about members with a different configuration. The rest are debug messages.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// A socket that listens.
 pub struct Listener {
     tcp: TcpListener,
     door: Arc<Door>,
@@ -42,15 +41,15 @@ struct Door {
 }
 
 impl Listener {
-    /// Listens on `host:port`; the host `*` is every address of this machine.
+    /// Listens on `host:port`. The host `*` means all addresses.
     ///
     /// # Errors
-    /// The address is no address, not of this machine, or taken.
+    /// The address is invalid, not local, or in use.
     pub async fn bind(address: &str, security: Arc<Security>, clock: Clock) -> io::Result<Self> {
         let (host, port) = split_host_port(address, 0)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not host:port"))?;
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "expected host:port"))?;
         let tcp = if host == "*" {
-            // A machine without IPv6.
+            // Fall back to IPv4 on a machine without IPv6.
             match TcpListener::bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)).await {
                 Ok(tcp) => tcp,
                 Err(_) => TcpListener::bind(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port)).await?,
@@ -61,15 +60,13 @@ impl Listener {
         Ok(Self { tcp, door: Arc::new(Door { security, clock, warned: Mutex::default() }) })
     }
 
-    /// Where it listens.
-    ///
     /// # Errors
-    /// The system does not tell.
+    /// `getsockname` failed.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.tcp.local_addr()
     }
 
-    /// Brings questions to the service, for ever. Dropping the future ends all connections.
+    /// Serves requests forever. Dropping the future closes all connections.
     pub async fn serve(self, service: Arc<dyn Service>) {
         let mut guests = JoinSet::new();
         loop {
@@ -83,7 +80,7 @@ impl Listener {
                     guests.spawn(async move { door.attend(tcp, from, service.as_ref()).await });
                 }
                 Err(error) => {
-                    tracing::debug!("a connection to the store's node was lost: {error}");
+                    tracing::debug!("the Raft node failed to accept a connection: {error}");
                     sleep(PAUSE).await;
                 }
             }
@@ -96,16 +93,16 @@ impl Door {
         if let Err(error) = tcp.set_nodelay(true) {
             tracing::debug!("{from}: {error}");
         }
-        let silence = Stranger::Noise("it does not say who it is".to_owned());
+        let silence = Stranger::Noise("authentication timed out".to_owned());
         let end = match timeout(GREETING, self.security.accept(tcp)).await.unwrap_or(Err(silence)) {
             Ok(frames) => converse(frames, service).await,
             Err(Stranger::Noise(reason)) => reason,
             Err(Stranger::Unlike(reason)) if self.may_warn() => {
-                return tracing::warn!("The store's node does not let {from} in: {reason}");
+                return tracing::warn!("The Raft node rejected {from}: {reason}");
             }
             Err(Stranger::Unlike(reason)) => reason,
         };
-        tracing::debug!("the store's node leaves {from}: {end}");
+        tracing::debug!("the Raft node closes the connection from {from}: {end}");
     }
 
     fn may_warn(&self) -> bool {
@@ -119,25 +116,25 @@ impl Door {
     }
 }
 
-/// Answers one question after the other; returns why it ended.
+/// Serves requests one at a time, and returns why the connection ended.
 async fn converse(mut frames: Frames, service: &dyn Service) -> String {
     loop {
         let question: Question = match timeout(IDLE, frames.next()).await {
-            Err(_) => return "it asks nothing".to_owned(),
-            Ok(None) => return "it is gone".to_owned(),
+            Err(_) => return "the connection is idle".to_owned(),
+            Ok(None) => return "the client disconnected".to_owned(),
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => match serde_json::from_slice(&frame) {
                 Ok(question) => question,
-                Err(error) => return format!("it asks what is no question: {error}"),
+                Err(error) => return format!("invalid request: {error}"),
             },
         };
         let budget = question.budget();
         let answer = tokio::select! {
             answer = timeout(budget, service.serve(question)) => answer,
-            // One question at a time: whoever is heard now has left, and nobody waits for the answer.
-            _ = frames.next() => return "it does not wait for the answer".to_owned(),
+            // A client sends one request at a time, so any event now means that it has stopped waiting.
+            _ = frames.next() => return "the client stopped waiting for the response".to_owned(),
         };
-        let answer = answer.unwrap_or_else(|_| Answer::Failed(Failure::Unknown("the node is too slow".to_owned())));
+        let answer = answer.unwrap_or_else(|_| Answer::Failed(Failure::Unknown("the node timed out".to_owned())));
         let text = match serde_json::to_vec(&answer) {
             Ok(text) => text,
             Err(error) => return error.to_string(),
@@ -145,7 +142,7 @@ async fn converse(mut frames: Frames, service: &dyn Service) -> String {
         match timeout(TAKING, say(&mut frames, text)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return error.to_string(),
-            Err(_) => return "it does not take the answer".to_owned(),
+            Err(_) => return "sending the response timed out".to_owned(),
         }
     }
 }

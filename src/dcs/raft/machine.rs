@@ -1,5 +1,4 @@
-//! The replicated state on this node: what openraft has carried out, when sessions end by this node's clock, and a bell for
-//! those who wait for changes.
+//! This node's state machine: the applied state, the session deadlines by the local clock, and change notifications.
 
 use super::protocol::{Applied, NodeId};
 use super::state::State;
@@ -19,11 +18,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The state with all that this node knows about it.
 pub struct Replica {
     clock: Clock,
     held: Mutex<Held>,
-    /// Rings whenever something was carried out.
+    /// Signals after entries were applied.
     bell: watch::Sender<()>,
 }
 
@@ -32,7 +30,7 @@ struct Held {
     state: State,
     applied: Option<LogId<NodeId>>,
     membership: StoredMembership<NodeId, BasicNode>,
-    /// When sessions end, unless they are heard of.
+    /// When each session expires unless it is renewed.
     deadlines: BTreeMap<u64, Deadline>,
 }
 
@@ -44,9 +42,9 @@ struct Deadline {
 }
 
 impl Held {
-    /// Each sign of life counts from the moment at which it was carried out here. That is later than the moment from which
-    /// its sender counts, on every node, so whoever comes to lead cannot end a session too early. After a restart or with
-    /// a snapshot all of them begin anew.
+    /// A renewal counts from when it was applied here. On every node that is later than the time from which the sender
+    /// counts, so no future leader can expire a session too early. After a restart or a snapshot, all deadlines start
+    /// over.
     fn note_deadlines(&mut self, now: Mono) {
         let known = std::mem::take(&mut self.deadlines);
         for (id, record) in self.state.sessions() {
@@ -64,12 +62,11 @@ impl Replica {
         Self { clock, held: Mutex::default(), bell: watch::Sender::new(()) }
     }
 
-    /// Looks at the state.
     pub fn look<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         look(&locked(&self.held).state)
     }
 
-    /// Rings whenever something was carried out.
+    /// Signals after entries were applied.
     pub fn bell(&self) -> watch::Receiver<()> {
         self.bell.subscribe()
     }
@@ -80,19 +77,19 @@ impl Replica {
         shortest.map(Duration::from_millis) >= Some(USUAL_MIN_TTL)
     }
 
-    /// The next moment at which a session ends if it is not heard of.
+    /// When the next session expires unless it is renewed.
     pub fn next_deadline(&self) -> Option<Mono> {
         locked(&self.held).deadlines.values().map(|deadline| deadline.at).min()
     }
 
-    /// The sessions whose time has come, with their last signs of life.
+    /// The expired sessions, each with the log index of its last renewal.
     pub fn overdue(&self) -> Vec<(u64, u64)> {
         let now = self.clock.mono();
         let held = locked(&self.held);
         held.deadlines.iter().filter(|(_, d)| d.at <= now).map(|(id, d)| (*id, d.heard)).collect()
     }
 
-    /// Takes over a snapshot.
+    /// Replaces the state with a snapshot.
     fn adopt(&self, snapshot: &Snapshot) {
         let mut held = locked(&self.held);
         *held = Held {
@@ -108,7 +105,7 @@ impl Replica {
 
     fn snapshot(&self) -> Snapshot {
         let held = locked(&self.held);
-        // One place in the log has one state, so the place names it.
+        // A log position determines the state, so it serves as the ID.
         let snapshot_id = held.applied.map(|id| id.to_string()).unwrap_or_default();
         let last_membership = held.membership.clone();
         let meta = SnapshotMeta { last_log_id: held.applied, last_membership, snapshot_id };
@@ -116,7 +113,7 @@ impl Replica {
     }
 }
 
-/// The replica in openraft's hands.
+/// openraft's interface to the replica.
 #[derive(Clone)]
 pub struct Machine {
     replica: Arc<Replica>,
@@ -124,10 +121,10 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The state as the last snapshot has it; the log does the rest.
+    /// Restores the last snapshot. openraft then replays the log.
     ///
     /// # Errors
-    /// When the disk fails or the file is damaged.
+    /// The disk fails or the file is damaged.
     pub fn new(storage: Storage, clock: Clock) -> Result<Self, redb::Error> {
         let replica = Arc::new(Replica::new(clock));
         if let Some(snapshot) = storage.snapshot()? {
@@ -136,7 +133,6 @@ impl Machine {
         Ok(Self { replica, storage })
     }
 
-    /// The state, for all others.
     #[must_use]
     pub fn replica(&self) -> Arc<Replica> {
         Arc::clone(&self.replica)

@@ -1,36 +1,37 @@
-//! Who keeps the store: for those who look after it.
+//! Lists and removes the nodes of the embedded store, for administration.
 
 use super::protocol::{Answer, NodeStatus, Question, Request, StoreMember};
+use super::quorum::Quorum;
 use super::settings::RaftSettings;
 use super::{Client, Security, Transport, Wire};
 use crate::clock::Clock;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::{ConnectError, DcsError};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node that the configuration or the store names.
+/// A node that is listed in the configuration or the membership.
 #[derive(Clone, Debug)]
 pub struct Found {
     /// Its `self_addr`.
     pub address: String,
-    /// As the store's members know it; `None`: it is none of them.
+    /// `None` if it is not in the membership.
     pub member: Option<StoreMember>,
-    /// What it says of itself, or why it does not.
+    /// Its status, or why the request failed.
     pub status: Result<NodeStatus, String>,
 }
 
 impl Found {
-    /// Whether it leads, by its own word.
+    /// Whether the node reports that it is the Raft leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.status.as_ref().is_ok_and(|status| status.leader == Some(status.node))
     }
 }
 
-/// The way to the nodes themselves.
+/// A client for the individual nodes.
 pub struct Nodes {
     wire: Arc<Wire>,
     client: Client,
@@ -38,10 +39,10 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Nothing is connected yet.
+    /// Creates the client without connecting.
     ///
     /// # Errors
-    /// Certificates cannot be used.
+    /// The certificates are invalid.
     pub fn new(raft: &RaftSettings, clock: &Clock) -> Result<Self, ConnectError> {
         let security = Security::new(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
         let wire = Arc::new(Wire::new(Arc::new(security), clock.clone()));
@@ -50,15 +51,15 @@ impl Nodes {
         Ok(Self { wire, client, configured })
     }
 
-    /// Asks all nodes how they are, each no longer than this. Sorted by address.
-    pub async fn list(&self, patience: Duration) -> Vec<Found> {
-        let mut statuses = self.ask(self.configured.clone(), patience).await;
-        // Whoever has seen most knows best who is a member.
+    /// Requests the status of all nodes, with this timeout for each. Sorted by address.
+    pub async fn list(&self, time_limit: Duration) -> Vec<Found> {
+        let mut statuses = self.ask(self.configured.clone(), time_limit).await;
+        // Take the membership from the most advanced node.
         let known = statuses.values().flatten().max_by_key(|status| (status.initialized, status.term, status.applied));
         let members = known.map(|status| status.members.clone()).unwrap_or_default();
         let named = members.iter().map(|member| member.address.clone());
         let others = named.filter(|address| !statuses.contains_key(address)).collect();
-        statuses.extend(self.ask(others, patience).await);
+        statuses.extend(self.ask(others, time_limit).await);
         let found = statuses.into_iter().map(|(address, status)| {
             let member = members.iter().find(|member| member.address == address).cloned();
             Found { address, member, status }
@@ -66,13 +67,20 @@ impl Nodes {
         found.collect()
     }
 
-    async fn ask(&self, addresses: Vec<String>, patience: Duration) -> BTreeMap<String, Result<NodeStatus, String>> {
-        let question = Question::new(patience, Request::Status);
+    /// Polls all nodes, with this timeout for each. Returns `None` if no node reports the voters.
+    pub async fn quorum(&self, timeout: Duration) -> Option<Quorum> {
+        let found = self.list(timeout).await;
+        let members = found.iter().filter_map(|found| Some((found.member.as_ref()?, &found.status)));
+        Some(Quorum::of(members)).filter(|quorum| quorum.voters > 0)
+    }
+
+    async fn ask(&self, addresses: Vec<String>, time_limit: Duration) -> BTreeMap<String, Result<NodeStatus, String>> {
+        let question = Question::new(time_limit, Request::Status);
         let asked = addresses.into_iter().map(async |address| {
             let status = match self.wire.ask(&address, &question).await {
                 Ok(Answer::Status(status)) => Ok(status),
                 Ok(Answer::Failed(failure)) => Err(failure.to_string()),
-                Ok(_) => Err("it answers something else".to_owned()),
+                Ok(_) => Err("unexpected response".to_owned()),
                 Err(error) => {
                     let reason = error.to_string();
                     Err(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
@@ -83,15 +91,15 @@ impl Nodes {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Removes a node from the store's members: it keeps no part of it any more, and is not waited for.
+    /// Removes a node from the membership. It no longer gets the log or counts toward the majority.
     ///
     /// # Errors
-    /// As [`DcsError`] says.
+    /// See [`DcsError`].
     pub async fn remove(&self, address: &str, budget: Duration) -> Result<(), DcsError> {
         let request = Request::Remove { address: address.to_owned() };
-        match self.client.ask(request, Patience::Budget, budget).await? {
+        match self.client.ask(request, Retries::Budget, budget).await? {
             Answer::Done => Ok(()),
-            _ => Err(DcsError::Unknown("Raft answers something else".to_owned())),
+            _ => Err(DcsError::Unknown("unexpected response from Raft".to_owned())),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who belongs to the store, as its leading node changes it.
+//! Membership changes, which the Raft leader performs.
 
 use super::core::Core;
 use super::protocol::{Answer, Failure, NodeId};
@@ -9,9 +9,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A new member votes when it lacks no more entries than this.
+/// A new node becomes a voter when it lags by at most this many entries.
 const NEARLY: u64 = 10;
-/// A change that was left half made is tried again after this time.
+/// An unfinished change is retried after this time.
 const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 
 type ChangeError = RaftError<NodeId, ClientWriteError<NodeId, BasicNode>>;
@@ -24,13 +24,13 @@ fn unclear(error: ChangeError) -> Failure {
 }
 
 impl Core {
-    /// Takes up a node, in the place of those with its address. It may be asked again when it is cut short.
+    /// Adds a node, replacing any others with its address. It is safe to repeat after an interruption.
     pub async fn join(&self, node: NodeId, address: &str) -> Result<Answer, Failure> {
         let _turn = self.membership_turn.lock().await;
         let known = self.membership().nodes().find(|(id, _)| **id == node).map(|(_, known)| known.addr.clone());
         if known.as_deref() != Some(address) {
             let nodes = [(node, BasicNode::new(address))].into();
-            // A node that moved keeps its place: it is known by its id, whatever its address.
+            // A node is identified by its ID, so one that moved only gets a new address.
             let change = if known.is_some() { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) };
             self.raft.change_membership(change, true).await.map_err(unclear)?;
         }
@@ -42,12 +42,12 @@ impl Core {
         if !voters.contains(&node) || !voters.is_disjoint(&others) {
             let voters: BTreeSet<NodeId> = voters.difference(&others).copied().chain([node]).collect();
             self.raft.change_membership(voters, false).await.map_err(unclear)?;
-            tracing::info!("{address} belongs to the store now");
+            tracing::info!("{address} was added to the store");
         }
         self.forget(&others).await
     }
 
-    /// Removes the nodes with this address. Done already when there are none.
+    /// Removes the nodes with this address. Succeeds if there are none.
     pub async fn remove(&self, address: &str) -> Result<Answer, Failure> {
         let _turn = self.membership_turn.lock().await;
         let membership = self.membership();
@@ -60,12 +60,12 @@ impl Core {
                 return Err(Failure::Refused(format!("{address} is the only node of the store")));
             }
             self.raft.change_membership(left, false).await.map_err(unclear)?;
-            tracing::info!("{address} does not belong to the store any more");
+            tracing::info!("{address} was removed from the store");
         }
         self.forget(&gone).await
     }
 
-    /// Removes what is left of these nodes once they do not vote any more.
+    /// Removes these nodes, which no longer vote, from the membership.
     async fn forget(&self, nodes: &BTreeSet<NodeId>) -> Result<Answer, Failure> {
         let left: BTreeSet<NodeId> =
             self.membership().nodes().map(|(id, _)| *id).filter(|id| nodes.contains(id)).collect();
@@ -75,7 +75,7 @@ impl Core {
         Ok(Answer::Done)
     }
 
-    /// Waits until a node has (nearly) all that stands in the log, or this one leads no more.
+    /// Waits until a node has nearly caught up with the log, or this node is no longer the leader.
     async fn caught_up(&self, node: NodeId) {
         let mut metrics = self.raft.metrics();
         let done = metrics.wait_for(|metrics| {
@@ -83,12 +83,13 @@ impl Core {
             let place = replication.get(&node).and_then(|id| id.as_ref()).map(|id| id.index);
             place.is_some_and(|place| place + NEARLY >= metrics.last_log_index.unwrap_or(0))
         });
-        // Closed: openraft has ended, and the next step says so.
+        // An error means that openraft has stopped, which the next step reports.
         drop(done.await);
     }
 }
 
-/// As the leader, brings to its end what another one has left half changed: until then both memberships have to agree.
+/// As the leader, finishes a change that an earlier leader left in a joint configuration. Until then, both sets of
+/// voters must agree.
 pub(super) async fn membership_changes(core: &Core) -> Infallible {
     let mut news = core.raft.server_metrics();
     let is_half = |core: &Core| core.is_leader() && core.membership().membership().get_joint_config().len() > 1;
@@ -98,11 +99,11 @@ pub(super) async fn membership_changes(core: &Core) -> Infallible {
             let _turn = core.membership_turn.lock().await;
             let voters = core.membership().membership().get_joint_config().last().cloned();
             if let Some(voters) = voters.filter(|_| is_half(core)) {
-                // openraft may never answer who was cut off and then brought up by a snapshot.
+                // openraft may never respond on a node that was isolated and then caught up through a snapshot.
                 match timeout(SETTLED_WITHIN, core.raft.change_membership(voters, false)).await {
                     Ok(Ok(_)) => {}
-                    Ok(Err(error)) => tracing::debug!("The members are not settled yet: {error}"),
-                    Err(_) => tracing::debug!("The members are not settled in time"),
+                    Ok(Err(error)) => tracing::debug!("The membership change is not finished yet: {error}"),
+                    Err(_) => tracing::debug!("The membership change timed out"),
                 }
             }
             sleep(core.options.heartbeat).await;

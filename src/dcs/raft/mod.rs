@@ -1,4 +1,4 @@
-//! The embedded store: the members themselves keep it, by Raft, and nothing else has to be installed.
+//! The embedded store: a DCS that the members run themselves, using Raft.
 
 mod client;
 mod core;
@@ -7,7 +7,6 @@ mod expiry;
 mod host;
 mod join_or_create;
 mod listener;
-mod local_read;
 pub mod machine;
 mod members;
 mod membership;
@@ -15,6 +14,7 @@ mod network;
 mod node;
 mod options;
 pub mod protocol;
+pub mod quorum;
 mod security;
 mod serving;
 mod settings;
@@ -40,47 +40,42 @@ pub use settings::{KIND, RaftPace, RaftSettings};
 pub use wire::Wire;
 
 use super::key_value::KeyValueStore;
-use super::{ClientRole, ConnectError, Place};
+use super::{ClientRole, ConnectError, Scope};
 use crate::clock::Clock;
 use crate::config::Store;
 use async_trait::async_trait;
-use protocol::{Answer, Item, Question};
+use protocol::{Answer, Question};
 use std::sync::Arc;
 use store::RaftStore;
 
-/// Whoever answers questions: a node in this process.
+/// A node in this process that serves requests.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Answers within the question's budget. May be called from any runtime.
+    /// Responds within the request's budget. May be called from any runtime.
     async fn serve(&self, question: Question) -> Answer;
-
-    /// Its revision and the keys that begin so, which no majority has confirmed. `None` while it hears of no majority.
-    fn local_items(&self, _prefix: &str) -> Option<(u64, Vec<Item>)> {
-        None
-    }
 }
 
-/// How a question did not get its answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// It was surely not heard.
+    /// It was certainly not received.
     #[error("{0}")]
     NotSent(String),
-    /// It was perhaps heard.
+    /// It may have been received.
     #[error("{0}")]
     Lost(String),
 }
 
-/// The way to nodes elsewhere.
+/// Sends requests to remote nodes.
 #[async_trait]
 pub trait Transport: Send + Sync {
-    /// Asks the node at this address (`host:port`), and waits as long as the question's budget.
+    /// Sends a request to `address` (`host:port`), and waits for the response within the request's budget.
     async fn ask(&self, address: &str, question: &Question) -> Result<Answer, TransportError>;
 }
 
-/// The keys of one cluster. A member with an address keeps a node of its own.
+/// Creates the client. A member with `self_addr` also runs a node.
 pub(super) fn connect(
-    place: &Place<'_>,
+    place: &Scope<'_>,
     store: &Store,
     role: ClientRole<'_>,
     clock: &Clock,
@@ -94,13 +89,13 @@ pub(super) fn connect(
             (Some(host as Arc<dyn Service>), security)
         }
         _ => {
-            // The member's node may run in another process, or may not.
+            // The member's node may be running in another process.
             partners.extend(raft.self_addr.clone());
             let security = Security::new(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
             (None, Arc::new(security))
         }
     };
-    // Members begin at different partners.
+    // Members start at different partners.
     let start = role.name().unwrap_or_default().bytes().map(usize::from).sum();
     let wire = Arc::new(Wire::new(Arc::clone(&security), clock.clone()));
     let client = Client::new(own, wire, partners, start, clock.clone());

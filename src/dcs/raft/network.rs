@@ -1,4 +1,4 @@
-//! openraft's calls to other nodes, as questions over the [`Transport`].
+//! Sends openraft's RPCs over the [`Transport`].
 
 use super::protocol::{Answer, NodeId, Question, Request};
 use super::types::{Snapshot, Types};
@@ -16,14 +16,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// [`Request::Raft::call`]: entries, or a sign of life.
+/// [`Request::Raft::call`]: entries or a heartbeat.
 pub(super) const APPEND: &str = "append";
-/// [`Request::Raft::call`]: a candidate asks for a vote.
+/// [`Request::Raft::call`]: a candidate requests a vote.
 pub(super) const VOTE: &str = "vote";
 /// [`Request::Raft::call`]: the whole state, for a node that is too far behind.
 pub(super) const SNAPSHOT: &str = "snapshot";
 
-/// So often must a partner be silent before it is said: one lost message is no news.
+/// A partner is reported after this many consecutive failures, so that one lost message is not logged.
 const SILENT: u32 = 3;
 
 /// The content of [`SNAPSHOT`].
@@ -33,13 +33,12 @@ pub(super) struct SentSnapshot {
     pub snapshot: Snapshot,
 }
 
-/// The way to all other nodes.
 #[derive(Clone)]
 pub(super) struct Network {
     transport: Arc<dyn Transport>,
-    /// Also the time between two tries to reach a node that does not answer.
+    /// Also the interval between attempts to reach a failed node.
     heartbeat: Duration,
-    /// How often in a row each address has not answered.
+    /// The consecutive failures of each address.
     silent: Arc<Mutex<BTreeMap<String, u32>>>,
     faults: Arc<Notify>,
 }
@@ -49,23 +48,25 @@ impl Network {
         Self { transport, heartbeat, silent: Arc::default(), faults: Arc::default() }
     }
 
-    /// Returns when a call has failed since it returned last.
+    /// Returns when a call has failed since the last return.
     pub async fn fault(&self) {
         self.faults.notified().await;
     }
 
-    /// What came of asking a partner: said in the log once when it falls silent, and once when it is back.
+    /// Logs once when a partner becomes unreachable, and once when it recovers.
     fn note(&self, address: &str, result: Result<(), &Fault>) {
         let mut silent = locked(&self.silent);
         match result {
-            Ok(()) if silent.remove(address) >= Some(SILENT) => tracing::info!("{address} answers again"),
+            Ok(()) if silent.remove(address) >= Some(SILENT) => {
+                tracing::info!("The Raft partner {address} responds again")
+            }
             Ok(()) => {}
             Err(fault) => {
                 self.faults.notify_one();
                 let times = silent.entry(address.to_owned()).or_default();
                 *times = times.saturating_add(1);
                 if *times == SILENT {
-                    tracing::warn!("{address}, which keeps the store with this node, does not answer: {fault}");
+                    tracing::warn!("The Raft partner {address} does not respond: {fault}");
                 }
             }
         }
@@ -80,14 +81,13 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The way to one node.
+/// The client for one node.
 pub(super) struct Line {
     network: Network,
     target: NodeId,
     address: String,
 }
 
-/// Why a node did not answer as it should.
 #[derive(Debug, thiserror::Error)]
 enum Fault {
     #[error(transparent)]
@@ -105,7 +105,7 @@ impl Line {
     ) -> Result<T, Unreachable> {
         let answer = self.call(call, content, budget).await;
         self.network.note(&self.address, answer.as_ref().map(|_| ()));
-        // To openraft all faults are one: it tries again after a pause.
+        // openraft handles all failures alike: it retries after a pause.
         answer.map_err(|fault| Unreachable::new(&fault))
     }
 
@@ -121,7 +121,7 @@ impl Line {
         match self.network.transport.ask(&self.address, &question).await? {
             Answer::Raft(content) => serde_json::from_str(content.get()).map_err(unfit),
             Answer::Failed(failure) => Err(Fault::Answer(failure.to_string())),
-            _ => Err(Fault::Answer("the answer is to another question".to_owned())),
+            _ => Err(Fault::Answer("unexpected response".to_owned())),
         }
     }
 }
@@ -134,7 +134,7 @@ impl RaftNetwork<Types> for Line {
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        // A message that is lost must not hold up the next heartbeats.
+        // A lost message must not delay the next heartbeats.
         Ok(self.ask(APPEND, &rpc, self.network.heartbeat * 2 / 3).await?)
     }
 

@@ -1,14 +1,16 @@
-//! A node of the store in this process. When its disk fails it stands still, and goes on as soon as the disk does.
+//! A node of the embedded store. It is suspended when its disk fails, and resumes when the disk recovers.
 
 use super::core::Core;
 use super::options::NodeOptions;
-use super::protocol::{Answer, Failure, Item, Question};
+use super::protocol::{Answer, Failure, Question};
+use super::quorum::Quorum;
 use super::storage::Storage;
 use super::work::work;
 use super::{Service, Transport};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use async_trait::async_trait;
+use futures_util::future::join_all;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Time between two tries to open a file that failed.
+/// The interval between attempts to reopen the file.
 const REOPEN: Duration = Duration::from_secs(10);
 
 /// Why a node did not start.
@@ -27,21 +29,15 @@ pub enum NodeError {
     InUse(PathBuf),
     /// The file is damaged, or cannot be read or written.
     #[error("{}: {reason}", .path.display())]
-    Storage {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        reason: String,
-    },
+    Storage { path: PathBuf, reason: String },
 }
 
 type Open = Box<dyn Fn() -> Result<Storage, redb::Error> + Send + Sync>;
 
-/// A node of the store. Dropped without [`Node::close`] it ends too, but a little later.
+/// If it is dropped without [`Node::close`], it stops a little later.
 pub struct Node {
     host: Arc<Host>,
     runtime: Handle,
-    /// What keeps it going.
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -51,18 +47,18 @@ struct Host {
     transport: Arc<dyn Transport>,
     path: PathBuf,
     open: Open,
-    /// `Err`: why it stands still.
+    /// `Err` is the reason why the node is suspended.
     core: Mutex<Result<Arc<Core>, String>>,
-    /// What was opened last, so that it can be closed also when the rest did not come to be.
+    /// The last storage opened, so that it can be closed even if the core did not start.
     storage: Mutex<Option<Storage>>,
 }
 
 impl Node {
-    /// Opens the node's file, or makes it, and starts to work. All of it runs on the present runtime; the disk is waited for
-    /// there, so that should be a thread of its own.
+    /// Opens or creates the node's file and starts the node on the current runtime. Disk I/O blocks that runtime, so it
+    /// should have its own thread.
     ///
     /// # Errors
-    /// When the file cannot be opened. It is left as it is.
+    /// The file cannot be opened. It is left unchanged.
     pub async fn open(
         options: NodeOptions,
         clock: Clock,
@@ -78,10 +74,10 @@ impl Node {
         Self::start(options, clock, transport, path, open).await
     }
 
-    /// The same with a storage of another kind than a file, which is opened again whenever it has failed.
+    /// Like [`Node::open`], with a custom storage. `open` is called again after each failure.
     ///
     /// # Errors
-    /// When it cannot be opened.
+    /// The storage cannot be opened.
     pub async fn open_on(
         options: NodeOptions,
         clock: Clock,
@@ -107,12 +103,25 @@ impl Node {
         Ok(Arc::new(Self { host, runtime: Handle::current(), tasks: Mutex::new(tasks) }))
     }
 
-    /// The node for callers on its own runtime that set their own deadline. It saves a task and a timer for each question.
+    /// The node for callers on its own runtime that set their own deadline. It saves a task and a timer per request.
     pub(super) fn local(&self) -> Arc<dyn Service> {
         self.host.clone()
     }
 
-    /// Ends all that the node does. Its file may be opened again right after.
+    /// Requests the status of all nodes, with this timeout for each. `None` while this node is stopped or belongs to no
+    /// store.
+    pub async fn quorum(&self, timeout: Duration) -> Option<Quorum> {
+        let core = locked(&self.host.core).clone().ok()?;
+        let own = core.status();
+        let statuses = join_all(own.members.iter().map(async |member| match member.node == own.node {
+            true => Ok(own.clone()),
+            false => core.status_of(&member.address, timeout).await.ok_or_else(|| "no response".to_owned()),
+        }))
+        .await;
+        Some(Quorum::of(own.members.iter().zip(&statuses))).filter(|quorum| quorum.voters > 0)
+    }
+
+    /// Stops the node. Its file can be reopened immediately.
     pub async fn close(&self) {
         let mut tasks = std::mem::take(&mut *locked(&self.tasks));
         tasks.shutdown().await;
@@ -122,7 +131,7 @@ impl Node {
         }
         let storage = locked(&self.host.storage).take();
         if let Some(Err(error)) = storage.map(|storage| storage.close()) {
-            tracing::warn!("The store's file was not closed well: {error}");
+            tracing::warn!("The Raft file was not closed cleanly: {error}");
         }
     }
 }
@@ -138,7 +147,7 @@ impl Host {
         let (options, clock) = (self.options.clone(), self.clock.clone());
         let core = Core::start(options, clock, Arc::clone(&self.transport), storage.clone()).await;
         let core = core.map(Arc::new).map_err(|reason| {
-            // It is opened again later, and what is wrong with it has been said.
+            // The error is already being reported, and the file will be reopened later.
             drop(storage.close());
             failed(reason)
         })?;
@@ -149,7 +158,7 @@ impl Host {
     async fn keep_going(self: Arc<Self>, mut core: Arc<Core>) {
         loop {
             let reason = work(&core).await;
-            tracing::error!("The store's node on {} stands still: {reason}", self.path.display());
+            tracing::error!("The Raft node on {} is suspended: {reason}", self.path.display());
             *locked(&self.core) = Err(reason);
             core.close().await;
             core = loop {
@@ -159,7 +168,7 @@ impl Host {
                     Err(error) => *locked(&self.core) = Err(error.to_string()),
                 }
             };
-            tracing::info!("The store's node on {} works again", self.path.display());
+            tracing::info!("The Raft node on {} has resumed", self.path.display());
         }
     }
 }
@@ -170,7 +179,7 @@ impl Service for Host {
         let core = locked(&self.core).clone();
         match core {
             Ok(core) => core.answer(question).await,
-            Err(reason) => Answer::Failed(Failure::NotDone(format!("the store's node stands still: {reason}"))),
+            Err(reason) => Answer::Failed(Failure::NotDone(format!("the Raft node is suspended: {reason}"))),
         }
     }
 }
@@ -180,18 +189,13 @@ impl Service for Node {
     async fn serve(&self, question: Question) -> Answer {
         let budget = question.budget();
         let host = Arc::clone(&self.host);
-        // Ends with this future if that is dropped.
+        // Dropping this future aborts the task.
         let mut task = JoinSet::new();
         task.spawn_on(async move { host.serve(question).await }, &self.runtime);
         match timeout(budget, task.join_next()).await {
             Ok(Some(Ok(answer))) => answer,
-            Ok(_) => Answer::Failed(Failure::Unknown("the store's node has ended".to_owned())),
-            Err(_) => Answer::Failed(Failure::Unknown("the store's node does not answer in time".to_owned())),
+            Ok(_) => Answer::Failed(Failure::Unknown("the Raft node has stopped".to_owned())),
+            Err(_) => Answer::Failed(Failure::Unknown("the Raft node timed out".to_owned())),
         }
-    }
-
-    fn local_items(&self, prefix: &str) -> Option<(u64, Vec<Item>)> {
-        let core = locked(&self.host.core).clone().ok().filter(|core| core.touch.is_held())?;
-        Some(core.replica.look(|state| (state.revision(), state.items(prefix))))
     }
 }

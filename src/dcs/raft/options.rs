@@ -1,29 +1,28 @@
-//! How a node of the embedded store is set up.
+//! The options of a node of the embedded store.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How a node is set up.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// Where the others reach it (`host:port`).
+    /// The advertised `host:port`.
     pub address: String,
     /// The other nodes' addresses.
     pub partners: Vec<String>,
-    /// The folder of its file, `<address>.redb`.
+    /// The directory of the node's file, `<address>.redb`.
     pub data_dir: PathBuf,
-    /// Time between two signs of life of the leading node.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A leading node that is silent is replaced after a time between these two, each time another.
+    /// The range of the random election timeout.
     pub election: (Duration, Duration),
-    /// Added to `heartbeat` and to the shorter time of `election` while all leases are long.
+    /// Added to `heartbeat` and to the minimum of `election` while all leases are long.
     pub slack: Duration,
-    /// So many changes are kept before they are replaced by a snapshot.
+    /// The number of log entries between snapshots.
     pub snapshot_every: u64,
 }
 
 impl NodeOptions {
-    /// With the usual times.
+    /// Uses the default timeouts.
     #[must_use]
     pub fn new(address: String, partners: Vec<String>, data_dir: PathBuf) -> Self {
         Self {
@@ -37,7 +36,7 @@ impl NodeOptions {
         }
     }
 
-    /// All addresses, in order.
+    /// All addresses, sorted.
     pub(super) fn configured(&self) -> Vec<String> {
         let mut all = self.partners.clone();
         all.push(self.address.clone());
@@ -46,7 +45,8 @@ impl NodeOptions {
         all
     }
 
-    /// The moment after an outage in which no session ends. A shorter silence is no outage: sessions outlast it.
+    /// The period after an outage in which no session expires. A silence shorter than this is not an outage, because
+    /// sessions outlast it.
     pub(super) fn grace(&self) -> Duration {
         self.election.1 * 2
     }

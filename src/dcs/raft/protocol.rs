@@ -1,317 +1,269 @@
-//! What the nodes of the embedded store and their clients say to each other, and what stands in the replicated log.
+//! The messages between nodes and clients of the embedded store, and the entries of the replicated log.
 //!
-//! All of it is JSON, on the wire and on disk. A field may be added if it has a default; nothing may change its meaning:
-//! members of two versions work together during an upgrade.
+//! Everything is JSON, on the wire and on disk. A field may be added if it has a default. Nothing may change its
+//! meaning, because members of two versions work together during an upgrade.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::time::Duration;
 
-/// A node of the store. Drawn at random when its data directory is made, so a node that lost its disk is another node.
+/// Chosen at random when the node's file is created, so a node that lost its disk is a new node.
 pub type NodeId = u64;
 
-/// A session keeps the keys that are bound to it for as long as it is heard of.
+/// A session keeps the keys bound to it as long as it is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionLife {
-    /// Drawn at random by its owner.
+    /// Chosen at random by its owner.
     pub id: u64,
-    /// It ends when it was not heard of for so many milliseconds.
     pub ttl_ms: u64,
 }
 
-/// Over what a key may be written.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Expect {
-    /// Whatever is there.
     Anything,
-    /// Nothing is there.
     Absent,
-    /// This version is there.
     Version(u64),
 }
 
-/// One change of the store, as it stands in the log.
+/// A log entry that changes the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Drawn at random for each change. One that arrives twice is carried out once, and answered the same again. So what
-    /// its sender reckons from it (the end of his session) counts from before he sent it for the first time.
+    /// Chosen at random. A command that arrives twice is applied once and gets the same response. The sender must
+    /// therefore count its session's TTL from before the first attempt.
     pub id: u64,
-    /// Who writes, for the sake of watches: nobody is woken by his own hand. 0: nobody.
+    /// Identifies the client, so that its watch ignores its own writes. 0 for none.
     pub writer: u64,
-    /// Kept alive, or begun, before anything else is done.
+    /// Renewed or created before the action is applied.
     pub session: Option<SessionLife>,
-    /// What is to be done.
     pub action: Action,
 }
 
-/// What a change does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Nothing beyond keeping the session alive.
+    /// Only renews the session.
     KeepAlive,
-    /// Writes a key. One that is bound to the same session and has the same value is left as it is, with its version.
+    /// Writes a key. A key with the same value that is bound to the same session keeps its version.
     Put {
-        /// The key.
         key: String,
-        /// The value.
         value: String,
-        /// Only over this.
         expect: Expect,
-        /// Whether the key ends with the command's session.
+        /// Whether the key is bound to the command's session.
         bound: bool,
     },
-    /// Makes sure that a key has this value and is bound to the command's session. Refused when it has another value.
+    /// Ensures that a key has this value and is bound to the command's session. Refused if it has another value.
     Hold {
-        /// The key.
         key: String,
-        /// The value.
         value: String,
     },
-    /// Deletes a key. Done already when it is not there. One of which it is not known what became of it may still be under
-    /// way, and would delete a key that is held again: so it names the version, and after it the key is held under another
-    /// session, which gives it a new one.
+    /// Deletes a key. Succeeds if it is missing. A deletion with an unknown outcome may still be in flight, and could
+    /// delete a key that has been acquired again. So it names the version, and the client afterwards holds the key
+    /// under a new session, which gives it a new version.
     Delete {
-        /// The key.
         key: String,
         /// Only if it has this value.
         value: Option<String>,
         /// Only if it has this version.
         version: Option<u64>,
     },
-    /// Deletes all keys that begin so.
     DeletePrefix {
-        /// The beginning.
         prefix: String,
     },
-    /// Ends a session with the keys that are bound to it.
+    /// Ends a session and deletes the keys bound to it.
     EndSession {
-        /// Which.
         id: u64,
     },
-    /// Ends sessions whose time has come, unless they were heard of since: each with its last sign of life
-    /// ([`super::state::SessionRecord::heard`]). Proposed by the leading node alone.
+    /// Ends expired sessions, unless they were renewed since the given index ([`super::state::SessionRecord::heard`]).
+    /// Only the Raft leader proposes it.
     Expire {
-        /// Session and last sign of life.
+        /// Session ID and log index of its last renewal.
         sessions: Vec<(u64, u64)>,
     },
 }
 
-/// Why a change was not made.
+/// Why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// The key is not as expected.
+    /// The precondition does not hold.
     Changed,
-    /// The key has this value.
+    /// The key has this other value.
     Held(String),
 }
 
-/// What became of a change: the version of the key (or of the store, where there is no one key), or why it was not made.
+/// The result of a command: the key's version (or the store's revision if there is no single key), or the refusal.
 pub type Applied = Result<u64, Refusal>;
 
-/// A key as it is read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// The key.
     pub key: String,
-    /// Its value.
     pub value: String,
-    /// Its version: the store's revision when it was written last.
+    /// The store's revision at the key's last write.
     pub version: u64,
-    /// The session that it is bound to; 0: none.
+    /// The session that it is bound to, or 0.
     pub session: u64,
 }
 
-/// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// It is new.
     Created,
-    /// It was written over.
     Modified,
-    /// It was deleted, or ended with its session.
+    /// Deleted explicitly or with its session.
     Deleted,
 }
 
-/// A change as watches hear of it.
+/// A watch event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The store's revision that it made.
+    /// The revision that the change produced.
     pub revision: u64,
-    /// Which key.
     pub key: String,
-    /// What happened.
     pub kind: Kind,
     /// [`Command::writer`].
     pub writer: u64,
 }
 
-/// A question to a node.
+/// A request to a node, with its timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Question {
-    /// How long the asker waits, in milliseconds. What was not begun by then is not done any more.
+    /// How long the sender waits. Work that has not started by then is dropped.
     pub budget_ms: u64,
-    /// Whether another node passed this on: it is not passed on again.
+    /// A forwarded request is not forwarded again.
     #[serde(default)]
     pub forwarded: bool,
-    /// What is asked.
     pub request: Request,
 }
 
 impl Question {
-    /// A question by a client.
     #[must_use]
     pub fn new(budget: Duration, request: Request) -> Self {
         Self { budget_ms: u64::try_from(budget.as_millis()).unwrap_or(u64::MAX), forwarded: false, request }
     }
 
-    /// How long the asker waits.
     #[must_use]
     pub const fn budget(&self) -> Duration {
         Duration::from_millis(self.budget_ms)
     }
 }
 
-/// What can be asked of a node. Reads, writes and changes of the membership are passed on to the leading node.
+/// Reads, writes and membership changes are forwarded to the Raft leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// All keys that begin so, as a majority of the nodes agrees on now. Answered by [`Answer::Items`].
-    Read {
-        /// The beginning.
-        prefix: String,
-    },
-    /// A change. Answered by [`Answer::Applied`].
+    /// A quorum read of all keys with this prefix. The response is [`Answer::Items`].
+    Read { prefix: String },
+    /// The response is [`Answer::Applied`].
     Write(Command),
-    /// Waits for changes of keys that begin so after a revision, as this node hears of them. Answered by
-    /// [`Answer::Changes`], at the latest shortly before the budget is over.
+    /// Waits until this node applies changes after a revision to keys with this prefix. The response is
+    /// [`Answer::Changes`], sent shortly before the budget ends at the latest.
     Watch {
-        /// The beginning.
         prefix: String,
-        /// What is known already.
+        /// The last revision that the client knows.
         after: u64,
     },
-    /// How this node is. Answered by [`Answer::Status`].
+    /// The response is [`Answer::Status`].
     Status,
-    /// Takes up a node, in the place of one with the same address if there is one. Answered by [`Answer::Done`].
+    /// Adds a node, replacing any with the same address. The response is [`Answer::Done`].
     Join {
-        /// The node.
         node: NodeId,
         /// Its `self_addr`.
         address: String,
     },
-    /// Removes the node with this address. It stays outside until it is started again: then it joins as any node does that
-    /// is configured for the store. Answered by [`Answer::Done`].
+    /// Removes the node with this address. If it is restarted, it joins again like any configured node. The response is
+    /// [`Answer::Done`].
     Remove {
         /// Its `self_addr`.
         address: String,
     },
-    /// Raft itself, for this very node: another one that has taken its address refuses it. The content is openraft's,
-    /// as JSON. Answered by [`Answer::Raft`].
+    /// An openraft RPC as JSON. Only `target` accepts it, not another node that has taken its address. The response is
+    /// [`Answer::Raft`].
     Raft {
-        /// For whom.
         target: NodeId,
-        /// Which call: `append`, `vote` or `snapshot`.
+        /// `append`, `vote` or `snapshot`.
         call: String,
-        /// The call's content.
         content: Box<RawValue>,
     },
 }
 
-/// A node's answer.
+/// A node's response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// To [`Request::Read`].
     Items {
         /// The store's revision.
         revision: u64,
-        /// The keys, in their order.
+        /// Sorted by key.
         items: Vec<Item>,
     },
-    /// To [`Request::Write`].
     Applied(Applied),
-    /// To [`Request::Watch`].
     Changes {
-        /// Up to this revision all is told.
+        /// The changes are complete up to this revision.
         revision: u64,
-        /// `None`: so much has happened that it is not known any more.
+        /// `None` if the node no longer has all the changes.
         changes: Option<Vec<Change>>,
-        /// The node is in touch with the majority again (or for the first time): it is worth a look at the store, whether
-        /// or not anything changed.
+        /// The node has gained or regained contact with the majority, so the client should read the store even if
+        /// nothing changed.
         #[serde(default)]
         regained: bool,
     },
-    /// To [`Request::Status`].
     Status(NodeStatus),
-    /// To [`Request::Join`] and [`Request::Remove`].
     Done,
-    /// To [`Request::Raft`].
     Raft(Box<RawValue>),
-    /// It was not done, or perhaps.
     Failed(Failure),
 }
 
-/// Why there is no proper answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Failure {
-    /// Surely not done; another time or another node may do it.
+    /// Certainly not applied. A later attempt or another node may succeed.
     #[error("{0}")]
     NotDone(String),
-    /// Perhaps done. A change may be sent again as it is: its id keeps it from being carried out twice.
+    /// Possibly applied. A command may be resent unchanged, because its ID prevents it from being applied twice.
     #[error("{0}")]
     Unknown(String),
-    /// Surely not done, and trying again does not help.
+    /// Certainly not applied. Retrying does not help.
     #[error("{0}")]
     Refused(String),
 }
 
-/// How a node is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The node.
     pub node: NodeId,
     /// Its `self_addr`.
     pub address: String,
-    /// Whether it belongs to a store already.
+    /// Whether it already belongs to a store.
     pub initialized: bool,
-    /// The addresses that its configuration names, with its own, sorted.
+    /// The sorted addresses from its configuration, including its own.
     pub configured: Vec<String>,
-    /// Who leads, as far as it knows.
+    /// The Raft leader, if this node is in contact with it.
     pub leader: Option<NodeId>,
-    /// Raft's term.
     pub term: u64,
-    /// Last entry of the log that it has carried out.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// Where its log ends. Nobody with less is elected by it.
+    /// The node does not vote for a candidate whose log ends earlier.
     #[serde(default)]
     pub log: LogEnd,
-    /// The store's members.
     pub members: Vec<StoreMember>,
 }
 
-/// The last entry of a log. Of two nodes, the one with the greater end has all that was ever committed by the other's.
+/// The ID of a log's last entry. Of two nodes, the one with the greater ID has every committed entry of the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// The term in which it was written.
     pub term: u64,
-    /// Who led then.
+    /// The leader in that term.
     pub leader: NodeId,
-    /// Its place.
     pub index: u64,
 }
 
-/// A member of the store as all of them know it.
+/// An entry of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreMember {
-    /// The node.
     pub node: NodeId,
     /// Its `self_addr`.
     pub address: String,
-    /// Whether it votes; one that is being taken up does not yet.
+    /// A joining node does not vote yet.
     pub voter: bool,
 }

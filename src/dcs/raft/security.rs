@@ -1,7 +1,7 @@
-//! Who may take part in the store: whoever knows the password, has a certificate of the store's authority, or both.
+//! Authentication for the embedded store: by password, by a certificate from the store's CA, or by both.
 //!
-//! The password never goes over the wire. It makes the key of TLS with a pre-shared key; beside certificates both sides
-//! prove it by a code over what only the two ends of this very connection know.
+//! The password is never sent. On its own, it yields the pre-shared key for TLS. With certificates, both sides prove it
+//! with an HMAC over keying material that only the two ends of the connection know.
 
 use super::protocol::{Answer, Failure};
 use super::settings::RaftSettings;
@@ -24,38 +24,36 @@ use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-/// No question and no answer is longer.
+/// The maximum size of a request or response.
 const LONGEST_FRAME: usize = 16 << 20;
-/// Longer questions are not read of those who are not let in.
+/// The maximum size of a request from a rejected client.
 const LONGEST_DISMISSED: usize = 64 << 10;
-/// The first byte of a TLS connection. Our frames begin with their length, whose first byte is below this.
+/// The first byte of a TLS connection. Our frames start with their length, whose first byte is always smaller.
 const TLS_BEGINS: u8 = 0x16;
 const IDENTITY: &[u8] = b"patroni\0";
-/// The same everywhere, since the members have nothing in common but the password.
+/// Fixed, because the members share nothing but the password.
 const SALT: &[u8] = b"patroni embedded store 1";
-/// 16 MiB and some 50 ms for one guess.
+/// One guess costs 16 MiB and about 50 ms.
 const SCRYPT_COST: u64 = 1 << 14;
 const EXPORTER: &str = "EXPORTER-patroni-embedded-store";
 
 type Key = [u8; 32];
 
-/// A connection that is fit for questions and answers.
+/// An established connection.
 pub(super) type Frames = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
 
-/// Any connection.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Why somebody was not let in.
+/// Why a connection was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stranger {
-    /// Nothing that a member would say.
+    /// The peer does not speak our protocol.
     Noise(String),
-    /// It may be a member whose configuration is another.
+    /// The peer may be a member with a different configuration.
     Unlike(String),
 }
 
-/// The side of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
     Client,
@@ -67,33 +65,33 @@ struct Contexts {
     server: SslContext,
 }
 
-/// What a connection needs before anything is said.
+/// The password key and the TLS contexts.
 pub struct Security {
     key: Option<Key>,
     means: RwLock<Arc<Means>>,
 }
 
 struct Means {
-    /// Whether TLS itself proves the password.
+    /// Whether TLS uses certificates. If not, the TLS handshake proves the password.
     by_certificates: bool,
-    /// `None`: connections are plain.
+    /// `None` for unencrypted connections.
     contexts: Option<Contexts>,
 }
 
 impl Security {
-    /// Reads the files, and takes a moment to make a key of the password the first time in a process.
+    /// Reads the files and derives the key from the password, which is slow the first time in a process.
     ///
     /// # Errors
-    /// A file cannot be read or used.
+    /// A file is unreadable or invalid.
     pub fn new(raft: &RaftSettings) -> Result<Self, TlsError> {
         let key = raft.password.as_ref().map(derived).transpose()?;
         Ok(Self { key, means: RwLock::new(Arc::new(Means::new(raft, key)?)) })
     }
 
-    /// Uses the certificates of these settings for new connections, with what their files hold now. The password stays.
+    /// Rereads the certificate files of these settings for new connections. The password does not change.
     ///
     /// # Errors
-    /// A file cannot be read or used; the former ones stay in force.
+    /// A file is unreadable or invalid. The old certificates stay in use.
     pub fn adopt(&self, raft: &RaftSettings) -> Result<(), TlsError> {
         let means = Arc::new(Means::new(raft, self.key)?);
         *self.means.write().unwrap_or_else(PoisonError::into_inner) = means;
@@ -104,7 +102,7 @@ impl Security {
         self.means.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What both sides must have in common.
+    /// The settings that must match on both sides.
     fn wanted(&self, means: &Means) -> &'static str {
         match (means.by_certificates, &self.key) {
             (true, Some(_)) => "raft.password and raft.cacert",
@@ -113,12 +111,12 @@ impl Security {
         }
     }
 
-    /// Makes a connection fit for questions. The caller sets the deadline.
+    /// Authenticates an outgoing connection. The caller sets the deadline.
     pub(super) async fn connect(&self, tcp: TcpStream) -> Result<Frames, String> {
         let means = self.in_force();
         let Some(contexts) = &means.contexts else { return Ok(framed(Box::new(tcp))) };
         let wanted = self.wanted(&means);
-        let unlike = |error: String| format!("no secure connection: {error}; does it have the same {wanted}?");
+        let unlike = |error: String| format!("no secure connection: {error}; does the peer have the same {wanted}?");
         let mut stream = ready(&contexts.client, tcp).map_err(|error| unlike(error.to_string()))?;
         Pin::new(&mut stream).connect().await.map_err(|error| unlike(error.to_string()))?;
         let proofs = self.proofs(&means, stream.ssl()).map_err(|error| error.to_string())?;
@@ -130,23 +128,23 @@ impl Security {
         Ok(frames)
     }
 
-    /// Lets somebody in, or not. The caller sets the deadline.
+    /// Authenticates an incoming connection. The caller sets the deadline.
     pub(super) async fn accept(&self, tcp: TcpStream) -> Result<Frames, Stranger> {
         let noise = |error: std::io::Error| Stranger::Noise(error.to_string());
         let mut first = [0];
         if tcp.peek(&mut first).await.map_err(noise)? == 0 {
-            return Err(Stranger::Noise("it says nothing".to_owned()));
+            return Err(Stranger::Noise("the peer sent nothing".to_owned()));
         }
         let speaks_tls = first == [TLS_BEGINS];
         let means = self.in_force();
         let Some(contexts) = &means.contexts else {
-            let text = "it has raft.password or raft.cacert, which is missing here";
+            let text = "the peer has raft.password or raft.cacert, which is missing here";
             return if speaks_tls { Err(Stranger::Unlike(text.to_owned())) } else { Ok(framed(Box::new(tcp))) };
         };
         let wanted = self.wanted(&means);
         if !speaks_tls {
-            let text = format!("it speaks without encryption, and here is {wanted}");
-            // The high byte of a length: that is how a member begins which has no password.
+            let text = format!("the peer does not use encryption, but this node has {wanted}");
+            // A member without a password starts with the high byte of a frame length.
             return Err(if first == [0] {
                 dismiss(framed(Box::new(tcp)), wanted).await;
                 Stranger::Unlike(text)
@@ -154,7 +152,7 @@ impl Security {
                 Stranger::Noise(text)
             });
         }
-        let unlike = |error: String| Stranger::Unlike(format!("{error}; does it have the same {wanted}?"));
+        let unlike = |error: String| Stranger::Unlike(format!("{error}; does the peer have the same {wanted}?"));
         let mut stream = ready(&contexts.server, tcp).map_err(|error| unlike(error.to_string()))?;
         Pin::new(&mut stream).accept().await.map_err(|error| unlike(error.to_string()))?;
         let proofs = self.proofs(&means, stream.ssl()).map_err(|error| unlike(error.to_string()))?;
@@ -166,8 +164,9 @@ impl Security {
         Ok(frames)
     }
 
-    /// The client's proof of the password and the server's, where TLS itself does not prove it. Without a password they prove
-    /// nothing, but a client learns by them that its certificate was taken: TLS does not tell it before the first answer.
+    /// The client's and the server's proof of the password, when TLS uses certificates. Without a password they prove
+    /// nothing, but the exchange shows the client that its certificate was accepted. TLS itself reports a rejection
+    /// only with the first response.
     fn proofs(&self, means: &Means, ssl: &SslRef) -> Result<Option<(Key, Key)>, ErrorStack> {
         if !means.by_certificates {
             return Ok(None);
@@ -188,13 +187,13 @@ fn proof(key: &Key, shared: &[u8], side: Side) -> Result<Key, ErrorStack> {
     Ok(proof)
 }
 
-/// Waits for a proof.
+/// Receives and checks the peer's proof.
 async fn hear(frames: &mut Frames, proof: &Key) -> Result<(), String> {
     frames.codec_mut().set_max_frame_length(proof.len());
-    let told = frames.next().await.ok_or_else(|| "it closed the connection".to_owned())?;
+    let told = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
     frames.codec_mut().set_max_frame_length(LONGEST_FRAME);
     let is_right: bool = told.map_err(|error| error.to_string())?.ct_eq(proof).into();
-    is_right.then_some(()).ok_or_else(|| "it does not know the password".to_owned())
+    is_right.then_some(()).ok_or_else(|| "the peer has a different password".to_owned())
 }
 
 /// Sends one frame.
@@ -202,10 +201,10 @@ pub(super) async fn say(frames: &mut Frames, text: Vec<u8>) -> std::io::Result<(
     frames.send(Bytes::from(text)).await
 }
 
-/// Tells a member why its question is not answered.
+/// Sends a member the reason why it is rejected.
 async fn dismiss(mut frames: Frames, wanted: &str) {
     frames.codec_mut().set_max_frame_length(LONGEST_DISMISSED);
-    // What was not read would tear the connection down before it is told.
+    // Closing with unread data would reset the connection before the response arrives.
     if !matches!(frames.next().await, Some(Ok(_))) {
         return;
     }
@@ -225,7 +224,7 @@ fn ready(context: &SslContext, tcp: TcpStream) -> Result<SslStream<TcpStream>, E
     SslStream::new(Ssl::new(context)?, tcp)
 }
 
-/// The key that a password makes. It is remembered: clients may be built anew.
+/// Derives the key from a password. The result is cached, because clients may be recreated.
 fn derived(password: &Secret) -> Result<Key, ErrorStack> {
     static LAST: Mutex<Option<(Secret, Key)>> = Mutex::new(None);
     let mut last = locked(&LAST);
@@ -252,7 +251,7 @@ impl Means {
     }
 }
 
-/// Whoever has a certificate of the authority is let in, whatever name is in it.
+/// Accepts any certificate from the CA, regardless of the name in it.
 fn by_certificates(ca_file: PathBuf, key_pair: KeyPair) -> Result<Contexts, TlsError> {
     let (ca_file, verify) = (Some(ca_file), Verify::Chain);
     let ours = ClientTls { ca_file: ca_file.clone(), key_pair: Some(key_pair.clone()), ciphers: None, verify };
@@ -264,8 +263,8 @@ fn by_certificates(ca_file: PathBuf, key_pair: KeyPair) -> Result<Contexts, TlsE
     Ok(Contexts { client: client.build().into_context(), server: server.build().into_context() })
 }
 
-/// TLS 1.3 with the key and a fresh Diffie-Hellman exchange: what was recorded cannot be read by who learns the password
-/// later. Neither side has a certificate or trusts any, so there is no way around the key.
+/// TLS 1.3 with the pre-shared key and an ephemeral Diffie-Hellman exchange, so recorded traffic stays secret if the
+/// password leaks later. Neither side has or trusts a certificate, so the key cannot be bypassed.
 fn by_password(key: Key) -> Result<Contexts, ErrorStack> {
     let mut client = SslContextBuilder::new(SslMethod::tls_client())?;
     client.set_verify(SslVerifyMode::PEER);
@@ -281,11 +280,11 @@ fn by_password(key: Key) -> Result<Contexts, ErrorStack> {
 fn modern(client: &mut SslContextBuilder, server: &mut SslContextBuilder) -> Result<(), ErrorStack> {
     client.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     server.set_min_proto_version(Some(SslVersion::TLS1_3))?;
-    // Nobody comes back by a ticket.
+    // Disable session resumption.
     server.set_num_tickets(0)
 }
 
-/// The key's length; 0: there is no room for it, so there is no key.
+/// Copies the key and returns its length. Returns 0, which means no key, if it does not fit.
 fn give(key: &Key, room: &mut [u8]) -> usize {
     if put(key, room) { key.len() } else { 0 }
 }

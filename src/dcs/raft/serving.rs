@@ -1,4 +1,4 @@
-//! How a node answers questions.
+//! How a node serves requests.
 
 use super::TransportError;
 use super::core::Core;
@@ -11,10 +11,11 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The answer has to arrive before its asker gives up: this part of the budget is left for the way, at most [`WAY`].
+/// The response must arrive before the client times out. This fraction of the budget, at most [`WAY`], is reserved for
+/// transit.
 const WAY_PART: u32 = 10;
 const WAY: Duration = Duration::from_millis(200);
-/// Time between two tries while there is no leader, or it cannot do it now.
+/// The interval between attempts while there is no working leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Core {
@@ -24,7 +25,7 @@ impl Core {
         match question.request {
             Request::Status => Answer::Status(self.status()),
             Request::Raft { target, .. } if target != self.node => {
-                Answer::Failed(Failure::Refused(format!("node {target} is not here any more, {} is", self.node)))
+                Answer::Failed(Failure::Refused(format!("node {target} was replaced by node {}", self.node)))
             }
             Request::Raft { call, content, .. } => self.raft(&call, content.get()).await.unwrap_or_else(Answer::Failed),
             Request::Watch { prefix, after } => self.watch(&prefix, after, deadline).await,
@@ -36,17 +37,17 @@ impl Core {
         deadline.since(self.clock.mono())
     }
 
-    /// A call of openraft on another node to the one here.
+    /// Handles an RPC from openraft on another node.
     async fn raft(&self, call: &str, content: &str) -> Result<Answer, Failure> {
         let unfit = |error: serde_json::Error| Failure::Refused(format!("{call}: {error}"));
         match call {
             APPEND => {
                 let request: AppendEntriesRequest<Types> = serde_json::from_str(content).map_err(unfit)?;
-                // openraft looks in debug builds only. With a hole in its log a node would have a state that never was.
+                // openraft checks this only in debug builds. A gap in the log would give this node an invalid state.
                 let first = request.prev_log_id.map_or(0, |id| id.index.wrapping_add(1));
                 if request.entries.iter().zip(0..).any(|(entry, place)| entry.log_id.index != first.wrapping_add(place))
                 {
-                    return Err(Failure::Refused(format!("{call}: the entries do not follow what is before them")));
+                    return Err(Failure::Refused(format!("{call}: the entries are not consecutive")));
                 }
                 let answer = self.raft.append_entries(request).await;
                 if matches!(&answer, Ok(answer) if !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
@@ -64,13 +65,13 @@ impl Core {
         }
     }
 
-    /// Waits for changes as this node carries them out.
+    /// Waits until this node applies changes.
     async fn watch(&self, prefix: &str, after: u64, deadline: Mono) -> Answer {
         let (mut bell, mut touch) = (self.replica.bell(), self.touch.times());
         loop {
             bell.mark_unchanged();
             let (revision, changes) = self.replica.look(|state| (state.revision(), state.changes_after(after, prefix)));
-            // A node that is behind its asker has nothing new to tell.
+            // This node may lag behind what the client has already seen.
             let revision = revision.max(after);
             let is_news = changes.as_ref().is_none_or(|changes| !changes.is_empty());
             let left = self.left(deadline);
@@ -80,17 +81,17 @@ impl Core {
             tokio::select! {
                 _ = bell.changed() => {}
                 _ = touch.changed() => return Answer::Changes { revision, changes, regained: true },
-                // Nothing is carried out here any more; the node goes on with another core, if at all.
+                // This core applies nothing more. If the node resumes, it does so with a new core.
                 reason = self.end() => {
-                    return Answer::Failed(Failure::NotDone(format!("the store's node has ended: {reason}")));
+                    return Answer::Failed(Failure::NotDone(format!("the Raft node has stopped: {reason}")));
                 }
                 () = sleep(left) => {}
             }
         }
     }
 
-    /// Has the leading node do it, be it this one or another, again and again until it is done or the time is over. A change
-    /// that is tried again keeps its id, so it is carried out once.
+    /// Runs the request here or forwards it to the leader, and retries until it succeeds or the deadline passes. A
+    /// retried command keeps its ID, so it is applied once.
     async fn lead(&self, request: Request, forwarded: bool, deadline: Mono) -> Result<Answer, Failure> {
         let mut news = self.raft.server_metrics();
         let mut reason = "the store has no leader".to_owned();
@@ -103,8 +104,8 @@ impl Core {
             let leader = news.borrow_and_update().current_leader;
             let result = match leader {
                 Some(leader) if leader == self.node => self.carry_out(&request, deadline).await,
-                // Whoever passed it on looks for the leader himself.
-                _ if forwarded => return Err(bad_end(is_unclear, "this node does not lead the store".to_owned())),
+                // The forwarding node finds the new leader itself.
+                _ if forwarded => return Err(bad_end(is_unclear, "this node is not the Raft leader".to_owned())),
                 Some(leader) => self.pass_on(&request, leader, deadline).await,
                 None => Err(Failure::NotDone(reason.clone())),
             };
@@ -123,14 +124,14 @@ impl Core {
 
     async fn pass_on(&self, request: &Request, leader: NodeId, deadline: Mono) -> Result<Answer, Failure> {
         let Some(address) = self.address_of(leader) else {
-            return Err(Failure::NotDone("the leader is not known here".to_owned()));
+            return Err(Failure::NotDone("the Raft leader's address is unknown".to_owned()));
         };
         let question = Question { forwarded: true, ..Question::new(self.left(deadline), request.clone()) };
         let mut news = self.raft.server_metrics();
         let answer = tokio::select! {
             answer = self.transport.ask(&address, &question) => answer,
             _ = news.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
-                Err(TransportError::Lost(format!("{address} leads the store no more")))
+                Err(TransportError::Lost(format!("{address} is no longer the Raft leader")))
             }
         };
         match answer {
@@ -141,10 +142,10 @@ impl Core {
         }
     }
 
-    /// Does it as the leading node.
+    /// Runs the request as the leader.
     async fn carry_out(&self, request: &Request, deadline: Mono) -> Result<Answer, Failure> {
         let left = self.left(deadline);
-        let silent = || "the majority of the store's nodes does not answer".to_owned();
+        let silent = || "the majority of the Raft nodes does not respond".to_owned();
         if let Request::Read { prefix } = request {
             return match timeout(left, self.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => Ok(self
@@ -154,7 +155,7 @@ impl Core {
                 Err(_) => Err(Failure::NotDone(silent())),
             };
         }
-        // What is begun without a majority may be done much later.
+        // A write that is started without a majority could be applied much later.
         if !self.touch.is_held() {
             return Err(Failure::NotDone(silent()));
         }
@@ -162,12 +163,12 @@ impl Core {
             match request {
                 Request::Write(command) => match self.raft.client_write(command.clone()).await {
                     Ok(response) => Ok(Answer::Applied(response.data)),
-                    // Also when another one leads: the entry may have reached somebody who comes to lead later.
+                    // Unknown even if another node is now the leader: the entry may have reached a future leader.
                     Err(error) => Err(Failure::Unknown(error.to_string())),
                 },
                 Request::Join { node, address } => self.join(*node, address).await,
                 Request::Remove { address } => self.remove(address).await,
-                _ => Err(Failure::Refused("no node leads that".to_owned())),
+                _ => Err(Failure::Refused("this request cannot be forwarded".to_owned())),
             }
         };
         timeout(left, work).await.unwrap_or_else(|_| Err(Failure::Unknown(silent())))

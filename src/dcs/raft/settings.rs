@@ -1,4 +1,4 @@
-//! The section `raft` (DCS-29).
+//! The configuration section `raft`.
 
 use crate::config::loose::{Seconds, Words};
 use crate::config::settings::Secret;
@@ -10,37 +10,33 @@ use std::time::Duration;
 /// The embedded store.
 pub const KIND: StoreKind = StoreKind { section: "raft", check: |section| drop(RaftSettings::read(section)) };
 
-/// How the members keep the store.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RaftSettings {
-    /// `self_addr`: host:port under which the others reach this member's node; `None`: it keeps no part of the store.
+    /// The advertised `host:port` of this member's node. `None` if the member runs no node.
     pub self_addr: Option<String>,
-    /// `bind_addr`, default `self_addr`.
+    /// Defaults to `self_addr`.
     pub bind_addr: Option<String>,
-    /// `partner_addrs`: host:port of the other nodes.
+    /// `host:port` of the other nodes.
     pub partner_addrs: Vec<String>,
-    /// `password`.
     pub password: Option<Secret>,
-    /// `data_dir`, default the current directory.
+    /// Defaults to the current directory.
     pub data_dir: PathBuf,
-    /// `cacert`: whoever has a certificate of this authority may take part.
+    /// Any client with a certificate from this CA may connect.
     pub cacert: Option<PathBuf>,
-    /// `cert`.
     pub cert: Option<PathBuf>,
-    /// `key`; `None`: it stands in `cert`.
+    /// `None` if the key is in the `cert` file.
     pub key: Option<PathBuf>,
-    /// Time-outs.
     pub pace: RaftPace,
 }
 
-/// Time-outs of `raft` (NEXT-05).
+/// The Raft timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftPace {
-    /// `append_entries_period`: between two signs of life of the leading node.
+    /// `append_entries_period`: the interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// `min_timeout`: a silence of the leading node that is shorter than this starts no election.
+    /// A shorter silence of the leader starts no election.
     pub min_timeout: Duration,
-    /// `max_timeout`: a longer one always does.
+    /// A longer silence of the leader always starts an election.
     pub max_timeout: Duration,
     /// Added to `heartbeat` and `min_timeout` while all leases are long. Zero unless all three have their defaults.
     pub slack: Duration,
@@ -58,7 +54,6 @@ impl Default for RaftPace {
 }
 
 impl RaftSettings {
-    /// Those of this store.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         store.read(Self::read)
@@ -70,22 +65,22 @@ impl RaftSettings {
         let named = section.get::<Words>("partner_addrs").map(|words| words.0).unwrap_or_default();
         let mut partner_addrs: Vec<String> = Vec::new();
         for partner in named.iter().filter_map(|text| node_address(section, "partner_addrs", text)) {
-            // A list that is the same for all members names this one too.
+            // A list that all members share includes this member too.
             if self_addr.as_ref() != Some(&partner) && !partner_addrs.contains(&partner) {
                 partner_addrs.push(partner);
             }
         }
         if section.raw("self_addr").is_some_and(|value| value == "") {
-            section.problem("self_addr", "it is empty");
+            section.problem("self_addr", "must not be empty");
         }
         if self_addr.is_none() && partner_addrs.is_empty() && section.raw("self_addr").is_none() {
             section.fail("Neither self_addr nor partner_addrs are defined in raft section of config");
         }
         let (cacert, cert) = (section.path("cacert"), section.path("cert"));
-        // Without an authority of its own the store would let in whoever has a certificate of any public one.
+        // Without its own CA, the store would accept a certificate from any public CA.
         match (&cacert, &cert) {
-            (None, Some(_)) => section.problem("cert", "it needs raft.cacert besides"),
-            (Some(_), None) => section.problem("cacert", "it needs raft.cert besides"),
+            (None, Some(_)) => section.problem("cert", "requires raft.cacert"),
+            (Some(_), None) => section.problem("cacert", "requires raft.cert"),
             _ => {}
         }
         let raft = Self {
@@ -100,21 +95,21 @@ impl RaftSettings {
             pace: pace(section),
         };
         if raft.password.is_none() && section.is_blank("password") {
-            section.problem("password", "it is empty");
+            section.problem("password", "must not be empty");
         }
         if raft.cert.is_none() && raft.key.is_some() {
-            section.problem("key", "it needs raft.cert besides");
+            section.problem("key", "requires raft.cert");
         }
         raft
     }
 }
 
-/// Patroni's names, and its rules between them.
+/// Reads the timeouts, with Patroni's names and constraints.
 fn pace(section: &Section<'_>) -> RaftPace {
     let default = RaftPace::default();
     let time = |key: &str, default: Duration| match section.get::<Seconds>(key) {
         Some(Seconds(time)) if time < Duration::from_millis(1) => {
-            section.problem(key, "it must be more than 0");
+            section.problem(key, "must be greater than 0");
             default
         }
         Some(Seconds(time)) => time,
@@ -138,7 +133,8 @@ fn pace(section: &Section<'_>) -> RaftPace {
     if pace == default { pace } else { RaftPace { slack: Duration::ZERO, ..pace } }
 }
 
-/// `host:port` of a node; there is no default port. Only for `bind_addr` no host means all of them.
+/// Parses a node's `host:port`. There is no default port. Only `bind_addr` may omit the host, which means all
+/// addresses.
 fn node_address(section: &Section<'_>, key: &str, text: &str) -> Option<String> {
     match split_host_port(text, 0) {
         Some((host, port)) if port != 0 && host.is_empty() && key == "bind_addr" => Some(join("*", port)),

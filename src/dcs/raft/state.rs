@@ -1,14 +1,14 @@
-//! The replicated state: keys with versions, and sessions. The same commands in the same order make the same state on
-//! every node, so there is neither clock nor chance here.
+//! The replicated state: versioned keys and sessions. Every node must reach the same state from the same commands, so
+//! this module uses no clock and no randomness.
 
 use super::protocol::{Action, Applied, Change, Command, Expect, Item, Kind, Refusal, SessionLife};
 use crate::types::lease::USUAL_MIN_TTL;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// So many changes are remembered for watches.
+/// How many changes are kept for watches.
 const CHANGES_KEPT: usize = 1024;
-/// So many outcomes are remembered for commands that arrive again.
+/// How many results are kept for commands that arrive again.
 const OUTCOMES_KEPT: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,35 +18,32 @@ struct Entry {
     session: u64,
 }
 
-/// A session as all nodes know it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionRecord {
-    /// It ends when it was not heard of for so many milliseconds.
     pub ttl_ms: u64,
-    /// Its last sign of life: the place in the log.
+    /// The log index of the last renewal.
     pub heard: u64,
 }
 
-/// All that the store holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     revision: u64,
     entries: BTreeMap<String, Entry>,
     sessions: BTreeMap<u64, SessionRecord>,
     outcomes: VecDeque<(u64, Applied)>,
-    /// For watches on this node; what a snapshot does not carry counts as forgotten.
+    /// For watches on this node. Snapshots do not include them.
     #[serde(skip)]
     changes: VecDeque<Change>,
 }
 
 impl State {
-    /// Carries out a command that stands at `index` in the log.
+    /// Applies the command at `index` in the log.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         if let Some((_, outcome)) = self.outcomes.iter().find(|(id, _)| *id == command.id) {
             return outcome.clone();
         }
         if let Some(SessionLife { id, ttl_ms }) = command.session {
-            // A renewal of a short lease that arrives late must not cut the longer one after it short.
+            // A late renewal of a short lease must not shorten the longer lease that followed it.
             let is_short = u128::from(ttl_ms) < USUAL_MIN_TTL.as_millis();
             let before = self.sessions.get(&id).filter(|_| is_short);
             let ttl_ms = before.map_or(ttl_ms, |before| before.ttl_ms.max(ttl_ms));
@@ -149,13 +146,13 @@ impl State {
         self.changes.push_back(Change { revision: self.revision, key: key.to_owned(), kind, writer });
     }
 
-    /// Grows by one with each change of a key.
+    /// Increases by one with each change of a key.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The keys that begin so, in their order.
+    /// The keys with this prefix, sorted.
     #[must_use]
     pub fn items(&self, prefix: &str) -> Vec<Item> {
         let from = self.entries.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
@@ -168,7 +165,7 @@ impl State {
         .collect()
     }
 
-    /// The changes after a revision of keys that begin so; `None`: not all of them are known any more.
+    /// The changes after a revision to keys with this prefix. `None` if some are no longer kept.
     #[must_use]
     pub fn changes_after(&self, revision: u64, prefix: &str) -> Option<Vec<Change>> {
         // Revisions have no gaps.
@@ -177,7 +174,6 @@ impl State {
         (!missing).then(|| news.cloned().collect())
     }
 
-    /// All sessions, with their last signs of life.
     pub fn sessions(&self) -> impl Iterator<Item = (u64, SessionRecord)> + '_ {
         self.sessions.iter().map(|(id, record)| (*id, *record))
     }

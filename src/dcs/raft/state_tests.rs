@@ -1,4 +1,4 @@
-//! The replicated state: cases, and properties over random commands.
+//! Example and property tests of the replicated state.
 
 use super::*;
 use proptest::prelude::*;
@@ -26,7 +26,7 @@ fn a_session_that_was_renewed_in_time_outlives_its_expiry() {
     state.apply(4, &command(4, None, Action::Expire { sessions: vec![(7, 2)] })).unwrap();
     assert!(keys(&state).is_empty());
     assert_eq!(state.sessions().count(), 0);
-    // A renewal that comes too late begins anew, and brings nothing back.
+    // A late renewal creates the session again, without its keys.
     state.apply(5, &command(5, Some(7), Action::KeepAlive)).unwrap();
     assert!(keys(&state).is_empty());
 }
@@ -38,7 +38,7 @@ fn a_command_that_arrives_twice_is_carried_out_once() {
     assert_eq!(state.apply(1, &take), Ok(1));
     state.apply(2, &command(2, None, Action::EndSession { id: 7 })).unwrap();
     state.apply(3, &command(3, Some(8), put("/leader", "b", Expect::Absent, true))).unwrap();
-    // The late twin neither takes the key nor revives the session.
+    // The late duplicate neither takes the key nor recreates the session.
     assert_eq!(state.apply(4, &take), Ok(1));
     assert_eq!(state.items("/leader").first().map(|item| item.value.as_str()), Some("b"));
     assert_eq!(state.sessions().map(|(id, _)| id).collect::<Vec<_>>(), [8]);
@@ -55,14 +55,14 @@ fn a_held_key_is_rebound_and_refused_to_others() {
     assert_eq!(state.apply(1, &command(1, Some(1), hold("a"))), Ok(1));
     assert_eq!(state.apply(2, &command(2, Some(1), hold("a"))), Ok(1));
     assert_eq!(state.apply(3, &command(3, Some(2), hold("b"))), Err(Refusal::Held("a".to_owned())));
-    // The same name under another session: it holds on when the old one ends.
+    // With the same name under a new session, the key survives the end of the old session.
     assert_eq!(state.apply(4, &command(4, Some(3), hold("a"))), Ok(2));
     state.apply(5, &command(5, None, Action::EndSession { id: 1 })).unwrap();
     assert_eq!(keys(&state), ["/leader"]);
 }
 
 #[test]
-fn who_fell_too_far_behind_is_told_so() {
+fn a_watch_that_is_too_far_behind_gets_no_list_of_changes() {
     let mut state = State::default();
     let kept = u64::try_from(CHANGES_KEPT).unwrap();
     for index in 1..=kept + 10 {
@@ -72,7 +72,7 @@ fn who_fell_too_far_behind_is_told_so() {
     assert_eq!(state.changes_after(10, "/").map(|changes| changes.len()), Some(CHANGES_KEPT));
     assert_eq!(state.changes_after(kept + 9, "/").map(|changes| changes.len()), Some(1));
     assert_eq!(state.changes_after(kept + 9, "/b"), Some(vec![]));
-    // Who asks for more than this node knows waits.
+    // A client that is ahead of this node gets no changes.
     assert_eq!(state.changes_after(kept + 99, "/"), Some(vec![]));
 }
 
@@ -104,9 +104,9 @@ fn commands() -> impl Strategy<Value = Vec<Command>> {
 }
 
 proptest! {
-    /// What a snapshot carries is all that decides: from there on both states do the same.
+    /// A state restored from a snapshot behaves like the original.
     #[test]
-    fn a_snapshot_goes_on_as_the_state_did(commands in commands(), at in 0..60_usize) {
+    fn a_restored_snapshot_behaves_like_the_original(commands in commands(), at in 0..60_usize) {
         let mut state = State::default();
         let mut copy = None;
         for (place, command) in commands.iter().enumerate() {
@@ -124,9 +124,9 @@ proptest! {
         }
     }
 
-    /// Whoever follows the changes from any revision on, knows which keys there are.
+    /// Replaying the changes from any revision yields the current set of keys.
     #[test]
-    fn changes_tell_all(commands in commands(), at in 0..60_usize) {
+    fn changes_are_complete(commands in commands(), at in 0..60_usize) {
         let mut state = State::default();
         let mut known = (0, std::collections::BTreeSet::new());
         for (place, command) in commands.iter().enumerate() {
@@ -148,7 +148,6 @@ proptest! {
         prop_assert_eq!(known, (state.revision(), keys(&state).into_iter().collect()));
     }
 
-    /// No key is bound to a session that is not there.
     #[test]
     fn bound_keys_have_a_session(commands in commands()) {
         let mut state = State::default();

@@ -1,7 +1,7 @@
-//! What a node keeps on its disk: its identity, Raft's vote and log, and the last snapshot of the state.
+//! A node's persistent state: its ID, the Raft vote and log, and the last snapshot.
 //!
-//! One file, one transaction for each change; a change is on the disk when its method returns. Which entries are committed
-//! is not written down: a node hears of it again from whoever leads.
+//! Each change is one transaction on a single file, and is durable when its method returns. The commit index is not
+//! stored: a node learns it from the leader.
 
 use super::protocol::NodeId;
 use super::types::{Snapshot, Types};
@@ -19,7 +19,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// Entries of the log by their index, as JSON.
+/// Log entries by index, as JSON.
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 /// Single values, as JSON.
 const FACTS: TableDefinition<&str, &[u8]> = TableDefinition::new("facts");
@@ -27,39 +27,40 @@ const NODE: &str = "node";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const SNAPSHOT: &str = "snapshot";
-/// A snapshot that openraft is about to take over.
+/// A snapshot that openraft is about to install.
 const ARRIVING: &str = "arriving";
 
-/// The log is short and read from its end: more would be memory for nothing.
+/// The log is short and is read from its end, so a small cache is enough.
 const CACHE: usize = 256 << 10;
 
-/// The store's file. Clones are the same file; it is closed for all of them at once.
+/// The node's file. Clones share it, and closing one closes all.
 #[derive(Clone)]
 pub struct Storage {
     node: NodeId,
-    /// `None`: closed.
+    /// `None` once closed.
     database: Arc<Mutex<Option<Database>>>,
-    /// The entries of the last append, which are on the disk. openraft reads each back for every follower, and to apply it.
+    /// The entries of the last append, which are already on disk. openraft reads each one back for every follower, and
+    /// to apply it.
     appended: Arc<Mutex<Vec<Entry<Types>>>>,
 }
 
 impl Storage {
-    /// Opens the file, or makes a new one, and with it a new node.
+    /// Opens the file, or creates it with a new node ID.
     ///
     /// # Errors
-    /// When another process has it open, it is damaged, or the disk fails.
+    /// Another process has it open, it is damaged, or the disk fails.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        // One that cannot be looked at is no new one: it would be replaced.
+        // An inaccessible file must not count as missing, or it would be replaced.
         if !path.try_exists()? {
             make(path)?;
         }
         Self::with(builder().create(path)?)
     }
 
-    /// The same on something else than a file.
+    /// Like [`Storage::open`], on a custom backend.
     ///
     /// # Errors
-    /// As with [`Storage::open`].
+    /// See [`Storage::open`].
     pub fn on(backend: impl StorageBackend) -> Result<Self, Error> {
         Self::with(builder().create_with_backend(backend)?)
     }
@@ -67,7 +68,7 @@ impl Storage {
     fn with(database: Database) -> Result<Self, Error> {
         let mut storage = Self { node: 0, database: Arc::new(Mutex::new(Some(database))), appended: Arc::default() };
         storage.node = storage.fact(NODE)?.unwrap_or_else(|| fastrand::u64(1..));
-        // Also for a node that is known: a disk that takes nothing is noticed now, and not with the first vote.
+        // Write even if the ID exists, to detect an unwritable disk now instead of at the first vote.
         storage.change(|transaction| {
             transaction.open_table(LOG)?;
             write(transaction, NODE, &storage.node)
@@ -75,27 +76,26 @@ impl Storage {
         Ok(storage)
     }
 
-    /// Whose file it is.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Closes the file. Whatever is asked of it later fails.
+    /// Closes the file. Later operations fail.
     ///
     /// # Errors
-    /// When the disk fails; it is closed all the same.
+    /// The disk fails. The file is closed regardless.
     pub fn close(&self) -> Result<(), Error> {
         let database = locked(&self.database).take();
         locked(&self.appended).clear();
         database.map_or(Ok(()), |database| Ok(database.close()?))
     }
 
-    /// Who led when the node was stopped need not lead any more, and the one who did has to be elected anew: it does not
-    /// know what was committed. For a node that starts.
+    /// Call at startup. The leader from before the stop may no longer be the leader. If it was this node, it must be
+    /// re-elected, because it does not know what was committed.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// The disk fails.
     pub fn forget_leader(&self) -> Result<(), Error> {
         match self.fact::<Vote<NodeId>>(VOTE)? {
             Some(vote) if vote.committed => self.store(VOTE, &Vote { committed: false, ..vote }),
@@ -106,7 +106,7 @@ impl Storage {
     /// The last snapshot.
     ///
     /// # Errors
-    /// When the disk fails or the file is damaged.
+    /// The disk fails or the file is damaged.
     pub fn snapshot(&self) -> Result<Option<Snapshot>, Error> {
         let place = |snapshot: &Option<Snapshot>| snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
         let kept: Option<Snapshot> = self.fact(SNAPSHOT)?;
@@ -118,19 +118,19 @@ impl Storage {
         Ok(if place(&arriving) >= purged { arriving } else { kept })
     }
 
-    /// Writes down a snapshot from the leader before openraft hears of it. openraft removes the entries that the snapshot
-    /// replaces before it has it taken over; without this a node that dies between the two would have neither.
+    /// Stores a snapshot from the leader before openraft gets it. openraft purges the entries that a snapshot replaces
+    /// before it installs the snapshot, so a crash in between would otherwise lose both.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// The disk fails.
     pub fn expect_snapshot(&self, snapshot: &Snapshot) -> Result<(), Error> {
         self.store(ARRIVING, snapshot)
     }
 
-    /// Keeps a snapshot in the place of the last one.
+    /// Replaces the stored snapshot.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// The disk fails.
     pub fn keep_snapshot(&self, snapshot: &Snapshot) -> Result<(), Error> {
         self.store(SNAPSHOT, snapshot)
     }
@@ -176,7 +176,7 @@ impl Storage {
         })
     }
 
-    /// The entries of a range that lies within the last append.
+    /// The entries of a range, if it is within the last append.
     fn among_appended(&self, range: &impl RangeBounds<u64>) -> Option<Vec<Entry<Types>>> {
         let appended = locked(&self.appended);
         let (Bound::Included(start), Bound::Excluded(end)) = (range.start_bound(), range.end_bound()) else {
@@ -197,7 +197,8 @@ impl Storage {
     }
 }
 
-/// Makes the file under another name first: redb never opens again what a full disk or a crash left of a new one.
+/// Creates the file under a temporary name, because redb cannot open a new file that a full disk or a crash left
+/// incomplete.
 fn make(path: &Path) -> Result<(), Error> {
     let draft = path.with_extension("new");
     match std::fs::remove_file(&draft) {
@@ -207,7 +208,7 @@ fn make(path: &Path) -> Result<(), Error> {
     builder().create(&draft)?.close()?;
     std::fs::rename(&draft, path)?;
     if let Some(folder) = path.parent() {
-        // Its name has to outlive a crash as its content does.
+        // Make the rename durable.
         std::fs::File::open(folder)?.sync_all()?;
     }
     Ok(())
@@ -215,7 +216,7 @@ fn make(path: &Path) -> Result<(), Error> {
 
 fn builder() -> redb::Builder {
     let mut builder = Database::builder();
-    // The file is small. Unchecked, a damaged one could bring the process down.
+    // The file is small, so the check is cheap. Without it, a damaged file could crash the process.
     builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
     builder
 }
@@ -233,7 +234,7 @@ fn parse<T: DeserializeOwned>(what: &str, text: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(text).map_err(|error| Error::Corrupted(format!("{what}: {error}")))
 }
 
-/// The failure as openraft wants to hear of it.
+/// Converts an error for openraft.
 pub(super) fn failure(subject: ErrorSubject<NodeId>, verb: ErrorVerb) -> impl FnOnce(Error) -> StorageError<NodeId> {
     move |error| StorageIOError::new(subject, verb, AnyError::new(&error)).into()
 }

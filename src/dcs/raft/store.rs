@@ -1,7 +1,6 @@
-//! The keys of one cluster, kept by the members' own nodes.
+//! Implements [`KeyValueStore`] on the embedded store.
 
 use super::client::Client;
-use super::local_read::LocalReads;
 use super::protocol::{self, Action, Answer, Applied, Command, Item, Refusal, Request, SessionLife};
 use super::security::Security;
 use super::settings::RaftSettings;
@@ -9,36 +8,34 @@ use super::watcher::Watcher;
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown, locked};
 use crate::types::Mono;
-use crate::types::lease::{USUAL_MIN_TTL, allows_unconfirmed_reads};
+use crate::types::lease::USUAL_MIN_TTL;
 use async_trait::async_trait;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// One member's access to the store, or access without session.
 pub(super) struct RaftStore {
     keys: Keys,
     client: Client,
     security: Arc<Security>,
     clock: Clock,
-    /// Marks what this client writes.
+    /// Identifies this client's writes.
     writer: u64,
-    /// Drawn at random, and anew where a late request could harm what the present one holds.
+    /// A random ID. It is replaced when a late request could harm the keys of the current session.
     session: AtomicU64,
-    /// Time to live of the session, in milliseconds.
+    /// The session's TTL in milliseconds.
     ttl: AtomicU64,
-    /// The moment before the last renewal that succeeded was sent.
+    /// The time before the last successful renewal was sent.
     renewed: Mutex<Option<Mono>>,
-    local_reads: Mutex<LocalReads>,
     watcher: Watcher,
 }
 
-/// A release of which it is not known what became of it, also because nobody waits for it any more. It may still be under way.
-/// Should the key be held again, another session gives it another version, which the late release does not delete.
+/// Replaces the session if a release has an unknown outcome or its future was dropped. The release may still be in
+/// flight. If the key is held again, the new session gives it a new version, which the late release does not delete.
 struct Unclear<'a> {
     session: &'a AtomicU64,
     is_settled: bool,
@@ -52,7 +49,7 @@ impl Drop for Unclear<'_> {
     }
 }
 
-/// Whether a change keeps the session alive.
+/// Whether a write renews the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Renewal {
     Yes,
@@ -60,7 +57,7 @@ enum Renewal {
 }
 
 impl RaftStore {
-    /// The session begins with the first verb that needs one.
+    /// The session is created by the first operation that needs it.
     pub(super) fn new(keys: Keys, ttl: Duration, client: Client, security: Arc<Security>, clock: Clock) -> Self {
         let writer = fastrand::u64(1..);
         Self {
@@ -71,7 +68,6 @@ impl RaftStore {
             session: AtomicU64::new(fastrand::u64(1..)),
             ttl: AtomicU64::new(milliseconds(ttl)),
             renewed: Mutex::default(),
-            local_reads: Mutex::default(),
             watcher: Watcher::new(keys.prefix(), writer),
             keys,
         }
@@ -81,54 +77,29 @@ impl RaftStore {
         self.session.load(Ordering::Acquire)
     }
 
-    /// Reads the keys that begin so, with the store's revision.
+    /// Reads the store's revision and the keys with this prefix.
     async fn read(&self, prefix: String, budget: Duration) -> Result<(u64, Vec<Item>), DcsError> {
-        match self.ask(Request::Read { prefix }, Patience::Budget, budget).await? {
+        match self.client.ask(Request::Read { prefix }, Retries::Budget, budget).await? {
             Answer::Items { revision, items } => Ok((revision, items)),
-            _ => Err(DcsError::Unreachable("Raft answers something else".to_owned())),
+            _ => Err(DcsError::Unreachable("unexpected response from Raft".to_owned())),
         }
     }
 
-    /// Later local reads show at least what this answer does. After a refusal or a failure there is none until a read is confirmed.
-    async fn ask(&self, request: Request, patience: Patience, budget: Duration) -> Result<Answer, DcsError> {
-        let answer = self.client.ask(request, patience, budget).await;
-        let mut local_reads = locked(&self.local_reads);
-        match &answer {
-            Ok(Answer::Items { revision, .. } | Answer::Applied(Ok(revision))) => local_reads.require(*revision),
-            _ => local_reads.clear(),
-        }
-        answer
-    }
-
-    /// The keys as the own node has them, where a cycle may go by that.
-    fn read_locally(&self) -> Option<(u64, Vec<Item>)> {
-        let (now, ttl) = (self.clock.mono(), Duration::from_millis(self.ttl.load(Ordering::Acquire)));
-        locked(&self.renewed).filter(|renewed| allows_unconfirmed_reads(ttl, now.since(*renewed)))?;
-        let (revision, items) = self.client.local_items(&self.keys.prefix())?;
-        let is_allowed = locked(&self.local_reads).allow(&self.keys, revision, &items, now);
-        (is_allowed && revision >= self.watcher.heard()).then_some((revision, items))
-    }
-
-    fn entries(&self, revision: u64, items: Vec<Item>) -> Vec<Entry> {
-        self.watcher.read(revision);
-        items.into_iter().map(|item| self.entry(item)).collect()
-    }
-
-    /// Makes a change. The lease is that of the session, if it was renewed.
+    /// Sends a command. The returned lease is valid only with `Renewal::Yes`.
     async fn change(
         &self,
         action: Action,
         renewal: Renewal,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<(Applied, Lease), DcsError> {
         let ttl_ms = self.ttl.load(Ordering::Acquire);
         let session = (renewal == Renewal::Yes).then_some(SessionLife { id: self.session(), ttl_ms });
         let command = Command { id: fastrand::u64(1..), writer: self.writer, session, action };
-        // Before the first try: a later one may find the command done.
+        // Take the time before the first attempt: a retry may only return that attempt's result.
         let sent = self.clock.mono();
-        let Answer::Applied(applied) = self.ask(Request::Write(command), patience, budget).await? else {
-            return Err(DcsError::Unknown("Raft answers something else".to_owned()));
+        let Answer::Applied(applied) = self.client.ask(Request::Write(command), retries, budget).await? else {
+            return Err(DcsError::Unknown("unexpected response from Raft".to_owned()));
         };
         if renewal == Renewal::Yes {
             let mut renewed = locked(&self.renewed);
@@ -143,7 +114,7 @@ impl RaftStore {
         Ok(items.into_iter().find(|item| item.key == key))
     }
 
-    /// Whether the session was renewed a moment ago, in the same cycle.
+    /// Whether the session was just renewed, in the same cycle.
     fn is_fresh(&self) -> bool {
         let moment = Duration::from_millis(self.ttl.load(Ordering::Acquire)) / 15;
         locked(&self.renewed).is_some_and(|at| self.clock.mono().since(at) < moment)
@@ -162,17 +133,9 @@ impl RaftStore {
 #[async_trait]
 impl KeyValueStore for RaftStore {
     async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        match self.read_locally() {
-            Some((revision, items)) => Ok(self.entries(revision, items)),
-            None => self.read_now(budget).await,
-        }
-    }
-
-    async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        let sent = self.clock.mono();
         let (revision, items) = self.read(self.keys.prefix(), budget).await?;
-        locked(&self.local_reads).confirm(revision, items.clone(), sent);
-        Ok(self.entries(revision, items))
+        self.watcher.read(revision);
+        Ok(items.into_iter().map(|item| self.entry(item)).collect())
     }
 
     async fn put(
@@ -180,7 +143,7 @@ impl KeyValueStore for RaftStore {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
         let expect = match expect {
@@ -189,24 +152,24 @@ impl KeyValueStore for RaftStore {
             Expect::Version(Revision(version)) => protocol::Expect::Version(version),
         };
         let action = Action::Put { key: self.keys.key(name), value: value.to_owned(), expect, bound: false };
-        let (applied, _) = self.change(action, Renewal::No, patience, budget).await?;
+        let (applied, _) = self.change(action, Renewal::No, retries, budget).await?;
         applied.map(Revision).map_err(|_| changed_by_other(name))
     }
 
     async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
         let left = countdown(&self.clock, budget);
-        // To the nodes a key that is not there is as good as deleted.
+        // The nodes would report success for a missing key.
         if expect.is_some() && self.find(name, left()).await?.is_none() {
             return Err(changed_by_other(name));
         }
         let action = Action::Delete { key: self.keys.key(name), value: None, version: expect.map(|version| version.0) };
-        let (applied, _) = self.change(action, Renewal::No, Patience::Budget, left()).await?;
+        let (applied, _) = self.change(action, Renewal::No, Retries::Budget, left()).await?;
         applied.map(|_| ()).map_err(|_| changed_by_other(name))
     }
 
     async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
         let action = Action::DeletePrefix { prefix: self.keys.prefix() };
-        let (applied, _) = self.change(action, Renewal::No, Patience::Budget, budget).await?;
+        let (applied, _) = self.change(action, Renewal::No, Retries::Budget, budget).await?;
         applied.map(|_| ()).map_err(|_| changed_by_other("the cluster"))
     }
 
@@ -223,17 +186,17 @@ impl KeyValueStore for RaftStore {
         }
         let (key, value, expect) = (self.keys.member(member), value.to_owned(), protocol::Expect::Anything);
         let action = Action::Put { key, value, expect, bound: true };
-        let (applied, _) = self.change(action, Renewal::Yes, Patience::OneRound, budget).await?;
+        let (applied, _) = self.change(action, Renewal::Yes, Retries::OneRound, budget).await?;
         applied.map(|_| session).map_err(|_| changed_by_other("the member key"))
     }
 
     async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
         let action = Action::EndSession { id: self.session() };
-        self.change(action, Renewal::No, Patience::OneRound, budget).await.map(|_| ())
+        self.change(action, Renewal::No, Retries::OneRound, budget).await.map(|_| ())
     }
 
     fn set_ttl(&self, ttl: Duration) {
-        // The store does not make a short lease of a session that it has.
+        // The store does not reduce an existing session to a short lease, so use a new session.
         if self.ttl.swap(milliseconds(ttl), Ordering::AcqRel) > milliseconds(ttl) && ttl < USUAL_MIN_TTL {
             self.session.store(fastrand::u64(1..), Ordering::Release);
         }
@@ -242,13 +205,13 @@ impl KeyValueStore for RaftStore {
     async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
         let (key, value, expect) = (self.keys.key("leader"), member.to_owned(), protocol::Expect::Absent);
         let action = Action::Put { key, value, expect, bound: true };
-        let (applied, lease) = self.change(action, Renewal::Yes, Patience::Budget, budget).await?;
+        let (applied, lease) = self.change(action, Renewal::Yes, Retries::Budget, budget).await?;
         applied.map(|_| lease).map_err(|_| not_acquired())
     }
 
     async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
         let action = Action::Hold { key: self.keys.key("leader"), value: member.to_owned() };
-        let (applied, lease) = self.change(action, Renewal::Yes, Patience::Budget, budget).await?;
+        let (applied, lease) = self.change(action, Renewal::Yes, Retries::Budget, budget).await?;
         applied.map(|_| lease).map_err(|refusal| match refusal {
             Refusal::Held(other) => held_by(&other),
             Refusal::Changed => changed_by_other("leader"),
@@ -263,7 +226,7 @@ impl KeyValueStore for RaftStore {
         let (key, value) = (self.keys.key("leader"), Some(member.to_owned()));
         let action = Action::Delete { key, value, version: Some(version.0) };
         let mut unclear = Unclear { session: &self.session, is_settled: false };
-        let released = self.change(action, Renewal::No, Patience::OneRound, budget).await;
+        let released = self.change(action, Renewal::No, Retries::OneRound, budget).await;
         unclear.is_settled = !matches!(released, Err(DcsError::Unknown(_)));
         drop(unclear);
         Ok(if released?.0.is_ok() { Release::Done } else { Release::NotFound })
@@ -277,13 +240,14 @@ impl KeyValueStore for RaftStore {
         self.watcher.lost().await;
     }
 
-    /// The password and all else count at the next start: they are the same for all members.
+    /// Reloads only the certificates. The password and the other settings need a restart, because all members must
+    /// agree on them.
     fn adopt(&self, store: &Store) {
         let (security, raft) = (Arc::clone(&self.security), RaftSettings::of(store));
-        // A disk may hang.
+        // The disk may hang.
         tokio::task::spawn_blocking(move || {
             if let Err(error) = security.adopt(&raft) {
-                tracing::error!("Raft uses the certificates that it had, for the new ones cannot be used: {error}");
+                tracing::error!("Keeping the old Raft certificates, because the new ones are invalid: {error}");
             }
         });
     }

@@ -7,16 +7,13 @@ use crate::dcs::raft::wire::Wire;
 use crate::dcs::raft::{RaftPace, RaftSettings};
 use crate::dcs::raft::{Service, Transport};
 
-/// A store of one, which can be told to keep a deletion for later.
+/// A single-node store that can delay deletions.
 #[derive(Default)]
 struct Slow {
     state: Mutex<State>,
     holds_back: std::sync::atomic::AtomicBool,
     held_back: Mutex<Vec<Command>>,
     index: AtomicU64,
-    reads: AtomicU64,
-    /// The state of the own node, where it lags.
-    lagging: Mutex<Option<State>>,
 }
 
 impl Slow {
@@ -30,7 +27,6 @@ impl Service for Slow {
     async fn serve(&self, question: Question) -> Answer {
         match question.request {
             Request::Read { prefix } => {
-                self.reads.fetch_add(1, Ordering::Relaxed);
                 let state = locked(&self.state);
                 Answer::Items { revision: state.revision(), items: state.items(&prefix) }
             }
@@ -38,16 +34,11 @@ impl Service for Slow {
                 if matches!(command.action, Action::Delete { .. }) && self.holds_back.load(Ordering::Relaxed) =>
             {
                 locked(&self.held_back).push(command);
-                Answer::Failed(Failure::Unknown("the answer is lost".to_owned()))
+                Answer::Failed(Failure::Unknown("the response is lost".to_owned()))
             }
             Request::Write(command) => Answer::Applied(self.carry_out(&command)),
-            _ => Answer::Failed(Failure::Refused("it is not asked here".to_owned())),
+            _ => Answer::Failed(Failure::Refused("unexpected request".to_owned())),
         }
-    }
-
-    fn local_items(&self, prefix: &str) -> Option<(u64, Vec<Item>)> {
-        let state = locked(&self.lagging).clone().unwrap_or_else(|| locked(&self.state).clone());
-        Some((state.revision(), state.items(prefix)))
     }
 }
 
@@ -76,38 +67,7 @@ fn member(ttl: u64) -> (Arc<Slow>, KeyValueDcs) {
 }
 
 #[tokio::test]
-async fn a_quiet_cycle_under_a_long_lease_asks_no_majority() {
-    for (ttl, expected) in [(30, 1), (19, 3)] {
-        let (slow, store) = member(ttl);
-        store.acquire_leader(BUDGET).await.unwrap();
-        for _ in 0..3 {
-            store.load(BUDGET).await.unwrap();
-            store.renew_leader(BUDGET).await.unwrap();
-        }
-        store.load_now(BUDGET).await.unwrap();
-        assert_eq!(slow.reads.load(Ordering::Relaxed), expected + 1, "ttl {ttl}");
-    }
-}
-
-#[tokio::test]
-async fn an_own_node_that_lags_hides_neither_a_write_nor_a_refusal() {
-    let (slow, store) = member(30);
-    let lag = || *locked(&slow.lagging) = Some(locked(&slow.state).clone());
-    store.acquire_leader(BUDGET).await.unwrap();
-    store.load(BUDGET).await.unwrap();
-    lag();
-    store.initialize(None, true, BUDGET).await.unwrap();
-    assert!(store.load(BUDGET).await.unwrap().initialize.is_some());
-    lag();
-    let (key, value) = ("/service/late/leader".to_owned(), "b".to_owned());
-    let action = Action::Put { key, value, expect: protocol::Expect::Anything, bound: false };
-    slow.carry_out(&Command { id: 1, writer: 0, session: None, action }).unwrap();
-    assert!(matches!(store.renew_leader(BUDGET).await, Err(DcsError::Conflict(_))));
-    assert_eq!(store.load(BUDGET).await.unwrap().leader_name().unwrap().as_str(), "b");
-}
-
-#[tokio::test]
-async fn a_release_that_arrives_late_does_not_take_the_lock_that_was_got_again() {
+async fn a_release_that_arrives_late_does_not_take_a_reacquired_lock() {
     let (slow, store) = member(30);
     store.acquire_leader(BUDGET).await.unwrap();
     slow.holds_back.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Whether this node is in touch with the majority: as a follower it hears of the leader, as the leader it is heard by them.
+//! Tracks contact with the majority: a follower receives heartbeats, and the leader receives acknowledgments.
 
 use super::machine::Replica;
 use super::options::NodeOptions;
@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The last sign of a majority.
 pub(super) struct Touch {
     clock: Clock,
     replica: Arc<Replica>,
@@ -18,19 +17,19 @@ pub(super) struct Touch {
     /// A silence longer than this is an outage.
     outage: Duration,
     signs: Mutex<Signs>,
-    /// How often touch was got (back).
+    /// Counts how often contact was gained or regained.
     times: watch::Sender<u64>,
-    /// Rings when the leader has ended.
+    /// Signals that the leader has exited.
     ends: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct Signs {
-    /// The last one, unless who gave it has ended.
+    /// The last contact, unless that leader has exited.
     last: Option<Mono>,
-    /// The last one ever.
+    /// The last contact with any leader.
     latest: Option<Mono>,
-    /// The first one after an outage.
+    /// The first contact after an outage.
     back: Option<Mono>,
 }
 
@@ -41,17 +40,17 @@ impl Touch {
         Self { clock, replica, min_timeout, slack, outage, signs: Mutex::default(), times, ends }
     }
 
-    /// Heartbeats come later by this and are awaited longer by it, so the delay that is tolerated stays the same.
+    /// Added to both the heartbeat interval and the timeout, so the tolerated delay stays the same.
     pub fn slack(&self) -> Duration {
         if self.replica.has_long_leases() { self.slack } else { Duration::ZERO }
     }
 
-    /// So long a sign is good for.
+    /// How long a contact remains valid.
     pub fn lasts(&self) -> Duration {
         self.min_timeout + self.slack()
     }
 
-    /// There was a sign at this moment.
+    /// Records a contact at this time.
     pub fn felt(&self, at: Mono) {
         let lasts = self.lasts();
         let mut signs = locked(&self.signs);
@@ -67,18 +66,18 @@ impl Touch {
         }
     }
 
-    /// Whoever led has ended: there is nothing to wait for.
+    /// Records that the leader has exited, so there is no need to wait for the timeout.
     pub fn lost(&self) {
         locked(&self.signs).last = None;
         self.ends.send_replace(());
     }
 
-    /// Rings when the leader has ended.
+    /// Signals that the leader has exited.
     pub fn ends(&self) -> watch::Receiver<()> {
         self.ends.subscribe()
     }
 
-    /// The moment of the last sign.
+    /// The time of the last contact.
     pub fn last(&self) -> Option<Mono> {
         locked(&self.signs).last
     }
@@ -88,12 +87,12 @@ impl Touch {
         locked(&self.signs).back
     }
 
-    /// Whether there is touch now.
+    /// Whether the node is in contact with the majority now.
     pub fn is_held(&self) -> bool {
         self.last().is_some_and(|last| self.clock.mono().since(last) <= self.lasts())
     }
 
-    /// Changes whenever touch is got (back).
+    /// Changes whenever contact is gained or regained.
     pub fn times(&self) -> watch::Receiver<u64> {
         self.times.subscribe()
     }

@@ -1,4 +1,4 @@
-//! What openraft works with here.
+//! The type configuration for openraft.
 
 use super::protocol::{Applied, Command, NodeId};
 use super::state::State;
@@ -6,19 +6,18 @@ use openraft::{BasicNode, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Commands, their outcomes and the state.
+    /// Commands, their results and the state.
     pub Types:
         D = Command,
         R = Applied,
         SnapshotData = State,
 );
 
-/// The state at a place in the log, as it is kept and as it is sent.
+/// The state at a log position, as it is stored and sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Which place, and who was a member there.
+    /// The log position and the membership at that position.
     pub meta: SnapshotMeta<NodeId, BasicNode>,
-    /// The state.
     pub state: State,
 }
 

@@ -1,7 +1,7 @@
-//! Notices at once when the leading node ends: its connections do.
+//! Detects the exit of the Raft leader immediately, through its closed connections.
 //!
-//! Silence alone says little before some signs of life are missing. So each node has a question to the leading one under
-//! way all the time, and looks after it when that is cut short.
+//! A timeout needs several missed heartbeats. So each node keeps a request to the leader open, and probes the leader
+//! when that request ends early.
 
 use super::core::Core;
 use super::protocol::{Answer, Question, Request};
@@ -9,10 +9,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// One question. The leading node answers at the end of this time.
+/// The duration of one request. The leader responds at its end.
 const WATCH: Duration = Duration::from_secs(30);
 
-/// Keeps an eye on whoever leads.
 pub(super) async fn watch_leader(core: &Core) -> Infallible {
     let mut news = core.raft.server_metrics();
     loop {
@@ -23,16 +22,16 @@ pub(super) async fn watch_leader(core: &Core) -> Infallible {
         let address = leader.and_then(|leader| core.address_of(leader));
         let next = async {
             if news.wait_for(|metrics| metrics.vote != vote).await.is_err() {
-                // openraft has ended, which is noticed elsewhere.
+                // openraft has stopped, which `Core::end` detects.
                 std::future::pending::<()>().await;
             }
         };
         let watch = async {
             let Some(address) = address else { return std::future::pending().await };
             end_of(core, &address).await;
-            tracing::info!("{address}, which led the store, is gone");
+            tracing::info!("Lost the connection to the Raft leader {address}");
             core.touch.lost();
-            // Should it be there still, it is looked after again some time later.
+            // If it is still running, watch it again later.
             sleep(core.options.election.1).await;
         };
         tokio::select! {
@@ -42,15 +41,15 @@ pub(super) async fn watch_leader(core: &Core) -> Infallible {
     }
 }
 
-/// Returns when a node does not answer any more although it can be reached, or could be a moment ago.
+/// Returns when a request to the node fails early and a status request then fails too.
 async fn end_of(core: &Core, address: &str) {
     loop {
-        // No key begins so: it is a question without an answer.
+        // No key has this prefix, so the request blocks for its whole budget.
         let question = Question::new(WATCH, Request::Watch { prefix: "\0".to_owned(), after: u64::MAX });
         let begun = core.clock.mono();
         let answer = timeout(WATCH, core.transport.ask(address, &question)).await;
         let is_answered = matches!(answer, Ok(Ok(Answer::Changes { .. })));
-        // What takes its whole time is silence, which others measure.
+        // A request that times out is left to the election timeout.
         let is_cut_short = core.clock.mono().since(begun) < WATCH / 2;
         if !is_answered && is_cut_short && core.status_of(address, core.options.heartbeat).await.is_none() {
             return;

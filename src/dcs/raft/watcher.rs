@@ -1,27 +1,26 @@
-//! The watch on the keys of the cluster: it only wakes, what changed is then read anew.
+//! The watch on the keys of the cluster. It only wakes the agent, which then reads the keys.
 
 use super::client::Client;
 use super::protocol::{self, Answer, Kind, Request};
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use crate::dcs::key_value::IsNews;
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// After a failure only so long is waited for changes: any answer tells that the store is back.
+/// The wait after a failure. It is short, because any response shows that the store is back.
 const BRIEF: Duration = Duration::from_secs(1);
-/// For the first look.
+/// The timeout of the initial read.
 const READ: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Up to this revision all was heard.
+    /// The watch is complete up to this revision.
     after: u64,
     broken: bool,
     pause: Duration,
@@ -29,12 +28,10 @@ struct State {
 
 pub(super) struct Watcher {
     prefix: String,
-    /// Our own writes are no news.
+    /// Identifies our own writes, which are ignored.
     writer: u64,
-    /// All up to this revision was read.
+    /// The revision of the last read.
     read: Mutex<Option<u64>>,
-    /// The newest revision that a watch has reported.
-    heard: AtomicU64,
     state: tokio::sync::Mutex<State>,
     lost: Notify,
 }
@@ -42,26 +39,21 @@ pub(super) struct Watcher {
 impl Watcher {
     pub(super) fn new(prefix: String, writer: u64) -> Self {
         let (read, state) = (Mutex::default(), tokio::sync::Mutex::default());
-        Self { prefix, writer, read, heard: AtomicU64::new(0), state, lost: Notify::new() }
+        Self { prefix, writer, read, state, lost: Notify::new() }
     }
 
-    /// Returns when no node could be asked for changes any more.
+    /// Returns when a working watch fails.
     pub(super) async fn lost(&self) {
         self.lost.notified().await;
     }
 
-    /// All up to this revision was read.
+    /// Records a read at this revision.
     pub(super) fn read(&self, revision: u64) {
         let mut read = locked(&self.read);
         *read = (*read).max(Some(revision));
     }
 
-    /// A read before this revision would miss what the agent was woken for.
-    pub(super) fn heard(&self) -> u64 {
-        self.heard.load(Ordering::Acquire)
-    }
-
-    /// Returns when there is news. Dropping the future loses nothing: the next call goes on where this one stood.
+    /// Returns on a relevant change. Dropping the future loses nothing: the next call resumes at the same revision.
     pub(super) async fn changed(&self, client: &Client, is_news: IsNews<'_>) {
         let mut state = self.state.lock().await;
         loop {
@@ -89,18 +81,17 @@ impl Watcher {
     async fn listen(&self, client: &Client, state: &mut State, is_news: IsNews<'_>) -> Result<bool, String> {
         let read = *locked(&self.read);
         let Some(read) = read else {
-            // Changes count from now on.
+            // Watch from the current revision.
             let request = Request::Read { prefix: self.prefix.clone() };
-            let answer = client.ask(request, Patience::OneRound, READ).await.map_err(|error| error.to_string())?;
-            let Answer::Items { revision, .. } = answer else { return Err("it answers something else".to_owned()) };
+            let answer = client.ask(request, Retries::OneRound, READ).await.map_err(|error| error.to_string())?;
+            let Answer::Items { revision, .. } = answer else { return Err("unexpected response".to_owned()) };
             self.read(revision);
             return Ok(false);
         };
         let after = state.after.max(read);
         let news = client.watch(&self.prefix, after, state.broken.then_some(BRIEF)).await?;
         state.after = after.max(news.revision);
-        self.heard.store(state.after, Ordering::Release);
-        // What was forgotten may have been news.
+        // Changes that are no longer kept may have been relevant.
         Ok(news.regained
             || news.changes.is_none_or(|changes| changes.iter().any(|change| self.is_new(change, is_news))))
     }

@@ -1,6 +1,7 @@
-//! The way to nodes elsewhere: questions and answers as JSON, each with its length before it, over TCP.
+//! The transport to remote nodes: length-prefixed JSON over TCP.
 //!
-//! A connection carries one question at a time and is kept for the next, so a watch that waits holds nobody up.
+//! A connection carries one request at a time and is then reused. A waiting watch has its own connection, so it delays
+//! no other request.
 
 use super::protocol::{Answer, Question, Request};
 use super::security::{Frames, Security, say};
@@ -20,12 +21,12 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// A connection that was not used for so long is given up: well before the other side does so.
+/// An idle connection is dropped after this time, well before the server would close it.
 const IDLE: Duration = Duration::from_secs(30);
-/// So many connections to one node are kept.
+/// The maximum number of idle connections per node.
 const KEPT: usize = 4;
 
-/// A [`Question`] whose request is only lent.
+/// A [`Question`] that borrows its request.
 #[derive(Serialize)]
 struct Sent<'a> {
     budget_ms: u64,
@@ -38,7 +39,7 @@ struct Kept {
     since: Mono,
 }
 
-/// Connections to other nodes. They belong to the runtime that asks: each has a [`Wire`] of its own.
+/// Connections to other nodes. They are tied to a runtime, so each runtime needs its own [`Wire`].
 pub struct Wire {
     security: Arc<Security>,
     names: Names,
@@ -47,7 +48,6 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Nothing is connected yet.
     #[must_use]
     pub fn new(security: Arc<Security>, clock: Clock) -> Self {
         Self { security, names: Names::system(clock.clone()), clock, kept: Mutex::default() }
@@ -57,12 +57,12 @@ impl Wire {
         locked(&self.kept)
     }
 
-    /// A connection that is there still.
+    /// Takes an idle connection that is still open.
     fn take(&self, address: &str) -> Option<Frames> {
         let now = self.clock.mono();
         loop {
             let mut kept = self.kept().get_mut(address)?.pop()?;
-            // Nothing was asked, so whatever comes is the end.
+            // No request is pending, so any event means that the connection has closed.
             if now.since(kept.since) < IDLE && kept.frames.next().now_or_never().is_none() {
                 return Some(kept.frames);
             }
@@ -82,12 +82,12 @@ impl Wire {
     }
 
     async fn connect(&self, address: &str) -> Result<Frames, String> {
-        let (host, port) = split_host_port(address, 0).ok_or_else(|| "it is not host:port".to_owned())?;
+        let (host, port) = split_host_port(address, 0).ok_or_else(|| "expected host:port".to_owned())?;
         let found = match host.parse() {
             Ok(ip) => vec![SocketAddr::new(ip, port)],
             Err(_) => self.names.clone().resolve(host).await.map_err(|error| error.to_string())?,
         };
-        let mut last = "it has no address".to_owned();
+        let mut failures = crate::net::Failures::default();
         for mut ip in found {
             ip.set_port(port);
             match TcpStream::connect(ip).await {
@@ -95,11 +95,11 @@ impl Wire {
                     tcp.set_nodelay(true).map_err(|error| error.to_string())?;
                     return self.security.connect(tcp).await;
                 }
-                Err(error) => last = error.to_string(),
+                Err(error) => failures.add(error.to_string()),
             }
         }
         self.names.doubt();
-        Err(last)
+        Err(failures.or("the host name has no address".to_owned()))
     }
 }
 
@@ -112,12 +112,13 @@ impl Transport for Wire {
         let lost = |reason: String| TransportError::Lost(format!("{address}: {reason}"));
         let mut frames = match self.take(address) {
             Some(frames) => frames,
-            // Less than the whole: then a node that is down is known to have heard nothing.
+            // The connect timeout is shorter than the budget, so that a node that is down is known not to have received
+            // the request.
             None => match timeout(left().mul_f32(0.9), self.connect(address)).await {
                 Ok(connected) => connected.map_err(not_sent)?,
                 Err(_) => {
                     self.names.doubt();
-                    return Err(not_sent("no connection in time".to_owned()));
+                    return Err(not_sent("connection timed out".to_owned()));
                 }
             },
         };
@@ -127,10 +128,10 @@ impl Transport for Wire {
         let sent = sent.map_err(|error| not_sent(error.to_string()))?;
         let talk = async {
             say(&mut frames, sent).await.map_err(|error| error.to_string())?;
-            let answer = frames.next().await.ok_or_else(|| "it closed the connection".to_owned())?;
+            let answer = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
             serde_json::from_slice(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
         };
-        let answer = timeout(left(), talk).await.map_err(|_| lost("no answer in time".to_owned()))?.map_err(lost)?;
+        let answer = timeout(left(), talk).await.map_err(|_| lost("request timed out".to_owned()))?.map_err(lost)?;
         self.keep(address, frames);
         Ok(answer)
     }

@@ -1,4 +1,4 @@
-//! Questions over real sockets, and who is let in.
+//! Tests of the transport and of authentication, over real sockets.
 
 use super::protocol::{Answer, Failure, LogEnd, NodeStatus, Question, Request};
 use super::security::{Stranger, say};
@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const BUDGET: Duration = Duration::from_secs(20);
 
-/// Answers a status at once, anything else never; counts the questions that it has at a time.
+/// Responds only to status requests, and counts the requests in progress.
 #[derive(Default)]
 struct Clerk {
     busy: Arc<AtomicUsize>,
@@ -75,7 +75,7 @@ fn security(raft: &RaftSettings) -> Arc<Security> {
     Arc::new(Security::new(raft).unwrap())
 }
 
-/// A door that is open until the end of the test.
+/// Starts a listener that runs until the end of the test.
 async fn open(raft: &RaftSettings) -> (String, Arc<AtomicUsize>, tokio::task::JoinHandle<()>) {
     let listener = Listener::bind("127.0.0.1:0", security(raft), Clock::system()).await.unwrap();
     let address = listener.address().unwrap().to_string();
@@ -102,11 +102,11 @@ async fn until(what: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(BUDGET, waiting).await.expect("it takes too long");
+    tokio::time::timeout(BUDGET, waiting).await.expect("timed out");
 }
 
 #[tokio::test]
-async fn a_watch_that_waits_holds_nobody_up_and_ends_with_its_asker() {
+async fn a_waiting_watch_blocks_no_request_and_ends_with_its_client() {
     let (address, busy, _door) = open(&raft(None, None)).await;
     let wire = Arc::new(wire(&raft(None, None)));
     let watch = Question::new(BUDGET, Request::Watch { prefix: String::new(), after: 0 });
@@ -134,19 +134,19 @@ async fn a_node_that_was_started_again_is_reached_at_once() {
 }
 
 #[tokio::test]
-async fn it_is_known_whether_a_question_may_have_been_heard() {
+async fn errors_show_whether_a_request_may_have_been_received() {
     let wire = wire(&raft(None, None));
     let brief = |request| Question::new(Duration::from_secs(1), request);
     let heard = Request::Read { prefix: String::new() };
     let (address, _, _door) = open(&raft(None, None)).await;
-    // Either side may be the first to lose patience.
+    // Either side may time out first.
     let end = wire.ask(&address, &brief(heard)).await;
     assert!(matches!(end, Err(TransportError::Lost(_)) | Ok(Answer::Failed(Failure::Unknown(_)))), "{end:?}");
     for nowhere in ["127.0.0.1:1", "no such host:1", "nowhere", "[::1"] {
         let end = wire.ask(nowhere, &brief(Request::Status)).await;
         assert!(matches!(&end, Err(TransportError::NotSent(text)) if text.starts_with(nowhere)), "{end:?}");
     }
-    // One that is asked for a secure connection and says nothing.
+    // A server that never responds to the TLS handshake.
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = mute.local_addr().unwrap().to_string();
     let secret = self::wire(&raft(Some("x"), None));
@@ -154,7 +154,7 @@ async fn it_is_known_whether_a_question_may_have_been_heard() {
 }
 
 #[tokio::test]
-async fn noise_harms_nobody() {
+async fn invalid_input_does_not_affect_other_clients() {
     let (address, _, _door) = open(&raft(None, None)).await;
     for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 100], &[0, 0, 0, 2, b'{', b'}'], &[0x16, 3, 1, 0, 0], &[0]] {
         let mut stranger = TcpStream::connect(&address).await.unwrap();
@@ -168,7 +168,7 @@ async fn noise_harms_nobody() {
     assert!(is_answered(&wire(&raft(None, None)), &address).await);
 }
 
-/// Whether a client with these settings is let in by a server with those, and what both say if not.
+/// Connects a client to a server with these settings. On rejection, returns the errors of both sides.
 async fn meet(client: &RaftSettings, server: &RaftSettings) -> Result<(), (String, Stranger)> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -190,7 +190,6 @@ async fn meet(client: &RaftSettings, server: &RaftSettings) -> Result<(), (Strin
     }
 }
 
-// rows: DCS-29
 #[tokio::test]
 async fn only_members_are_let_in() {
     let (ours, theirs) = (self_signed(), self_signed());
@@ -226,7 +225,7 @@ async fn renewed_certificates_are_taken_up() {
     let settings = raft(None, Some((&old, &old)));
     let security = Security::new(&settings).unwrap();
     std::fs::copy(&new.cert, &old.cert).unwrap();
-    // The key does not fit yet: the former ones stay.
+    // The key does not match yet, so the old certificates stay in use.
     assert!(security.adopt(&settings).is_err());
     std::fs::copy(&new.key, &old.key).unwrap();
     security.adopt(&settings).unwrap();

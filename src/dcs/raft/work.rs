@@ -1,4 +1,4 @@
-//! All that a node does without being asked.
+//! The background tasks of a node.
 
 use super::core::Core;
 use super::election::elections;
@@ -12,7 +12,7 @@ use futures_util::{FutureExt, StreamExt};
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// Ends when openraft does, with the reason.
+/// Runs until openraft stops, and returns the reason.
 pub(super) async fn work(core: &Core) -> String {
     // Unlike `select!`, this polls only the loop that was woken.
     let mut loops = FuturesUnordered::from_iter([
@@ -30,7 +30,7 @@ pub(super) async fn work(core: &Core) -> String {
     }
 }
 
-/// As the leader, sends heartbeats. openraft's own timer would wake the followers too, and twice for each.
+/// As the leader, sends heartbeats. openraft's own timer would also wake the followers, twice per heartbeat.
 async fn heartbeats(core: &Core) -> Infallible {
     let alarm = Alarm::new(core.clock.clone());
     let mut applied = core.replica.bell();
@@ -40,17 +40,17 @@ async fn heartbeats(core: &Core) -> Infallible {
         let due = core.clock.mono() + core.options.heartbeat;
         tokio::select! {
             () = alarm.until(due + core.touch.slack()) => {}
-            // Whoever has missed a heartbeat needs the next one in time.
+            // A follower that missed a heartbeat needs the next one without the slack.
             () = core.network.fault() => alarm.until(due).await,
-            // openraft has just told every follower of the commit, which is a heartbeat too.
+            // openraft has just sent the commit to every follower, which counts as a heartbeat.
             Ok(()) = applied.changed() => continue,
         }
-        // It fails only when openraft has ended, which is noticed elsewhere.
+        // This fails only when openraft has stopped, which `Core::end` detects.
         drop(core.raft.trigger().heartbeat().await);
     }
 }
 
-/// As the leader, takes the majority's answers to its signs of life for theirs.
+/// As the leader, records the majority's acknowledgments as contact.
 async fn feel_majority(core: &Core) -> Infallible {
     let mut metrics = core.raft.metrics();
     loop {

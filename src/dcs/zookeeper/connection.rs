@@ -1,7 +1,8 @@
-//! A connection to one server. Answers come in the order of their requests, so many can be under way.
+//! A connection to one server. Responses arrive in request order, so requests can be pipelined.
 
 use super::encoding::Malformed;
 use super::protocol::{self, Reply, Request};
+use super::sasl;
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
@@ -14,27 +15,28 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-/// No server sends more (`jute.maxbuffer` is 1 MB, unless somebody has raised it).
+/// The maximum frame size. `jute.maxbuffer` is 1 MB by default.
 const LARGEST: u32 = 16 << 20;
-/// A server that leaves a sign of life unanswered for so long is left.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// A server tells the leading one of the sessions that it has heard of twice in a `tickTime` (2 s, as a rule).
+/// A follower reports active sessions to the ZooKeeper leader twice per `tickTime`, which is usually 2 s.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
-/// Signs of life that are closer to each other than this count as one.
+/// Requests that are closer together than this count as one.
 const APART: Duration = Duration::from_millis(250);
 
-/// TCP, or TLS over it.
+/// TCP or TLS.
 pub(super) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 pub(super) type Stream = Box<dyn Transport>;
 
-/// Why there is no connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum OpenError {
+    #[error("{0}")]
     Failed(String),
-    /// The server refuses the login.
+    /// The server rejected the login.
+    #[error("{0}")]
     Denied(String),
-    /// The session that was to go on has ended.
+    /// The session to be resumed has expired.
+    #[error("the session has expired")]
     Expired,
 }
 
@@ -50,16 +52,16 @@ impl From<Malformed> for OpenError {
     }
 }
 
-/// A session, as the server has granted it.
+/// A session as granted by the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Identity {
-    /// 0: a new one is wanted.
+    /// 0 requests a new session.
     pub id: i64,
     pub password: Vec<u8>,
     pub timeout: Duration,
 }
 
-/// A request whose answer is waited for.
+/// A request that awaits its response.
 struct Waiting {
     number: i32,
     sent: Mono,
@@ -71,9 +73,9 @@ struct State {
     waiting: VecDeque<Waiting>,
     pings: VecDeque<Mono>,
     events: VecDeque<String>,
-    /// When requests were sent that have been answered, in their order.
+    /// The send times of requests that got a response, oldest first.
     heard_from_us: VecDeque<Mono>,
-    /// Until then the session is kept alive without requests.
+    /// Pings keep the session alive until this time.
     keep_until: Mono,
     broken: Option<String>,
 }
@@ -82,9 +84,9 @@ struct Shared {
     clock: Clock,
     opened: Mono,
     state: Mutex<State>,
-    /// Rings for events and at the end.
+    /// Notified on events and when the connection ends.
     bell: Notify,
-    /// Rings when the session is to be kept alive for longer, and when a sign of life was answered.
+    /// Notified when `keep_until` changes and when a ping gets its response.
     kept: Notify,
 }
 
@@ -103,7 +105,7 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// Goes on with a session, or begins one, and logs in.
+    /// Resumes or creates a session, and logs in.
     pub async fn open(
         mut stream: Stream,
         wanted: &Identity,
@@ -117,16 +119,7 @@ impl Connection {
         let (id, password, timeout) = protocol::connected(&frame(&mut stream).await?)?;
         let timeout = u64::try_from(timeout).ok().filter(|ms| *ms > 0).ok_or(OpenError::Expired)?;
         for (scheme, credential) in logins {
-            stream.write_all(&protocol::auth(scheme, credential)).await?;
-            loop {
-                let reply = Reply::parse(&frame(&mut stream).await?)?;
-                if reply.number == protocol::AUTH && reply.refusal().is_some() {
-                    return Err(OpenError::Denied(format!("it refuses the credential for {scheme}")));
-                }
-                if reply.number == protocol::AUTH {
-                    break;
-                }
-            }
+            log_in(&mut stream, scheme, credential).await?;
         }
         let state = State {
             last_number: 0,
@@ -149,7 +142,8 @@ impl Connection {
         Ok((Self { frames, shared, tasks }, Identity { id, password, timeout }))
     }
 
-    /// Sends requests at once and waits for all answers. `Err`: the connection broke; what was sent is perhaps done.
+    /// Pipelines the requests and waits for all responses. On `Err` the connection broke, and they may have been
+    /// applied.
     pub async fn ask(&self, requests: &[Request]) -> Result<Vec<Reply>, String> {
         let mut answers = Vec::with_capacity(requests.len());
         {
@@ -164,7 +158,7 @@ impl Connection {
                 let number = state.last_number;
                 state.waiting.push_back(Waiting { number, sent, answer });
                 answers.push(answered);
-                // The task at the other end has left the reason in `broken` when it is gone.
+                // If the sending task has exited, it has left the reason in `broken`.
                 drop(self.frames.send(request.frame(number)));
             }
         }
@@ -179,24 +173,25 @@ impl Connection {
         locked(&self.shared.state).broken.clone()
     }
 
-    /// Its server is silent: nothing more comes of it.
+    /// Marks the connection as broken and fails the pending requests.
     pub fn abandon(&self, reason: &str) {
         self.shared.end(reason);
     }
 
-    /// Keeps the session alive until then without requests.
+    /// Keeps the session alive with pings until this time.
     pub fn keep_until(&self, moment: Mono) {
         locked(&self.shared.state).keep_until = moment;
         self.shared.kept.notify_one();
     }
 
-    /// Keeps the session alive as long as this connection lives.
+    /// Keeps the session alive as long as this connection is open.
     pub fn keep_for_ever(&self) {
         self.keep_until(Mono(Duration::MAX));
     }
 
-    /// The last moment at which we are known to the leading server as alive. It ends the session no earlier than its time-out
-    /// after this. That the server of this connection knows of a later sign is lost with that server.
+    /// The last time at which the ZooKeeper leader is certain to know that we were alive. The session does not expire
+    /// before this time plus its timeout. A later request may be known only to the server of this connection, and is
+    /// lost if that server fails.
     pub fn known_alive_at(&self) -> Mono {
         let state = locked(&self.shared.state);
         let now = self.shared.clock.mono();
@@ -204,7 +199,7 @@ impl Connection {
         known.copied().unwrap_or(self.shared.opened)
     }
 
-    /// Waits for the path of a node that has changed; `None`: the connection has ended.
+    /// Waits for the path of a changed node. Returns `None` when the connection has ended.
     pub async fn event(&self) -> Option<String> {
         loop {
             let rung = self.shared.bell.notified();
@@ -250,7 +245,7 @@ impl Shared {
             number => {
                 let waiting = state.waiting.pop_front().filter(|waiting| waiting.number == number).ok_or(Malformed)?;
                 state.note(Some(waiting.sent));
-                // Whoever asked may have gone.
+                // The caller may have stopped waiting.
                 drop(waiting.answer.send(reply));
             }
         }
@@ -259,17 +254,40 @@ impl Shared {
 }
 
 impl State {
-    /// A request that was sent then has been answered.
+    /// Records that the request sent at this time got a response.
     fn note(&mut self, sent: Option<Mono>) {
         let Some(sent) = sent else { return };
         if self.heard_from_us.back().is_none_or(|last| sent.since(*last) >= APART) {
             self.heard_from_us.push_back(sent);
         }
-        // The second is old enough to be known, so the first says nothing more.
+        // The second entry is old enough to have been reported, so the first is obsolete.
         while self.heard_from_us.get(1).is_some_and(|second| sent.since(*second) >= REPORTED_AFTER) {
             self.heard_from_us.pop_front();
         }
     }
+}
+
+async fn log_in(stream: &mut Stream, scheme: &str, credential: &str) -> Result<(), OpenError> {
+    let mut exchange = async |message: Vec<u8>| {
+        stream.write_all(&message).await?;
+        loop {
+            let reply = Reply::parse(&frame(stream).await?)?;
+            match reply.refusal() {
+                _ if reply.number == protocol::EVENT => {}
+                Some(_) => return Err(OpenError::Denied(format!("the server rejects the credential for {scheme}"))),
+                None => return Ok(reply),
+            }
+        }
+    };
+    if scheme != sasl::SCHEME {
+        return exchange(protocol::auth(scheme, credential)).await.map(drop);
+    }
+    let challenge = exchange(protocol::sasl("")).await?.token()?;
+    let digest = sasl::Digest::answer(credential, &challenge).map_err(OpenError::Denied)?;
+    if exchange(protocol::sasl(&digest.response)).await?.token()? != digest.server_proof {
+        return Err(OpenError::Denied(format!("the server does not confirm the credential for {scheme}")));
+    }
+    Ok(())
 }
 
 async fn frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
@@ -305,7 +323,7 @@ async fn send(mut output: WriteHalf<Stream>, mut frames: mpsc::UnboundedReceiver
     }
 }
 
-/// Sends signs of life as long as they are wanted, and leaves a server that does not answer them.
+/// Sends pings while they are wanted, and ends the connection if one times out.
 async fn keep_alive(frames: mpsc::UnboundedSender<Vec<u8>>, shared: Arc<Shared>, every: Duration) {
     let is_wanted = || locked(&shared.state).keep_until > shared.clock.mono();
     loop {
@@ -325,7 +343,7 @@ async fn keep_alive(frames: mpsc::UnboundedSender<Vec<u8>>, shared: Arc<Shared>,
             }
         };
         if timeout(PING_TIMEOUT, answered).await.is_err() {
-            return shared.end("the server gives no sign of life");
+            return shared.end("the server does not respond to pings");
         }
     }
 }

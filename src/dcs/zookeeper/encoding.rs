@@ -1,8 +1,7 @@
-//! ZooKeeper's encoding: numbers are big-endian, texts and buffers have their length before them.
+//! ZooKeeper's wire encoding: big-endian integers, and length-prefixed strings and buffers.
 
-/// The bytes are not what the protocol says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the answer is no message of ZooKeeper's")]
+#[error("the response is not a valid ZooKeeper message")]
 pub(super) struct Malformed;
 
 #[derive(Clone, Debug, Default)]
@@ -32,7 +31,7 @@ impl Writer {
         self.buffer(value.as_bytes())
     }
 
-    /// Bytes that are encoded already.
+    /// Appends bytes that are already encoded.
     pub fn raw(mut self, value: &[u8]) -> Self {
         self.0.extend(value);
         self
@@ -42,7 +41,7 @@ impl Writer {
         self.0
     }
 
-    /// The message as it is sent: its length comes first.
+    /// Prefixes the message with its length.
     pub fn frame(self) -> Vec<u8> {
         Self::default().buffer(&self.0).0
     }
@@ -73,7 +72,7 @@ impl<'a> Reader<'a> {
         self.array().map(|[byte]: [u8; 1]| byte != 0)
     }
 
-    /// Length -1 means that there is none.
+    /// A length of -1 (null) yields an empty buffer.
     pub fn buffer(&mut self) -> Result<&'a [u8], Malformed> {
         let length = usize::try_from(self.int()?).unwrap_or(0);
         let (head, rest) = self.0.split_at_checked(length).ok_or(Malformed)?;
@@ -110,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_are_refused() {
+    fn wrong_lengths_are_refused() {
         for bytes in [&[0, 0, 0, 9, 1][..], &[127, 255, 255, 255], &[0, 0]] {
             assert_eq!(Reader(bytes).buffer(), Err(Malformed));
             assert_eq!(Reader(bytes).texts(), Err(Malformed));

@@ -1,4 +1,4 @@
-//! Exhibitor looks after the servers of ZooKeeper, and tells which there are (DCS-28).
+//! Gets the list of ZooKeeper servers from Exhibitor, which supervises them.
 
 use crate::clock::Clock;
 use crate::dcs::locked;
@@ -11,10 +11,9 @@ use std::time::Duration;
 
 const PATH: &str = "/exhibitor/v1/cluster/list";
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// After a question without an answer.
+/// The retry interval after a failed request.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Where it is, and how often it is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExhibitorSettings {
     /// Hosts without port.
@@ -31,7 +30,7 @@ struct List {
 
 #[derive(Default)]
 struct State {
-    /// Those that it named last, `host:port`.
+    /// The last reported servers, as `host:port`.
     servers: Vec<String>,
     /// Their hosts, which run Exhibitor as well.
     hosts: Vec<String>,
@@ -55,7 +54,7 @@ impl Exhibitor {
         locked(&self.state).next.is_none_or(|next| now >= next)
     }
 
-    /// The servers, when it is time to ask and they are others than before.
+    /// Returns the servers if a poll is due and the list has changed.
     pub async fn servers(&self, budget: Duration) -> Option<Vec<String>> {
         let now = self.clock.mono();
         let hosts = {

@@ -1,23 +1,24 @@
-//! What ends with a member: its key and the leader lock, ephemeral nodes of the lease's session (DCS-26, DCS-27).
+//! The member key and the leader lock: ephemeral nodes of the lease session.
 
 use super::protocol::{Refusal, Reply, Request};
+use super::renewal::Renewed;
 use super::session::{Answer, PINGS};
 use super::{ZooKeeperStore, of_refusal, revision};
 use crate::cluster::Revision;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Release, held_by, not_acquired};
 use crate::dcs::{DcsError, Lease, countdown};
 use std::time::Duration;
 
-/// More turns than this in one operation mean that the store does not come to rest.
+/// An operation gives up if the node changes this many times.
 const TURNS: usize = 3;
-/// Signs of life between two renewals make the lease longer. They end this part of the time-out after the last renewal, so that
-/// a member that hangs does not keep the lock.
+/// Pings between two renewals extend the lease. They stop this fraction of the timeout after the last renewal, so that
+/// a hung member does not keep the lock.
 const KEPT_FOR: u32 = 3;
 
 impl ZooKeeperStore {
-    /// Makes the leader node. The folder of the cluster gets a new version with it: every new node has version 0, so a late
-    /// deletion could not tell it from the one before. See [`Self::release_lock`].
+    /// Creates the leader node and increments the version of the cluster's parent node. Every new node has version 0,
+    /// so a late deletion could not otherwise distinguish it from its predecessor. See [`Self::release_lock`].
     fn lock(&self, member: &str) -> [Request; 2] {
         let leader = self.keys.key("leader");
         [Request::create(&leader, member, &self.permissions, true), Request::set(&self.root(), "", None)]
@@ -26,15 +27,16 @@ impl ZooKeeperStore {
     pub(super) async fn take_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
         let (left, leader) = (countdown(&self.clock, budget), self.keys.key("leader"));
         let _writing = self.watcher.writing("leader");
-        // Whoever does not lead has given its last sign of life a cycle ago, and the lease would be shorter by that. A connection
-        // that takes the session up again is one that the leading server hears of at once.
-        let held = self.lease.ask(Effect::Read, Patience::Budget, left(), &[]).await?.held;
+        // A member that is not the leader last used this session a cycle ago, which would shorten the lease by that
+        // much. The ZooKeeper leader learns immediately of a new connection that resumes the session.
+        let held = self.lease.ask(Effect::Read, Retries::Budget, left(), &[]).await?.held;
+        held.check_timeout()?;
         if self.clock.mono().since(held.connection.known_alive_at()) > held.identity.timeout / PINGS {
-            self.lease.reconnect();
+            drop(tokio::time::timeout(left(), self.lease.reconnect()).await);
         }
         for _ in 0..TURNS {
             let requests = [Request::all(&self.lock(member)), Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Write, Patience::Budget, left(), &requests).await?;
+            let answer = self.lease.ask(Effect::Write, Retries::Budget, left(), &requests).await?;
             match answer.first()?.transaction_refusal() {
                 None => return Ok(self.holds(&answer)),
                 Some(Refusal::NoNode) => self.make_parents(&leader, left()).await?,
@@ -48,25 +50,29 @@ impl ZooKeeperStore {
                 Some(refusal) => return Err(of_refusal(refusal)),
             }
         }
-        Err(DcsError::Unreachable("the folders of the cluster vanish all the time".to_owned()))
+        Err(DcsError::Unreachable("the cluster's parent nodes keep being deleted".to_owned()))
     }
 
-    /// The lock is ours by this answer.
+    /// Records that this response shows we hold the lock, and returns the lease.
     fn holds(&self, answer: &Answer) -> Lease {
         if let Some(Ok((_, stat))) = answer.replies.last().map(Reply::data) {
             self.watcher.note("leader", Some(stat.changed));
         }
         let held = &answer.held;
         held.connection.keep_until(self.clock.mono() + held.identity.timeout / KEPT_FOR);
-        held.lease()
+        let lease = held.lease();
+        self.renewals.note(Renewed::LeaderLock, lease.until, held.identity.timeout);
+        lease
     }
 
-    /// A transaction proves that the server leads or follows one that a majority follows: any server answers a read.
+    /// Uses a transaction, because any server can serve a read. A transaction proves that the server is, or follows, a
+    /// leader with a majority.
     pub(super) async fn renew_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
         let (left, leader) = (countdown(&self.clock, budget), self.keys.key("leader"));
         for _ in 0..TURNS {
             let requests = [Request::all(&[Request::check(&leader, None)]), Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Read, Patience::Budget, left(), &requests).await?;
+            let answer = self.lease.ask(Effect::Read, Retries::Budget, left(), &requests).await?;
+            answer.held.check_timeout()?;
             let is_there = answer.first()?.transaction_refusal().is_none();
             let stat = match answer.replies.last().map(Reply::data) {
                 Some(Ok((name, _))) if name != member.as_bytes() => {
@@ -85,18 +91,18 @@ impl ZooKeeperStore {
             tracing::warn!("Recreating the leader ZNode due to ownership mismatch");
             let _writing = self.watcher.writing("leader");
             let [create, mark] = self.lock(member);
-            let anew = Request::all(&[Request::delete(&leader, Some(stat.version)), create, mark]);
-            let requests = [anew, Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Write, Patience::Budget, left(), &requests).await?;
+            let replace = Request::all(&[Request::delete(&leader, Some(stat.version)), create, mark]);
+            let requests = [replace, Request::get(&leader)];
+            let answer = self.lease.ask(Effect::Write, Retries::Budget, left(), &requests).await?;
             if answer.first()?.transaction_refusal().is_none() {
                 return Ok(self.holds(&answer));
             }
         }
-        Err(DcsError::Unknown("the leader key changes all the time".to_owned()))
+        Err(DcsError::Unknown("the leader key keeps changing".to_owned()))
     }
 
-    /// Deletes this version of the leader node. The condition on the folder's version, which was read first, fails when a
-    /// member has taken the lock anew since, however late the request arrives.
+    /// Deletes this version of the leader node. The transaction also checks the parent's version, which was read first.
+    /// That check fails if any member has acquired the lock since, however late the request arrives.
     pub(super) async fn release_lock(
         &self,
         member: &str,
@@ -105,14 +111,14 @@ impl ZooKeeperStore {
     ) -> Result<Release, DcsError> {
         let (left, leader, root) = (countdown(&self.clock, budget), self.keys.key("leader"), self.root());
         let requests = [Request::sync(&root), Request::exists(&root, false), Request::get(&leader)];
-        let answer = self.data.ask(Effect::Read, Patience::OneRound, left(), &requests).await?;
+        let answer = self.data.ask(Effect::Read, Retries::OneRound, left(), &requests).await?;
         let folder = answer.replies.get(1).and_then(|reply| reply.stat().ok());
         let node = answer.replies.last().and_then(|reply| reply.data().ok());
         let node = node.filter(|(name, stat)| name == member.as_bytes() && revision(stat.changed) == version);
         let Some((folder, (_, stat))) = folder.zip(node) else { return Ok(Release::NotFound) };
         let _writing = self.watcher.writing("leader");
         let checks = [Request::check(&root, Some(folder.version)), Request::delete(&leader, Some(stat.version))];
-        let answer = self.data.ask(Effect::Write, Patience::OneRound, left(), &[Request::all(&checks)]).await?;
+        let answer = self.data.ask(Effect::Write, Retries::OneRound, left(), &[Request::all(&checks)]).await?;
         match answer.first()?.transaction_refusal() {
             None => {
                 self.watcher.note("leader", None);
@@ -124,22 +130,24 @@ impl ZooKeeperStore {
         }
     }
 
+    /// Returns the session and its timeout.
     pub(super) async fn touch_key(
         &self,
         member: &str,
         value: &str,
         written_in: Option<u64>,
         budget: Duration,
-    ) -> Result<u64, DcsError> {
+    ) -> Result<(u64, Duration), DcsError> {
         let (left, path) = (countdown(&self.clock, budget), self.keys.member(member));
         let create = || Request::create(&path, value, &self.permissions, true);
         for _ in 0..TURNS {
             let answer =
-                self.lease.ask(Effect::Read, Patience::Budget, left(), &[Request::exists(&path, false)]).await?;
+                self.lease.ask(Effect::Read, Retries::Budget, left(), &[Request::exists(&path, false)]).await?;
             let id = answer.held.identity.id;
             let session = u64::from_ne_bytes(id.to_ne_bytes());
+            let touched = (session, answer.held.identity.timeout);
             let change = match answer.first()?.stat() {
-                Ok(stat) if stat.owner == id && written_in == Some(session) => return Ok(session),
+                Ok(stat) if stat.owner == id && written_in == Some(session) => return Ok(touched),
                 Ok(stat) if stat.owner == id => Request::set(&path, value, None),
                 Ok(stat) => {
                     tracing::warn!("Recreating the member ZNode due to ownership mismatch");
@@ -148,17 +156,17 @@ impl ZooKeeperStore {
                 Err(Refusal::NoNode) => create(),
                 Err(refusal) => return Err(of_refusal(refusal)),
             };
-            let answer = self.lease.ask(Effect::Write, Patience::OneRound, left(), &[change]).await?;
-            // The answer to a single change is no list of results, and reads as none.
+            let answer = self.lease.ask(Effect::Write, Retries::OneRound, left(), &[change]).await?;
+            // This also works for a single change, whose response is not a list of results.
             match answer.first()?.transaction_refusal() {
-                // The session has ended meanwhile, and the key with it.
+                // The session has been replaced in the meantime, and its key is deleted with it.
                 None if answer.held.identity.id != id => {}
-                None => return Ok(session),
+                None => return Ok(touched),
                 Some(Refusal::NoNode) => self.make_parents(&path, left()).await?,
                 Some(Refusal::NodeExists | Refusal::BadVersion) => {}
                 Some(refusal) => return Err(of_refusal(refusal)),
             }
         }
-        Err(DcsError::Unknown("the member key changes all the time".to_owned()))
+        Err(DcsError::Unknown("the member key keeps changing".to_owned()))
     }
 }

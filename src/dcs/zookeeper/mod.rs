@@ -1,7 +1,7 @@
-//! ZooKeeper, and Exhibitor, which only tells where ZooKeeper is.
+//! The ZooKeeper back end. Exhibitor only supplies the server list.
 //!
-//! The protocol is spoken here because a lease takes more than client libraries tell: when each request was sent, and which of them
-//! the leading server has heard of.
+//! The protocol is implemented here because computing a lease needs facts that client libraries do not expose: when
+//! each request was sent, and which requests the ZooKeeper leader knows about.
 
 mod connection;
 mod encoding;
@@ -9,51 +9,54 @@ mod exhibitor;
 mod lock;
 mod options;
 mod protocol;
+mod renewal;
+mod sasl;
 mod servers;
 mod session;
 mod tree;
 mod watch;
 
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release};
-use super::{ClientRole, ConnectError, DcsError, Lease, Place};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
-use crate::dcs::failover::Patience;
+use crate::dcs::failover::Retries;
 use async_trait::async_trait;
 use options::Options;
 pub use options::{EXHIBITOR, Options as ZooKeeperSettings, ZOOKEEPER};
 use protocol::{Permission, Refusal};
+use renewal::{Renewals, Renewed};
 use servers::Servers;
 use session::{Purpose, Session};
 use std::sync::Arc;
 use std::time::Duration;
 use watch::Watcher;
 
-/// The nodes of one cluster.
 struct ZooKeeperStore {
-    /// As the server knows them.
+    /// The paths on the server, including the chroot.
     keys: Keys,
-    /// What stands before the keys that everybody else knows.
+    /// The path prefix that the rest of the agent does not see.
     chroot: String,
     clock: Clock,
     servers: Arc<Servers>,
     permissions: Vec<Permission>,
     data: Arc<Session>,
-    /// Only renewals may keep the keys of a member, so they have a session of their own.
+    /// A separate session, because only renewals may keep a member's keys alive.
     lease: Arc<Session>,
+    renewals: Renewals,
     watcher: Watcher,
 }
 
-/// The nodes of one cluster. Nothing is connected yet.
+/// Creates the client without connecting.
 pub(super) fn connect(
-    place: &Place<'_>,
+    place: &Scope<'_>,
     store: &Store,
     role: ClientRole<'_>,
     clock: &Clock,
 ) -> Result<Box<dyn KeyValueStore>, ConnectError> {
     let options = Options::of(store);
-    // Members begin at different servers.
+    // Members start at different servers.
     let start = role.name().unwrap_or_default().bytes().map(usize::from).sum();
     let keys = place.keys().below(&options.chroot);
     let servers = Servers::new(&options, keys.prefix().trim_end_matches('/'), start, clock.clone())
@@ -63,6 +66,7 @@ pub(super) fn connect(
     Ok(Box::new(ZooKeeperStore {
         data: session(Purpose::Data),
         lease: session(Purpose::Lease),
+        renewals: Renewals::new(clock.clone()),
         watcher: Watcher::new(keys.clone(), place.keys()),
         permissions: options.permissions,
         chroot: options.chroot,
@@ -73,7 +77,7 @@ pub(super) fn connect(
 }
 
 impl ZooKeeperStore {
-    /// The folder of the cluster.
+    /// The cluster's parent node.
     fn root(&self) -> String {
         self.keys.prefix().trim_end_matches('/').to_owned()
     }
@@ -82,7 +86,7 @@ impl ZooKeeperStore {
 #[async_trait]
 impl KeyValueStore for ZooKeeperStore {
     async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        self.servers.look_around();
+        self.servers.refresh_endpoints();
         let nodes = self.nodes(budget).await?;
         self.watcher.loaded(nodes.iter().map(|(path, _, stat)| (path.as_str(), *stat)));
         Ok(nodes.into_iter().filter_map(|(path, data, stat)| self.entry(&path, data, stat)).collect())
@@ -93,10 +97,10 @@ impl KeyValueStore for ZooKeeperStore {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
-        self.write(name, value, expect, patience, budget).await
+        self.write(name, value, expect, retries, budget).await
     }
 
     async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
@@ -114,14 +118,17 @@ impl KeyValueStore for ZooKeeperStore {
         written_in: Option<u64>,
         budget: Duration,
     ) -> Result<u64, DcsError> {
-        self.touch_key(member, value, written_in, budget).await
+        let sent = self.clock.mono();
+        let (session, timeout) = self.touch_key(member, value, written_in, budget).await?;
+        self.renewals.note(Renewed::MemberKey, sent + timeout, timeout);
+        Ok(session)
     }
 
     async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
         self.lease.end(budget).await
     }
 
-    /// A session that only reads can keep its time-out.
+    /// The data session has no ephemeral nodes, so it keeps its timeout.
     fn set_ttl(&self, ttl: Duration) {
         self.lease.set_ttl(ttl);
     }
@@ -145,26 +152,32 @@ impl KeyValueStore for ZooKeeperStore {
     }
 
     async fn changed(&self, is_news: IsNews<'_>) {
-        self.watcher.changed(&self.data, is_news).await;
+        tokio::select! {
+            () = self.watcher.changed(&self.data, is_news) => {}
+            () = self.renewals.until_due() => {}
+        }
     }
 
     async fn lost(&self) {
         self.watcher.lost().await;
     }
 
-    /// New connections use them; those that are open are closed, and their sessions go on.
+    /// Closes the open connections. Their sessions resume on new connections with the new settings.
     fn adopt(&self, store: &Store) {
         let (servers, options) = (Arc::clone(&self.servers), Options::of(store));
         let (data, lease) = (Arc::clone(&self.data), Arc::clone(&self.lease));
-        // A disk may hang.
-        tokio::task::spawn_blocking(move || match servers.adopt(&options) {
-            Ok(false) => {}
-            Ok(true) => {
-                data.reconnect();
-                lease.reconnect();
-            }
-            Err(error) => {
-                tracing::error!("ZooKeeper is asked as before, for the new certificates cannot be used: {error}");
+        tokio::spawn(async move {
+            // Reading the certificates can block.
+            match tokio::task::spawn_blocking(move || servers.adopt(&options)).await {
+                Ok(Ok(true)) => {
+                    tokio::join!(data.reconnect(), lease.reconnect());
+                }
+                Ok(Ok(false)) | Err(_) => {}
+                Ok(Err(error)) => {
+                    tracing::error!(
+                        "The new ZooKeeper certificates cannot be used, keeping the previous ones: {error}"
+                    );
+                }
             }
         });
     }

@@ -1,4 +1,4 @@
-//! The sections `zookeeper` (DCS-25) and `exhibitor` (DCS-28).
+//! The configuration sections `zookeeper` and `exhibitor`.
 
 use super::exhibitor::ExhibitorSettings;
 use super::protocol::Permission;
@@ -9,34 +9,30 @@ use crate::types::address::{is_one_host, join, split_host_port};
 use serde_json::Value;
 use std::time::Duration;
 
-/// ZooKeeper.
 pub const ZOOKEEPER: StoreKind =
     StoreKind { section: "zookeeper", check: |section| drop(Options::of_zookeeper(section)) };
-/// ZooKeeper with a list of servers that Exhibitor keeps.
+/// ZooKeeper with a server list from Exhibitor.
 pub const EXHIBITOR: StoreKind =
     StoreKind { section: "exhibitor", check: |section| drop(Options::of_exhibitor(section)) };
 
 const PORT: u16 = 2181;
 const POLL_INTERVAL: u64 = 300;
 
-/// How ZooKeeper is reached.
 #[derive(Clone, PartialEq)]
 pub struct Options {
     /// `host:port`; IPv6 addresses in brackets. Empty only with Exhibitor.
     pub hosts: Vec<String>,
-    /// The node below which all others are; empty: the root.
+    /// The path prefix of all nodes. May be empty.
     pub chroot: String,
     pub exhibitor: Option<ExhibitorSettings>,
-    /// `None`: no TLS.
     pub tls: Option<ClientTls>,
     /// Scheme and credential.
     pub logins: Vec<(String, String)>,
-    /// Of the nodes that we make.
+    /// The ACL of the nodes that we create.
     pub permissions: Vec<Permission>,
 }
 
 impl Options {
-    /// Those of this store.
     #[must_use]
     pub fn of(store: &Store) -> Self {
         let read = if store.name() == EXHIBITOR.section { Self::of_exhibitor } else { Self::of_zookeeper };
@@ -55,7 +51,7 @@ impl Options {
         }
         let named = section.get::<Words>("hosts").map(|words| words.0).unwrap_or_default();
         for text in &named {
-            // Behind the last host stands the node below which everything is to be.
+            // The chroot follows the last host.
             let (address, chroot) = text.split_at(text.find('/').unwrap_or(text.len()));
             if !chroot.is_empty() {
                 chroot.trim_end_matches('/').clone_into(&mut options.chroot);
@@ -77,8 +73,7 @@ impl Options {
             for key in ["cacert", "cert", "key"] {
                 if section.text(key).is_some() {
                     let name = section.name();
-                    section
-                        .problem(key, &format!("it protects nothing, because without {name}.use_ssl there is no TLS"));
+                    section.unused_tls_file(key, &format!("has no effect, because TLS is off without {name}.use_ssl"));
                 }
             }
         }
@@ -87,11 +82,14 @@ impl Options {
             key: section.path("key"),
             password: section.text("key_password"),
         });
-        // As in Patroni the name in a certificate does not matter.
+        // As in Patroni, the host name in the certificate is not checked.
         let verify =
             if section.raw("verify").is_some() && !section.flag("verify") { Verify::None } else { Verify::Chain };
         let tls = ClientTls { ca_file: section.path("cacert"), key_pair, verify, ..ClientTls::default() };
-        let logins = section.section("auth_data").texts().into_iter().collect();
+        let logins: Vec<(String, String)> = section.section("auth_data").texts().into_iter().collect();
+        if logins.iter().any(|(scheme, credential)| scheme == super::sasl::SCHEME && !credential.contains(':')) {
+            section.problem("auth_data", "the credential for sasl must be USER:PASSWORD");
+        }
         Self {
             hosts: Vec::new(),
             chroot: String::new(),
@@ -110,14 +108,15 @@ fn exhibitor(section: &Section<'_>) -> ExhibitorSettings {
     }
     let port = section.get::<Count>("port").and_then(|port| u16::try_from(port.0).ok()).filter(|port| *port != 0);
     if port.is_none() {
-        section.problem("port", "it is not a port");
+        section.problem("port", "expected a port number");
     }
     let interval = section.get::<Count>("poll_interval").and_then(|seconds| u64::try_from(seconds.0).ok());
     let interval = Duration::from_secs(interval.unwrap_or(POLL_INTERVAL).max(1));
     ExhibitorSettings { hosts, port: port.unwrap_or_default(), interval }
 }
 
-/// `set_acls`: an x509 principal, or `scheme:id`, with a list of permissions. Without it everybody may do everything.
+/// Reads `set_acls`, which maps an x509 principal or `scheme:id` to a list of permissions. The default is
+/// `world:anyone` with all permissions.
 fn permissions(section: &Section<'_>) -> Vec<Permission> {
     let everybody = || Permission { bits: Permission::ALL, scheme: "world".to_owned(), id: "anyone".to_owned() };
     let acls = section.section("set_acls");
@@ -138,7 +137,7 @@ fn permissions(section: &Section<'_>) -> Vec<Permission> {
                 "DELETE" => bits |= Permission::DELETE,
                 "ADMIN" => bits |= Permission::ADMIN,
                 "ALL" => bits |= Permission::ALL,
-                _ => acls.warn(format!("{}.{principal}: '{word}' is no permission, and is ignored", acls.name())),
+                _ => acls.warn(format!("{}.{principal}: '{word}' is not a permission and is ignored", acls.name())),
             }
         }
         permissions.push(Permission { bits, scheme: scheme.to_owned(), id: id.to_owned() });
@@ -155,7 +154,6 @@ mod tests {
         Options::of(&Store::new(name, section.as_object().cloned().unwrap()))
     }
 
-    // rows: DCS-25, DCS-28, NEXT-06
     #[test]
     fn sections_are_read() {
         let options = read("zookeeper", &json!({"hosts": "a:1, b,[::1]:2/here/"}));

@@ -1,4 +1,4 @@
-//! Requests to ZooKeeper and its answers, as servers from 3.4 on know them.
+//! The requests and responses of ZooKeeper 3.4 and later.
 
 use super::encoding::{Malformed, Reader, Writer};
 
@@ -15,13 +15,14 @@ mod kind {
     pub const CLOSE: i32 = -11;
     pub const PING: i32 = 11;
     pub const AUTH: i32 = 100;
+    pub const SASL: i32 = 102;
     pub const ERROR: i32 = -1;
 }
 
-/// Numbers of answers that belong to no request.
+/// Reserved message numbers (xids).
 pub(super) const EVENT: i32 = -1;
 pub(super) const PING: i32 = -2;
-pub(super) const AUTH: i32 = -4;
+const AUTH: i32 = -4;
 
 /// Any version.
 const ANY: i32 = -1;
@@ -33,7 +34,7 @@ pub(super) struct Request {
     body: Vec<u8>,
 }
 
-/// Who may do what to a node.
+/// An ACL entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
     pub bits: i32,
@@ -55,7 +56,7 @@ impl Request {
         Self { kind, body: body.bytes() }
     }
 
-    /// With a watch the server tells when the node comes, goes or changes.
+    /// A watch fires when the node is created, deleted or changed.
     pub fn exists(path: &str, watch: bool) -> Self {
         Self::new(kind::EXISTS, Writer::default().text(path).flag(watch))
     }
@@ -64,17 +65,17 @@ impl Request {
         Self::new(kind::GET_DATA, Writer::default().text(path).flag(false))
     }
 
-    /// With a watch the server tells when a child comes or goes.
+    /// A watch fires when a child is created or deleted.
     pub fn children(path: &str, watch: bool) -> Self {
         Self::new(kind::GET_CHILDREN, Writer::default().text(path).flag(watch))
     }
 
-    /// What is read after it on the same connection is as new as the leading server's view.
+    /// Makes later reads on the same connection as recent as the ZooKeeper leader's view.
     pub fn sync(path: &str) -> Self {
         Self::new(kind::SYNC, Writer::default().text(path))
     }
 
-    /// An ephemeral node ends with its session.
+    /// An ephemeral node is deleted when its session ends.
     pub fn create(path: &str, data: &str, permissions: &[Permission], ephemeral: bool) -> Self {
         let count = i32::try_from(permissions.len()).unwrap_or(0);
         let head = Writer::default().text(path).text(data).int(count);
@@ -90,12 +91,12 @@ impl Request {
         Self::new(kind::DELETE, Writer::default().text(path).int(version.unwrap_or(ANY)))
     }
 
-    /// Only within [`Request::all`].
+    /// Valid only within [`Request::all`].
     pub fn check(path: &str, version: Option<i32>) -> Self {
         Self::new(kind::CHECK, Writer::default().text(path).int(version.unwrap_or(ANY)))
     }
 
-    /// A transaction: all of these or none. The leading server has a majority agree, whatever it is.
+    /// An atomic transaction. It always needs a majority, even if it changes nothing.
     pub fn all(requests: &[Self]) -> Self {
         let add = |body: Writer, request: &Self| body.int(request.kind).flag(false).int(-1).raw(&request.body);
         let body = requests.iter().fold(Writer::default(), add);
@@ -116,19 +117,24 @@ pub(super) fn ping() -> Vec<u8> {
     Writer::default().int(PING).int(kind::PING).frame()
 }
 
-/// A login.
 pub(super) fn auth(scheme: &str, credential: &str) -> Vec<u8> {
     Writer::default().int(AUTH).int(kind::AUTH).int(0).text(scheme).text(credential).frame()
 }
 
-/// The first message of a connection. With id 0 it begins a session.
+/// One step of a SASL login. No other request is in flight, so any number will do.
+pub(super) fn sasl(token: &str) -> Vec<u8> {
+    Writer::default().int(0).int(kind::SASL).text(token).frame()
+}
+
+/// The first message of a connection. ID 0 creates a session.
 pub(super) fn connect(id: i64, password: &[u8], timeout_ms: i32) -> Vec<u8> {
     let head = Writer::default().int(0).long(0).int(timeout_ms).long(id);
-    // Servers that only read may not serve us.
+    // Do not accept read-only servers.
     head.buffer(if password.is_empty() { &[0; 16] } else { password }).flag(false).frame()
 }
 
-/// The answer to [`connect`]: session, password and the time-out in milliseconds; not above 0: the session has expired.
+/// Parses the response to [`connect`]: session ID, password and timeout in milliseconds. A timeout of 0 or less means
+/// that the session has expired.
 pub(super) fn connected(frame: &[u8]) -> Result<(i64, Vec<u8>, i32), Malformed> {
     let mut reader = Reader(frame);
     reader.int()?;
@@ -136,7 +142,7 @@ pub(super) fn connected(frame: &[u8]) -> Result<(i64, Vec<u8>, i32), Malformed> 
     Ok((reader.long()?, reader.buffer()?.to_vec(), timeout))
 }
 
-/// Why a request was not carried out.
+/// Why a request was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("there is no such node")]
@@ -147,7 +153,7 @@ pub(super) enum Refusal {
     BadVersion,
     #[error("the node has children")]
     NotEmpty,
-    /// The session has ended, or goes on elsewhere.
+    /// The session has expired or has moved to another server.
     #[error("the session has expired")]
     SessionExpired,
     #[error("no permission")]
@@ -174,20 +180,20 @@ impl Refusal {
     }
 }
 
-/// What matters of a node.
+/// The relevant metadata of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stat {
-    /// The transaction that changed it last.
+    /// The zxid of the last change.
     pub changed: i64,
     pub version: i32,
-    /// The session that it ends with; 0: none.
+    /// The session that owns an ephemeral node, or 0.
     pub owner: i64,
     pub children: i32,
 }
 
 impl Stat {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        // Between these stand the transactions and times of the creation, versions of children and permissions, and lengths.
+        // Skips the creation zxid, the timestamps, the child and ACL versions, the data length and the child zxid.
         reader.skip::<8>()?;
         let changed = reader.long()?;
         reader.skip::<16>()?;
@@ -201,11 +207,10 @@ impl Stat {
     }
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reply {
     pub number: i32,
-    /// The newest transaction that the server knows: of a change, its own.
+    /// The server's latest zxid. For a write, it is the zxid of that write.
     pub transaction: i64,
     error: i32,
     body: Vec<u8>,
@@ -227,12 +232,12 @@ impl Reply {
         self.transaction_refusal() == Some(Refusal::NoAuth)
     }
 
-    /// The answer to `exists`, or to `set`.
+    /// Parses the response to `exists` or `set`.
     pub fn stat(&self) -> Result<Stat, Refusal> {
         self.refusal().map_or_else(|| Stat::read(&mut Reader(&self.body)).map_err(|_| Refusal::Other(0)), Err)
     }
 
-    /// The answer to `get`.
+    /// Parses the response to `get`.
     pub fn data(&self) -> Result<(Vec<u8>, Stat), Refusal> {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
@@ -242,18 +247,23 @@ impl Reply {
         data.and_then(|data| Ok((data, Stat::read(&mut reader)?))).map_err(|_| Refusal::Other(0))
     }
 
-    /// The answer to `children`.
+    /// Parses the response to [`sasl`].
+    pub fn token(&self) -> Result<String, Malformed> {
+        Reader(&self.body).text()
+    }
+
+    /// Parses the response to `children`.
     pub fn names(&self) -> Result<Vec<String>, Refusal> {
         self.refusal().map_or_else(|| Reader(&self.body).texts().map_err(|_| Refusal::Other(0)), Err)
     }
 
-    /// The answer to a transaction: why none of it was carried out.
+    /// Why a transaction was rolled back, if it was.
     pub fn transaction_refusal(&self) -> Option<Refusal> {
         if self.error != 0 {
             return self.refusal();
         }
         let mut reader = Reader(&self.body);
-        // Before the request that was refused stand those that would have gone well (0), after it those not tried (-2).
+        // Operations before the failed one report 0, and those after it report -2.
         while let (Ok(kind::ERROR), Ok(false), Ok(_), Ok(code)) =
             (reader.int(), reader.flag(), reader.int(), reader.int())
         {
@@ -265,7 +275,7 @@ impl Reply {
     }
 }
 
-/// The path of a node about which a watch tells something; `None`: it is about the session.
+/// The path of a watch event, or `None` for a session event.
 pub(super) fn event(reply: &Reply) -> Result<Option<String>, Malformed> {
     let mut reader = Reader(&reply.body);
     let (kind, _state) = (reader.int()?, reader.int()?);
@@ -296,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_tells_which_part_was_refused() {
+    fn a_transaction_reports_which_part_was_refused() {
         let error = |body: Writer, code| body.int(-1).flag(false).int(code).int(code);
         let refused = [0, -110, -2].into_iter().fold(Writer::default(), error).int(-1).flag(true).int(-1);
         assert_eq!(reply(0, refused).transaction_refusal(), Some(Refusal::NodeExists));

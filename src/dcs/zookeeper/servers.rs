@@ -1,4 +1,4 @@
-//! Which servers there are, and how to connect to them.
+//! The server list, and connecting to a server.
 
 use super::connection::{Connection, Identity, OpenError, Stream};
 use super::exhibitor::Exhibitor;
@@ -18,17 +18,17 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_openssl::SslStream;
 
-/// The system probes a silent connection, and closes one whose other end has not confirmed anything for so long: a primary
-/// that is cut off has to know it soon.
+/// TCP keepalive probes an idle connection, and `TCP_USER_TIMEOUT` closes one that is not acknowledged. An isolated
+/// primary must notice quickly.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
 const CLOSE_AFTER_MS: u32 = 2000;
-/// One address of a name may lead nowhere.
+/// Applies per address, because one of a host's addresses may be unreachable.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Versions count up from 0, and -1 stands for any.
+/// Versions count up from 0, and -1 matches any version.
 const NO_SUCH_VERSION: i32 = -2;
 
-/// What is shown to a server.
+/// Credentials and TLS settings.
 struct Access {
     options: Options,
     tls: Option<LoadedTls>,
@@ -45,27 +45,26 @@ impl Access {
     }
 }
 
-/// How a connection was made.
 #[derive(Clone)]
 pub(super) struct Route {
     pub server: String,
-    /// The login or the certificates of the last reload did not work.
+    /// The credentials or certificates of the last reload did not work.
     pub is_former_access: bool,
 }
 
 pub(super) struct Servers {
-    /// The folder of the cluster.
+    /// The cluster's parent node.
     root: String,
     clock: Clock,
     names: Names,
     rotation: Mutex<Rotation>,
     exhibitor: Option<Exhibitor>,
-    /// The newest first. The former one is used until the new one has worked.
+    /// Newest first. The old one remains a fallback until the new one has worked.
     accesses: Mutex<Vec<Arc<Access>>>,
 }
 
 impl Servers {
-    /// Begins with the server at `start` (any number).
+    /// Starts with the server at index `start` (modulo the length).
     pub fn new(options: &Options, root: &str, start: usize, clock: Clock) -> Result<Self, TlsError> {
         Ok(Self {
             root: root.to_owned(),
@@ -81,7 +80,7 @@ impl Servers {
         locked(&self.rotation)
     }
 
-    /// Other logins and certificates, or what the files hold by now. `true`: they differ from the present ones.
+    /// Takes the credentials and rereads the certificate files. Returns whether they have changed.
     pub fn adopt(&self, options: &Options) -> Result<bool, TlsError> {
         let access = Access::new(options)?;
         let mut accesses = locked(&self.accesses);
@@ -95,8 +94,8 @@ impl Servers {
         Ok(is_new)
     }
 
-    /// Asks for the list of servers, beside everything else, when it is time and somebody else keeps it.
-    pub fn look_around(self: &Arc<Self>) {
+    /// Refreshes the server list from Exhibitor in the background when that is due.
+    pub fn refresh_endpoints(self: &Arc<Self>) {
         if self.exhibitor.as_ref().is_some_and(Exhibitor::is_due) {
             let servers = Arc::clone(self);
             tokio::spawn(async move { servers.look_up(LOOK_TIMEOUT).await });
@@ -111,7 +110,7 @@ impl Servers {
         }
     }
 
-    /// Connects to the present server.
+    /// Connects to the current server.
     pub async fn connect(
         &self,
         wanted: &Identity,
@@ -123,9 +122,9 @@ impl Servers {
             self.look_up(budget / 2).await;
         }
         let server = self.rotation().current().map(str::to_owned);
-        let server = server.ok_or_else(|| OpenError::Failed("no server of ZooKeeper is known".to_owned()))?;
+        let server = server.ok_or_else(|| OpenError::Failed("no ZooKeeper server is known".to_owned()))?;
         let accesses = locked(&self.accesses).clone();
-        let mut last = OpenError::Failed(format!("{server}: no time is left"));
+        let mut last = OpenError::Failed(format!("{server}: no time left"));
         for (at, access) in accesses.iter().enumerate() {
             let opening = async {
                 let stream = self.stream(&server, access).await?;
@@ -142,7 +141,7 @@ impl Servers {
                         self.forget_older_than(access);
                     } else {
                         tracing::error!(
-                            "ZooKeeper does not take the new login or certificates, and is asked as before: {last:?}"
+                            "ZooKeeper did not accept the new credentials or certificates; keeping the old ones: {last}"
                         );
                     }
                     return Ok((connection, identity, Route { server, is_former_access: at > 0 }));
@@ -151,7 +150,7 @@ impl Servers {
                 Ok(Err(OpenError::Failed(text))) => last = OpenError::Failed(format!("{server}: {text}")),
                 Ok(Err(OpenError::Denied(text))) => last = OpenError::Denied(format!("{server}: {text}")),
                 Err(_) => {
-                    last = OpenError::Failed(format!("{server} does not answer"));
+                    last = OpenError::Failed(format!("{server} does not respond"));
                     break;
                 }
             }
@@ -161,8 +160,8 @@ impl Servers {
         Err(last)
     }
 
-    /// A server accepts any password, so only requests tell whether a login is the right one. The write changes nothing: its
-    /// permission is checked before its version.
+    /// A server accepts any password, so only requests show whether the credentials are right. The write changes
+    /// nothing: its version never matches, but its permission is checked first.
     async fn check_permission(&self, connection: &Connection) -> Result<(), OpenError> {
         let requests = [Request::get(&self.root), Request::set(&self.root, "", Some(NO_SUCH_VERSION))];
         if connection.ask(&requests).await.map_err(OpenError::Failed)?.iter().any(Reply::is_denied) {
@@ -171,7 +170,7 @@ impl Servers {
         Ok(())
     }
 
-    /// A reload may have brought a newer one meanwhile, which stays.
+    /// Keeps any newer one that a reload has added in the meantime.
     fn forget_older_than(&self, access: &Arc<Access>) {
         let mut accesses = locked(&self.accesses);
         if let Some(at) = accesses.iter().position(|known| Arc::ptr_eq(known, access)) {
@@ -183,16 +182,16 @@ impl Servers {
         let (host, port) = server.rsplit_once(':').unwrap_or((server, ""));
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = port.parse().map_err(|_| OpenError::Failed("the address has no port".to_owned()))?;
-        let mut last = io::Error::from(io::ErrorKind::NotFound);
+        let mut failures = crate::net::Failures::default();
         for mut address in self.names.clone().resolve(host.to_owned()).await? {
             address.set_port(port);
             match timeout(ADDRESS_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(tcp)) => return Self::secure(tcp, host, access).await,
-                Ok(Err(error)) => last = error,
-                Err(_) => last = io::ErrorKind::TimedOut.into(),
+                Ok(Err(error)) => failures.add(error),
+                Err(_) => failures.add(io::ErrorKind::TimedOut.into()),
             }
         }
-        Err(last.into())
+        Err(failures.or(io::ErrorKind::NotFound.into()).into())
     }
 
     async fn secure(tcp: TcpStream, host: &str, access: &Access) -> Result<Stream, OpenError> {

@@ -1,10 +1,10 @@
-//! A session, which may go on over other connections to other servers, and requests in it.
+//! A session and its requests. A session can resume on a new connection to any server.
 
 use super::connection::{Connection, Identity, OpenError};
 use super::protocol::{Refusal, Reply, Request};
 use super::servers::{Route, Servers};
 use crate::clock::Clock;
-use crate::dcs::failover::{Attempts, Effect, Next, Patience};
+use crate::dcs::failover::{Attempts, Effect, Next, Retries};
 use crate::dcs::{DcsError, Lease, countdown};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -12,17 +12,18 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// What a session is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Reads, watches, and writes that outlive it. It is kept alive as long as this process lives.
+    /// Reads, watches and persistent writes. It is kept alive as long as this process runs.
     Data,
-    /// The keys of a member. Like a lease it ends when its member renews it no more.
+    /// Owns the member's ephemeral keys. Like a lease, it expires when the member stops renewing it.
     Lease,
 }
 
-/// So often within its time-out a session is kept alive while its member leads.
+/// The number of pings per session timeout while the member is the leader.
 pub(super) const PINGS: u32 = 10;
+/// A shorter session leaves no time after subtracting the age of the last ping and the fence's margin.
+const MIN_TIMEOUT_TO_LEAD: Duration = Duration::from_secs(6);
 
 /// An open session.
 #[derive(Clone)]
@@ -30,7 +31,7 @@ pub(super) struct Held {
     pub connection: Arc<Connection>,
     pub identity: Identity,
     route: Route,
-    /// The time-out that was asked for.
+    /// The requested timeout.
     asked: Duration,
 }
 
@@ -38,19 +39,40 @@ impl Held {
     pub fn lease(&self) -> Lease {
         Lease { until: self.connection.known_alive_at() + self.identity.timeout }
     }
+
+    /// A message for the operator if the server has granted a shorter timeout than `ttl`.
+    fn shortfall(&self) -> Option<String> {
+        (self.identity.timeout < self.asked).then(|| {
+            format!(
+                "ZooKeeper grants a session timeout of {} s, which is less than ttl ({} s). Set maxSessionTimeout to {} \
+                 or more on all its servers",
+                self.identity.timeout.as_secs_f64(),
+                self.asked.as_secs_f64(),
+                self.asked.as_millis()
+            )
+        })
+    }
+
+    /// Refuses a session in which a primary would be fenced between two renewals.
+    pub fn check_timeout(&self) -> Result<(), DcsError> {
+        match self.shortfall().filter(|_| self.identity.timeout < MIN_TIMEOUT_TO_LEAD) {
+            Some(text) => Err(DcsError::Refused(format!("The leader lock cannot be held: {text}"))),
+            None => Ok(()),
+        }
+    }
 }
 
-/// The answers to requests that were sent together.
+/// The responses to pipelined requests.
 pub(super) struct Answer {
     pub replies: Vec<Reply>,
     pub held: Held,
-    /// An earlier try got no answer and may have changed something.
+    /// An earlier attempt got no response and may have been applied.
     pub perhaps_done_before: bool,
 }
 
 impl Answer {
     pub fn first(&self) -> Result<&Reply, DcsError> {
-        self.replies.first().ok_or_else(|| DcsError::Unknown("ZooKeeper gave no answer".to_owned()))
+        self.replies.first().ok_or_else(|| DcsError::Unknown("ZooKeeper sent no response".to_owned()))
     }
 }
 
@@ -78,17 +100,17 @@ impl Session {
         session
     }
 
-    /// The number of the session; 0: there is none.
+    /// The session ID, or 0.
     pub fn id(&self) -> i64 {
         self.id.load(Ordering::Acquire)
     }
 
-    /// ZooKeeper cannot change the time-out of a session: the next request begins another one.
+    /// ZooKeeper cannot change the timeout of a session, so the next request creates a new session.
     pub fn set_ttl(&self, ttl: Duration) {
         self.asked.store(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1), Ordering::Release);
     }
 
-    /// The session with a connection that works as far as is known.
+    /// Returns the session with a connection that is not known to be broken.
     pub async fn open(&self, budget: Duration) -> Result<Held, DcsError> {
         self.connected(budget).await.map_err(|failure| match failure {
             Failure::Denied(text) => DcsError::Refused(text),
@@ -99,7 +121,7 @@ impl Session {
     async fn connected(&self, budget: Duration) -> Result<Held, Failure> {
         let left = countdown(&self.clock, budget);
         let Ok(mut held) = timeout(budget, self.held.lock()).await else {
-            return Err(Failure::NotSent("no connection to ZooKeeper in time".to_owned()));
+            return Err(Failure::NotSent("connecting to ZooKeeper timed out".to_owned()));
         };
         let asked = Duration::from_millis(self.asked.load(Ordering::Acquire));
         let present = held.as_ref().filter(|held| held.asked == asked);
@@ -119,6 +141,9 @@ impl Session {
                     }
                     self.id.store(identity.id, Ordering::Release);
                     let open = Held { connection: Arc::new(connection), identity, route, asked };
+                    if let Some(text) = open.shortfall().filter(|_| self.purpose == Purpose::Lease && wanted.id == 0) {
+                        tracing::warn!("{text}. Until then the leader lock and the member key expire that much sooner");
+                    }
                     *held = Some(open.clone());
                     return Ok(open);
                 }
@@ -129,7 +154,9 @@ impl Session {
                     wanted = Identity { timeout: asked, ..Identity::default() };
                     self.forget(&mut held);
                 }
-                Err(OpenError::Expired) => return Err(Failure::NotSent("ZooKeeper begins no session".to_owned())),
+                Err(OpenError::Expired) => {
+                    return Err(Failure::NotSent("ZooKeeper did not create a session".to_owned()));
+                }
                 Err(OpenError::Failed(text)) => return Err(Failure::NotSent(text)),
                 Err(OpenError::Denied(text)) => return Err(Failure::Denied(text)),
             }
@@ -141,17 +168,17 @@ impl Session {
         self.id.store(0, Ordering::Release);
     }
 
-    /// Sends requests together, again and again until they are answered.
+    /// Pipelines the requests, and retries until all get a response.
     pub async fn ask(
         &self,
         effect: Effect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
         requests: &[Request],
     ) -> Result<Answer, DcsError> {
         let servers = self.servers.rotation().len();
-        let mut attempts = Attempts::new(self.clock.mono(), budget, servers, patience);
-        let (mut perhaps_done, mut last) = (false, "no time is left".to_owned());
+        let mut attempts = Attempts::new(self.clock.mono(), budget, servers, retries);
+        let (mut perhaps_done, mut last) = (false, "no time left".to_owned());
         loop {
             match attempts.next(self.clock.mono()) {
                 Next::GiveUp if perhaps_done => return Err(DcsError::Unknown(last)),
@@ -177,17 +204,18 @@ impl Session {
             Ok(Ok(replies)) => replies,
             Ok(Err(reason)) => return Err(self.lost(&held, reason)),
             Err(_) => {
-                held.connection.abandon("the server does not answer");
-                return Err(self.lost(&held, "ZooKeeper does not answer".to_owned()));
+                held.connection.abandon("the server does not respond");
+                return Err(self.lost(&held, "ZooKeeper does not respond".to_owned()));
             }
         };
         if replies.iter().any(|reply| reply.refusal() == Some(Refusal::SessionExpired)) {
             held.connection.abandon("the session has expired");
             return Err(Failure::NotSent("the session in ZooKeeper has expired".to_owned()));
         }
-        // The permissions may have passed to the new login by now. Others of these requests may have been carried out.
+        // The ACL may have been changed to the new credentials by now. Other requests of the batch may have been
+        // applied.
         if held.route.is_former_access && replies.iter().any(Reply::is_denied) {
-            held.connection.abandon("the former login has no permission");
+            held.connection.abandon("the old credentials have no permission");
             return Err(Failure::Lost("ZooKeeper: no permission".to_owned()));
         }
         Ok((replies, held))
@@ -198,21 +226,20 @@ impl Session {
         Failure::Lost(reason)
     }
 
-    /// The next request takes the session up over another connection, unless one is just being opened.
-    pub fn reconnect(&self) {
-        if let Ok(held) = self.held.try_lock()
-            && let Some(held) = &*held
-        {
-            held.connection.abandon("another connection is wanted");
+    /// Closes the connection, so that the next request continues the session on a new one. Waits for a connection attempt
+    /// in progress, which may use the previous settings.
+    pub async fn reconnect(&self) {
+        if let Some(held) = &*self.held.lock().await {
+            held.connection.abandon("reconnecting");
         }
     }
 
-    /// Ends the session, and every node that ends with it.
+    /// Closes the session, which deletes its ephemeral nodes.
     pub async fn end(&self, budget: Duration) -> Result<(), DcsError> {
         if self.id() == 0 {
             return Ok(());
         }
-        let answer = self.ask(Effect::Write, Patience::OneRound, budget, &[Request::close()]).await;
+        let answer = self.ask(Effect::Write, Retries::OneRound, budget, &[Request::close()]).await;
         if let Ok(mut held) = self.held.try_lock() {
             self.forget(&mut held);
         }

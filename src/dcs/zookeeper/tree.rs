@@ -1,38 +1,38 @@
-//! Keys as nodes: reading them all, writing and deleting them.
+//! Reads, writes and deletes keys as ZooKeeper nodes.
 
 use super::protocol::{Refusal, Reply, Request, Stat};
 use super::session::Answer;
 use super::{ZooKeeperStore, of_refusal, revision};
 use crate::cluster::Revision;
-use crate::dcs::failover::{Effect, Patience};
+use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Entry, Expect, changed_by_other, refused_write};
 use crate::dcs::{DcsError, countdown};
 use std::time::Duration;
 
-/// More turns than this in one operation mean that the store does not come to rest.
+/// An operation gives up if the node changes this many times.
 const TURNS: usize = 3;
-/// What stands in a node in place of its deletion: a node that is made anew begins its versions anew, and a late write over an
-/// old version would hit it. Patroni does the same to `sync`.
+/// Written instead of deleting the node. A recreated node restarts its versions, so a late write for an old version
+/// could match it. Patroni does the same for `sync`.
 const DELETED: &str = "{}";
 
-/// What a key that is to be written is like.
-enum Place {
-    /// There is a node, and it may be written over this version (`None`: any).
+/// The state of a node before a write.
+enum NodeState {
+    /// The node exists and may be overwritten at this version (`None`: any).
     Present(Option<i32>),
-    /// There is none, as expected or allowed.
+    /// The node is missing and may be created.
     Missing,
-    /// It is not as expected.
+    /// The precondition does not hold.
     Other(Option<(Vec<u8>, Stat)>),
 }
 
 impl ZooKeeperStore {
-    /// All nodes of the cluster. The leader is read first: what is read after it is at least as new, so nobody races by a
-    /// `sync` key from before the end of the last leader.
+    /// Reads all nodes of the cluster. The leader key is read first, so the others are at least as recent. No member
+    /// therefore races with a `sync` key from before the last leader lost the lock.
     pub(super) async fn nodes(&self, budget: Duration) -> Result<Vec<(String, Vec<u8>, Stat)>, DcsError> {
         let left = countdown(&self.clock, budget);
         let root = self.root();
         let list = [Request::sync(&root), Request::children(&root, false)];
-        let answer = self.data.ask(Effect::Read, Patience::Budget, left(), &list).await?;
+        let answer = self.data.ask(Effect::Read, Retries::Budget, left(), &list).await?;
         let mut folders = vec![(root.clone(), children(&answer, 1)?)];
         let mut nodes = Vec::new();
         while !folders.is_empty() {
@@ -46,7 +46,7 @@ impl ZooKeeperStore {
                 break;
             }
             let read: Vec<Request> = paths.iter().map(|path| Request::get(path)).collect();
-            let answer = self.data.ask(Effect::Read, Patience::Budget, left(), &read).await?;
+            let answer = self.data.ask(Effect::Read, Retries::Budget, left(), &read).await?;
             let mut parents = Vec::new();
             for (path, reply) in paths.iter().zip(&answer.replies) {
                 match reply.data() {
@@ -56,7 +56,7 @@ impl ZooKeeperStore {
                         }
                         nodes.push((path.clone(), data, stat));
                     }
-                    // It has gone meanwhile.
+                    // It was deleted in the meantime.
                     Err(Refusal::NoNode) => {}
                     Err(refusal) => return Err(of_refusal(refusal)),
                 }
@@ -64,7 +64,7 @@ impl ZooKeeperStore {
             folders.clear();
             if !parents.is_empty() {
                 let list: Vec<Request> = parents.iter().map(|path| Request::children(path, false)).collect();
-                let answer = self.data.ask(Effect::Read, Patience::Budget, left(), &list).await?;
+                let answer = self.data.ask(Effect::Read, Retries::Budget, left(), &list).await?;
                 for (at, path) in parents.iter().enumerate() {
                     folders.push((path.clone(), children(&answer, at)?));
                 }
@@ -90,7 +90,7 @@ impl ZooKeeperStore {
         name: &str,
         value: &str,
         expect: Expect,
-        patience: Patience,
+        retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
         let (left, path) = (countdown(&self.clock, budget), self.keys.key(name));
@@ -99,52 +99,48 @@ impl ZooKeeperStore {
         for _ in 0..TURNS {
             let place = self.place(&path, expect, left()).await?;
             let requests = match &place {
-                Place::Present(version) => vec![Request::set(&path, value, *version)],
-                Place::Missing => {
+                NodeState::Present(version) => vec![Request::set(&path, value, *version)],
+                NodeState::Missing => {
                     vec![Request::create(&path, value, &self.permissions, false), Request::exists(&path, false)]
                 }
-                Place::Other(present) => {
+                NodeState::Other(present) => {
                     let present = present.as_ref().map(|(data, stat)| (data.as_slice(), revision(stat.changed)));
                     return refused_write(name, value, perhaps_done, present);
                 }
             };
-            let answer = self.data.ask(Effect::Write, patience, left(), &requests).await?;
+            let answer = self.data.ask(Effect::Write, retries, left(), &requests).await?;
             perhaps_done |= answer.perhaps_done_before;
             let refusal = answer.first()?.refusal();
-            // The version stands in the answer to a change, and in the second answer after a creation.
+            // The version is in the response to `set`, or to the `exists` that follows `create`.
             match refusal.map_or_else(|| answer.replies.last().map_or(Err(Refusal::NoNode), Reply::stat), Err) {
                 Ok(stat) => return Ok(self.note(name, stat.changed)),
-                Err(Refusal::NoNode) if matches!(place, Place::Missing) => self.make_parents(&path, left()).await?,
+                Err(Refusal::NoNode) if matches!(place, NodeState::Missing) => self.make_parents(&path, left()).await?,
                 Err(Refusal::NoNode | Refusal::NodeExists | Refusal::BadVersion) => {}
                 Err(refusal) => return Err(of_refusal(refusal)),
             }
         }
-        Err(if perhaps_done {
-            DcsError::Unknown(format!("{name} changes all the time"))
-        } else {
-            changed_by_other(name)
-        })
+        Err(if perhaps_done { DcsError::Unknown(format!("{name} keeps changing")) } else { changed_by_other(name) })
     }
 
-    async fn place(&self, path: &str, expect: Expect, budget: Duration) -> Result<Place, DcsError> {
+    async fn place(&self, path: &str, expect: Expect, budget: Duration) -> Result<NodeState, DcsError> {
         let present = self.read(path, budget).await?;
         Ok(match (expect, present) {
-            (Expect::Anything, Some(_)) => Place::Present(None),
-            (Expect::Anything | Expect::Absent, None) => Place::Missing,
+            (Expect::Anything, Some(_)) => NodeState::Present(None),
+            (Expect::Anything | Expect::Absent, None) => NodeState::Missing,
             (Expect::Absent, Some((data, stat))) if self.entry(path, data.clone(), stat).is_none() => {
-                Place::Present(Some(stat.version))
+                NodeState::Present(Some(stat.version))
             }
             (Expect::Version(wanted), Some((_, stat))) if revision(stat.changed) == wanted => {
-                Place::Present(Some(stat.version))
+                NodeState::Present(Some(stat.version))
             }
-            (_, present) => Place::Other(present),
+            (_, present) => NodeState::Other(present),
         })
     }
 
-    /// A node as the leading server has it.
+    /// Reads a node as the ZooKeeper leader has it.
     pub(super) async fn read(&self, path: &str, budget: Duration) -> Result<Option<(Vec<u8>, Stat)>, DcsError> {
         let read = [Request::sync(path), Request::get(path)];
-        let answer = self.data.ask(Effect::Read, Patience::Budget, budget, &read).await?;
+        let answer = self.data.ask(Effect::Read, Retries::Budget, budget, &read).await?;
         match answer.replies.last().map(Reply::data) {
             Some(Ok(node)) => Ok(Some(node)),
             Some(Err(Refusal::NoNode)) | None => Ok(None),
@@ -152,13 +148,14 @@ impl ZooKeeperStore {
         }
     }
 
-    /// Makes the folders above a node, as far as they are missing.
+    /// Creates the missing parents of a node.
     pub(super) async fn make_parents(&self, path: &str, budget: Duration) -> Result<(), DcsError> {
         let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0);
         let folders: Vec<&str> = ends.filter_map(|at| path.get(..at)).collect();
         let make = folders.iter().map(|folder| Request::create(folder, "", &self.permissions, false));
-        let answer = self.data.ask(Effect::Read, Patience::Budget, budget, &make.collect::<Vec<_>>()).await?;
-        // A folder that exists may be refused as well. The deepest one whose parent exists tells why the others are missing.
+        let answer = self.data.ask(Effect::Read, Retries::Budget, budget, &make.collect::<Vec<_>>()).await?;
+        // Creating an existing node may be denied too. The deepest node whose parent exists shows why the others are
+        // missing.
         match answer.replies.iter().map(Reply::refusal).rfind(|refusal| *refusal != Some(Refusal::NoNode)).flatten() {
             None | Some(Refusal::NodeExists) => Ok(()),
             Some(refusal) => Err(of_refusal(refusal)),
@@ -172,12 +169,12 @@ impl ZooKeeperStore {
             if present.is_none_or(|(data, stat)| self.entry(&path, data, stat).is_none()) {
                 return Err(changed_by_other(name));
             }
-            let written = self.write(name, DELETED, Expect::Version(expect), Patience::Budget, left()).await;
+            let written = self.write(name, DELETED, Expect::Version(expect), Retries::Budget, left()).await;
             return written.map(|_| ());
         }
         let _writing = self.watcher.writing(name);
         let delete = [Request::delete(&path, None)];
-        let answer = self.data.ask(Effect::Write, Patience::Budget, left(), &delete).await?;
+        let answer = self.data.ask(Effect::Write, Retries::Budget, left(), &delete).await?;
         match answer.first()?.refusal() {
             None | Some(Refusal::NoNode) => {
                 self.watcher.note(name, None);
@@ -192,11 +189,11 @@ impl ZooKeeperStore {
         let left = countdown(&self.clock, budget);
         for _ in 0..TURNS {
             let mut paths: Vec<String> = self.nodes(left()).await?.into_iter().map(|(path, ..)| path).collect();
-            // A folder stands before what is in it.
+            // `nodes` returns parents before their children.
             paths.reverse();
             paths.push(self.root());
             let delete: Vec<Request> = paths.iter().map(|path| Request::delete(path, None)).collect();
-            let answer = self.data.ask(Effect::Write, Patience::Budget, left(), &delete).await?;
+            let answer = self.data.ask(Effect::Write, Retries::Budget, left(), &delete).await?;
             let mut refusals = answer.replies.iter().filter_map(Reply::refusal);
             match refusals.rfind(|refusal| *refusal != Refusal::NoNode) {
                 None => return Ok(()),
@@ -205,7 +202,7 @@ impl ZooKeeperStore {
                 Some(refusal) => return Err(of_refusal(refusal)),
             }
         }
-        Err(DcsError::Conflict("members that run write their keys again: stop them first".to_owned()))
+        Err(DcsError::Conflict("running members keep recreating their keys: stop them first".to_owned()))
     }
 
     fn note(&self, name: &str, transaction: i64) -> Revision {
@@ -214,7 +211,7 @@ impl ZooKeeperStore {
     }
 }
 
-/// The names below a node; none if there is no such node.
+/// The names of a node's children. Empty if the node is missing.
 fn children(answer: &Answer, at: usize) -> Result<Vec<String>, DcsError> {
     match answer.replies.get(at).map(Reply::names) {
         Some(Ok(names)) => Ok(names),

@@ -1,4 +1,4 @@
-//! Watches on the nodes that matter to a cycle. They only wake: what changed is then read anew.
+//! Watches on the nodes that a cycle depends on. They only wake the agent, which then reads the nodes.
 
 use super::protocol::{Refusal, Reply, Request, Stat};
 use super::session::{Held, Session};
@@ -12,27 +12,28 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
-/// Keys whose changes may wake.
-const WATCHED: [&str; 8] = ["leader", "config", "failover", "sync", "initialize", "history", "timeline", "status"];
+/// The keys whose changes may start a cycle.
+const WATCHED: [&str; 9] =
+    ["leader", "config", "failover", "sync", "initialize", "history", "timeline", "operation", "status"];
 const MEMBERS: &str = "members";
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// What is known of the nodes: from the last read, and by our own writes.
+/// The known versions of the nodes, from the last read and our own writes.
 #[derive(Default)]
 struct Seen {
-    /// The transaction that changed each node last; `None`: nothing was read yet.
+    /// The zxid of each node's last change. `None` before the first read.
     changed: Option<BTreeMap<String, i64>>,
     members: BTreeSet<String>,
-    /// Own writes that have no answer yet.
+    /// Our writes that have no response yet.
     writing: Vec<String>,
 }
 
 #[derive(Default)]
 struct State {
     held: Option<Held>,
-    /// Nodes of which the server will tell the next change.
+    /// The nodes that have a watch set.
     armed: BTreeSet<&'static str>,
     pause: Duration,
 }
@@ -45,18 +46,18 @@ impl State {
 }
 
 pub(super) struct Watcher {
-    /// As the server knows them.
+    /// With the chroot.
     keys: Keys,
-    /// As everybody else knows them.
+    /// Without the chroot.
     known_as: Keys,
     seen: std::sync::Mutex<Seen>,
-    /// Rings when an own write has ended.
+    /// Notified when one of our writes has finished.
     settled: Notify,
     state: Mutex<State>,
     lost: Notify,
 }
 
-/// An own write that is under way.
+/// Marks one of our writes as in progress.
 pub(super) struct Writing<'a> {
     watcher: &'a Watcher,
     name: String,
@@ -85,13 +86,14 @@ impl Watcher {
         }
     }
 
-    /// The server tells of a change before the writer has its answer: until then it is not known whose change it is.
+    /// The event for our own change arrives before the write returns. Until it returns, the change cannot be
+    /// attributed.
     pub fn writing(&self, name: &str) -> Writing<'_> {
         locked(&self.seen).writing.push(name.to_owned());
         Writing { watcher: self, name: name.to_owned() }
     }
 
-    /// We changed a node in this transaction, or deleted it.
+    /// Records the zxid of our write, or `None` for a deletion.
     pub fn note(&self, name: &str, transaction: Option<i64>) {
         let mut seen = locked(&self.seen);
         let Some(changed) = seen.changed.as_mut() else { return };
@@ -101,7 +103,7 @@ impl Watcher {
         }
     }
 
-    /// All nodes were read.
+    /// Records a read of all nodes.
     pub fn loaded<'a>(&self, nodes: impl Iterator<Item = (&'a str, Stat)>) {
         let prefix = self.keys.prefix();
         let named = nodes.filter_map(|(path, stat)| Some((path.strip_prefix(&prefix)?.to_owned(), stat.changed)));
@@ -115,7 +117,7 @@ impl Watcher {
         self.lost.notified().await;
     }
 
-    /// Returns when there is news. Dropping the future loses nothing: what is not armed is looked at again.
+    /// Returns on a relevant change. Dropping the future loses nothing: nodes without a watch are checked again.
     pub async fn changed(&self, data: &Session, is_news: IsNews<'_>) {
         let mut state = self.state.lock().await;
         loop {
@@ -131,7 +133,7 @@ impl Watcher {
             if former.as_ref().is_none_or(|former| !Arc::ptr_eq(&former.connection, &held.connection)) {
                 state.armed.clear();
                 if former.is_some() {
-                    // Nobody has told us of changes meanwhile.
+                    // Changes may have been missed while there was no connection.
                     return;
                 }
             }
@@ -141,7 +143,7 @@ impl Watcher {
                 Err(reason) => {
                     held.connection.abandon(&reason);
                     self.lost.notify_one();
-                    // A watch that is refused is refused on the next connection, too.
+                    // A refused watch will also be refused on the next connection.
                     state.back_off().await;
                     continue;
                 }
@@ -156,9 +158,9 @@ impl Watcher {
         }
     }
 
-    /// Has the server tell of the next changes, and looks whether there is news already.
+    /// Sets the missing watches, and returns whether there already is a relevant change.
     async fn look(&self, state: &mut State, held: &Held, is_news: IsNews<'_>) -> Result<bool, String> {
-        // What wakes nobody now need not be told.
+        // Keys that would not wake this member now need no watch.
         let matters = |name: &str| is_news(&self.known_as.key(name), Change::Modified);
         let names: Vec<&'static str> =
             WATCHED.into_iter().filter(|name| !state.armed.contains(name) && matters(name)).collect();
@@ -166,14 +168,14 @@ impl Watcher {
         let mut requests: Vec<Request> = names.iter().map(|name| Request::exists(&self.keys.key(name), true)).collect();
         if members {
             requests.push(Request::children(&self.keys.key(MEMBERS), true));
-            // A watch on children takes a node.
+            // A child watch needs an existing node, so also watch for its creation.
             requests.push(Request::exists(&self.keys.key(MEMBERS), true));
         }
         if requests.is_empty() {
             return Ok(false);
         }
         let answers = timeout(OPEN_TIMEOUT, held.connection.ask(&requests)).await;
-        let replies = answers.map_err(|_| "the server does not answer".to_owned())??;
+        let replies = answers.map_err(|_| "the server does not respond".to_owned())??;
         let mut news = false;
         for (name, reply) in names.iter().zip(&replies) {
             state.armed.insert(*name);

@@ -1,4 +1,4 @@
-//! Members that should be there and are not: their keys have expired, but traces of them are left in the store.
+//! Finds missing members: their keys have expired, but other keys in the DCS still refer to them.
 
 use super::{ClusterReport, Findings, Grade};
 use crate::cluster::slot_name;
@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for (name, trace) in absent(report) {
-        let text = format!("its key has expired, but {trace}: its agent has ended, or cannot reach the store");
+        let text = format!("its key has expired, but {trace}: its agent has exited or cannot reach the DCS");
         let ttl = span(report.global.member_slots_ttl);
         let advice = format!(
-            "Start its agent, or see its log. If it was removed on purpose this ends by itself, at the latest after \
+            "Start its agent, or check its log. If the member was removed on purpose, this warning clears within \
              member_slots_ttl ({ttl})."
         );
         out.add(Grade::Warning, "member", Some(&name), text, &advice);
@@ -18,9 +18,9 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let there = report.members.len();
     match report.expected {
         Some(expected) if there < expected => {
-            let text = format!("{there} where {expected} are expected");
+            let text = format!("found {there}, expected {expected}");
             let advice =
-                "Start the agents that are missing, or see their logs; if they are gone for good, expect fewer.";
+                "Start the missing agents, or check their logs. If they were removed, lower the expected number.";
             out.add(Grade::Warning, "members", None, text, advice);
         }
         Some(_) => out.ok("members", None, format!("{there}")),
@@ -28,7 +28,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     }
 }
 
-/// Names, and how they are known. The holder of the leader key is told of elsewhere.
+/// The missing members, each with the evidence for it. A missing leader is reported by the `leader` check.
 fn absent(report: &ClusterReport<'_>) -> BTreeMap<String, &'static str> {
     let cluster = report.cluster;
     let leader = cluster.leader_name().map(|name| name.as_str());
@@ -43,14 +43,14 @@ fn absent(report: &ClusterReport<'_>) -> BTreeMap<String, &'static str> {
         .collect();
     let failsafe: Vec<&str> = cluster.failsafe.iter().flatten().map(|(name, _)| name.as_str()).collect();
     let led = cluster.history.iter().flat_map(|history| &history.lines).filter_map(|line| line.new_leader.as_deref());
-    // Slots have names of their own, made of those of members.
+    // Slot names are derived from member names, so map them back.
     let known: BTreeMap<String, &str> =
         synchronous.iter().chain(&failsafe).copied().chain(led).map(|name| (slot_name(name), name)).collect();
     let there: Vec<String> = cluster.members.iter().map(|m| m.name.as_str()).chain(leader).map(slot_name).collect();
     let mut absent = BTreeMap::new();
     for slot in cluster.status.retain_slots.iter().flatten().filter(|slot| !there.contains(slot)) {
         let name = known.get(slot).copied().unwrap_or(slot);
-        absent.insert(name.to_owned(), "its replication slot is kept");
+        absent.insert(name.to_owned(), "its replication slot is retained");
     }
     for name in failsafe.into_iter().filter(|name| !is_there(name)) {
         absent.insert(name.to_owned(), "the failsafe key names it");

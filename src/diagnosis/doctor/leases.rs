@@ -1,23 +1,23 @@
-//! Which `ttl` the store allows, and whether short leases are in force.
+//! Checks which `ttl` the DCS latency allows, and whether short leases are in effect.
 
 use super::{ClusterReport, Findings, Grade};
 
-/// The read of a primary's cycle may take about a quarter of a short lease.
+/// The DCS read in a primary's cycle may take about a quarter of a short lease.
 const TTL_PER_REQUEST: f64 = 4.0;
 const SHORTEST_TTL: f64 = 3.0;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let short = report.global.short_leases;
     for member in report.members.iter().filter(|m| short.is_some() && m.member.data.short_leases.is_none()) {
-        let text = format!("it does not support short_leases, so ttl is {}", report.global.ttl.as_secs());
+        let text = format!("the member does not support short_leases, so ttl is {}", report.global.ttl.as_secs());
         let advice =
-            "They need this version of the agent, etcd3 or raft, and no watchdog device. Or turn short_leases off.";
+            "Short leases require this agent version, etcd3 or raft, and no watchdog device. Otherwise turn them off.";
         out.add(Grade::Warning, "ttl", Some(member.name()), text, advice);
     }
     let requests = report.members.iter().filter_map(|m| m.checkup.as_ref()?.store_slowest_seconds);
     let Some(slowest) = requests.reduce(f64::max) else { return };
     let least = (slowest * TTL_PER_REQUEST).ceil().max(SHORTEST_TTL);
-    let text = format!("the store's slowest recent answer took {slowest:.3} s, which allows a ttl of {least} or more");
+    let text = format!("the slowest recent DCS request took {slowest:.3} s, which allows a ttl of {least} or more");
     if short.is_some_and(|timing| timing.ttl.as_secs_f64() < least) {
         out.add(Grade::Warning, "ttl", None, text, "Raise ttl and retry_timeout, or turn failsafe_mode on.");
     } else {

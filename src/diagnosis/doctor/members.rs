@@ -1,4 +1,4 @@
-//! Who leads, who is there, who could take over, who lags.
+//! Checks the leader, the members, replication, failover readiness and versions.
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::ReplicationFault;
@@ -30,23 +30,23 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
             Grade::Critical,
             "leader",
             None,
-            "nobody holds the leader key",
-            "See `patronictl explain` for what each member waits for.",
+            "no member holds the leader lock",
+            "Run `patronictl explain` to see what each member is waiting for.",
         ),
         Some(name) => match report.cluster.member(name.as_str()) {
-            Some(_) => out.ok("leader", None, format!("{name} holds the leader key")),
+            Some(_) => out.ok("leader", None, format!("{name} holds the leader lock")),
             None => out.add(
                 Grade::Critical,
                 "leader",
                 None,
-                format!("{name} holds the leader key but has no key of its own as a member"),
-                "Look at the log of its agent: it cannot write to the store, or has ended.",
+                format!("{name} holds the leader lock but has no member key"),
+                "Check the log of its agent. It has exited or cannot write to the DCS.",
             ),
         },
     }
     if report.global.pause {
-        let text = "the cluster is paused: nobody takes over by itself";
-        out.add(Grade::Warning, "pause", None, text, "End the maintenance with `patronictl resume`.");
+        let text = "the cluster is paused: automatic failover is disabled";
+        out.add(Grade::Warning, "pause", None, text, "End maintenance mode with `patronictl resume`.");
     }
 }
 
@@ -55,28 +55,40 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
     let leads = report.cluster.leader_name() == Some(&member_report.member.name);
     let grade = if leads { Grade::Critical } else { Grade::Warning };
     if let Err(reason) = &member_report.status {
-        let advice = "See that its agent runs and that its REST API can be reached from here and from all members.";
-        return out.add(grade, "member", name, format!("its REST API does not answer: {reason}"), advice);
+        let advice =
+            "Check that the agent is running and that its REST API is reachable from here and from all members.";
+        return out.add(grade, "member", name, format!("its REST API does not respond: {reason}"), advice);
+    }
+    if let Some(version) = report.cluster.kept_version(member_report.name()) {
+        let text = format!("it stays stopped on PostgreSQL {version} for a rollback, and cannot take over");
+        let advice = "Run `patronictl upgrade --finish` when the new version has been tested.";
+        return out.add(Grade::Warning, "member", name, text, advice);
     }
     match member_report.told("state").and_then(Value::as_str) {
-        Some("running") => out.ok("member", name, "its agent answers and PostgreSQL runs"),
+        Some("running") => out.ok("member", name, "the agent responds and PostgreSQL is running"),
         Some("creating replica") => {
-            out.add(Grade::Warning, "member", name, "its data are being copied", "Wait for the end of the copy.");
+            out.add(
+                Grade::Warning,
+                "member",
+                name,
+                "its data directory is being cloned",
+                "Wait until the clone has finished.",
+            );
         }
         state => {
-            let text = format!("its PostgreSQL is not fit: {}", state.unwrap_or("no state"));
+            let text = format!("its PostgreSQL is not ready (state: {})", state.unwrap_or("unknown"));
             out.add(
                 grade,
                 "member",
                 name,
                 text,
-                "See `patronictl explain` and the logs of its agent and its PostgreSQL.",
+                "Run `patronictl explain`, and check the logs of the agent and of PostgreSQL.",
             );
         }
     }
 }
 
-/// Whether a standby that runs is fed, and how far it is behind.
+/// Checks whether a running standby receives WAL, and its lag.
 fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
     if let Some((text, advice)) = replication_fault(member_report) {
@@ -86,11 +98,11 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         return;
     }
     let state = member_report.told("replication_state").and_then(Value::as_str);
-    // Servers before 9.6 do not tell.
+    // Servers before 9.6 do not report it.
     let tells = member_report.told("server_version").and_then(Value::as_u64).is_none_or(|version| version >= 90_600);
     if state.is_none() && tells {
-        let text = "it runs but receives no WAL";
-        let advice = "See the log of its PostgreSQL for why it cannot stream; its slot or its history may be lost.";
+        let text = "the standby is running but receives no WAL";
+        let advice = "Check its PostgreSQL log for the cause. Its slot may be missing, or it may have diverged.";
         return out.add(Grade::Critical, "replication", name, text, advice);
     }
     let position = |key: &str| member_report.told("xlog")?.get(key)?.as_u64();
@@ -99,19 +111,19 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         let Some(position) = position else { continue };
         let behind = leader.saturating_sub(position);
         if behind > report.global.maximum_lag_on_failover {
-            let text = format!("it has not {what} the last {} of WAL", bytes(behind));
-            let advice = "Look for a slow network or disk, or long queries that hold replay up on it.";
+            let text = format!("the standby has not {what} the last {} of WAL", bytes(behind));
+            let advice = "Check for a slow network or disk, and for long queries that block replay.";
             return out.add(Grade::Warning, "replication", name, text, advice);
         }
     }
     if member_report.told("xlog").and_then(|x| x.get("paused")) == Some(&Value::Bool(true)) {
         let advice = "Resume it with `SELECT pg_wal_replay_resume()`, or raise the parameters that its log names.";
-        return out.add(Grade::Warning, "replication", name, "replay is paused", advice);
+        return out.add(Grade::Warning, "replication", name, "WAL replay is paused", advice);
     }
-    out.ok("replication", name, format!("{} and close behind", state.unwrap_or_default()));
+    out.ok("replication", name, format!("{}, no significant lag", state.unwrap_or_default()));
 }
 
-/// The finding and its remedy, by the member's answer or else by its key.
+/// The finding and its advice, from the member's status or else from its key.
 fn replication_fault(member_report: &MemberReport<'_>) -> Option<(&'static str, &'static str)> {
     let fault = match &member_report.status {
         Ok(status) => ReplicationFault::deserialize(status.get("replication_fault")?).ok(),
@@ -119,7 +131,7 @@ fn replication_fault(member_report: &MemberReport<'_>) -> Option<(&'static str, 
     };
     Some(match fault? {
         ReplicationFault::Diverged => (
-            "it has diverged: it has replayed WAL that is not in the history of the cluster",
+            "the standby has diverged: it has replayed WAL that is not in the cluster's history",
             "Run `patronictl reinit` for it, or set use_pg_rewind or remove_data_directory_on_diverged_timelines.",
         ),
         ReplicationFault::MissingWal => (
@@ -146,7 +158,7 @@ fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
     }
     let reasons = member_report.told("pending_restart_reason").and_then(Value::as_object);
     let names: Vec<&str> = reasons.into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-    let text = format!("parameters wait for a restart: {}", names.join(", "));
+    let text = format!("changed parameters require a restart: {}", names.join(", "));
     out.add(Grade::Warning, "pending restart", Some(member_report.name()), text, "Run `patronictl restart` for it.");
 }
 
@@ -155,29 +167,32 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
     match &found.standstill {
         None | Some(Standstill::Paused) => {
             let fit = found.candidates.iter().filter(|c| c.obstacle.is_none()).map(|c| c.name.as_str());
-            out.ok("failover", None, format!("could take over: {}", fit.collect::<Vec<_>>().join(", ")));
+            out.ok("failover", None, format!("eligible candidates: {}", fit.collect::<Vec<_>>().join(", ")));
         }
         Some(Standstill::Alone) => {
-            let text = "there is no other member: the loss of the leader is the loss of the service";
+            let text = "there is no other member: a failure of the leader causes an outage";
             out.add(Grade::Warning, "failover", None, text, "Add a member.");
         }
         Some(Standstill::NoQuorum { votes, quorum }) => {
             let needed = u64::from(*quorum) + 1;
-            let text = format!("nobody can take over: {votes} synchronous members could vote, {needed} are needed");
-            out.add(Grade::Critical, "failover", None, text, "Bring the missing synchronous members back.");
+            let text = format!(
+                "no member can take over: the best candidate has {votes} of the {needed} required quorum votes"
+            );
+            out.add(Grade::Critical, "failover", None, text, "Start the missing synchronous members.");
         }
         Some(Standstill::PrimaryAlive { member }) => {
-            let text = format!("nobody can take over: PostgreSQL of {member} accepts writes without the leader lock");
+            let text =
+                format!("no member can take over: PostgreSQL on {member} accepts writes without the leader lock");
             out.add(Grade::Critical, "failover", None, text, "Start the agent of that member, or stop its PostgreSQL.");
         }
         Some(Standstill::MemberStarting { member }) => {
             let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");
-            out.add(Grade::Warning, "failover", None, text, "See the log of its PostgreSQL.");
+            out.add(Grade::Warning, "failover", None, text, "Check its PostgreSQL log.");
         }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));
-            let text = format!("nobody can take over ({})", why.collect::<Vec<_>>().join("; "));
-            out.add(Grade::Critical, "failover", None, text, "Remove what keeps at least one member from leading.");
+            let text = format!("no member can take over ({})", why.collect::<Vec<_>>().join("; "));
+            out.add(Grade::Critical, "failover", None, text, "Fix the listed cause on at least one member.");
         }
     }
 }
@@ -186,7 +201,7 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
     let agent = |p: &MemberReport<'_>| Some(p.told("patroni")?.get("version")?.as_str()?.to_owned());
     let server = |p: &MemberReport<'_>| p.told("server_version")?.as_u64().map(server_version);
     for (what, check, of) in [
-        ("agents", "agent versions", &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
+        ("agent", "agent versions", &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
         ("PostgreSQL", "PostgreSQL versions", &server),
     ] {
         let mut by_version: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -200,7 +215,7 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
             1 => out.ok(check, None, by_version.into_keys().collect::<String>()),
             _ => {
                 let lists = by_version.iter().map(|(version, names)| format!("{version} on {}", names.join(", ")));
-                let text = format!("{what} differ: {}", lists.collect::<Vec<_>>().join("; "));
+                let text = format!("{what} versions differ: {}", lists.collect::<Vec<_>>().join("; "));
                 out.add(Grade::Warning, check, None, text, "Finish the upgrade on all members.");
             }
         }

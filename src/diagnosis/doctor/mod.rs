@@ -1,37 +1,38 @@
-//! `patronictl doctor`: checks of a cluster, from what the store and the members have told. No I/O here.
+//! The checks of `patronictl doctor`, based on the DCS and the members' responses. No I/O.
 
 mod absent;
+mod dcs;
 mod leases;
 mod machines;
 mod members;
 mod settings;
 
+pub use dcs::DcsReport;
+
 use super::answer::{Answer, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
 use crate::config::Global;
-use crate::dcs::StoreServer;
 use crate::ha::forecast::Succession;
 use crate::types::Wall;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Grade {
-    /// As it should be.
     Ok,
-    /// It could not be found out.
+    /// The check could not be performed.
     Unknown,
-    /// It should be looked at.
+    /// Needs attention.
     Warning,
-    /// Service or data are in danger.
+    /// Availability or data are at risk.
     Critical,
 }
 
 impl Grade {
-    /// The exit code by the convention of monitoring plugins.
+    /// The exit code, following the convention of monitoring plugins.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -55,19 +56,16 @@ impl Grade {
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
-    /// Which check.
+    /// The name of the check.
     pub check: &'static str,
-    /// The member it is about; `None`: the cluster.
+    /// `None`: the finding concerns the whole cluster.
     pub member: Option<String>,
-    /// How bad.
     pub grade: Grade,
-    /// What was found.
     pub text: String,
-    /// What to do next; empty when all is well.
+    /// What to do; empty if the grade is `Ok`.
     pub advice: String,
 }
 
-/// Collects findings.
 #[derive(Debug, Default)]
 pub struct Findings(Vec<Finding>);
 
@@ -82,29 +80,27 @@ impl Findings {
     }
 }
 
-/// What is known of one member.
 pub struct MemberReport<'a> {
-    /// As the store has it.
     pub member: &'a Member,
-    /// Its status, or why it gave none.
+    /// The response to GET /patroni, or the error message.
     pub status: Result<Map<String, Value>, String>,
-    /// What only its agent can see; `None`: it does not tell.
+    /// The response to GET /doctor; `None` if the agent does not support it.
     pub checkup: Option<Checkup>,
-    /// The certificate that its REST API shows; `None`: it speaks no TLS.
+    /// The certificate that its REST API presents; `None` without TLS.
     pub shown: Option<crate::cluster::CertificateFile>,
-    /// Its clock less ours in seconds: at least and at most.
+    /// The lower and upper bound of its clock offset from ours, in seconds.
     pub clock: Option<(f64, f64)>,
 }
 
 impl<'a> MemberReport<'a> {
-    /// Reads the member's answers to GET /patroni and GET /doctor.
+    /// Parses the member's responses to GET /patroni and GET /doctor.
     #[must_use]
     pub fn new(member: &'a Member, status: &Answer, doctor: Option<&Answer>) -> Self {
         let checkup: Option<Checkup> = doctor.and_then(Answer::read);
         Self {
             member,
             status: match &status.result {
-                Ok(_) => status.read().ok_or_else(|| "its answer is no status".to_owned()),
+                Ok(_) => status.read().ok_or_else(|| "the response is not a valid status".to_owned()),
                 Err(reason) => Err(reason.clone()),
             },
             clock: doctor.zip(checkup.as_ref()).map(|(answer, c)| exact(answer, c.time)).or_else(|| by_date(status)),
@@ -117,7 +113,7 @@ impl<'a> MemberReport<'a> {
         self.member.name.as_str()
     }
 
-    /// A part of its status.
+    /// A field of its status.
     fn told(&self, key: &str) -> Option<&Value> {
         self.status.as_ref().ok()?.get(key)
     }
@@ -127,27 +123,23 @@ impl<'a> MemberReport<'a> {
     }
 }
 
-/// All that is examined.
+/// The input of the checks.
 pub struct ClusterReport<'a> {
-    /// The store.
     pub cluster: &'a Cluster,
-    /// Settings by the dynamic configuration, and what is wrong with it.
+    /// The settings from the dynamic configuration.
     pub global: Global,
-    /// See [`ClusterReport::global`].
+    /// Errors in the dynamic configuration.
     pub complaints: Vec<String>,
-    /// All members.
     pub members: Vec<MemberReport<'a>>,
-    /// So many members there should be at least, if that was said.
+    /// The minimum number of members, if given.
     pub expected: Option<usize>,
-    /// Who could take over.
     pub succession: Succession,
-    /// How long our own read of the store took.
+    /// How long the local read of the DCS took.
     pub store: Duration,
-    /// The program that keeps the store, where it tells.
-    pub store_server: Option<StoreServer>,
+    /// The state of the DCS itself.
+    pub dcs: DcsReport,
     /// Certificates of `patronictl` itself.
     pub own_certificates: Vec<crate::cluster::CertificateFile>,
-    /// The present moment.
     pub now: Wall,
 }
 
@@ -158,6 +150,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     members::examine(report, &mut findings);
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
+    dcs::examine(&report.dcs, &mut findings);
     leases::examine(report, &mut findings);
     settings::examine(report, &mut findings);
     let mut all = findings.0;
@@ -165,13 +158,12 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     all
 }
 
-/// The worst grade.
 #[must_use]
 pub fn worst<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> Grade {
     findings.into_iter().map(|f| f.grade).max().unwrap_or(Grade::Unknown)
 }
 
-/// For people and monitoring: the first line says it all. Each part has a line above its findings, or an empty text.
+/// The text report. Its first line is a summary for monitoring. Each part has a heading, which may be empty.
 #[must_use]
 pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
     let all = || parts.iter().flat_map(|(_, findings)| findings);
@@ -195,14 +187,14 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
     out
 }
 
-/// For programs.
+/// The JSON report.
 #[must_use]
 pub fn report(cluster: &str, findings: &[Finding]) -> Value {
     let grade = worst(findings);
     json!({"cluster": cluster, "grade": grade, "code": grade.code(), "checks": findings})
 }
 
-/// The same when nothing could be examined.
+/// The JSON report for a cluster that could not be examined.
 #[must_use]
 pub fn no_report(cluster: Option<&str>, reason: &str) -> Value {
     let mut findings = Findings::default();

@@ -1,4 +1,4 @@
-//! Settings that contradict each other, or what the cluster is.
+//! Checks for settings that conflict with each other or with the cluster's topology.
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
 use crate::config::settings::SynchronousMode;
@@ -9,7 +9,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         out.add(Grade::Warning, "settings", None, complaint.clone(), "Correct it with `patronictl edit-config`.");
     }
     if report.global.maximum_lag_on_failover == 0 {
-        let text = "maximum_lag_on_failover is 0: a standby that lacks one byte does not take over";
+        let text = "maximum_lag_on_failover is 0: a standby with any lag cannot take over";
         out.add(Grade::Warning, "settings", None, text, "Allow some lag, or use synchronous_mode.");
     }
     synchronous(report, out);
@@ -17,7 +17,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         server(report, member_report, out);
     }
     if out.0.len() == before {
-        out.ok("settings", None, "nothing in them contradicts anything else");
+        out.ok("settings", None, "no conflicts found");
     }
 }
 
@@ -25,13 +25,19 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
     let global = &report.global;
     if global.synchronous_mode == SynchronousMode::Off {
         if global.synchronous_mode_strict {
-            let text = "synchronous_mode_strict is on, but synchronous_mode is off: it does nothing";
-            out.add(Grade::Warning, "settings", None, text, "Turn synchronous_mode on, or strict off.");
+            let text = "synchronous_mode_strict is on, but has no effect because synchronous_mode is off";
+            out.add(
+                Grade::Warning,
+                "settings",
+                None,
+                text,
+                "Turn synchronous_mode on, or synchronous_mode_strict off.",
+            );
         }
         return;
     }
     if global.standby_cluster.is_some() {
-        let text = "synchronous_mode does nothing in a standby cluster";
+        let text = "synchronous_mode has no effect in a standby cluster";
         return out.add(Grade::Warning, "settings", None, text, "Turn it off until the cluster is promoted.");
     }
     let leader = report.cluster.leader_name();
@@ -42,8 +48,11 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
         let text = format!("synchronous_node_count is {wanted}, but only {able} members can be synchronous");
         out.add(Grade::Warning, "settings", None, text, "Add members, or lower synchronous_node_count.");
     } else if global.synchronous_mode_strict && able == wanted {
-        let text = format!("synchronous_mode_strict with {able} standby(s) for {wanted}: writes stop when one is lost");
-        out.add(Grade::Warning, "settings", None, text, "Add a member, or turn strict off.");
+        let text = format!(
+            "synchronous_mode_strict with {able} standby(s) for synchronous_node_count {wanted}: there is no spare \
+             standby, and writes block when none is available"
+        );
+        out.add(Grade::Warning, "settings", None, text, "Add a member, or turn synchronous_mode_strict off.");
     }
     let leader = report.members.iter().find(|p| Some(&p.member.name) == leader);
     if let Some("off" | "local") = leader.and_then(|p| p.setting("synchronous_commit")) {
@@ -52,18 +61,19 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
     }
 }
 
-/// One server's parameters against the cluster.
+/// Checks the parameters of one server.
 fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
     let is = |setting: &str, value: &str| member_report.setting(setting) == Some(value);
     if report.global.use_pg_rewind && is("wal_log_hints", "off") && is("data_checksums", "off") {
-        let text = "use_pg_rewind is on, but neither data checksums nor wal_log_hints are: it cannot be rewound";
+        let text =
+            "use_pg_rewind is on, but neither data checksums nor wal_log_hints are enabled, so pg_rewind cannot run";
         let advice = "Set wal_log_hints to on in the configuration and restart, or enable checksums with pg_checksums.";
         out.add(Grade::Warning, "settings", name, text, advice);
     }
     for parameter in ["fsync", "full_page_writes"] {
         if is(parameter, "off") {
-            let text = format!("{parameter} is off: a crash of the machine can damage its data");
+            let text = format!("{parameter} is off: an operating system crash or power loss can corrupt the data");
             out.add(Grade::Critical, "settings", name, text, "Turn it on.");
         }
     }
@@ -71,7 +81,7 @@ fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mu
     for (parameter, used) in [("max_wal_senders", true), ("max_replication_slots", report.global.use_slots)] {
         let limit = member_report.setting(parameter).and_then(|text| text.parse::<usize>().ok());
         if let Some(limit) = limit.filter(|limit| used && *limit < others) {
-            let text = format!("{parameter} is {limit}, too few for {others} standbys when it leads");
+            let text = format!("{parameter} is {limit}, too few for {others} standbys if this member is the leader");
             out.add(Grade::Warning, "settings", name, text, "Raise it in the configuration and restart.");
         }
     }

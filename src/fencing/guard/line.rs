@@ -1,4 +1,4 @@
-//! The agent's end: what the guard has to know, told as soon as it changes. No call waits.
+//! The agent's side of the connection to the guard. Changes are sent immediately, without blocking.
 
 use super::message::{ANSWER_SIZE, Order};
 use super::spec::GuardSpec;
@@ -18,10 +18,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 
-/// A guard that has not answered an order for so long is none.
+/// A guard that has not acknowledged an order within this time is considered hung.
 const HUNG_AFTER: Duration = Duration::from_secs(3);
 
-/// The agent's end of the line to its guard. Clones share it.
+/// The agent's end of the connection to its guard. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct GuardLine(Option<Arc<Inner>>);
 
@@ -35,9 +35,9 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Facts {
     wanted: bool,
-    /// The server was looked at.
+    /// The server's state has been reported at least once.
     seen: bool,
-    /// The order as it should be, without its number.
+    /// The desired order, without its sequence number.
     order: Order,
     connection: Option<Connection>,
 }
@@ -48,30 +48,30 @@ struct Connection {
     pid: i32,
     sent: Order,
     answered: u64,
-    /// Since when an order waits for its answer.
+    /// When the oldest unacknowledged order was sent.
     waits_since: Option<Mono>,
 }
 
 impl GuardLine {
-    /// A line without a guard; [`GuardLine::start`] gets one.
+    /// Does not start a guard; see [`GuardLine::start`].
     #[must_use]
     pub fn new(spec: GuardSpec, clock: Clock) -> Self {
         Self(Some(Arc::new(Inner { spec, clock, facts: Mutex::default() })))
     }
 
-    /// No guard is ever used: for an agent whose PostgreSQL is a model.
+    /// A line that never has a guard, for an agent with a simulated PostgreSQL.
     #[must_use]
     pub fn absent() -> Self {
         Self(None)
     }
 
-    /// There can be guards on this line.
+    /// `false` for [`GuardLine::absent`].
     #[must_use]
     pub fn is_there(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Whether a guard is to be used from now on. One that is not is let go.
+    /// Sets whether a guard is used. A guard that is no longer wanted is disarmed and disconnected.
     pub fn want(&self, wanted: bool) {
         self.with(|inner, facts| {
             facts.wanted = wanted;
@@ -82,24 +82,23 @@ impl GuardLine {
         });
     }
 
-    /// How the guard stands.
     #[must_use]
     pub fn state(&self) -> GuardState {
         self.with(|_, facts| facts.state()).unwrap_or_default()
     }
 
-    /// A guard should be there and is not.
+    /// Whether a guard is wanted but none is connected.
     #[must_use]
     pub fn needs_start(&self) -> bool {
         self.with(|_, facts| facts.wanted && facts.connection.is_none()).unwrap_or(false)
     }
 
-    /// Starts a guard in the place of the one before, if there is one. Blocks for some milliseconds.
+    /// Starts a guard, replacing the previous one. Blocks for a few milliseconds.
     ///
     /// # Errors
-    /// It could not be started, or there is no guard on this line.
+    /// The guard could not be started, or this line is [`GuardLine::absent`].
     pub fn start(&self) -> io::Result<Listener> {
-        let Some(inner) = &self.0 else { return Err(io::Error::other("there is no guard here")) };
+        let Some(inner) = &self.0 else { return Err(io::Error::other("this agent cannot run a guard")) };
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let (socket, other) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
         let own = i32::try_from(std::process::id()).ok().and_then(sys::stat);
@@ -111,13 +110,13 @@ impl GuardLine {
         let mut facts = inner.facts();
         facts.hang_up();
         facts.connection = Some(connection);
-        // Its answer to this shows that it is there, whatever there is to guard.
+        // The acknowledgement shows that the guard is running, even if it has nothing to guard.
         inner.send(&mut facts);
         drop(facts);
         Ok(Listener { line: self.clone(), socket, pid, ready: None, took_over: false })
     }
 
-    /// Ends all guards of this member that other agents have left. Blocks for some milliseconds.
+    /// Kills the guards of this member that other agents left behind. Blocks for a few milliseconds.
     pub fn stop_others(&self) {
         if let Some(inner) = &self.0 {
             let keep = inner.facts().connection.as_ref().map_or(0, |c| c.pid);
@@ -135,7 +134,7 @@ impl GuardLine {
             let margin = super::margin(ttl);
             facts.order.deadline = nanos(until - margin).max(1);
             facts.order.lease_end = nanos(until);
-            // Two thirds of what is left until the end; then comes SIGKILL.
+            // SIGKILL follows after two thirds of the time that remains until expiry.
             facts.order.grace = nanos(Mono(margin * 2 / 3));
             inner.tell(facts);
         });
@@ -151,7 +150,7 @@ impl GuardLine {
     fn server(&self, may_write: bool, postmaster: Option<Postmaster>) {
         self.with(|inner, facts| {
             if may_write && !facts.order.armed && facts.order.deadline <= nanos(inner.clock.mono()) {
-                // A lease of former times says nothing about this server.
+                // An expired lease from earlier does not apply to this server.
                 facts.order.deadline = 0;
             }
             facts.order.armed = may_write;
@@ -168,11 +167,11 @@ impl GuardLine {
 
 impl Inner {
     fn facts(&self) -> MutexGuard<'_, Facts> {
-        // Whoever panicked in here has changed single fields, each of which is right.
+        // A panicking thread can only have changed individual fields, each of which is valid.
         self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the guard what is new to it.
+    /// Sends the order if it has changed.
     fn tell(&self, facts: &mut Facts) {
         let order = facts.due();
         let known = facts.connection.as_ref().map(|c| Order { sequence: 0, ..c.sent });
@@ -186,21 +185,21 @@ impl Inner {
         let order = facts.due();
         let Some(connection) = &mut facts.connection else { return };
         if connection.waits_since.is_some_and(|since| now.since(since) > HUNG_AFTER) {
-            tracing::error!("The guard does not answer");
+            tracing::error!("The guard does not respond");
             return facts.hang_up();
         }
         connection.sent = Order { sequence: connection.sent.sequence + 1, ..order };
         connection.waits_since.get_or_insert(now);
         let bytes = connection.sent.to_bytes();
         if let Err(error) = send(&connection.socket, &bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
-            tracing::error!("The guard takes no orders: {error}");
+            tracing::error!("Could not send an update to the guard: {error}");
             facts.hang_up();
         }
     }
 }
 
 impl Facts {
-    /// What the guard should know by now, without a number.
+    /// The order that the guard should have, without a sequence number.
     fn due(&self) -> Order {
         Order { armed: self.wanted && self.order.armed, ..self.order }
     }
@@ -215,17 +214,17 @@ impl Facts {
         }
     }
 
-    /// The listener hears it too.
+    /// Closes the connection. The listener sees this too.
     fn hang_up(&mut self) {
         if let Some(connection) = self.connection.take()
             && let Err(error) = shutdown(&connection.socket, Shutdown::Both)
         {
-            tracing::debug!("the line to the guard was closed already: {error}");
+            tracing::debug!("the connection to the guard was already closed: {error}");
         }
     }
 }
 
-/// Hears one guard.
+/// Receives the acknowledgements of one guard.
 #[derive(Debug)]
 pub struct Listener {
     line: GuardLine,
@@ -235,26 +234,25 @@ pub struct Listener {
     took_over: bool,
 }
 
-/// What was heard of a guard.
+/// An event on the connection to a guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// It answers.
+    /// The guard acknowledged an order.
     Answer {
-        /// For the first time it knows all that there is to know: guards of other agents are not needed any more.
+        /// The guard has the complete state for the first time, so guards of other agents can be stopped.
         takes_over: bool,
     },
-    /// It is gone, or was let go.
+    /// The guard exited or was disconnected.
     Gone,
 }
 
 impl Listener {
-    /// The guard's process id.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// Waits for the next word of the guard. Must be called within the runtime.
+    /// Waits for the next event. Must be called within the runtime.
     pub async fn next(&mut self) -> Heard {
         let Some(sequence) = self.read().await else {
             self.line.with(|_, facts| {
@@ -277,7 +275,7 @@ impl Listener {
         Heard::Answer { takes_over }
     }
 
-    /// The number of an answer; `None`: there will be none any more.
+    /// The sequence number of the next acknowledgement; `None` if the connection is closed.
     async fn read(&mut self) -> Option<u64> {
         let ready = match self.ready.take() {
             Some(ready) => ready,
@@ -300,14 +298,13 @@ impl Listener {
     }
 }
 
-/// A fence with a guard behind it, which hears the same.
+/// Passes every call to both a fence and a guard.
 pub struct Guarded<F> {
     fence: F,
     line: GuardLine,
 }
 
 impl<F> Guarded<F> {
-    /// Both.
     #[must_use]
     pub fn new(fence: F, line: GuardLine) -> Self {
         Self { fence, line }
@@ -323,6 +320,11 @@ impl<F: Fencing> Fencing for Guarded<F> {
     fn server(&self, may_write: bool, postmaster: Option<Postmaster>) {
         self.fence.server(may_write, postmaster);
         self.line.server(may_write, postmaster);
+    }
+
+    /// The guard is not told: it would replace an earlier guard, which knows the real lease.
+    fn unleased(&self, until: Mono, ttl: Duration) {
+        self.fence.unleased(until, ttl);
     }
 
     fn leader_key(&self, version: Revision) {

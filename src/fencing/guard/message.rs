@@ -1,29 +1,28 @@
-//! What agent and guard tell each other: one packet a message, numbers in the machine's own order.
+//! The messages between agent and guard: one packet per message, numbers in native byte order.
 
-/// What holds from now on (agent to guard).
+/// The complete current state, sent from the agent to the guard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Order {
-    /// Numbers the orders of one guard.
+    /// Increases with each order to the same guard.
     pub sequence: u64,
-    /// PostgreSQL may accept writes and must not without a lease.
+    /// PostgreSQL may be accepting writes, so it must be stopped when the lease expires.
     pub armed: bool,
-    /// When to stop PostgreSQL: nanoseconds since boot; 0: no lease is known.
+    /// When to stop PostgreSQL, in nanoseconds since boot; 0 if no lease is known.
     pub deadline: u64,
-    /// When the lease itself ends.
+    /// When the lease expires.
     pub lease_end: u64,
-    /// Patience between SIGQUIT and SIGKILL, in nanoseconds.
+    /// Time between SIGQUIT and SIGKILL, in nanoseconds.
     pub grace: u64,
-    /// The postmaster; 0: not known.
+    /// The postmaster's PID; 0 if unknown.
     pub pid: i32,
-    /// Its start in clock ticks since boot.
+    /// The postmaster's start time in clock ticks since boot.
     pub start_ticks: u64,
-    /// The version of the leader key; 0: not known.
+    /// The version of the leader key; 0 if unknown.
     pub key: u64,
 }
 
-/// Bytes of an order.
 pub(super) const ORDER_SIZE: usize = 64;
-/// Bytes of an answer: the order's number.
+/// An acknowledgement consists of the order's sequence number.
 pub(super) const ANSWER_SIZE: usize = 8;
 
 impl Order {
@@ -39,7 +38,7 @@ impl Order {
         bytes
     }
 
-    /// `None`: this is no order.
+    /// `None` if the bytes are not a valid order.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; ORDER_SIZE] = bytes.try_into().ok()?;
         let mut numbers = bytes.chunks_exact(8).filter_map(|part| Some(u64::from_ne_bytes(part.try_into().ok()?)));
@@ -61,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_survives_its_way() {
+    fn an_order_round_trips() {
         let order = Order {
             sequence: 7,
             armed: true,
@@ -74,6 +73,6 @@ mod tests {
         };
         assert_eq!(Order::from_bytes(&order.to_bytes()), Some(order));
         assert_eq!(Order::from_bytes(&[0; 3]), None);
-        assert_eq!(Order::from_bytes(&[0xFF; ORDER_SIZE]), None, "no process has such a number");
+        assert_eq!(Order::from_bytes(&[0xFF; ORDER_SIZE]), None, "invalid PID");
     }
 }

@@ -1,8 +1,9 @@
-//! The guard: a small process of its own that keeps the lease's deadline in the place of a watchdog device. When the agent
-//! is frozen, killed or gone as the deadline passes, the guard stops PostgreSQL.
+//! The guard: a small separate process that enforces the lease deadline, as an alternative to a watchdog device. It
+//! stops PostgreSQL if the agent is frozen or has exited when the deadline passes.
 //!
-//! It is the small program `patroni-guard` that lies beside the agent's; where that is missing, the agent's own program is
-//! executed again, which is too large to be locked in memory under the usual limit. The agent talks to it over a socket pair.
+//! The guard is the `patroni-guard` binary in the agent's directory. If that is missing, the agent's own binary is
+//! used, which is too large to be locked in memory under the usual limit. Agent and guard communicate over a socket
+//! pair.
 
 mod line;
 mod message;
@@ -16,12 +17,12 @@ pub use spec::{GuardProgram, GuardSpec};
 
 use std::time::Duration;
 
-/// The first argument of the program as a guard.
+/// The subcommand that runs the guard.
 pub const GUARD_COMMAND: &str = "guard";
-/// The first argument of the program as it gives the leader key up for an agent that is gone.
+/// The subcommand that releases the leader key for an agent that has exited.
 pub const RELEASE_COMMAND: &str = "release-leader";
-/// The variables with the agent's program and configuration file. They are no arguments: whoever kills all processes that were started
-/// with that file must not find the guard by it.
+/// Environment variables with the agent's binary and configuration file. They are not arguments, so that killing
+/// processes by that file name does not match the guard.
 const AGENT_PROGRAM: &str = "GUARDED_AGENT_PROGRAM";
 const AGENT_CONFIG: &str = "GUARDED_AGENT_CONFIG";
 /// The name of the process. It does not contain "patroni", so that `pkill patroni` does not match it.
@@ -29,7 +30,7 @@ const TITLE: &std::ffi::CStr = c"pg-lease-guard";
 /// The title of guards of earlier versions, whose arguments are not escaped.
 const FORMER_TITLE: &str = "patroni: guard";
 
-/// The guard acts this long before the end of a lease: after the fence, which has the first quarter of the margin.
+/// How long before the lease expires the guard acts. The fence acts first and has the first quarter of the margin.
 fn margin(ttl: Duration) -> Duration {
     super::margin(ttl) * 3 / 4
 }

@@ -1,49 +1,40 @@
-//! What a guard does next: a pure function of what it has been told and what it sees.
+//! The guard's next step, as a pure function of its last order and its observations.
 
 use super::message::Order;
 
-/// A process that is watched.
+/// The state of a watched process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
-    /// It runs.
     Runs,
-    /// It has ended.
     Gone,
-    /// Nothing is known of it.
     Unknown,
 }
 
-/// What the guard sees.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct View {
     /// Nanoseconds since boot.
     pub now: u64,
-    /// The last order.
     pub order: Order,
-    /// The agent has ended.
+    /// The agent has exited.
     pub agent_gone: bool,
-    /// Nobody will give orders any more: the agent has ended, or has let go of this guard.
+    /// No more orders will arrive: the agent has exited or has disconnected this guard.
     pub line_closed: bool,
-    /// The postmaster.
     pub postmaster: Seen,
-    /// Another guard of this server has been started, so there is another agent.
+    /// Another guard for this server has been started, so another agent is running.
     pub replaced: bool,
 }
 
-/// What the guard does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Waits for news, or until this moment.
+    /// Wait for an event, or until this time.
     Wait(Option<u64>),
-    /// Stops the postmaster and every process of its server, then asks again without a deadline.
+    /// Stop the postmaster and all other server processes, then clear the deadline.
     Stop,
-    /// The postmaster died and its agent too: ends what is left of the server, has the leader key given up, and ends.
+    /// Both the postmaster and the agent died. Kill the remaining server processes, release the leader key and exit.
     CleanUp,
-    /// Ends.
     End,
 }
 
-/// The next step.
 pub(super) fn next(view: &View) -> Step {
     let order = &view.order;
     let has_lease = order.armed && order.deadline != 0;
@@ -51,7 +42,7 @@ pub(super) fn next(view: &View) -> Step {
         return if view.line_closed { Step::End } else { Step::Wait(None) };
     }
     if view.agent_gone && view.postmaster != Seen::Runs {
-        // Another agent looks after its server, and after the key, itself.
+        // If there is a new agent, it handles the server and the key.
         return if view.replaced { Step::End } else { Step::CleanUp };
     }
     if order.deadline <= view.now {
@@ -70,12 +61,12 @@ mod tests {
         let idle = Order { armed: false, ..armed };
         let leaseless = Order { deadline: 0, ..armed };
         let (runs, gone, unknown) = (Seen::Runs, Seen::Gone, Seen::Unknown);
-        // Agent: t there, f gone without a word, - there but its line is closed.
+        // Agent: `t` running, `f` exited, `-` running but disconnected.
         for (what, order, now, agent, postmaster, replaced, expected) in [
             ("in time", armed, 50, 't', runs, false, Step::Wait(Some(100))),
             ("late", armed, 100, 't', runs, false, Step::Stop),
             ("late, the server down, the agent frozen", armed, 101, 't', gone, false, Step::Stop),
-            ("a server that crashed is its agent's affair", armed, 50, 't', gone, false, Step::Wait(Some(100))),
+            ("the agent handles a crashed server", armed, 50, 't', gone, false, Step::Wait(Some(100))),
             ("killed agent", armed, 50, 'f', runs, false, Step::Wait(Some(100))),
             ("killed agent, late", armed, 100, 'f', runs, false, Step::Stop),
             ("killed agent, late, another is there", armed, 100, 'f', runs, true, Step::Stop),

@@ -1,5 +1,5 @@
-//! The guard itself: one thread, no runtime, one wait. It sleeps until its deadline, an order, or the end of the agent or
-//! of the postmaster.
+//! The guard process: a single thread without a runtime. It sleeps until the deadline passes, an order arrives, or the
+//! agent or the postmaster exits.
 
 use super::message::{ORDER_SIZE, Order};
 use super::plan::{Seen, Step, View, next};
@@ -22,23 +22,23 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Rounds in which what is left of a server is killed, and the time between two.
+/// Maximum number of passes that kill leftover server processes.
 const SWEEPS: usize = 20;
-/// So many rounds one after the other have to find nothing: the list of processes is no picture of one moment.
+/// This many consecutive passes must find nothing, because the process list is not an atomic snapshot.
 const EMPTY_SWEEPS: usize = 3;
 const BETWEEN_SWEEPS: Duration = Duration::from_millis(20);
-/// Between two tries to stop a server that could not be stopped.
+/// Interval between attempts to stop the server.
 const RETRY: Duration = Duration::from_millis(100);
 
 const NOT_LOCKED: &[u8] =
-    b"WARNING: guard: its memory is not locked, so it may be late on a machine short of memory; raise the limit (ulimit -l)\n";
+    b"WARNING: guard: memory is not locked, so the guard may act late if the host is low on memory; raise the limit (ulimit -l)\n";
 const FIRING: &[u8] = b"CRITICAL: guard: the leader lease is about to end and was not renewed, stopping PostgreSQL\n";
 const FIRED: &[u8] = b"CRITICAL: guard: PostgreSQL is stopped\n";
 const FAILED: &[u8] = b"CRITICAL: guard: PostgreSQL could not be stopped\n";
 const BOTH_GONE: &[u8] = b"WARNING: guard: agent and PostgreSQL are gone, giving up the leader key\n";
 const NOT_RELEASED: &[u8] = b"ERROR: guard: the leader key could not be given up, it is left to expire\n";
 
-/// The arguments of a guard after its command.
+/// The arguments after the subcommand.
 struct Arguments {
     data_dir: PathBuf,
     member: OsString,
@@ -60,20 +60,20 @@ impl Arguments {
     }
 }
 
-/// Runs as a guard, with the agent's socket as standard input, until there is nothing to guard any more. `words`: the
+/// Runs the guard until there is nothing left to guard. Standard input is the socket to the agent, and `words` are the
 /// arguments after [`GUARD_COMMAND`].
 ///
 /// # Errors
-/// It was not started by an agent, or the system gives no timer.
+/// The process was not started by an agent, or the timer cannot be created.
 pub fn run(words: impl Iterator<Item = OsString>) -> std::io::Result<()> {
-    let unfit = || std::io::Error::other("this command is for the agent itself");
+    let unfit = || std::io::Error::other("this command is internal and can only be started by the agent");
     let arguments = Arguments::read(words).ok_or_else(unfit)?;
     let line = std::io::stdin().as_fd().try_clone_to_owned()?;
     if rustix::net::sockopt::socket_type(&line) != Ok(rustix::net::SocketType::SEQPACKET) {
         return Err(unfit());
     }
     guarding::ignore_polite_signals();
-    // It was executed by a descriptor's number, which would be its name.
+    // The binary was executed through /proc/self/fd, so the process name would be a descriptor number.
     rustix::thread::set_name(TITLE)?;
     if guarding::lock_memory().is_err() {
         say(NOT_LOCKED);
@@ -101,18 +101,18 @@ pub fn run(words: impl Iterator<Item = OsString>) -> std::io::Result<()> {
 struct Guard {
     clock: Clock,
     arguments: Arguments,
-    /// The file name of the server's program.
+    /// The file name of the postgres binary.
     executable: String,
-    /// `None`: the other end was closed.
+    /// `None` once the other end is closed.
     line: Option<OwnedFd>,
     timer: OwnedFd,
-    /// `None`: it had ended before it could be taken hold of.
+    /// `None` if the agent exited before it could be opened.
     agent: Option<Target>,
     /// Command line and name of the agent's process.
     look: (Vec<Vec<u8>>, Option<Vec<u8>>),
     order: Order,
     server: Option<Target>,
-    /// The postmaster of the order had ended before it could be taken hold of.
+    /// The order's postmaster exited before it could be opened.
     server_gone: bool,
 }
 
@@ -124,7 +124,7 @@ impl Guard {
                 Step::Wait(until) => self.sleep(until),
                 Step::Stop => {
                     let stopped = self.stop_server();
-                    // Not a word before, since that may hang.
+                    // Log only after the stop: the write could block.
                     say(FIRING);
                     if !stopped {
                         say(FAILED);
@@ -158,7 +158,7 @@ impl Guard {
             None => Seen::Unknown,
         };
         let agent_gone = self.agent_gone();
-        // Looked for in the whole list of processes, so only when it matters.
+        // This scans all processes, so do it only when the result matters.
         let replaced = agent_gone && postmaster != Seen::Runs && self.order.armed && self.replaced();
         View {
             now: nanos(self.clock.mono()),
@@ -179,7 +179,7 @@ impl Guard {
         !guards_of(&self.arguments.data_dir, &self.arguments.member, own).is_empty()
     }
 
-    /// Takes all orders that wait, answers the last, and notes when there will be none any more.
+    /// Reads all pending orders, acknowledges the last one, and detects a closed connection.
     fn take_orders(&mut self) {
         let mut answer = None;
         while let Some(line) = &self.line {
@@ -200,7 +200,7 @@ impl Guard {
         if let (Some(line), Some(sequence)) = (&self.line, answer)
             && send(line, &sequence.to_ne_bytes(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_err()
         {
-            // An agent that is gone shows in the next wait; one that reads nothing is frozen.
+            // Nothing to do: the next wait detects an agent that exited, and one that does not read is frozen.
         }
     }
 
@@ -218,17 +218,17 @@ impl Guard {
         self.order = order;
     }
 
-    /// Stops the postmaster, then whatever is left. Whether nothing is.
+    /// Stops the postmaster and any remaining server processes. Returns whether all have exited.
     fn stop_server(&self) -> bool {
         let stopped =
             self.server.as_ref().is_none_or(|s| s.is_gone() || s.stop(Duration::from_nanos(self.order.grace)));
-        // With another agent at work, a new server may be none of ours.
+        // If another agent is running, the remaining processes may belong to its server.
         let alone = !(self.agent_gone() && self.replaced());
         stopped && (!alone || self.end_leftovers())
     }
 
-    /// SIGKILL to every process of the server; whether none is left. Backends outlive a killed postmaster, and the agent may
-    /// have been about to start another one when it died.
+    /// Sends SIGKILL to all server processes and returns whether none is left. Backends outlive a killed postmaster,
+    /// and the agent may have been starting another postmaster when it died.
     fn end_leftovers(&self) -> bool {
         let mut empty = 0;
         for _ in 0..SWEEPS {
@@ -248,9 +248,9 @@ impl Guard {
         false
     }
 
-    /// Whether a process was forked by the agent and has not executed its program yet. It looks like the agent, but for its
-    /// name: that is the one of the thread that forked it. (Another agent has the name as well; the init of a container
-    /// looks the same, and is older.)
+    /// Whether a process was forked by the agent and has not called exec yet. It has the agent's command line, but the
+    /// name of the thread that forked it. Another agent would have the agent's name too, and a container's init has the
+    /// same command line but is older.
     fn is_unborn(&self, process: &sys::ProcessStat) -> bool {
         let (words, name) = &self.look;
         process.start_ticks > self.arguments.agent_start
@@ -259,7 +259,7 @@ impl Guard {
             && sys::kernel_name(process.pid).is_some_and(|found| Some(found) != *name)
     }
 
-    /// Starts the program for the one step of giving up the leader key. Its end is not waited for.
+    /// Starts the agent's binary to release the leader key, without waiting for it.
     fn release(&self) {
         let program = std::env::var_os(AGENT_PROGRAM).filter(|_| self.order.key != 0);
         let Some(program) = program else { return say(NOT_RELEASED) };
@@ -282,10 +282,10 @@ impl Guard {
         let timed = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once).is_ok();
         let server = self.server.as_ref().filter(|s| !s.is_gone());
         let agent = self.agent.as_ref().filter(|a| !a.is_gone());
-        // Without its timer, or the descriptor of a process whose end matters, the guard looks ten times a second.
+        // Without a timer, or without a pidfd for a watched process, poll ten times a second.
         let is_woken = timed && [agent, server].into_iter().flatten().all(|target| target.fd().is_some());
         let fallback = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-        // A slot without a descriptor of its own waits for the timer too.
+        // The timer fills the entries that have no descriptor.
         let timer = self.timer.as_fd();
         let line = self.line.as_ref().map_or(timer, AsFd::as_fd);
         let agent = agent.and_then(Target::fd).unwrap_or(timer);
@@ -297,7 +297,7 @@ impl Guard {
     }
 }
 
-/// Ends all guards of this member but the one with the pid `keep`: it has taken over from them.
+/// Kills all guards of this member except the one with PID `keep`, which has replaced them.
 pub fn stop_others(data_dir: &Path, member: &str, keep: i32) {
     for pid in guards_of(data_dir, OsStr::new(member), keep) {
         let held = sys::stat(pid).and_then(|stat| Target::open(pid, stat.start_ticks & 0xFFFF_FFFF));
@@ -307,7 +307,7 @@ pub fn stop_others(data_dir: &Path, member: &str, keep: i32) {
     }
 }
 
-/// The guards of this member, but the one with the pid `but`.
+/// The guards of this member, except the one with PID `but`.
 fn guards_of(data_dir: &Path, member: &OsStr, but: i32) -> Vec<i32> {
     let all = sys::process_stats().into_iter().filter(|p| !p.ended && p.pid != but);
     all.map(|p| p.pid).filter(|pid| is_guard_of(&sys::arguments(*pid), data_dir, member)).collect()

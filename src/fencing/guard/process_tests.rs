@@ -3,18 +3,18 @@ use crate::cluster::Postmaster;
 use crate::fencing::testing::{self, postmaster};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
-/// The words of a guard whose agent is gone.
+/// The arguments of a guard whose agent has exited.
 fn words() -> impl Iterator<Item = OsString> {
     ["/nonexistent", "member", "postgres", "0", "0"].into_iter().map(OsString::from)
 }
 
-/// The agent's end of a line, and the guard's.
+/// The agent's and the guard's end of a connection.
 fn line() -> (OwnedFd, OwnedFd) {
     socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap()
 }
 
 #[test]
-fn it_speaks_after_the_server_is_stopped() {
+fn it_logs_after_the_server_is_stopped() {
     if testing::server_to_stop().is_some() {
         return run(words()).unwrap();
     }
@@ -24,7 +24,7 @@ fn it_speaks_after_the_server_is_stopped() {
     let late = Order { sequence: 1, armed: true, deadline: 1, grace, pid, start_ticks, ..Order::default() };
     let (ours, its) = line();
     send(&ours, &late.to_bytes(), SendFlags::NOSIGNAL).unwrap();
-    let test = "fencing::guard::process::tests::it_speaks_after_the_server_is_stopped";
+    let test = "fencing::guard::process::tests::it_logs_after_the_server_is_stopped";
     testing::speaks_afterwards(test, Stdio::from(its), server);
 }
 
@@ -47,7 +47,7 @@ fn the_end_of_an_agent_is_noticed_without_pidfd() {
     };
     let guarding = std::thread::spawn(move || guard.run());
     std::thread::sleep(Duration::from_millis(50));
-    assert!(!guarding.is_finished(), "its agent is there");
+    assert!(!guarding.is_finished(), "its agent is running");
     agent.kill().unwrap();
     guarding.join().unwrap();
     agent.wait().unwrap();

@@ -1,4 +1,4 @@
-//! What a guard is started with.
+//! The command line and environment of a guard.
 
 use super::{AGENT_CONFIG, AGENT_PROGRAM, GUARD_COMMAND, TITLE};
 use crate::sys::ProcessStat;
@@ -12,44 +12,36 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// The program of the guard, kept open: an upgrade that replaces the file replaces nothing of a running agent.
+/// The guard's binary, kept open so that an upgrade that replaces the file does not affect a running agent.
 #[derive(Clone, Debug)]
 pub struct GuardProgram(Arc<std::fs::File>);
 
 impl GuardProgram {
-    /// The program in this file.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self(Arc::new(std::fs::File::open(path)?)))
     }
 
-    /// Its name in this process, and in children until they have executed something.
+    /// A path to the binary that is valid in this process, and in its children until they call exec.
     fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
 
-/// What a guard is started with.
 #[derive(Clone, Debug)]
 pub struct GuardSpec {
-    /// The program that is executed as a guard.
     pub program: GuardProgram,
-    /// The agent's program, which is executed to give the leader key up.
+    /// The agent's binary, which is executed to release the leader key.
     pub agent: PathBuf,
-    /// The configuration file with which the leader key is given up; `None`: there are only variables.
+    /// The configuration file for releasing the leader key; `None` if only environment variables are used.
     pub config: Option<PathBuf>,
-    /// The server's data directory.
     pub data_dir: PathBuf,
-    /// Cluster and member, which tell one member's guards from another's.
+    /// The cluster and member name, which distinguish this member's guards from those of others.
     pub member: String,
-    /// The file name of the server's program, until a postmaster shows another.
+    /// The file name of the postgres binary, used until a running postmaster shows the actual one.
     pub executable: String,
 }
 
 impl GuardSpec {
-    /// What is executed as the guard of this agent.
     pub(super) fn command(&self, agent: ProcessStat) -> Command {
         let mut command = Command::new(self.program.path());
         command.arg0(OsStr::from_bytes(TITLE.to_bytes())).arg(GUARD_COMMAND);

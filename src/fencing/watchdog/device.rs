@@ -1,4 +1,4 @@
-//! One watchdog device: the kernel's, or the `testing` driver's file that only tells what it was told.
+//! A watchdog device: the kernel's, or a file in which the `testing` driver records the calls.
 
 use crate::sys::watchdog::{MAGIC_CLOSE, OpenWatchdog, WatchdogDevice, WatchdogSupport, may_write};
 use std::fs::{File, OpenOptions};
@@ -7,18 +7,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The driver that writes to whatever file it is given, for tests of Patroni's.
+/// The driver that writes to an arbitrary file. Patroni's tests use it.
 pub const TESTING_DRIVER: &str = "testing";
 
-/// The kernel's first watchdog.
+/// The kernel's default watchdog.
 const USUAL_DEVICE: &str = "/dev/watchdog";
-/// What the kernel takes.
+/// The kernel's upper limit.
 const LONGEST_TIMEOUT: i64 = 0xFFFF;
-/// What a device that cannot be disarmed gets while nothing leads, if it takes so much: enough for a restart of the agent. (Some
-/// drivers count in tenths of a second, in 16 bits, and do not check.)
+/// The timeout, if accepted, for a device that cannot be disarmed while this member is not the leader. It is long
+/// enough to restart the agent. Some drivers count tenths of a second in 16 bits without an overflow check.
 const REST_TIMEOUT: i64 = 600;
 
-/// A step on a device that failed, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct DeviceError(pub String);
@@ -26,7 +25,7 @@ pub(super) struct DeviceError(pub String);
 /// How a driver opens its devices.
 pub type OpenDevice = Arc<dyn Fn(&Path) -> io::Result<Box<dyn OpenWatchdog>> + Send + Sync>;
 
-/// The driver of this name: `default` or `testing`. `None`: there is none.
+/// Looks up a driver by name: `default` or `testing`.
 #[must_use]
 pub fn driver(name: &str) -> Option<OpenDevice> {
     match name {
@@ -42,37 +41,37 @@ pub(super) struct Device {
     driver: OpenDevice,
     file: Option<Box<dyn OpenWatchdog>>,
     support: Option<WatchdogSupport>,
-    /// It was to be disarmed and cannot be. So it is fed this often, whoever leads, as long as this process lives.
+    /// The feeding interval of a device that should be disarmed but cannot be. Such a resting device is fed regardless
+    /// of leadership for as long as this process runs.
     rest: Option<Duration>,
 }
 
 impl Device {
-    /// A device that is not open.
+    /// Does not open the device.
     pub fn new(path: PathBuf, driver: OpenDevice) -> Self {
         Self { path, driver, file: None, support: None, rest: None }
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// It counts, and only a leader feeds it.
+    /// Whether the timer is running and is fed only while this member is the leader.
     pub fn is_armed(&self) -> bool {
         self.file.is_some() && self.rest.is_none()
     }
 
-    /// It counts although it was to be disarmed: how often it is fed.
+    /// The feeding interval, if the device could not be disarmed.
     pub fn rest(&self) -> Option<Duration> {
         self.rest
     }
 
-    /// Opening it is not known to fail.
+    /// Whether opening the device is expected to succeed.
     pub fn is_usable(&self) -> bool {
         may_write(&self.path)
     }
 
-    /// Opens it, which arms it.
+    /// Opens the device, which arms it.
     pub fn open(&mut self) -> Result<(), DeviceError> {
         if self.rest.take().is_some() {
             return Ok(());
@@ -83,7 +82,8 @@ impl Device {
         Ok(())
     }
 
-    /// Disarms and closes it. One that cannot be disarmed rests from now on. After an error it is armed still.
+    /// Disarms and closes the device. One that cannot be disarmed stays open and rests. After an error it is still
+    /// armed.
     pub fn disarm(&mut self) -> Result<(), DeviceError> {
         if self.file.is_none() {
             return Ok(());
@@ -99,7 +99,7 @@ impl Device {
         Ok(())
     }
 
-    /// Gives it a longer time-out, for a restart of the agent. Tells how often it has to be fed.
+    /// Raises the timeout to allow for a restart of the agent. Returns the feeding interval.
     fn lengthen(&mut self) -> Duration {
         let present = self.timeout().unwrap_or(1);
         let longer =
@@ -113,36 +113,36 @@ impl Device {
         Duration::from_secs(u64::try_from(actual / 3).unwrap_or(0).max(1))
     }
 
-    /// Feeds it so that its close disarms it, if anything does.
+    /// Feeds the device with the magic character, so that closing it disarms it where that is possible.
     pub fn feed_at_rest(&mut self) -> Result<(), DeviceError> {
         let path = self.path.clone();
         self.opened()?.write(b"V").map_err(|error| DeviceError(shown(&error, &path)))
     }
 
-    /// Feeds it.
     pub fn keepalive(&mut self) -> Result<(), DeviceError> {
         let path = self.path.clone();
         let written = self.opened()?.write(b"1");
         written.map_err(|e| DeviceError(format!("Could not send watchdog keepalive: {}", shown(&e, &path))))
     }
 
-    /// Nothing can disarm it.
+    /// Whether the device cannot be disarmed.
     pub fn is_unstoppable(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.is_unstoppable())
     }
 
-    /// The death of this process may disarm it.
+    /// Whether the device may be disarmed when this process dies.
     pub fn may_end_with_us(&mut self) -> bool {
         !self.is_unstoppable() && self.support().is_ok_and(|support| support.options & MAGIC_CLOSE == 0)
     }
 
-    /// Sets its time-out, where it can be, and tells the one in force. Whether it can is not always what the driver says.
+    /// Tries to set the timeout and returns the one in effect. Drivers do not always report correctly whether it can be
+    /// set.
     pub fn bring_timeout_to(&mut self, seconds: i64) -> Result<i64, DeviceError> {
         let set = self.set_timeout(seconds);
         match (self.timeout(), set) {
             (Ok(actual), set) => {
                 if let Err(reason) = set {
-                    tracing::debug!("{reason}; it is {actual}");
+                    tracing::debug!("{reason}; the timeout in effect is {actual}");
                 }
                 Ok(actual)
             }
@@ -160,7 +160,7 @@ impl Device {
         set.map_err(|e| DeviceError(format!("Could not set timeout on watchdog device: {}", shown(&e, &path))))
     }
 
-    /// The time-out in force.
+    /// The timeout in effect.
     pub fn timeout(&mut self) -> Result<i64, DeviceError> {
         let path = self.path.clone();
         let read = self.opened()?.timeout();
@@ -168,7 +168,7 @@ impl Device {
             .map_err(|e| DeviceError(format!("Could not get timeout on watchdog device: {}", shown(&e, &path))))
     }
 
-    /// Its name for people.
+    /// The display name.
     pub fn describe(&mut self) -> String {
         let place = self.path.display().to_string();
         let place = if place == USUAL_DEVICE { String::new() } else { format!(" at {place}") };
@@ -198,12 +198,12 @@ impl Device {
     }
 }
 
-/// The reason with the file that it is about.
+/// Formats an error with the path.
 fn shown(error: &io::Error, path: &Path) -> String {
     format!("{error}: '{}'", path.display())
 }
 
-/// The `testing` driver: what would be a call to the driver is written into the file (a named pipe) instead.
+/// The `testing` driver, which writes each driver call to the file (a named pipe).
 struct TestingFile {
     file: File,
     timeout: i32,

@@ -28,14 +28,13 @@ async fn done(line: &WatchdogLine, order: WatchdogOrder) -> WatchdogAnswer {
     tokio::time::timeout(Duration::from_secs(60), line.order(order).unwrap()).await.unwrap().unwrap()
 }
 
-/// Reads from a pipe until as many bytes are there.
+/// Reads exactly `count` bytes from a pipe.
 fn read(pipe: &mut std::fs::File, count: usize) -> String {
     let mut bytes = vec![0; count];
     pipe.read_exact(&mut bytes).unwrap();
     String::from_utf8(bytes).unwrap()
 }
 
-// rows: WD-02, WD-05, WD-06
 #[tokio::test]
 async fn the_testing_driver_writes_to_a_pipe_at_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -48,7 +47,7 @@ async fn the_testing_driver_writes_to_a_pipe_at_once() {
     assert_eq!(read(&mut pipe, 13), "Ctimeout=25\n1");
     done(&line, WatchdogOrder::Feed { until: soon() }).await;
     assert_eq!(read(&mut pipe, 1), "1");
-    // The right has ended: this process was frozen, and feeds nothing any more.
+    // The lease expired while this process was frozen, so the device is not fed.
     assert!(!done(&line, WatchdogOrder::Feed { until: Clock::system().mono() }).await.done);
     assert!(!done(&line, WatchdogOrder::Disable).await.state.active);
     let mut rest = String::new();
@@ -57,11 +56,11 @@ async fn the_testing_driver_writes_to_a_pipe_at_once() {
 }
 
 #[tokio::test]
-async fn a_device_that_hangs_blocks_nobody_and_is_disarmed_when_it_answers_too_late() {
+async fn a_hung_device_blocks_no_caller_and_is_disarmed_if_it_responds_too_late() {
     let dir = tempfile::tempdir().unwrap();
     let path = pipe(dir.path());
     let line = line(&path);
-    // Nobody reads: the open hangs.
+    // The pipe has no reader, so opening it blocks.
     let activated = line.order(WatchdogOrder::Activate { until: Clock::system().mono() }).unwrap();
     let waiting: Vec<_> = std::iter::from_fn(|| line.order(WatchdogOrder::Look)).take(1000).collect();
     assert!((1..=LONGEST_QUEUE + 1).contains(&waiting.len()), "orders do not pile up: {}", waiting.len());
@@ -78,9 +77,8 @@ async fn a_device_that_hangs_blocks_nobody_and_is_disarmed_when_it_answers_too_l
     }
 }
 
-// rows: WD-09
 #[tokio::test]
-async fn the_end_of_the_thread_says_no_last_word() {
+async fn the_thread_exits_without_disarming_the_device() {
     let dir = tempfile::tempdir().unwrap();
     let path = pipe(dir.path());
     let line = line(&path);

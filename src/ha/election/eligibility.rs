@@ -1,4 +1,4 @@
-//! Whether one member may lead, before it is compared with the others.
+//! Whether one member may become the leader, before it is compared with the others.
 
 use super::{Election, Entry, Obstacle, Occasion, Verdict};
 use crate::cluster::{Branch, WalEnd};
@@ -48,7 +48,7 @@ impl Election<'_> {
         self.has_reached(entry, confirmed)?;
         // The former leader can have acknowledged commits without any standby.
         if reached.is_none() && (confirmed.is_none() || self.is_former_leader(&peer.name)) {
-            let behind = self.cluster.last_lsn().ahead_of(entry.position.map_or(peer.position, |at| at.lsn));
+            let behind = self.cluster.last_lsn().ahead_of(self.shared_with_leader(entry));
             let allowed = global.maximum_lag_on_failover;
             refuse(behind > allowed, Obstacle::Lagging { behind, allowed })?;
         }
@@ -56,6 +56,13 @@ impl Election<'_> {
             self.has_quorum(entry, all)?;
         }
         refuse(peer.disk_full, Obstacle::DiskFull)
+    }
+
+    /// How far this member has the WAL of the last leader.
+    fn shared_with_leader(&self, entry: &Entry<'_>) -> Lsn {
+        let Some(at) = entry.position else { return entry.peer.position };
+        let switch_point = self.cluster.unpublished_switch_point().filter(|_| at.branch == Branch::Published);
+        switch_point.map_or(at.lsn, |lsn| lsn.min(at.lsn))
     }
 
     /// Whether this member is on an earlier timeline and can have WAL that is not in the cluster's history.
@@ -86,7 +93,7 @@ impl Election<'_> {
         if let Some((member, newer)) = timelines.find(|(_, timeline)| *timeline > own.max(lineage.highest())) {
             return Verdict::Superseded { member: member.to_owned(), own, newer };
         }
-        // Whoever is promoted in a synchronous mode writes the `sync` key first.
+        // In a synchronous mode a member writes the `sync` key before it is promoted.
         let key = &self.cluster.sync;
         let writer = others().find(|peer| key.leader_matches(&peer.name)).and_then(|peer| peer.evidence());
         let is_excluded = self.mode() == On && !key.matches(&entry.peer.name, true) && writer != Some(own);
@@ -112,19 +119,23 @@ impl Election<'_> {
     }
 
     fn has_reached(&self, entry: &Entry<'_>, confirmed: Option<Lsn>) -> Result<(), Obstacle> {
-        // A later timeline was begun by an elected member, or by an operator who accepted the loss.
+        // A later timeline was started by an elected member, or by an operator who accepted the loss.
         let own = entry.position.filter(|at| at.branch == Branch::Published);
         let behind = confirmed.zip(own).map_or(0, |(confirmed, own)| confirmed.ahead_of(own.lsn));
         refuse(behind > 0, Obstacle::LacksConfirmedCommits { behind })
     }
 
-    /// The one tally: the members of the `sync` key that prove to have no commit that `entry` lacks. Members that cannot lead vote too.
+    /// The members of the `sync` key that are proven to have no commit that `entry` lacks. Ineligible members vote too.
     pub(super) fn votes<'e>(&self, entry: &'e Entry<'e>, all: &'e [Entry<'e>]) -> impl Iterator<Item = &'e Entry<'e>> {
         let has_no_more = move |voter: &Entry<'_>| {
             let peer = voter.peer;
             let is_exact = !peer.replays_own_wal && !self.may_be_on_newer_timeline(voter, entry);
             let is_contained = voter.shares_history(entry) && voter.compare(entry) != Some(Ordering::Greater);
-            peer.name == entry.peer.name || !voter.is_primary() && peer.position.0 > 0 && is_exact && is_contained
+            // A standby that an upgrade keeps on the old version has confirmed no commit of the new one.
+            let is_kept = !peer.reachable && self.cluster.kept_version(&peer.name).is_some();
+            peer.name == entry.peer.name
+                || is_kept
+                || !voter.is_primary() && peer.position.0 > 0 && is_exact && is_contained
         };
         all.iter().filter(move |voter| self.is_voter(voter) && has_no_more(voter))
     }

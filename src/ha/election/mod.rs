@@ -1,4 +1,5 @@
-//! Who leads next. The leader race, switchover, failover, the REST API, `explain` and `doctor` all ask [`elect`].
+//! Chooses the next leader. The leader race, switchover, failover, the REST API, `explain` and `doctor` all use
+//! [`elect`].
 
 mod eligibility;
 mod verdict;
@@ -37,12 +38,11 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Why a leader is looked for.
+/// The reason for an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion<'a> {
     /// The leader lock is free.
     Vacancy {
-        /// Who held it last.
         former_leader: Option<&'a str>,
         /// For how long the election has had no result.
         elapsed: Duration,
@@ -57,7 +57,6 @@ pub enum Occasion<'a> {
 /// The input of [`elect`].
 #[derive(Clone, Copy, Debug)]
 pub struct Election<'a> {
-    /// The DCS.
     pub cluster: &'a Cluster,
     /// The dynamic configuration.
     pub global: &'a Global,
@@ -65,7 +64,6 @@ pub struct Election<'a> {
     pub answers: &'a [PeerStatus],
     /// The request that is due.
     pub request: Option<Request<'a>>,
-    /// The occasion.
     pub occasion: Occasion<'a>,
 }
 
@@ -123,7 +121,8 @@ impl<'a> Election<'a> {
         }
     }
 
-    /// The leader that has lost the lock. It does not outrank others by priority, nor by position in a synchronous mode.
+    /// The leader that has lost the lock. It does not outrank others by priority, nor by position in a synchronous
+    /// mode.
     #[must_use]
     pub fn is_former_leader(&self, name: &str) -> bool {
         match (self.mode(), self.occasion) {
@@ -146,13 +145,14 @@ impl<'a> Election<'a> {
     fn entries(&self) -> Vec<Entry<'a>> {
         let lineage = self.cluster.lineage();
         let locate = |peer: &PeerStatus| match self.global.standby_cluster {
-            // The timelines of a standby cluster are made elsewhere, and `history` is not written.
+            // The timelines of a standby cluster are created by the remote cluster, and `history` is not written.
             Some(_) => Some(WalPosition { branch: Branch::Published, lsn: peer.position }),
             None => lineage.locate(peer.wal_end()),
         };
         let entry = |peer| Entry { peer, position: locate(peer).filter(|_| peer.reachable) };
         let mut entries: Vec<Entry<'a>> = self.answers.iter().map(entry).collect();
-        // A member that does not report its timeline counts as being on the newest one, which keeps the order transitive.
+        // A member that does not report its timeline counts as being on the newest one, which keeps the order
+        // transitive.
         let known = entries.iter().filter_map(|entry| entry.position).filter(|at| at.branch != Branch::Unknown);
         let newest = known.max_by(|a, b| a.compare(*b).unwrap_or(Ordering::Equal)).map(|at| at.branch);
         for position in entries.iter_mut().filter_map(|entry| entry.position.as_mut()) {
@@ -165,7 +165,12 @@ impl<'a> Election<'a> {
 
     fn choose(&self, entries: &[Entry<'_>], verdicts: &mut [Verdict]) -> Choice {
         let wait = |member: &str, reason| Choice::Wait { member: member.to_owned(), reason };
-        let rank = |(entry, verdict): (&Entry<'_>, &Verdict)| self.rank(entry, verdict);
+        // A member with a full disk will probably crash in its promotion, so others get time to catch up from it.
+        let has_time = self.left_of(self.global.usual_ttl()).is_some();
+        let awaits_other = has_time && verdicts.iter().any(Verdict::lacks_only_wal);
+        let rank = |(entry, verdict): (&Entry<'_>, &Verdict)| {
+            self.rank(entry, verdict).filter(|rank| *rank != Rank::DiskFull || !awaits_other)
+        };
         let ranks: Vec<Option<Rank>> = entries.iter().zip(verdicts.iter()).map(rank).collect();
         let best = ranks.iter().flatten().min().copied();
         if matches!(self.occasion, Occasion::Vacancy { .. }) && best != Some(Rank::Primary) {
@@ -203,13 +208,15 @@ impl<'a> Election<'a> {
         let is_vacancy = matches!(self.occasion, Occasion::Vacancy { .. });
         // A leader steps down for the requested candidate or not at all.
         let only_requested = self.global.pause || !is_vacancy && self.request.is_some_and(|r| r.candidate.is_some());
+        // The member that a request prefers may answer its peers and still be unable to reach the DCS.
+        let is_overdue = is_vacancy && self.left_of(self.global.usual_ttl()).is_none();
+        let is_absent = is_overdue && self.cluster.member(&entry.peer.name).is_none();
+        let has_stepped_down = self.request.is_some_and(|r| r.leader == Some(&entry.peer.name));
         match verdict {
             Verdict::Eligible if entry.is_primary() => Some(Rank::Primary),
-            Verdict::Eligible if self.is_requested(entry) => Some(Rank::Requested),
+            Verdict::Eligible if self.is_requested(entry) && !is_absent => Some(Rank::Requested),
             _ if only_requested && (is_vacancy || self.request.is_some()) => None,
-            Verdict::Eligible if self.request.is_some_and(|r| r.leader == Some(&entry.peer.name)) => {
-                Some(Rank::SteppedDown)
-            }
+            Verdict::Eligible if has_stepped_down && !is_overdue => Some(Rank::SteppedDown),
             Verdict::Eligible => Some(Rank::Standby),
             Verdict::Ineligible(Obstacle::DiskFull) if is_vacancy => Some(Rank::DiskFull),
             _ => None,
@@ -261,7 +268,8 @@ enum Rank {
     Primary,
     Requested,
     Standby,
-    /// The leader of a switchover takes the lock back if nobody else can lead.
+    /// The former leader in a switchover. It takes the lock back if no other member is eligible, or none has taken it
+    /// within `ttl`.
     SteppedDown,
     DiskFull,
 }

@@ -92,6 +92,7 @@ fn cluster(key: Option<(&[&str], u32)>) -> Cluster {
         timeline: Timeline(2),
         leader: "a".to_owned(),
         parent: Some((Timeline(1), Lsn(100))),
+        replaces: None,
         highest: Timeline(2),
         starts: vec![TimelineStart { timeline: Timeline(2), crc: 7 }],
     };
@@ -164,7 +165,7 @@ fn check(states: [State; 3], election: &Election<'_>) {
     if election.request.is_some_and(|request| request.candidate == Some("b")) && fit.contains(&1) {
         return assert_eq!(winners, [1], "{}", case());
     }
-    // Apart from the former leader, nobody wins beside a fit member that is better. So a tie is between equals.
+    // Apart from the former leader, no member wins against a better eligible one. So a tie is between equals.
     for (winner, other) in winners.iter().flat_map(|winner| fit.iter().map(move |other| (*winner, *other))) {
         let merit =
             |at: usize| (states[at].wal(), states[at] == State::HigherPriority, states[at] != State::ReplayDelayed);
@@ -197,5 +198,36 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
                 check(states, &Election { cluster: &cluster, global: &global, answers: &answers, request, occasion });
             }
         }
+    }
+}
+
+#[test]
+fn a_request_waits_one_ttl_for_a_member_without_a_key() {
+    let (mut cluster, global) = (cluster(None), Global::default());
+    cluster.members.retain(|member| member.name != "b");
+    let answers = ["a", "b"].map(|name| State::At(OPTIME).answer(name));
+    for request in [Request { leader: Some("a"), candidate: None }, Request { leader: Some("c"), candidate: Some("b") }]
+    {
+        for (elapsed, may_lead) in [(Duration::ZERO, false), (global.usual_ttl(), true)] {
+            let occasion = Occasion::Vacancy { former_leader: request.leader, elapsed };
+            let election =
+                Election { cluster: &cluster, global: &global, answers: &answers, request: Some(request), occasion };
+            assert_eq!(elect(&election).winners().contains(&"a".to_owned()), may_lead, "{request:?} {elapsed:?}");
+        }
+    }
+}
+
+#[test]
+fn a_member_with_a_full_disk_waits_one_ttl_for_another_to_catch_up() {
+    let cluster = cluster(Some((&["b", "c"], 1)));
+    let global = Global { synchronous_mode: SynchronousMode::Quorum, ..Global::default() };
+    let full = PeerStatus { disk_full: true, ..State::At(OPTIME).answer("b") };
+    for (lsn, elapsed, winners) in [(CONFIRMED, 0, &[][..]), (OPTIME, 0, &["c"]), (CONFIRMED, 30, &["b"])] {
+        let answers = [State::Unreachable.answer("a"), full.clone(), State::At(lsn).answer("c")];
+        let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
+        let result =
+            elect(&Election { cluster: &cluster, global: &global, answers: &answers, request: None, occasion });
+        assert_eq!(result.winners(), winners, "{result:#?}");
+        assert_eq!(result.candidate("c").unwrap().source.as_deref(), (lsn < OPTIME).then_some("b"));
     }
 }

@@ -1,4 +1,4 @@
-//! The result of an election. The log, the REST API, `explain` and `doctor` only put it into words.
+//! The result of an election. The log, the REST API, `explain` and `doctor` only format it.
 
 use crate::types::Timeline;
 use serde::{Deserialize, Serialize};
@@ -18,9 +18,9 @@ pub enum Obstacle {
     NoWatchdog,
     /// Its disk is full.
     DiskFull,
-    /// It runs as a primary beside the leader.
+    /// It runs as a primary without being the leader.
     NotStandby,
-    /// A primary in fail-safe mode would not have asked it for consent.
+    /// A primary in failsafe mode would not have asked it for consent.
     NotInFailsafeMap,
     /// It has replayed WAL that is not in the cluster's history.
     Diverged,
@@ -64,12 +64,18 @@ pub enum Verdict {
     Ineligible(Obstacle),
 }
 
+impl Verdict {
+    /// Whether streaming from another standby can make the member eligible.
+    pub(super) fn lacks_only_wal(&self) -> bool {
+        use Obstacle::{LacksConfirmedCommits, Lagging, NoQuorum};
+        matches!(self, Self::Ineligible(Lagging { .. } | LacksConfirmedCommits { .. } | NoQuorum { .. }))
+    }
+}
+
 /// A member in an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its name.
     pub name: String,
-    /// Its verdict.
     pub verdict: Verdict,
     /// In quorum mode, the members of the `sync` key that have nothing that it lacks. It can be one of them.
     pub votes: Vec<String>,
@@ -77,17 +83,19 @@ pub struct Candidate {
     pub source: Option<String>,
 }
 
-/// Who leads next.
+/// The next leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Choice {
-    /// This member.
     One(String),
     /// Any of these. The leader lock decides.
     Tie(Vec<String>),
-    /// Nobody yet, because of `member`.
-    Wait { member: String, reason: WaitReason },
-    /// Nobody. The verdicts give the reasons.
+    /// No member yet, because of `member`.
+    Wait {
+        member: String,
+        reason: WaitReason,
+    },
+    /// No member. The verdicts give the reasons.
     Nobody,
 }
 
@@ -97,7 +105,7 @@ pub enum Choice {
 pub enum WaitReason {
     /// It runs as a primary and has to step down first.
     StillPrimary,
-    /// Its agent and its guard are gone, and its PostgreSQL accepts writes.
+    /// Its agent and its guard have exited, and its PostgreSQL accepts writes.
     Unfenced,
     /// It has a newer timeline on disk and cannot report its position yet. The wait ends after `left`.
     Starting { left: Duration },
@@ -108,7 +116,6 @@ pub enum WaitReason {
 pub struct ElectionResult {
     /// One for each answer, in the same order.
     pub candidates: Vec<Candidate>,
-    /// Who leads next.
     pub choice: Choice,
 }
 
@@ -123,7 +130,6 @@ impl ElectionResult {
         }
     }
 
-    /// The member with this name.
     #[must_use]
     pub fn candidate(&self, name: &str) -> Option<&Candidate> {
         self.candidates.iter().find(|candidate| candidate.name == name)

@@ -1,5 +1,6 @@
-//! A standby that has fetched the history file of a timeline which the cluster then abandoned. PostgreSQL keeps that timeline as its
-//! recovery target and rejects the leader's ("is not a child of database system timeline") until it is restarted.
+//! A standby that has fetched the history file of a timeline which the cluster then abandoned. PostgreSQL keeps that
+//! timeline as its recovery target and rejects the leader's ("is not a child of database system timeline") until it is
+//! restarted.
 
 use crate::cluster::{Role, Upstream};
 use crate::ha::cycle::{Cycle, Stop};
@@ -7,7 +8,7 @@ use crate::ha::memory::StartEvent;
 use crate::ha::{Command, Job, Outcome};
 use crate::types::Timeline;
 
-/// So many skipped numbers are looked at.
+/// The maximum number of skipped timelines that are checked.
 const MAX_FILES: usize = 8;
 
 /// Restarts such a standby, once for each timeline of the cluster.

@@ -1,18 +1,18 @@
-//! A new cluster, a new member.
+//! Bootstraps a new cluster or a new member.
 
 use super::diverged;
 use crate::cluster::{CallbackEvent, Role, Upstream};
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::failsafe::caller;
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::RewindState;
 use crate::ha::{Command, Exit, Job, JobKind, Level, Outcome, Rule, upstream};
 use std::time::Duration;
 
-/// How soon it is looked again whether a restored server has come to the end of its recovery.
+/// How often to check whether a restored server has finished recovery.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The data directory is empty: initialize the cluster, or copy a member, or wait.
+/// The data directory is empty: initialize the cluster, clone a member, or wait.
 pub(super) fn empty_data_dir(cycle: &mut Cycle<'_>) -> Step {
     let untouched = cycle.facts.unlocked && cycle.cluster.initialize.is_none();
     if untouched && !cycle.facts.nofailover && cycle.view.me.may_bootstrap {
@@ -28,7 +28,7 @@ pub(super) fn empty_data_dir(cycle: &mut Cycle<'_>) -> Step {
         let job = Job::Clone { source: Some(Box::new(source)), upstream: whom, basebackup_only: false };
         return clone(cycle, &format!("bootstrap {from}"), job, Rule::Cloning(from));
     }
-    // Methods that need no leader must not run beside somebody's bootstrap.
+    // Methods that need no leader must not run while another member bootstraps the cluster.
     if cycle.view.me.replica_method_without_leader && cycle.cluster.initialize.as_deref() != Some("") {
         let (source, upstream) = remote(cycle);
         let job = Job::Clone { source, upstream, basebackup_only: false };
@@ -46,7 +46,7 @@ fn initialize(cycle: &mut Cycle<'_>) -> Step {
         Outcome::Ok => {}
         Outcome::Conflict => return Ok(Rule::InitializeLost),
         silence => {
-            // Perhaps the key was created. It is kept then, and only an operator can tell whose it is.
+            // The key may have been created. It then stays, because only an operator can tell which member owns it.
             let text = crate::ha::cycle::describe(&silence);
             cycle.log(Level::Error, format!("failed to create the initialize key: {text}"));
             return Ok(Rule::StoreSilent);
@@ -70,7 +70,7 @@ fn initialize(cycle: &mut Cycle<'_>) -> Step {
     Ok(rule)
 }
 
-/// The remote server of a standby cluster: to copy, if it can be connected to, and to follow.
+/// The remote server of a standby cluster as the clone source (if it has an address) and as the upstream.
 fn remote(cycle: &Cycle<'_>) -> (Option<Box<Upstream>>, Option<Box<Upstream>>) {
     let remote = upstream::to_remote(cycle.view).map(Box::new);
     (remote.clone().filter(|remote| !remote.conn.is_empty()), remote)
@@ -85,7 +85,7 @@ fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Rule) -> Step {
     Ok(refused.unwrap_or(rule))
 }
 
-/// A bootstrap of this process, between and after its jobs.
+/// Advances this process's bootstrap between and after its jobs.
 pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.memory.bootstrapping {
         return Ok(None);
@@ -98,7 +98,7 @@ pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(Rule::BootstrapFailed));
     }
     if cycle.memory.post_bootstrap_done && !cycle.memory.bootstrap_failed && !cycle.facts.running {
-        // Complete, and only not announced yet: a server that went down like any other.
+        // The bootstrap is complete but not yet published, so the stopped server is recovered as usual.
         cycle.memory.bootstrapping = false;
         return Ok(None);
     }
@@ -117,7 +117,7 @@ pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(Some(refused.unwrap_or(Rule::PostBootstrap)))
 }
 
-/// Gives `initialize` up and moves the data directory aside; the process ends after that.
+/// Deletes `initialize` and moves the data directory aside. The agent then exits.
 fn fail(cycle: &mut Cycle<'_>) -> Step {
     cycle.memory.bootstrap_failed = true;
     if !is_taken(cycle) {
@@ -132,22 +132,37 @@ fn fail(cycle: &mut Cycle<'_>) -> Step {
     Ok(refused.unwrap_or(Rule::BootstrapFailed))
 }
 
-/// Somebody has come with the data of another cluster of this name, and the keys are his.
+/// Removes the empty `initialize` key that an interrupted bootstrap of this member left: it does not expire. Only once,
+/// because a later one belongs to another attempt.
+pub(super) fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    let is_left = cycle.cluster.initialize.as_deref() == Some("") && cycle.facts.unlocked;
+    if is_left && !cycle.memory.bootstrap_failed {
+        cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
+        if cycle.ask(Command::CancelInitialize)?.is_silence() {
+            return Err(Stop::Silent);
+        }
+        cycle.wake_within(Duration::ZERO);
+    }
+    cycle.memory.bootstrap_failed = true;
+    Ok(())
+}
+
+/// Whether a member with other data has initialized a cluster of this name meanwhile.
 pub(super) fn is_taken(cycle: &Cycle<'_>) -> bool {
     cycle.cluster.system_id().is_some_and(|theirs| cycle.facts.system_id != Some(theirs))
 }
 
-/// All is well: the keys of the new cluster, in an order in which the lock comes last. Repeated in the next cycle
-/// when the store does not answer.
+/// Writes the keys of the new cluster, the leader lock last. The next cycle retries if the DCS does not respond.
 fn publish(cycle: &mut Cycle<'_>) -> Step {
     let Some(system_id) = cycle.facts.system_id else { return Ok(Rule::ServerSilent) };
     if let Some(caller) = caller(cycle.view) {
-        // The store may have forgotten a cluster whose primary goes on by my word.
+        // The DCS may have lost the keys of a cluster whose primary still runs in failsafe mode with this member's
+        // consent.
         cycle.wake_at(caller.until);
         return Ok(Rule::PostBootstrap);
     }
     if is_taken(cycle) {
-        cycle.log(Level::Error, "The cluster was initialized by a member that has data already: giving up the new one");
+        cycle.log(Level::Error, "Cancelling bootstrap: another member has initialized the cluster with existing data");
         return fail(cycle);
     }
     let standby = cycle.in_standby_cluster() && !cycle.facts.is_primary;
@@ -160,10 +175,10 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     let initialize = Command::Initialize { system_id: Some(system_id), create_only };
     let outcomes = cycle.ask_all(vec![initialize, config])?;
     if outcomes.iter().any(Outcome::is_silence) {
-        return Err(crate::ha::cycle::Stop::Silent);
+        return Err(Stop::Silent);
     }
     if cycle.acquire()?.is_none() {
-        cycle.log(Level::Error, "somebody else holds the leader key of the cluster that was just bootstrapped");
+        cycle.log(Level::Error, "another member holds the leader key of the cluster that was just bootstrapped");
     }
     cycle.memory.bootstrapping = false;
     cycle.memory.post_bootstrap_done = false;
@@ -171,5 +186,7 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     let role = if standby { Role::StandbyLeader } else { Role::Primary };
     cycle.set_role(role);
     cycle.callback(CallbackEvent::OnStart, role);
+    // The waiting members need their slots, and this member's own writes to the DCS wake no cycle.
+    cycle.wake_within(Duration::ZERO);
     Ok(Rule::Initialized)
 }

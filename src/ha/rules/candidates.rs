@@ -1,4 +1,4 @@
-//! The election as the holder of the lock uses it: can another member take over, and may this one be promoted?
+//! The lock holder's use of the election: whether another member can take over, and whether this one may be promoted.
 
 use super::{election_log, poll};
 use crate::cluster::PeerStatus;
@@ -10,7 +10,7 @@ use crate::types::Lsn;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How soon a standby that replays its own WAL is looked at again.
+/// How often to check a standby that is replaying its own WAL.
 const REPLAY_CHECK: Duration = Duration::from_millis(250);
 
 /// The request in the `failover` key, if it is due.

@@ -1,9 +1,9 @@
-//! An asynchronous primary whose store is silent may be cut off from everybody. Others lead soon then, and what it acknowledges
-//! until its lease ends is lost.
+//! An asynchronous primary that cannot reach the DCS may be partitioned from all members. Another member then takes
+//! over, and the commits that this primary acknowledges until its lease expires are lost.
 //!
-//! So commits wait for any one standby until the store answers. Where a standby is in reach that costs a round trip. Where none
-//! is, nothing is acknowledged, and nothing is lost: what waits is confirmed when the network comes back, or its connection ends
-//! with the server.
+//! To prevent that, commits wait for any one standby until the DCS responds. If a standby is reachable, this costs a
+//! round trip. Otherwise no commit is acknowledged: it completes when the network recovers, or its connection is closed
+//! when the server stops.
 
 use super::sync;
 use crate::cluster::{ReplicationConnection, SyncNames};
@@ -13,7 +13,7 @@ use crate::ha::sync::appearance::Changed;
 use crate::ha::sync::senders::Context;
 use crate::ha::{Command, Outcome};
 
-/// Has commits wait, unless no other member was streaming: then there is nobody who could lead with less.
+/// Makes commits wait for a standby. Skipped if no other member was streaming, because none could confirm them.
 pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
     let view = cycle.view;
     let Some(status) = view.status.as_ref().filter(|s| !s.in_recovery && s.synchronous_standby_names.is_empty()) else {
@@ -34,12 +34,13 @@ pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
     if !streams || cycle.in_standby_cluster() {
         return;
     }
-    cycle.info("The store is silent: until it answers commits wait for a standby, so that none is lost if others lead");
+    cycle.info("The DCS is unreachable: commits wait for a standby until it responds, so that a failover loses none");
     cycle.memory.sync.owned = true;
     cycle.tail(Command::SetSyncNames(SyncNames::Own(sync::ANY.to_owned())));
 }
 
-/// A standby gives the list back that it set as a primary. (A primary does so when it has renewed its lease.)
+/// A standby restores the `synchronous_standby_names` that it overrode as a primary. A primary does so after it has
+/// renewed its lease.
 pub(super) fn end_on_standby(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let held = |s: &crate::cluster::NodeStatus| s.in_recovery && s.synchronous_standby_names == sync::ANY;
     let ours = cycle.memory.sync.owned || !cycle.memory.sync.given_back;

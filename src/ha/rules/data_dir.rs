@@ -1,9 +1,9 @@
-//! Is the data directory there, and does it belong to this cluster?
+//! Checks that the data directory exists and belongs to this cluster.
 
 use super::{bootstrap, requests, stop};
-use crate::cluster::{DataDir, History, Role, StopMode};
+use crate::cluster::{DataDir, History, Role, StopMode, Unfinished};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
-use crate::ha::{Command, Exit, Job, Level, Outcome, Rule};
+use crate::ha::{Command, Exit, Job, JobKind, Level, Outcome, Rule};
 use crate::types::SystemId;
 use std::sync::Arc;
 
@@ -12,14 +12,45 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if requests::reinitialization_is_next(cycle) {
         return Ok(Some(Rule::JobInProgress("reinitialize".to_owned())));
     }
+    if abandoned(cycle).is_some() {
+        bootstrap::release_interrupted(cycle)?;
+    }
     match &cycle.view.server.facts.data_dir {
         DataDir::Empty => without_data(cycle, None).map(Some),
         DataDir::Inaccessible(error) => {
             let error = error.clone();
             without_data(cycle, Some(error)).map(Some)
         }
-        DataDir::Present(_) => may_join(cycle),
+        DataDir::Present(_) => match abandoned(cycle) {
+            Some(unfinished) => discard(cycle, unfinished).map(Some),
+            None => may_join(cycle),
+        },
     }
+}
+
+/// Detects a data directory whose creation was interrupted when an earlier agent process was killed, unless the cluster
+/// uses this data.
+fn abandoned(cycle: &Cycle<'_>) -> Option<Unfinished> {
+    let is_cluster = cycle.cluster.system_id().is_some_and(|theirs| cycle.facts.system_id == Some(theirs));
+    let in_use = is_cluster || cycle.facts.has_lock || cycle.facts.paused;
+    cycle.view.server.facts.unfinished.filter(|_| !in_use)
+}
+
+/// A directory that clients may have written to is moved aside instead of removed, as after a failed bootstrap.
+fn discard(cycle: &mut Cycle<'_>, unfinished: Unfinished) -> Step {
+    let (action, job) = match unfinished {
+        Unfinished::NeverStarted => ("removing data directory", Job::RemoveData),
+        Unfinished::Started => ("moving data directory aside", Job::MoveDataAside),
+    };
+    // The end of a job triggers a cycle, so a failed attempt is retried only in the next regular one.
+    let tried = |kind: JobKind| cycle.view.server.ended.iter().any(|end| end.job.kind() == kind);
+    if !tried(job.kind()) {
+        cycle.warn("The creation of the data directory was interrupted: discarding it");
+        if let Err(refused) = cycle.start(action, job)? {
+            return Ok(refused);
+        }
+    }
+    Ok(Rule::JobInProgress(action.to_owned()))
 }
 
 fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
@@ -64,12 +95,12 @@ fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.exit = Some(Exit { code: 1, reason, leave_postgres: true });
         return Ok(Some(Rule::JoinAborted));
     }
-    // After pg_upgrade the key is removed and the history may have been left: timelines begin anew with the new data.
+    // After pg_upgrade `initialize` is removed, but `history` may remain. Timelines restart with the new data.
     if cycle.cluster.history.as_ref().is_some_and(|history| history.ended_before(mine)) {
         if cycle.ask(Command::WriteHistory(History::default()))? != Outcome::Ok {
             return Err(Stop::Silent);
         }
-        cycle.info("The history in DCS is that of older data than mine, and was emptied");
+        cycle.info("Cleared the history key in the DCS, because it predates this data directory");
         Arc::make_mut(&mut cycle.cluster).history = Some(Arc::default());
         cycle.facts.cluster_timeline = cycle.cluster.timeline();
     }

@@ -1,4 +1,4 @@
-//! The divergence check and what follows from it: the questions around the state machine of `rewind.rs`.
+//! Runs the divergence check of `rewind.rs` and repairs a diverged data directory.
 
 use crate::cluster::{Member, NodeStatus, ReplicationFault, Role, Upstream, WalEnd};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
@@ -7,8 +7,8 @@ use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState, Verdict, are_twi
 use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
 use crate::types::{Lsn, Timeline};
 
-/// Answers an armed question if it can be answered, and repairs a diverged data directory: crash recovery, then
-/// pg_rewind, or a new copy. `None`: nothing to do, or nothing can be done yet.
+/// Runs a pending check if possible. Repairs a diverged data directory with crash recovery and pg_rewind, or by
+/// reinitializing it. `None`: there is nothing to do, or nothing can be done yet.
 pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.memory.rewind.is_needed() {
         return Ok(None);
@@ -26,7 +26,7 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if cycle.view.global.remove_data_directory_on_diverged_timelines && !cycle.in_standby_cluster() {
         if !twin && cycle.view.global.use_pg_rewind && cycle.view.server.pg_rewind_works.is_none() {
-            cycle.info("Waiting to learn whether pg_rewind can be executed");
+            cycle.info("Waiting for the check of whether pg_rewind can be executed");
             return Ok(Some(Rule::Rewinding(to_leader.name)));
         }
         return copy_anew(cycle);
@@ -34,7 +34,7 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(None)
 }
 
-/// The question is open or answered with yes, and something can be done about it.
+/// Whether the check is pending or has found a divergence, and a repair is possible.
 pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
     cycle.memory.rewind.is_needed() && cycle.facts.can_repair
 }
@@ -49,7 +49,7 @@ fn is_off_lineage(cycle: &Cycle<'_>) -> bool {
     !cycle.in_standby_cluster() && !cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(is_off)
 }
 
-/// A twin of the leader's timeline can stream, so that nothing else would start the divergence check.
+/// A standby on a different timeline with the leader's number can stream, so nothing else would start the check.
 pub(super) fn arm_by_lineage(cycle: &mut Cycle<'_>) {
     let is_idle = matches!(cycle.memory.rewind, RewindState::Initial | RewindState::NotNeed);
     if is_idle && !cycle.facts.paused && is_off_lineage(cycle) {
@@ -57,7 +57,8 @@ pub(super) fn arm_by_lineage(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// Sets or clears [`ReplicationFault::Diverged`] at the end of a cycle. Without an answer of the DCS or the server it stays.
+/// Sets or clears [`ReplicationFault::Diverged`] at the end of a cycle. It stays unchanged if the DCS or the server
+/// does not respond.
 pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
     let status = cycle.view.status.as_ref();
     if cycle.view.cluster.is_err() || cycle.facts.running && status.is_none() {
@@ -79,13 +80,13 @@ pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Rule> {
     let leader =
         cycle.facts.leader.clone().filter(|_| is_unknown && !cycle.facts.has_lock && !server.facts.recovery_files)?;
     let until = Some(server.state_since + global.retry_timeout).filter(|until| *until > cycle.view.now)?;
-    cycle.info("Waiting to learn whether pg_rewind can be executed");
+    cycle.info("Waiting for the check of whether pg_rewind can be executed");
     cycle.wake_at(until);
     Some(Rule::Rewinding(leader))
 }
 
 fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -> Result<(), Stop> {
-    // A leader that is no primary yet has no history to compare with.
+    // A leader that is not a primary yet has no history to compare with.
     if leader.is_some_and(|leader| leader.data.role != Some(Role::Primary)) {
         return Ok(());
     }
@@ -124,17 +125,21 @@ fn conclude(
     }
     if local.timeline <= timeline && local.timeline.0 > 1 && is_twin(cycle, local.timeline, history)? {
         if local.timeline < timeline {
-            // The leader has gone on to a timeline that I have not, so pg_rewind compares the histories and finds the place.
+            // The leader is on a later timeline, so pg_rewind compares the histories and finds the point of divergence.
             cycle.info(format!(
-                "Timeline {} in the leader's history was begun at another point than mine",
+                "Timeline {} in the leader's history started at another point in WAL than the local one",
                 local.timeline
             ));
             cycle.memory.rewind = RewindState::Need;
             return Ok(());
         }
-        cycle.log(Level::Error, format!(
-            "Timeline {timeline} of the leader was begun at another point than mine: only a new copy of the leader helps"
-        ));
+        cycle.log(
+            Level::Error,
+            format!(
+                "Timeline {timeline} of the leader started at another point in WAL than the local one. \
+                 This member must be reinitialized"
+            ),
+        );
         cycle.memory.rewind = RewindState::Twin;
         return Ok(());
     }
@@ -142,7 +147,8 @@ fn conclude(
     if status.is_some_and(|status| cycle.cluster.lineage().is_twin(status.wal_end())) {
         let own = local.timeline;
         let text = format!(
-            "Timeline {own} of the leader was begun by another promotion than mine: only a new copy of the leader helps"
+            "Timeline {own} of the leader comes from a different promotion than the local one. \
+             This member must be reinitialized"
         );
         cycle.log(Level::Error, text);
         cycle.memory.rewind = RewindState::Twin;
@@ -161,8 +167,8 @@ fn conclude(
     Ok(())
 }
 
-/// Who was promoted without having seen another's promotion gives his timeline the same number: mine may not be the one
-/// that the leader is or was on.
+/// Whether the local timeline differs from the leader's timeline with the same number. That happens when a member is
+/// promoted without having seen another member's promotion.
 fn is_twin(cycle: &mut Cycle<'_>, timeline: Timeline, leader: &[(Timeline, Lsn)]) -> Result<bool, Stop> {
     let Outcome::History(mine) = cycle.ask(Command::ReadHistory(timeline))? else { return Ok(false) };
     let mine: Vec<(Timeline, Lsn)> = mine.lines.iter().map(|line| (line.timeline, line.lsn)).collect();
@@ -180,8 +186,8 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
         return Ok(Some(rule));
     }
     let name = to_leader.name.clone();
-    // Before its checkpoint the leader's control file shows the old timeline, and pg_rewind would find nothing to do.
-    // What a remote server is like the job finds out.
+    // Before its checkpoint the leader's control file shows the old timeline, and pg_rewind would change nothing. For a
+    // remote server the job checks this.
     let ready = |m: &Member| m.data.role == Some(Role::Primary) && m.data.checkpoint_after_promote != Some(false);
     if !leader.is_none_or(ready) {
         cycle.info(format!("Waiting for checkpoint on {name} before rewind"));
@@ -196,7 +202,7 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
     Ok(Some(refused.unwrap_or(Rule::Rewinding(name))))
 }
 
-/// Crash recovery in single-user mode, once per outage, if it is of use.
+/// Starts crash recovery in single-user mode if it is useful, once per outage.
 pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> Maybe {
     let of_use = cycle.facts.unlocked || cycle.facts.can_rewind;
     if cycle.memory.crash_recovery.is_some() || !of_use {
@@ -209,7 +215,7 @@ pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(Some(refused.unwrap_or(Rule::CrashRecovery)))
 }
 
-/// When a failed attempt may be repeated, if not yet.
+/// The earliest time for a retry of a failed attempt, if that is in the future.
 pub(super) fn too_early(cycle: &Cycle<'_>) -> Option<crate::types::Mono> {
     cycle.memory.start_not_before.filter(|moment| *moment > cycle.view.now)
 }

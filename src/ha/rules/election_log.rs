@@ -30,17 +30,19 @@ pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &Elec
         (Choice::Wait { member, reason: WaitReason::Unfenced }, _) => unfenced(cycle, member),
         (Choice::Wait { member, reason: WaitReason::Starting { left } }, _) => {
             let left = left.as_secs();
-            cycle.info(format!("{member} is on a newer timeline than me, leaving the lead to it for {left} s"));
+            cycle.info(format!(
+                "{member} is on a newer timeline and is starting, waiting up to {left} s for it to take over"
+            ));
         }
         (Choice::Nobody, _) if !election.global.pause => cycle.warn(
             "No member may take over. `patronictl explain` shows why; \
-             `patronictl failover --candidate NAME` promotes a member and accepts the loss of what it lacks",
+             `patronictl failover --candidate NAME` promotes a member anyway, which may lose data",
         ),
         _ => {}
     }
 }
 
-/// Nobody is promoted beside this member's server.
+/// Warns that this member's server blocks a promotion.
 pub(super) fn unfenced(cycle: &mut Cycle<'_>, member: &str) {
     cycle
         .warn(format!("PostgreSQL of {member} accepts writes without its agent. Start that agent or stop that server"));
@@ -92,7 +94,7 @@ fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict
             });
         }
         Verdict::Undecided { member, .. } => {
-            cycle.info(format!("Waiting for {member} to tell whether somebody has led on a newer timeline"));
+            cycle.info(format!("Waiting for {member} to report whether there is a newer timeline"));
         }
         Verdict::Superseded { member, own, newer } => {
             cycle.warn(format!("My timeline {own} is behind timeline {newer} of {member}"));

@@ -38,7 +38,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if begin(cycle, &key, action, bare)? {
         if key.scheduled_at.is_some() {
-            // A member whose clock is behind mine must see the request as due too.
+            // A member whose clock is behind the leader's must also see the request as due.
             let (leader, candidate, expect) = (key.leader, key.candidate, Some(key.revision));
             cycle.tail(Command::WriteFailover { leader, candidate, scheduled_at: None, expect });
         }
@@ -49,8 +49,8 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(None)
 }
 
-/// Whether the primary has just been started and the successor does not stream from it yet. A standby that is not connected
-/// during the shutdown misses the last WAL: those commits would be lost, and this server would need a rewind.
+/// Whether the primary has just been started and the successor does not stream from it yet. A standby that is not
+/// connected during the shutdown misses the last WAL: those commits would be lost, and this server would need a rewind.
 fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
     let view = cycle.view;
     let Some(status) = view.status.as_ref().filter(|status| !status.in_recovery) else { return false };

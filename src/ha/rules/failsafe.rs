@@ -1,5 +1,5 @@
-//! Fail-safe mode: a primary without a store goes on as long as every member that could lead instead leaves
-//! the lead to it; and those who do, do not race.
+//! Failsafe mode: a primary that cannot reach the DCS keeps running while every member that could replace it consents.
+//! Members that have consented do not join the leader race.
 
 use super::retention;
 use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role};
@@ -8,8 +8,8 @@ use crate::ha::sync::appearance::Changed;
 use crate::ha::{Command, JobKind, Level, Outcome};
 use indexmap::IndexMap;
 
-/// The store was read: the map in it counts, and a process that reads it for the first time cannot know what an earlier one
-/// has promised.
+/// Records the `failsafe` map after a read of the DCS. A new agent process must assume that its predecessor gave a
+/// consent that is still valid.
 pub(super) fn remember(cycle: &mut Cycle<'_>) {
     let Ok(cluster) = &cycle.view.cluster else { return };
     cycle.memory.failsafe.members.clone_from(&cluster.failsafe);
@@ -18,13 +18,13 @@ pub(super) fn remember(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// The holder of a renewed lock needs no other right, and writes down who may lead (FSM-02).
+/// After renewing the lock, leaves failsafe operation and publishes the members that may become the leader.
 pub(super) fn publish(cycle: &mut Cycle<'_>) {
     end(cycle);
     if !cycle.view.global.failsafe_mode {
         return;
     }
-    // Clients take a change of the map as the word of a running primary. The former map is safe for as long as it names me.
+    // Clients take a change of the map as a sign of a running primary. The old map is safe while it names this member.
     let job = cycle.view.server.job.as_ref().map(|running| running.job.kind());
     let promotes = !cycle.facts.is_primary && (job == Some(JobKind::Promote) || cycle.role == Role::Promoted);
     if promotes && cycle.cluster.failsafe.as_ref().is_some_and(|map| map.contains_key(cycle.me())) {
@@ -43,16 +43,16 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     if cycle.cluster.failsafe.as_ref() == Some(&map) {
         return;
     }
-    // Until it is read again either of the two may stand in the store: members of both have to agree. Who finds no map at
-    // all may race, so one that was only written is nothing to rely on.
+    // Until the next read the DCS may have either map, so the members of both must consent. Members that find no map
+    // may join the leader race, so a map that was written but never read cannot be relied on.
     if let Some(members) = &mut cycle.memory.failsafe.members {
         members.extend(map.clone());
     }
     cycle.tail(Command::WriteFailsafe(map));
 }
 
-/// Only members of the map may take over. One whose key has expired stays in it for three usual leases while its server still
-/// streams from this primary: its agent may only have been slow.
+/// Only members in the map may take over. A member whose key has expired stays in it for three times the usual `ttl`
+/// while its server streams from this primary, because its agent may only be slow.
 fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, String>) {
     let (now, timeout) = (cycle.view.now, cycle.view.global.usual_ttl() * 3);
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
@@ -68,21 +68,21 @@ fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, Stri
     }
 }
 
-/// The store answers again and says who leads.
+/// Ends failsafe operation, because the DCS is reachable again.
 pub(super) fn end(cycle: &mut Cycle<'_>) {
     cycle.memory.failsafe.until = None;
     cycle.memory.failsafe.positions.clear();
 }
 
-/// Whether this primary may go on without the store: it has the right to lead now, and all members of the map agree.
-/// With an interrupted right somebody else may have led meanwhile, and agreement now would say nothing.
+/// Whether this primary may continue without the DCS: it still has the right to lead, and all members in the map
+/// consent. Once that right has expired, another member may have been the leader, and consent would prove nothing.
 pub(super) fn goes_on(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let view = cycle.view;
     let leads = cycle.facts.is_leader || view.cluster.is_ok() && cycle.facts.has_lock;
     let map = cycle.memory.failsafe.members.as_ref().filter(|map| map.contains_key(cycle.me()));
     let Some(map) = map.filter(|_| view.global.failsafe_mode) else { return Ok(false) };
     if !leads {
-        cycle.log(Level::Error, "failsafe mode does not help: the right to lead has run out");
+        cycle.log(Level::Error, "failsafe mode cannot be used: the leader lease has already expired");
         return Ok(false);
     }
     let members: Vec<(String, String)> =
@@ -106,19 +106,23 @@ pub(super) fn goes_on(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(true)
 }
 
-/// Whether this standby may take the lock: no primary can rely on a promise that an earlier process of this member has given.
+/// Whether this standby may take the lock, because no primary can be relying on consent from an earlier agent process
+/// of this member.
 pub(super) fn may_race(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> bool {
     let map = cycle.cluster.failsafe.as_ref().filter(|_| cycle.view.global.failsafe_mode);
     let until = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now);
     let Some((map, until)) = map.zip(until) else { return true };
     let is_suspect = |peer: &&PeerStatus| map.contains_key(&peer.name) && may_be_primary(&cycle.cluster, &peer.name);
     let Some(peer) = answers.iter().filter(is_suspect).find(|peer| !peer.reachable) else { return true };
-    cycle.info(format!("{} may lead by a promise that I gave before I was restarted: waiting for its end", peer.name));
+    cycle.info(format!(
+        "{} may rely on a failsafe consent from before this agent's restart: waiting until it expires",
+        peer.name
+    ));
     cycle.wake_at(until);
     false
 }
 
-/// A member whose key says that it is a standby, or stopped, has not become a primary since: that takes the lock.
+/// A member whose key shows a standby or a stopped server cannot have become a primary since, as that needs the lock.
 fn may_be_primary(cluster: &Cluster, name: &str) -> bool {
     cluster.member(name).is_none_or(|m| {
         let stopped = m.data.state == Some(PgState::Stopped);

@@ -1,11 +1,11 @@
-//! A primary whose disk is full accepts no writes any more, or crashes with the next one. Others may have room.
+//! Fails over when the primary's disk is full, because it then rejects writes or crashes.
 
 use super::{candidates, demote};
 use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::DemoteMode;
 
-/// A standby without room cannot be promoted: it leaves that to somebody who has some, if there is anybody.
+/// Whether a standby with a full disk leaves the promotion to another member that has free space.
 pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let chosen = candidates::request(cycle).is_some();
     if !cycle.view.server.facts.disk_full || cycle.facts.paused || chosen {
@@ -15,8 +15,7 @@ pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     candidates::exists(cycle, None)
 }
 
-/// The lock is mine and my server a primary: it makes room for somebody whose disk is not full, when its own has been for longer
-/// than a passing peak. Where nobody has room nothing is gained, and it stays.
+/// Demotes the primary when its disk has been full for `retry_timeout`. It stays if no other member has free space.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.view.server.facts.disk_full || cycle.facts.paused {
         cycle.memory.disk_full_since = None;
@@ -24,8 +23,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     let now = cycle.view.now;
     let since = *cycle.memory.disk_full_since.get_or_insert(now);
-    let patience = cycle.view.global.retry_timeout;
-    let left = patience.saturating_sub(now.since(since));
+    let time_limit = cycle.view.global.retry_timeout;
+    let left = time_limit.saturating_sub(now.since(since));
     if !left.is_zero() {
         cycle.wake_within(left);
         return Ok(None);

@@ -1,4 +1,4 @@
-//! `history`: how the cluster came to its timeline.
+//! Maintains the `history` key.
 
 use super::timelines;
 use crate::cluster::{History, HistoryLine, NodeStatus};
@@ -9,24 +9,27 @@ use crate::ha::{Command, Outcome};
 pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), Stop> {
     let (stored, timeline) = (cycle.cluster.history.clone().unwrap_or_default(), status.timeline);
     let lineage = cycle.cluster.lineage();
-    let is_mine = lineage.published().map(|current| current.timeline == timeline && !lineage.is_twin(status.wal_end()));
+    let published = lineage.published().filter(|_| !lineage.is_history_pending());
+    let is_mine = published.map(|current| current.timeline == timeline && !lineage.is_twin(status.wal_end()));
     let is_complete = stored.lines.last().is_some_and(|line| line.timestamp.is_some() && line.new_leader.is_some());
     let changed = match timeline.0 {
         0 => return Ok(()),
         1 => Some(History::default()).filter(|_| !stored.lines.is_empty()),
         _ if is_mine == Some(true) && is_complete => None,
         _ => {
-            let Outcome::History(local) = cycle.ask(Command::ReadHistory(timeline))? else { return Ok(()) };
-            let end = |history: &History| history.lines.last().map(|line| (line.timeline, line.lsn));
-            if local.lines.is_empty() {
-                return Ok(());
-            }
-            // The file names this member as the new leader, which it need not be.
-            let fits = is_mine.is_none() && is_complete && end(&local) == end(&stored);
+            let local = match cycle.ask(Command::ReadHistory(timeline))? {
+                Outcome::History(local) if !local.lines.is_empty() => local,
+                _ => {
+                    timelines::publish_switch_point(cycle, status);
+                    return Ok(());
+                }
+            };
+            // The local lines name this member as the new leader, which may be wrong.
+            let fits = is_mine.is_none() && is_complete && local.end() == stored.end();
             Some(merge(local, &stored, cycle.view.global.max_timelines_history)).filter(|new| !fits && *new != *stored)
         }
     };
-    // First: on Kubernetes both keys are in one object, and a write of `history` changes the version.
+    // Written first: on Kubernetes both keys are in one object, and a write of `history` changes its version.
     timelines::publish(cycle, status, changed.as_ref().unwrap_or(&stored));
     if let Some(history) = changed {
         cycle.tail(Command::WriteHistory(history));
@@ -34,7 +37,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
     Ok(())
 }
 
-/// The server's lines, with what the store knows besides about lines that are equal; the last `limit` (0: all).
+/// The last `limit` local lines (0: all). Matching lines in the DCS supply their timestamp and leader.
 fn merge(local: History, stored: &History, limit: u32) -> History {
     let total = local.lines.len();
     let keep = if limit == 0 { total } else { usize::try_from(limit).unwrap_or(total) };
@@ -65,7 +68,6 @@ mod tests {
         }
     }
 
-    // rows: HA-32
     #[test]
     fn known_lines_keep_their_time_and_leader() {
         let stored = History { lines: vec![line(1, 10, Some("a")), line(2, 99, Some("b"))] };

@@ -1,7 +1,7 @@
-//! What ended jobs leave behind: memory, answers, scripts.
+//! Processes finished jobs: updates the state, responds to requests, and runs callbacks.
 //!
-//! Scripts are run from here and from the rules alone; the postgres supervisor runs none by itself. (The one exception
-//! is `on_reload` after a change of the local or dynamic configuration, which is no matter of the cycle.)
+//! Only the rules run callbacks; the PostgreSQL supervisor does not. The one exception is `on_reload` after a change of
+//! the local or dynamic configuration, which happens outside the cycle.
 
 use super::{failsafe, requests, sync, unresponsive};
 use crate::cluster::{CallbackEvent, PgState, Readiness, Role, Upstream};
@@ -22,7 +22,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if cycle.facts.running && !cycle.facts.starting && cycle.view.server.job.is_none() {
         cycle.memory.crash_recovery = None;
-        // Whatever was wrong with its data, it runs on them.
+        // The server is running, so the data directory is usable.
         cycle.memory.remove_data = false;
     }
     announce(cycle);
@@ -31,11 +31,14 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     sync::bookkeeping(cycle);
     unresponsive::bookkeeping(cycle);
     super::missing_wal::bookkeeping(cycle);
+    super::wal_stall::bookkeeping(cycle);
+    super::promotion::bookkeeping(cycle);
     requests::settle(cycle);
     Ok(None)
 }
 
-/// A primary has left the timeline on which it was a standby. This comes before all stages, since it can step down in any of them.
+/// A primary has left the timeline that it had as a standby. This runs before all stages, because any of them can
+/// demote it.
 pub(super) fn forget_standby_timeline(cycle: &mut Cycle<'_>) {
     if cycle.facts.is_primary || matches!(cycle.role, Role::Promoted | Role::Primary) {
         cycle.memory.last_timeline = None;
@@ -58,7 +61,7 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobKind::Stop => stopped(cycle, end),
         JobKind::StartPrimary | JobKind::Follow | JobKind::Restart | JobKind::CopySlots => started(cycle, end),
         JobKind::Clone | JobKind::Reinitialize => cloned(cycle, end),
-        // Recovery from a backup may take longer than any patience with a start.
+        // Recovery from a backup can outlast any start timeout.
         JobKind::Bootstrap => {
             cycle.memory.bootstrap_failed |= !matches!(end.result, JobResult::Done | JobResult::StillStarting);
         }
@@ -90,12 +93,14 @@ fn went_well(cycle: &mut Cycle<'_>) {
 fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
     match result {
         JobResult::Done if is_left_on_newer_timeline(cycle) => {
-            let text = "pg_rewind has left me on a timeline that the leader does not have: only a new copy of the leader helps";
+            let text = "pg_rewind left this member on a timeline that the leader does not have. \
+                        It must be reinitialized";
             cycle.log(Level::Error, text);
             rewind_failed(cycle);
         }
         JobResult::Done => cycle.memory.rewind = RewindState::Success,
-        // The attempt may have damaged the control file; then another one is impossible. A file that could not be read says nothing.
+        // The attempt may have damaged the control file, which rules out a retry. An unreadable file does not prove
+        // damage.
         JobResult::TryAgain(_) if cycle.facts.rewindable || cycle.view.server.facts.control.is_none() => {
             postpone_start(cycle);
         }
@@ -104,8 +109,9 @@ fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
     }
 }
 
-/// Before PostgreSQL 16, pg_rewind compares the timelines of the last checkpoints. If they are equal, it succeeds without a change,
-/// even on a standby that has replayed a later timeline. A rewind that changes something writes `backup_label`.
+/// Before PostgreSQL 16, pg_rewind compares the timelines of the last checkpoints. If they are equal, it succeeds
+/// without a change, even on a standby that has replayed a later timeline. A rewind that changes something writes
+/// `backup_label`.
 fn is_left_on_newer_timeline(cycle: &Cycle<'_>) -> bool {
     let facts = &cycle.view.server.facts;
     let Some(control) = facts.control.as_ref().filter(|_| !facts.backup_label) else { return false };
@@ -166,7 +172,8 @@ fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
     };
     let done = matches!(end.result, JobResult::Done | JobResult::StillStarting);
     if cycle.memory.bootstrapping {
-        // Nothing is left to do on a copy of the remote server but to write the keys of the new standby cluster.
+        // A clone of the remote server needs no `post_bootstrap`; only the keys of the standby cluster remain to be
+        // written.
         cycle.memory.post_bootstrap_done |= done;
         cycle.memory.bootstrap_failed |= !done;
     }
@@ -188,7 +195,7 @@ fn remote_url(remote: &Upstream) -> String {
     format!("postgresql://{}:{}", part("host", ""), part("port", "5432"))
 }
 
-/// A failed attempt is not repeated at once: 1, 2, 4, ... seconds, at most `loop_wait`.
+/// Delays the retry of a failed attempt by 1, 2, 4, ... seconds, up to `loop_wait`.
 fn postpone_start(cycle: &mut Cycle<'_>) {
     let pause = Duration::from_secs(1 << cycle.memory.failed_starts.min(10)).min(cycle.view.global.loop_wait);
     cycle.memory.failed_starts = cycle.memory.failed_starts.saturating_add(1);
@@ -208,7 +215,7 @@ fn answer(cycle: &mut Cycle<'_>, end: &JobEnd) {
     }
 }
 
-/// Tells the scripts what has become true since the last cycle.
+/// Runs the callbacks for changes since the last cycle.
 fn announce(cycle: &mut Cycle<'_>) {
     let server = &cycle.view.server;
     let promoting = server.job.as_ref().filter(|j| j.job.kind() == JobKind::Promote && j.phase == JobPhase::Promoting);
@@ -232,7 +239,7 @@ fn announce(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// As soon as the server is gone, and before what the job goes on to do (which may take hours) is over.
+/// Runs `on_stop` as soon as the server has exited, because the rest of the job can take hours.
 fn announce_stop(cycle: &mut Cycle<'_>) {
     let Some(event) = cycle.memory.stop_event else { return };
     let server = &cycle.view.server;
@@ -246,7 +253,7 @@ fn announce_stop(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// Last stage of a cycle with a running server: a process that found it running tells the scripts once.
+/// At the end of a cycle, runs `on_start` once if this process found the server already running.
 pub(super) fn announce_first_start(cycle: &mut Cycle<'_>) {
     let promoting = cycle.memory.action.as_ref().is_some_and(|(_, name)| name == "promote");
     let free = cycle.job.is_none() || promoting;
@@ -261,7 +268,7 @@ pub(super) fn announce_first_start(cycle: &mut Cycle<'_>) {
     cycle.callback(CallbackEvent::OnStart, cycle.role);
 }
 
-/// The last view that had a leader is kept for the race; another owner of the lock ends my lease.
+/// Keeps the last state that had a leader for the leader race. Drops the lease if another member holds the lock.
 fn remember_cluster(cycle: &mut Cycle<'_>) {
     if cycle.view.cluster.is_err() {
         return;
@@ -269,7 +276,7 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
     if !cycle.facts.unlocked {
         cycle.memory.backing_off_since = None;
     }
-    // As the store has it: a primary that has only called may know of fewer members.
+    // Use the state from the DCS, without the failsafe caller: that one may have fewer members.
     if let Ok(cluster) = &cycle.view.cluster
         && (!cluster.is_unlocked() || cycle.memory.last_led.is_none())
     {

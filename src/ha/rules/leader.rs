@@ -1,8 +1,8 @@
-//! The lock is mine.
+//! The cycle of the member that holds the leader lock.
 
 use super::{
-    candidates, demote, diverged, failover, failsafe, full_disk, history, replica, retention, slots, sync_primary,
-    timelines, unresponsive,
+    candidates, demote, diverged, failover, failsafe, full_disk, history, promotion, replica, retention, slots,
+    sync_primary, timelines, unresponsive, wal_stall,
 };
 use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
@@ -10,7 +10,6 @@ use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::{Command, Job, Level, Rule};
 
-/// The lock is mine by the view.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.facts.has_lock {
         return Ok(None);
@@ -66,7 +65,7 @@ fn lost(cycle: &mut Cycle<'_>) -> Step {
     Ok(Rule::LostLockDemoted)
 }
 
-/// What the holder of a renewed lock writes when it is missing or has changed (HA-04, HA-05, FSM-02).
+/// After renewing the lock, writes `initialize`, `failsafe` and `config` if they are missing or out of date.
 pub(super) fn upkeep(cycle: &mut Cycle<'_>) {
     if cycle.cluster.system_id().is_none()
         && let Some(system_id) = cycle.facts.system_id
@@ -81,7 +80,7 @@ pub(super) fn upkeep(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// Makes sure that the holder of the lock is a primary, and that a watchdog stands behind it.
+/// Ensures that the lock holder is a primary and that its watchdog is active.
 pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promoted: Rule) -> Step {
     if !cycle.facts.paused {
         if cycle.memory.pre_promote_failed {
@@ -101,6 +100,9 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
         if let Some(rule) = full_disk::rule(cycle)? {
             return Ok(rule);
         }
+        if let Some(rule) = wal_stall::rule(cycle, status)? {
+            return Ok(rule);
+        }
         cycle.set_role(Role::Primary);
         cycle.memory.last_timeline = None;
         sync_primary::maintain(cycle)?;
@@ -110,32 +112,34 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
         return Ok(message);
     }
     if cycle.role == Role::Promoted {
-        // The signal was given; recovery is not over yet.
-        return Ok(message);
+        return Ok(promotion::supervise(cycle)?.unwrap_or(Rule::PromotionUnfinished));
     }
     promote(cycle, promoted)
 }
 
-/// A required watchdog could not be activated: nothing stays or becomes a primary here (WD-04).
+/// A required watchdog could not be activated, so this member must not be or become a primary.
 fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
     if cycle.facts.is_primary || cycle.role == Role::Promoted {
         demote::begin(cycle, DemoteMode::Immediate)?;
         return Ok(Rule::DemotedWithoutWatchdog);
     }
     cycle.release(None)?;
-    // An answer that came too late to be heard may have left it armed.
+    // An activation that timed out may still have armed it.
     cycle.tail(Command::WatchdogDisable);
     Ok(Rule::NotPromotedWithoutWatchdog)
 }
 
 fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
     let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else {
-        // Who does not answer cannot be told to promote.
+        // A server that does not respond cannot be promoted.
         return Ok(Rule::ServerSilent);
     };
     if full_disk::gives_way(cycle)? {
         cycle.release(None)?;
         return Ok(Rule::NotPromotedDiskFull);
+    }
+    if let Some(rule) = promotion::give_up(cycle)? {
+        return Ok(rule);
     }
     if let Some(moment) = diverged::too_early(cycle) {
         cycle.wake_at(moment);
@@ -151,17 +155,18 @@ fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
     let refused = cycle.start("promote", job)?.err();
     if refused.is_none() {
         slots::warn_of_unproven(cycle);
+        cycle.memory.promotion_attempts = cycle.memory.promotion_attempts.saturating_add(1);
         cycle.memory.last_timeline = None;
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.recovering = false;
-        // What came of an earlier attempt, in pause or under a lock that was lost, is no matter of this one.
+        // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
         cycle.memory.pre_promote_failed = false;
     }
     Ok(refused.unwrap_or(promoted))
 }
 
-/// A member that was rewound or copied becomes consistent at the position where my next record was to begin. On an idle
-/// primary that record would come up to 25 s later (bgwriter's standby snapshot), after a switch of segments above all.
+/// A rewound or cloned member becomes consistent only with the primary's next WAL record. On an idle primary that can
+/// take up to 25 s (bgwriter's standby snapshot), especially after a segment switch.
 fn help_starting_members(cycle: &mut Cycle<'_>) {
     let waits = |m: &Member| m.data.state == Some(PgState::Starting) && m.name != cycle.view.me.name.as_str();
     if cycle.cluster.members.iter().any(waits) {
@@ -169,8 +174,8 @@ fn help_starting_members(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// After a promotion a checkpoint brings the new timeline into control data, which pg_rewind of others reads. It is
-/// asked for until control data shows it; the supervisor runs one at a time.
+/// After a promotion, a checkpoint writes the new timeline to the control file, where pg_rewind reads it. It is
+/// requested until the control file shows the timeline; the supervisor runs only one at a time.
 fn checkpoint(cycle: &mut Cycle<'_>) {
     if cycle.memory.rewind == RewindState::Checkpoint {
         return;

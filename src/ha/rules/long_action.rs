@@ -1,11 +1,11 @@
-//! A job runs: the cycle never waits for it.
+//! The cycle while a job is running. It never waits for the job.
 
-use super::{candidates, demote, leader};
+use super::{candidates, demote, leader, promotion};
 use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::{Command, JobKind, JobPhase, JobReport, Rule};
 
-/// Renews the lock beside the job, or takes care that nothing becomes or stays a primary without it.
+/// Renews the lock during the job. Without the lock, ensures that the server does not become or stay a primary.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let Some(job) = cycle.view.server.job.clone() else { return Ok(None) };
     let action = cycle.action();
@@ -17,7 +17,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if !cycle.memory.bootstrapping && !cycle.facts.paused {
         let promotion = job.job.kind() == JobKind::Promote;
-        // Somebody may have promoted the server by hand meanwhile.
+        // The server may have been promoted manually meanwhile.
         if promotion && job.phase != JobPhase::Promoting && !demote::may_write(cycle) {
             cycle.tail(Command::CancelJob);
             return Ok(Some(Rule::LostLeaderBeforePromote));
@@ -34,7 +34,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(Some(Rule::JobInProgress(action)))
 }
 
-/// The lock is renewed.
+/// Supervises the job after the lock was renewed.
 fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     if cycle.in_standby_cluster() && !job.cancelled {
         let restarts = job.job.kind() == JobKind::Restart && !cycle.view.server.facts.recovery_files;
@@ -46,9 +46,12 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
             cycle.tail(Command::CancelJob);
         }
     }
+    if let Some(rule) = promotion::supervise(cycle)? {
+        return Ok(rule);
+    }
     let since = cycle.memory.crash_recovery.unwrap_or(job.since);
-    let patience = cycle.view.global.primary_start_timeout;
-    let too_long = job.job.kind() == JobKind::CrashRecovery && cycle.view.now.since(since) >= patience;
+    let time_limit = cycle.view.global.primary_start_timeout;
+    let too_long = job.job.kind() == JobKind::CrashRecovery && cycle.view.now.since(since) >= time_limit;
     if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None)? {
         cycle.info("Demoting self because crash recovery is taking too long");
         demote::begin(cycle, DemoteMode::Immediate)?;

@@ -1,13 +1,14 @@
-//! The member key: what this member says of itself. Written last in every cycle that had a view.
+//! The member key. It is the last write of every cycle that could read the DCS.
 
 use crate::PATRONI_VERSION;
 use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
 use crate::ha::cycle::Cycle;
+use crate::ha::memory::ServerClaim;
 use crate::ha::rewind::RewindState;
 use crate::ha::{Command, JobKind, Rule, short_leases};
 use crate::types::Timeline;
 
-/// The command to write it; `None` when the store is silent.
+/// The command that writes it; `None` if the DCS is unreachable.
 pub(super) fn command(cycle: &mut Cycle<'_>, rule: &Rule) -> Option<Command> {
     let without_store =
         matches!(rule, Rule::StoreSilent | Rule::FailsafeLeader | Rule::LeaseOutlastsStore(_) | Rule::DemotedOffline);
@@ -41,6 +42,9 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         data.tags.0.insert("nosync".to_owned(), true.into());
         data.tags.0.insert("sync_priority".to_owned(), 0.into());
     }
+    if cycle.memory.operation.claim == Some(ServerClaim::Parked) {
+        data.tags.0.insert("nostream".to_owned(), true.into());
+    }
     let quiet = view.server.job.as_ref().is_none_or(|j| j.job.kind() == JobKind::Promote);
     let up = matches!(view.server.state, PgState::Running | PgState::Restarting | PgState::Starting);
     if quiet
@@ -71,7 +75,7 @@ fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) 
     data.timeline = cycle.memory.last_timeline.filter(|t| t.0 > 0);
 }
 
-/// `streaming`, `in archive recovery`, or nothing that could be told (HA-45).
+/// `streaming`, `in archive recovery`, or `None` if unknown.
 fn replication_state(cycle: &Cycle<'_>, status: &NodeStatus) -> Option<&'static str> {
     if !cycle.facts.version_at_least(90_600) {
         return None;

@@ -28,7 +28,8 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// Asks the upstream server of a stalled standby for its WAL, and copies the standby anew if a setting allows it.
+/// Checks whether the upstream of a stalled standby still has its WAL. If not, reinitializes the standby when the
+/// setting allows it.
 pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
     let Some((whom, position)) = stalled(cycle) else { return Ok(None) };
     let now = cycle.view.now;
@@ -54,7 +55,7 @@ pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
     if removed { copy_anew(cycle, &whom, position) } else { Ok(None) }
 }
 
-/// The upstream member and my position, if that member runs and is ahead while my standby does not stream.
+/// The upstream member and the local position, if that member is running and ahead while this standby is not streaming.
 fn stalled(cycle: &Cycle<'_>) -> Option<(Upstream, Lsn)> {
     let status = cycle.view.status.as_ref().filter(|status| status.in_recovery && !status.replay_paused)?;
     // `receive_lsn` is set by the first attempt to stream, to the start of the segment that is needed.
@@ -90,7 +91,7 @@ fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
     }
 }
 
-/// The data directory is given up only if the leader has shown in this cycle that it has all of its contents.
+/// The data directory is discarded only if the leader has shown in this cycle that it has all of its contents.
 fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
     let (view, cluster) = (cycle.view, cycle.cluster.clone());
     let allowed =

@@ -17,8 +17,10 @@ mod leader;
 mod long_action;
 mod member_key;
 mod missing_wal;
+mod operation;
 mod pause;
 mod poll;
+mod promotion;
 mod race;
 mod recover;
 mod replica;
@@ -36,61 +38,78 @@ mod sync_quorum;
 mod sync_reconnect;
 mod timelines;
 mod unresponsive;
+mod wal_stall;
 
 use super::cycle::{Cycle, Maybe, Step, Stop};
 use super::{Level, Round, Rule, View};
 
-/// A stage of the cycle. The first that comes to a rule ends it.
+/// A stage of the cycle. The first stage that returns a rule ends the cycle.
 struct Stage {
     /// Its name in the diagram.
     name: &'static str,
-    /// What it does, for the diagram.
+    /// Its description in the diagram.
     says: &'static str,
-    /// The stage itself.
     run: fn(&mut Cycle<'_>) -> Maybe,
 }
 
-/// The order of precedence. `docs/rules.md` is made of this list.
-const STAGES: [Stage; 16] = [
+/// The order of precedence. The diagram in `docs/rules.md` is generated from this list.
+const STAGES: [Stage; 17] = [
     Stage {
         name: "ended jobs",
-        says: "what ended jobs leave behind; requests that need no cluster",
+        says: "process finished jobs and requests that do not need the DCS",
         run: jobs::settle,
     },
-    Stage { name: "process end", says: "SIGTERM or a fatal finding: stop, release, exit", run: stop::rule },
+    Stage {
+        name: "process end",
+        says: "on SIGTERM or a fatal error, stop PostgreSQL, release the lock, exit",
+        run: stop::rule,
+    },
     Stage {
         name: "store silent",
-        says: "no view: a primary steps down unless all members leave it the lead, others wait",
+        says: "the DCS is unreachable; demote a primary unless its lease or failsafe mode covers it",
         run: silent::rule,
     },
-    Stage { name: "pause", says: "remember entering and leaving of the maintenance mode", run: pause::bookkeeping },
+    Stage { name: "pause", says: "handle entering and leaving maintenance mode", run: pause::bookkeeping },
     Stage {
         name: "members",
-        says: "a fresh agent that sees nobody gives the others time to come back",
+        says: "a newly started agent that sees no other member delays the leader race",
         run: race::await_members,
     },
-    Stage { name: "demotion", says: "one that is under way: stop, release, wait, follow", run: demote::rule },
+    Stage { name: "operation", says: "do this member's part of a rolling restart or an upgrade", run: operation::rule },
+    Stage { name: "demotion", says: "continue a demotion (stop, release the lock, wait, follow)", run: demote::rule },
     Stage {
         name: "job in progress",
-        says: "renew the lock, or cancel what must not go on without it",
+        says: "renew the lock, or stop a job that is unsafe without it",
         run: long_action::rule,
     },
-    Stage { name: "starting", says: "patience with a server that starts under the lock", run: starting::rule },
+    Stage {
+        name: "starting",
+        says: "wait for the leader's PostgreSQL to start, up to the timeout",
+        run: starting::rule,
+    },
     Stage {
         name: "bootstrap in progress",
-        says: "post_bootstrap, then the keys of a new cluster",
+        says: "run post_bootstrap, then write the cluster's keys",
         run: bootstrap::progress,
     },
-    Stage { name: "after a start", says: "what came of a start after a failure", run: recover::look_back },
-    Stage { name: "data directory", says: "empty: bootstrap or copy; foreign: leave", run: data_dir::rule },
-    Stage { name: "stopped, paused", says: "leave it, give up the lock", run: pause::stopped },
-    Stage { name: "stopped", says: "crash recovery, rewind, start", run: recover::rule },
-    Stage { name: "no leader", says: "the race; promotion of the winner", run: race::rule },
-    Stage { name: "my lock", says: "renew, failover, promote, history", run: leader::rule },
-    Stage { name: "another's lock", says: "follow; a primary steps down", run: replica::rule },
+    Stage { name: "after a start", says: "check whether a start after a failure succeeded", run: recover::look_back },
+    Stage {
+        name: "data directory",
+        says: "bootstrap or clone if it is empty; exit if it belongs to another cluster",
+        run: data_dir::rule,
+    },
+    Stage { name: "stopped, paused", says: "leave PostgreSQL stopped, release the lock", run: pause::stopped },
+    Stage { name: "stopped", says: "run crash recovery or pg_rewind, start PostgreSQL", run: recover::rule },
+    Stage { name: "no leader", says: "run the leader race, promote the winner", run: race::rule },
+    Stage {
+        name: "my lock",
+        says: "renew the lock, handle a switchover, promote, update the history",
+        run: leader::rule,
+    },
+    Stage { name: "another's lock", says: "follow the leader, demote a primary", run: replica::rule },
 ];
 
-/// Walks the stages.
+/// Runs one pass through the stages.
 pub(super) fn walk(view: &View) -> Round {
     let mut cycle = Cycle::new(view);
     jobs::forget_standby_timeline(&mut cycle);
@@ -102,7 +121,7 @@ pub(super) fn walk(view: &View) -> Round {
         Ok(rule) => rule,
         Err(Stop::Need(commands)) => return cycle.into_need(commands),
         Err(Stop::End(rule)) => *rule,
-        // The store has been silent twice: the second time the answer was not needed.
+        // A second DCS failure in this cycle needs no further action.
         Err(Stop::Silent) => Rule::StoreSilent,
         Err(Stop::Bug(text)) => {
             cycle.log(Level::Error, text);
@@ -135,10 +154,10 @@ fn first(cycle: &mut Cycle<'_>) -> Step {
             Err(other) => return Err(other),
         }
     }
-    Err(Stop::Bug("no stage came to a rule".to_owned()))
+    Err(Stop::Bug("no stage of the cycle returned a rule".to_owned()))
 }
 
-/// The stages in their order: name and what they do.
+/// The name and description of each stage, in order.
 pub(super) fn precedence() -> impl Iterator<Item = (&'static str, &'static str)> {
     STAGES.iter().map(|stage| (stage.name, stage.says))
 }

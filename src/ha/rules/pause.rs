@@ -4,12 +4,12 @@ use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::rewind::RewindState;
 
-/// Remembers entering and leaving. Never ends the cycle.
+/// Handles entering and leaving maintenance mode. Never ends the cycle.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.facts.paused {
         cycle.disable_watchdog();
     } else if cycle.memory.was_paused {
-        // People may have done anything meanwhile: divergence and checkpoint are looked at anew.
+        // The operator may have changed anything meanwhile, so divergence and the checkpoint are checked again.
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.switched_over_in_pause = false;
         cycle.memory.remove_data = false;

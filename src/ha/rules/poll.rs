@@ -1,4 +1,4 @@
-//! The answers that an election is held on: which members are asked, and what this member says itself.
+//! Collects the input of an election: the status of the other members and of this one.
 
 use super::sync;
 use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision};
@@ -7,8 +7,8 @@ use crate::ha::{Command, Outcome};
 use crate::types::Timeline;
 use indexmap::IndexMap;
 
-/// A slow DCS lets the short leases of running members expire. They are asked until a usual lease would have expired too
-/// and a primary runs without them.
+/// A slow DCS lets the short leases of running members expire. They are asked until a usual lease would have expired
+/// too and a primary runs without them.
 pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
     let (view, memory) = (cycle.view, &mut cycle.memory);
     let is_gone = |member: &Member| view.global.has_short_lease() && cluster.member(member.name.as_str()).is_none();
@@ -34,7 +34,7 @@ pub(super) fn members(cycle: &Cycle<'_>) -> Vec<Member> {
     let absent = map.chain(expired).chain(before).filter(|_| cycle.facts.unlocked);
     let all = absent.chain(cycle.cluster.members.iter().cloned());
     let known: IndexMap<String, Member> = all.map(|member| (member.name.as_str().to_owned(), member)).collect();
-    // A `nofailover` member matters only as a voter, as a source of WAL, or as a primary in fail-safe mode.
+    // A `nofailover` member matters only as a voter, as a source of WAL, or as a primary in failsafe mode.
     let needs_all = sync::is_active(cycle) || cycle.view.global.failsafe_mode;
     let is_asked = |member: &Member| {
         let has_api = member.data.api_url.as_deref().is_some_and(|url| !url.is_empty());
@@ -53,7 +53,8 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
     if members.is_empty() {
         return Ok(Vec::new());
     }
-    // A guarded leader whose member key expired with the lock, while mine did not, is probably down: it is not waited for.
+    // A guarded leader whose member key expired with the lock, while mine did not, is probably down: it is not waited
+    // for.
     let has_key = |name: &str| cycle.cluster.member(name).is_some();
     let is_lost = |former: &&Member| former.data.guard == Some(GuardState::Armed) && !has_key(former.name.as_str());
     let lost = former_leader(cycle).filter(is_lost).filter(|_| has_key(cycle.me()));
@@ -76,7 +77,8 @@ pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     cycle.view.status.as_ref()?.control_timeline.filter(|_| cycle.facts.version_at_least(100_000))
 }
 
-/// What this member's REST API would answer. A standby asks its server for the timeline if it may be on a newer one than it knows.
+/// The status that this member's REST API would return. A standby queries its server for the timeline if the known one
+/// may be out of date.
 pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
     let (view, end) = (cycle.view, status.wal_end());
     let newest_timeline = view.server.facts.newest_timeline;

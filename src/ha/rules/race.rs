@@ -1,4 +1,4 @@
-//! No leader: this member holds the election, and acts on its result. docs/rules.md gives the reasons.
+//! The leader race: this member runs the election and acts on its result. docs/rules.md gives the reasons.
 
 use super::{candidates, election_log, failsafe, leader, poll, replica};
 use crate::cluster::{Member, NodeStatus, PeerStatus, Upstream};
@@ -11,7 +11,7 @@ use crate::types::lease::scaled;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Answers that are older than this are asked for again before a promotion.
+/// Members are polled again before a promotion if their responses are older than this.
 const ANSWERS_HOLD: Duration = Duration::from_secs(3);
 /// How soon an election without a new leader is repeated. Positions change while standbys replay or catch up.
 const RETRY: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ enum Action {
     StandBack(Option<Upstream>),
 }
 
-/// Nobody has the lock.
+/// Applies when no member holds the lock.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.memory.unfenced_primary = None;
     if !cycle.facts.unlocked {
@@ -47,15 +47,16 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     // Another member can have led while a slow DCS was granting the lock.
     let is_fresh = lease.took <= scaled(ANSWERS_HOLD, cycle.view.global.ttl);
     if !is_fresh && !cycle.facts.is_primary && !matches!(take_part(cycle)?, Action::TakeLock) {
-        cycle.warn("The store was slow, and I am not the healthiest node any more: releasing the leader key");
+        cycle.warn("The DCS was slow, and I am not the healthiest node any more: releasing the leader key");
         cycle.release(None)?;
         return stand_back(cycle, None).map(Some);
     }
     won(cycle, lease).map(Some)
 }
 
-/// Never ends the cycle. An agent that starts in an existing cluster and sees no other member gives the others one `loop_wait`
-/// to publish their keys, which may all have expired during an outage of the DCS. With a short lease it waits one `ttl`.
+/// Never ends the cycle. An agent that starts in an existing cluster and sees no other member gives the others one
+/// `loop_wait` to publish their keys, which may all have expired during an outage of the DCS. With a short lease it
+/// waits one `ttl`.
 pub(super) fn await_members(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.members_awaited.is_none() && cycle.view.cluster.is_ok() {
         let (cluster, global) = (&cycle.cluster, &cycle.view.global);
@@ -85,7 +86,7 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
         return Ok(initialize.is_some() && initialize != mine.as_deref());
     }
     let Some(until) = cycle.memory.members_awaited.filter(|until| now < *until && !is_chosen) else { return Ok(false) };
-    cycle.info("No other member was there when I started, waiting for their keys before the leader race");
+    cycle.info("No other member was registered when this agent started, waiting for their keys before the leader race");
     cycle.wake_at(until);
     let is_current = cycle.view.status.as_ref().is_none_or(|status| status.timeline >= cycle.facts.cluster_timeline);
     if cycle.facts.is_primary && is_current { Err(Stop::End(Box::new(Rule::AwaitingMembers))) } else { Ok(true) }
@@ -130,8 +131,9 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
     Ok(Action::StandBack(source))
 }
 
-/// The standby to stream from while nobody leads. In a synchronous mode and in a switchover the winner first gets all
-/// WAL that another standby has. Other members catch up when nobody is eligible, or the winner does not take the lock.
+/// The standby to stream from while there is no leader. In a synchronous mode and in a switchover the winner first gets
+/// all WAL that another standby has. Other members catch up when no member is eligible, or the winner does not take the
+/// lock.
 fn catch_up_source(
     cycle: &mut Cycle<'_>,
     election: &Election<'_>,
@@ -158,7 +160,8 @@ fn catch_up_source(
     Some(Upstream { slot: None, ..source })
 }
 
-/// A leader that announced a guard is stopped when its lease ends, unless the guard was killed too. So its server is asked.
+/// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too. So its server is
+/// probed.
 fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Result<bool, Stop> {
     let is_silent = |former: &&Member| answers.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
     let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_silent);
@@ -174,9 +177,9 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Resu
     Ok(!was_paused)
 }
 
-/// How long a standby leaves the lost key alone still: its primary may only have an agent that hangs. It does so as long as
-/// WAL comes in, within `primary_race_backoff`, and in any case for the first `loop_wait` of it, since the key may have run
-/// out right after the cycle before.
+/// How much longer a standby delays the leader race, because only the primary's agent may be hung. It waits while WAL
+/// arrives, up to `primary_race_backoff`. It always waits for the first `loop_wait` of that, because the key may have
+/// expired right after the previous cycle.
 fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let global = &cycle.view.global;
     let wanted = global.primary_race_backoff;
@@ -195,7 +198,7 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
 
 fn stand_back(cycle: &mut Cycle<'_>, source: Option<Upstream>) -> Step {
     let is_requested = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
-    // A requested leader need not be ahead of everybody, and a `nofailover` member can be ahead of the winner.
+    // A requested candidate need not have the most WAL, and a `nofailover` member can be ahead of the winner.
     if is_requested || cycle.facts.nofailover && !cycle.facts.paused {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }

@@ -1,4 +1,4 @@
-//! The server is down.
+//! Starts a server that is down.
 
 use super::{candidates, demote, diverged};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
@@ -7,7 +7,7 @@ use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rewind::RewindState;
 use crate::ha::{Job, Rule, upstream};
 
-/// The first cycle after an attempt to start: what came of it.
+/// Checks the result of a start attempt, in the first cycle after it.
 pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.remove_data && !cycle.facts.running && !cycle.facts.paused {
         let refused = cycle.start("removing data directory", Job::RemoveData)?.err();
@@ -17,7 +17,8 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.memory.recovering = false;
-    // The remote server may not answer the question for long: a standby leader does not keep the lock for it.
+    // The remote server may be unavailable for a long time. A standby leader does not keep the lock while waiting for
+    // it.
     let open = cycle.facts.has_lock && cycle.memory.rewind == RewindState::Check;
     if (open || !diverged::is_at_issue(cycle)) && !cycle.facts.running {
         cycle.disable_watchdog();
@@ -38,15 +39,15 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(None)
 }
 
-/// A stopped server is started: in place under the lock, else as a standby.
+/// Starts a stopped server: as a primary if it was one and still holds the lock, otherwise as a standby.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.facts.running {
         return Ok(None);
     }
     cycle.warn("Postgresql is not running.");
     let lease = if cycle.facts.has_lock { cycle.renew()? } else { None };
-    let patience = cycle.view.global.primary_start_timeout;
-    if lease.is_some() && patience.is_zero() && candidates::exists(cycle, None)? {
+    let time_limit = cycle.view.global.primary_start_timeout;
+    if lease.is_some() && time_limit.is_zero() && candidates::exists(cycle, None)? {
         cycle.info("Primary crashed. Failing over.");
         demote::begin(cycle, DemoteMode::Immediate)?;
         return Ok(Some(Rule::FailedOverAfterCrash));
@@ -56,7 +57,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.wake_at(moment);
         return Ok(Some(Rule::FailedStart));
     }
-    if lease.is_some() && !patience.is_zero() && was_primary(cycle) {
+    if lease.is_some() && !time_limit.is_zero() && was_primary(cycle) {
         return start_primary(cycle).map(Some);
     }
     cycle.disable_watchdog();
@@ -67,13 +68,13 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(rule));
     }
     if cycle.facts.has_lock && lease.is_none() {
-        // The view is out of date: somebody else has the lock by now.
+        // The view is out of date: the lock has been lost.
         cycle.reload()?;
     }
     start_standby(cycle, lease).map(Some)
 }
 
-/// We know that it ran as a primary a moment ago, and nothing says that it should be anything else.
+/// Whether the server was just running as a primary, and nothing requires another role.
 fn was_primary(cycle: &Cycle<'_>) -> bool {
     let facts = &cycle.view.server.facts;
     let state = facts.control.as_ref().map(|c| c.state);
@@ -101,7 +102,7 @@ fn start_primary(cycle: &mut Cycle<'_>) -> Step {
     Ok(refused.unwrap_or(Rule::StartingPrimary))
 }
 
-/// Crash recovery in single-user mode, where the files need it.
+/// Runs crash recovery in single-user mode if the server was not shut down cleanly.
 fn clean_up(cycle: &mut Cycle<'_>) -> Maybe {
     let facts = &cycle.view.server.facts;
     let dirty = matches!(
@@ -123,7 +124,7 @@ fn clean_up(cycle: &mut Cycle<'_>) -> Maybe {
 fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     let mut role = Role::Replica;
     let (rule, whom) = if lease.is_some() && !cycle.in_standby_cluster() {
-        // The checkpoint after the promotion that follows must not be forgotten.
+        // Reset, so that the checkpoint after the coming promotion is requested.
         cycle.memory.rewind = RewindState::Initial;
         (Rule::StartingReadOnly, None)
     } else {

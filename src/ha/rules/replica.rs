@@ -1,4 +1,4 @@
-//! Following.
+//! Makes a standby follow its upstream.
 
 use super::{abandoned, cut_off, demote, diverged, slots, sync, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
@@ -7,7 +7,7 @@ use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::{Command, Job, Outcome, Rule, upstream};
 use crate::types::Timeline;
 
-/// Somebody else has the lock.
+/// Applies when another member holds the lock.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let Some(leader) = cycle.facts.leader.clone() else { return Ok(None) };
     if cycle.in_standby_cluster() {
@@ -17,14 +17,14 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     follow(cycle, Rule::DemotedWithoutLock, Rule::Replica(leader)).map(Some)
 }
 
-/// Makes the server follow whom it should. A running primary is demoted (rule `demoted`), but not in pause.
+/// Points the server at its upstream. A running primary is demoted (rule `demoted`), except in maintenance mode.
 pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> Step {
     follow_server(cycle, upstream::to_follow(cycle.view, &cycle.cluster), demoted, followed)
 }
 
 /// The same with a given upstream.
 pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demoted: Rule, followed: Rule) -> Step {
-    // A promotion that was signalled makes a primary of it in a moment.
+    // The promotion has been signalled, so the server is about to become a primary.
     let soon_primary = cycle.role == Role::Promoted && cycle.facts.running && !cycle.facts.paused;
     if cycle.facts.is_primary || soon_primary {
         if cycle.facts.paused {
@@ -36,7 +36,7 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
         return Ok(demoted);
     }
     if !cycle.facts.has_lock {
-        // Nobody feeds it without the lock, and a standby is no reason to reset the machine.
+        // The watchdog is not fed without the lock, and a standby needs no fencing.
         cycle.disable_watchdog();
     }
     diverged::arm_by_lineage(cycle);
@@ -45,7 +45,7 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
         if cycle.role != Role::StandbyLeader {
             cycle.set_role(Role::Replica);
         }
-        // Somebody starts a primary by hand, which does not tell yet that it is one.
+        // An operator is starting a primary manually, and it does not report its role yet.
         let by_hand = cycle.facts.running && !cycle.view.server.facts.recovery_files;
         if whom.is_none() || by_hand {
             return Ok(Rule::PausedNoUpstream);
@@ -60,8 +60,8 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
     resume_replay(cycle);
     sync::empty_list_of_standby(cycle);
     cut_off::end_on_standby(cycle)?;
-    // Between two leaders a standby keeps its upstream: what it still receives is not lost, and before PostgreSQL 13
-    // each change costs a restart. So it does until a leader that has just returned has written its member key.
+    // While there is no leader, a standby keeps its upstream: it may still receive WAL, and before PostgreSQL 13 each
+    // change needs a restart. The same applies until a returning leader has written its member key.
     let is_leader_unknown = cycle.cluster.leader_member().is_none() && !cycle.in_standby_cluster();
     if (cycle.facts.unlocked || is_leader_unknown) && whom.is_none() && !cycle.view.me.tags.nostream() {
         cycle.set_role(Role::Replica);
@@ -88,12 +88,12 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
     Ok(followed)
 }
 
-/// In pause a server is stopped and rewound only if a switchover within this pause left it so.
+/// In maintenance mode a server is rewound only after a switchover during the same pause.
 fn may_repair(cycle: &Cycle<'_>) -> bool {
     !cycle.facts.paused || cycle.memory.switched_over_in_pause
 }
 
-/// A standby cluster learns of a promotion in the remote one by the history file that came with the WAL.
+/// A standby cluster detects a promotion in the remote cluster by the history file that arrives with the WAL.
 fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let armed = cycle.memory.rewind.is_needed() || !cycle.facts.wants_repair;
     let Some(timeline) = cycle.facts.leader_timeline.filter(|_| cycle.in_standby_cluster() && !armed) else {
@@ -108,23 +108,25 @@ fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Who led a standby cluster and follows the remote server still is told to scripts as a replica when it follows another.
+/// A former standby leader keeps its role while it follows the remote server. Callbacks see it become a replica when
+/// its upstream changes.
 fn keep_or_become_replica(cycle: &mut Cycle<'_>) {
     if !cycle.in_standby_cluster() || cycle.role != Role::StandbyLeader {
         cycle.set_role(Role::Replica);
     }
 }
 
+/// PostgreSQL 14+ pauses replay when a standby's limits are lower than the primary's. The command does not resume other
+/// pauses.
 fn resume_replay(cycle: &mut Cycle<'_>) {
     let halted = cycle.view.status.as_ref().is_some_and(|s| s.in_recovery && s.replay_paused);
     if halted && !cycle.facts.paused && !cycle.facts.starting && cycle.facts.version_at_least(140_000) {
-        cycle.info("Resuming paused WAL replay for PostgreSQL 14+");
         cycle.tail(Command::ResumeReplay);
     }
 }
 
-/// Compares and applies recovery settings; slots and my own timeline are asked for on the way. Returns whether
-/// something was changed.
+/// Compares and applies the recovery settings. Slots and the local timeline are handled in the same batch. Returns
+/// whether the settings were changed.
 fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, Stop> {
     let whom = whom.map(Box::new);
     let mut questions = vec![Command::CheckRecovery { upstream: whom.clone() }];
@@ -141,7 +143,7 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
             _ => {}
         }
     }
-    // A server that was found running has its files written once.
+    // The configuration files of a server that was already running are rewritten once.
     let adopt = !cycle.memory.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
     if let Some((change, restart)) = wanted
         && (change || adopt)
@@ -178,7 +180,8 @@ fn change_recovery(cycle: &mut Cycle<'_>, whom: Option<Box<Upstream>>, role: Rol
     Ok(())
 }
 
-/// Without a WAL receiver only a replication connection tells the timeline; it is opened when the leader's differs.
+/// Without a WAL receiver, only a replication connection reveals the timeline. It is opened when the known timeline
+/// differs from the leader's.
 fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     let receiving = |s: &crate::cluster::NodeStatus| s.receiver.as_ref().is_some_and(|r| r.timeline.0 > 0);
     let silent = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
@@ -186,7 +189,7 @@ fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     !silent && (known.is_none() || known != cycle.facts.leader_timeline)
 }
 
-/// My timeline, if the leader is on a later one.
+/// The local timeline, if the leader is on a later one.
 fn timeline_behind_leader(cycle: &Cycle<'_>) -> Option<Timeline> {
     let received = cycle.view.status.as_ref().and_then(|s| s.receiver.as_ref()).map(|r| r.timeline);
     let mine = received.filter(|t| t.0 > 0).or(cycle.memory.last_timeline);

@@ -1,4 +1,4 @@
-//! What the REST API asked for. Every request is settled, in the cycle that sees it or when its job ends.
+//! Handles REST requests. Each gets a response in the cycle that sees it, or when its job ends.
 
 use super::restart;
 use crate::cluster::ScheduledRestartData;
@@ -38,7 +38,7 @@ fn schedule(cycle: &mut Cycle<'_>, pending: &PendingRequest) {
     cycle.answer(pending.id, AnswerKind::Scheduled, "Restart scheduled");
 }
 
-/// Restart and reinitialization, at the end of a cycle that came to `rule`.
+/// Handles restart and reinitialize requests at the end of a cycle whose result is `rule`.
 pub(super) fn act(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     let ending = cycle.memory.process_end.is_some() || cycle.exit.is_some();
     if ending || cycle.view.cluster.is_err() {
@@ -60,7 +60,7 @@ pub(super) fn act(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     Ok(result)
 }
 
-/// Whether a reinitialization waits for the end of a job that it has cancelled: no other job may come before it.
+/// Whether a reinitialization is waiting for a job that it cancelled. No other job may start before it.
 pub(super) fn reinitialization_is_next(cycle: &Cycle<'_>) -> bool {
     let is_next = |pending: &PendingRequest| {
         matches!(pending.request, Request::Reinitialize { .. }) && !cycle.is_answered(pending.id)
@@ -76,7 +76,7 @@ fn busy(cycle: &Cycle<'_>) -> Option<String> {
     } else if cycle.memory.bootstrapping {
         Some("bootstrap already in progress".to_owned())
     } else {
-        None
+        cycle.memory.operation.owns_server().then(|| "operation already in progress".to_owned())
     }
 }
 
@@ -90,7 +90,7 @@ fn restart_now(
         cycle.answer(id, AnswerKind::NotDone, text);
         return Ok(None);
     }
-    // By its files it would be started as a primary.
+    // Without recovery files it would start as a primary.
     let facts = &cycle.facts;
     if !facts.running && !facts.has_lock && !facts.paused && !cycle.view.server.facts.recovery_files {
         cycle.answer(id, AnswerKind::NotDone, "postgres is not running, and waits to follow the leader");
@@ -117,7 +117,9 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
     } else if cycle.facts.has_lock {
         Some("I am the leader, can not reinitialize".to_owned())
     } else {
-        busy(cycle).filter(|_| !force || cycle.memory.bootstrapping || cycle.memory.demotion.is_some())
+        let memory = &cycle.memory;
+        busy(cycle)
+            .filter(|_| !force || memory.bootstrapping || memory.demotion.is_some() || memory.operation.owns_server())
     };
     if let Some(text) = refusal {
         cycle.answer(id, AnswerKind::NotDone, text);
@@ -151,7 +153,7 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
     }
 }
 
-/// What cannot be done because the store is silent or the process ends is refused.
+/// Refuses the remaining requests if the DCS is unreachable or the agent is shutting down.
 pub(super) fn refuse_rest(cycle: &mut Cycle<'_>) {
     let ending = cycle.memory.process_end.is_some() || cycle.exit.is_some();
     let silent = cycle.view.cluster.is_err();

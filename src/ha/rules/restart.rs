@@ -1,4 +1,4 @@
-//! Restarts on request, now or at their time, and the window of scheduled actions (HA-34, HA-35).
+//! Immediate and scheduled restarts, and the time window of scheduled actions.
 
 use super::sync;
 use crate::ha::cycle::{Cycle, Step, Stop};
@@ -11,16 +11,15 @@ use std::time::Duration;
 /// Whether a scheduled action is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
-    /// Now.
     Now,
-    /// Not yet, or not in pause.
+    /// Not yet, or the cluster is paused.
     Later,
-    /// Too late: it lapses.
+    /// Too late; the action is discarded.
     Stale,
 }
 
-/// Looks at the time of a scheduled action: due from its moment on, stale when more than 1.5 `loop_wait` late. The
-/// cycle that meets the moment is asked for.
+/// An action is due from its scheduled time, and stale when more than 1.5 `loop_wait` late. A cycle is scheduled for
+/// that time.
 pub(super) fn due(cycle: &mut Cycle<'_>, action: &str, at: Wall, text: Option<&str>) -> Due {
     if cycle.facts.paused {
         return Due::Later;
@@ -46,17 +45,18 @@ pub(super) fn due(cycle: &mut Cycle<'_>, action: &str, at: Wall, text: Option<&s
     Due::Now
 }
 
-/// ISO 8601 as Python writes it: with a numeric zone.
+/// ISO 8601 with a numeric UTC offset, as Python writes it.
 pub(super) fn isoformat(at: Wall) -> String {
     let text = at.to_string();
     text.strip_suffix('Z').map_or_else(|| text.clone(), |rest| format!("{rest}+00:00"))
 }
 
-/// The scheduled restart, at the end of a cycle that left the server alone.
+/// Starts a scheduled restart that is due, at the end of a cycle that started no job.
 pub(super) fn scheduled(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     let Some(restart) = cycle.memory.scheduled_restart.clone() else { return Ok(rule) };
-    // While there is no leader (or no view) the race and the shape of the cluster matter more.
+    // Without a leader or the DCS, the leader race has priority.
     let idle = cycle.job.is_none() && cycle.memory.demotion.is_none() && cycle.facts.running && !cycle.facts.unlocked;
+    let idle = idle && !cycle.memory.operation.owns_server();
     if !idle || cycle.memory.process_end.is_some() || cycle.memory.bootstrapping || cycle.exit.is_some() {
         return Ok(rule);
     }
@@ -99,12 +99,12 @@ fn filter_of(rest: &serde_json::Map<String, serde_json::Value>) -> RestartFilter
     }
 }
 
-/// Whether a restart whose conditions hold has to wait until commits do not wait for this standby any more.
+/// Whether a restart whose conditions hold must wait until this standby is no longer synchronous.
 pub(super) fn must_wait(cycle: &mut Cycle<'_>, filter: &RestartFilter) -> bool {
     mismatch(cycle, filter).is_none() && cycle.job.is_none() && sync::must_wait_for_release(cycle)
 }
 
-/// Starts a restart if its conditions hold; else the reason why not.
+/// Starts a restart if its conditions hold. Otherwise returns the reason.
 pub(super) fn start(
     cycle: &mut Cycle<'_>,
     filter: &RestartFilter,
@@ -118,10 +118,10 @@ pub(super) fn start(
         return Ok(Err(format!("{} already in progress", cycle.action())));
     }
     let timeout = timeout.unwrap_or(cycle.view.global.primary_start_timeout);
-    // None at all is for a start after a crash; one that was asked for has PostgreSQL's usual time.
+    // A timeout of 0 is meant for crashes. A requested restart then uses `pg_ctl_timeout`.
     match cycle.start("restart", Job::Restart { timeout: Some(timeout).filter(|t| !t.is_zero()) })? {
         Ok(id) => {
-            // A restart that fails is treated like a failed recovery: the lock is given up.
+            // A failed restart is treated like a failed recovery: the lock is released.
             cycle.memory.recovering = true;
             cycle.memory.start_timeout = Some(timeout);
             cycle.memory.start_event = Some(StartEvent::Restart);

@@ -1,5 +1,4 @@
-//! What the leader publishes in `status`: its position, the positions of slots, the slots of members that are away
-//! (SLOT-03, SLOT-04, SLOT-23).
+//! The `status` key: the leader's position, the positions of slots, and the slots retained for absent members.
 
 use super::sync;
 use crate::cluster::slot_name;
@@ -12,12 +11,11 @@ use crate::types::Lsn;
 use indexmap::IndexMap;
 use std::sync::Arc;
 
-/// The holder of a renewed lock publishes `status` at the end of the cycle, with the slots as they are then.
+/// Schedules the write of `status` for the end of the cycle, after the slots have been synchronized.
 pub(super) fn write_status_later(cycle: &mut Cycle<'_>) {
     cycle.publish_status = true;
 }
 
-/// Publishes it if that is due.
 pub(super) fn publish(cycle: &mut Cycle<'_>) {
     if !cycle.publish_status || !cycle.facts.is_leader {
         return;
@@ -26,7 +24,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     let Some(position) = cycle.facts.position.filter(|p| p.0 > 0) else { return };
     let slots = positions(cycle, position);
     let retain_slots = retained(cycle, &slots);
-    // Empty parts are written too: a part that is not mentioned would stay as it was, and nobody would drop the slots.
+    // Empty fields are written too. An omitted field would keep its old value, and the slots would never be dropped.
     let status = Status {
         optime: Some(position),
         slots: Some(slots),
@@ -36,8 +34,8 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     cycle.tail(Command::WriteStatus(status));
 }
 
-/// The position that enough standbys of the `sync` key have for every election to find it. `None` leaves the published one.
-/// Replay positions are used because they end at a record: a restarted standby does not report a partial one.
+/// The position that enough standbys of the `sync` key have for every election to find it. `None` leaves the published
+/// one. Replay positions are used because they end at a record: a restarted standby does not report a partial one.
 fn confirmed(cycle: &Cycle<'_>) -> Option<Confirmed> {
     let (key, published) = (&cycle.cluster.sync, cycle.cluster.status.confirmed);
     let withdrawn = published.map(|published| Confirmed { lsn: Lsn(0), ..published });
@@ -50,12 +48,14 @@ fn confirmed(cycle: &Cycle<'_>) -> Option<Confirmed> {
     let replayed = |name: &String| {
         let rows =
             status.replication.iter().filter(|row| renamed.member(&row.application_name).eq_ignore_ascii_case(name));
-        rows.filter_map(|row| row.replay_lsn).min()
+        // A standby that has diverged can report a position that this primary has not reached.
+        rows.filter_map(|row| row.replay_lsn).min().filter(|lsn| *lsn <= status.write_lsn)
     };
     let mut positions: Vec<Lsn> = key.sync_standby.iter().filter_map(replayed).collect();
     positions.sort_unstable_by_key(|lsn| std::cmp::Reverse(*lsn));
     let needed = key.sync_standby.len().checked_sub(key.quorum as usize + 1);
-    // A standby that was restored from a snapshot must not lower it. One that this primary never wrote is from other data.
+    // A standby restored from a snapshot must not lower the position. A position that this primary never reached
+    // belongs to other data.
     let is_foreign = |at: &Confirmed| (at.timeline, at.lsn) > (status.timeline, status.write_lsn);
     let before = published.filter(|at| at.timeline == status.timeline && !is_foreign(at)).map(|at| at.lsn);
     match needed.and_then(|at| positions.get(at).copied()) {
@@ -64,7 +64,7 @@ fn confirmed(cycle: &Cycle<'_>) -> Option<Confirmed> {
     }
 }
 
-/// With retention all slots and my own; without it the permanent ones.
+/// With slot retention, all slots including this member's own. Without it, only the permanent slots.
 fn positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
     if !cycle.facts.version_at_least(110_000) {
         return IndexMap::new();
@@ -84,13 +84,13 @@ fn positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
     all.filter(|(name, _)| is_published_permanent(node, name)).collect()
 }
 
-/// All slots that were there last, and my own under the name of the slot that others may keep for me.
+/// The last known positions of all slots, plus this member's position under the name of its slot on other members.
 pub(super) fn all_positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
     let there = cycle.memory.slots.iter().filter_map(|(name, lsn, _)| lsn.map(|lsn| (name.clone(), lsn)));
     there.chain([(slot_name(cycle.me()), position)]).collect()
 }
 
-/// Names of member slots, for `member_slots_ttl` after their member was last there.
+/// The names of member slots to retain, each until `member_slots_ttl` after its member was last present.
 fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String> {
     let (now, ttl) = (cycle.view.now, cycle.view.global.member_slots_ttl);
     let cluster = Arc::clone(&cycle.cluster);
@@ -109,7 +109,7 @@ fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String>
     kept.retain(|name, _| !expired.contains(name));
     let mut names: Vec<String> = kept.keys().cloned().collect();
     names.sort_unstable();
-    // Without retention the slots of members that are there need no clock: they are wanted because of them.
+    // Without retention, the slots of present members expire at once but are still kept, so they are not logged.
     for name in expired.iter().filter(|name| !members.contains(name)) {
         let text =
             format!("Replication slot '{name}' for absent cluster member is expired after {} sec.", ttl.as_secs());

@@ -1,4 +1,4 @@
-//! The store is silent: nobody can know who leads.
+//! The cycle while the DCS is unreachable and the current leader is unknown.
 
 use super::{cut_off, demote, failsafe, slots};
 use crate::ha::cycle::{Cycle, Maybe, Step};
@@ -7,7 +7,7 @@ use crate::ha::{Command, JobKind, JobPhase, Level, Rule};
 use crate::types::lease;
 use std::time::Duration;
 
-/// The view could not be read.
+/// Applies when the DCS could not be read.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     match &cycle.view.cluster {
         Ok(_) => Ok(None),
@@ -18,13 +18,15 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
 }
 
-/// Between two questions to a store that is silent, while a primary relies on what is left of its lease.
+/// The retry interval for the DCS while a primary runs on its remaining lease.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What is left of my lease for another question, when there is time to ask it and to stop the server after it. Nobody else
-/// can lead before the lease ends, so stopping earlier would only lengthen the time without a primary. A key that the store
-/// did not show when it spoke last is no lease any more. Fail-safe mode has leases of its own, and whoever refuses one may
-/// lead soon; a watchdog device resets the machine before the lease ends.
+/// The remaining lease, if it leaves time for another DCS request and a subsequent stop. No other member can lead
+/// before the lease expires, so stopping earlier would only add downtime.
+///
+/// A key that was missing at the last successful read does not count as a lease. This does not apply in failsafe mode,
+/// where a member that refuses consent may take over soon, nor with a watchdog device, which resets the machine before
+/// the lease expires.
 fn lease_left(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let global = &cycle.view.global;
     let other_terms = global.failsafe_mode || global.standby_cluster.is_some() || cycle.view.watchdog.resets;
@@ -32,14 +34,14 @@ fn lease_left(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let reserve = lease::margin(global.ttl) + lease::stop_reserve(global.ttl);
     let ask_again = lease::scaled(ASK_AGAIN, global.ttl);
     let left = until.since(cycle.view.now).saturating_sub(reserve).checked_sub(ask_again)?;
-    // In the middle of a cycle the answer that did not come has taken time that this view does not know of.
+    // In the middle of a cycle, the failed request has taken time that `view.now` does not include.
     let pause = if cycle.view.cluster.is_ok() { Duration::ZERO } else { ask_again };
     cycle.wake_within(pause);
     Some(left)
 }
 
-/// What follows from silence, at the begin of a cycle or in the middle of it. The store's own retry budget has been
-/// used up by then; a primary asks again as long as its lease allows.
+/// Handles a DCS failure at the start or in the middle of a cycle. The DCS client has already used up its retries. A
+/// primary keeps retrying as long as its lease allows.
 pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
     if cycle.view.cluster.is_ok() {
         cycle.log(Level::Error, "Error communicating with DCS");
@@ -52,7 +54,7 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
     }
     let job = cycle.view.server.job.as_ref();
     if job.is_some_and(|j| j.job.kind() == JobKind::Promote && j.phase != JobPhase::Promoting) {
-        // Nobody can say any more whether the lock is still there when the signal is given.
+        // The lock could expire before the promotion is signalled.
         cycle.tail(Command::CancelJob);
     }
     let starts_primary = job.is_some_and(|j| {

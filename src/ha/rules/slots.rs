@@ -1,4 +1,4 @@
-//! Slots: when they are dealt with, and what comes of it. Which ones: `slot_plan`.
+//! Decides when replication slots are synchronized and copied. `slot_plan` decides which slots should exist.
 
 use crate::cluster::{Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
 use crate::config::python::repr;
@@ -11,7 +11,7 @@ use crate::ha::{Command, Job, JobKind, Level, Outcome, Rule, upstream};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Plans and asks for the slots, unless that was done on the way or the server cannot be asked now.
+/// Synchronizes the slots, unless this cycle already has or the server cannot be queried.
 pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if let Some(question) = question(cycle)
         && let Outcome::Slots(report) = cycle.ask(question)?
@@ -22,13 +22,14 @@ pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// The question about slots, once in a cycle with a server that answers and no job but a promotion.
+/// The command that synchronizes the slots. It is issued once per cycle, if the server responds and no job other than a
+/// promotion is running.
 pub(super) fn question(cycle: &mut Cycle<'_>) -> Option<Command> {
     if cycle.view.cluster.is_ok() { pass(cycle) } else { None }
 }
 
-/// Slots go on being kept without the store in fail-safe mode (HA-14, FSM-11): by the last view of a leader, and what was
-/// heard since. None is copied.
+/// In failsafe mode, slots are maintained without the DCS, from the last state that had a leader and the failsafe
+/// messages since. No slots are copied.
 pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let last = cycle.memory.last_led.clone().filter(|_| cycle.view.global.failsafe_mode);
     let Some(last) = last else { return Ok(()) };
@@ -63,7 +64,7 @@ fn pass(cycle: &mut Cycle<'_>) -> Option<Command> {
     Some(Command::SyncSlots(plan))
 }
 
-/// Remembers what is there and what is missing.
+/// Records which slots exist and which must be copied.
 pub(super) fn found(cycle: &mut Cycle<'_>, report: SlotReport) {
     cycle.slots_to_copy.retain(|slot| report.copy.contains(&slot.name));
     cycle.memory.slots = report.slots;
@@ -94,10 +95,21 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
         drop_unknown: !cycle.facts.paused,
         drop_xmin: leads,
         primary,
+        follows_primary: follows_primary(cycle),
         replay: view.status.as_ref().and_then(|s| s.replay_lsn).filter(|_| !primary),
         ignore: view.global.ignore_slots.clone(),
         proof: leader.map(|leader| SlotProof { leader, slot }),
     }
+}
+
+/// Until the successor is a primary and this server streams, a former primary may lead again and needs its failover
+/// slots.
+fn follows_primary(cycle: &Cycle<'_>) -> bool {
+    let receiver = cycle.view.status.as_ref().and_then(|status| status.receiver.as_ref());
+    let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
+    let is_primary = cycle.cluster.leader_member().is_some_and(|leader| leader.data.role == Some(Role::Primary));
+    // Failover slots exist only from PostgreSQL 17 on.
+    streams && is_primary && !cycle.facts.has_lock && !cycle.facts.paused && cycle.facts.version_at_least(170_000)
 }
 
 /// Starts the copy of logical slots that are missing here. Not in pause: it restarts the server.
@@ -106,7 +118,7 @@ pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     let reloads = cycle.will(|c| matches!(c, Command::ReloadRecovery { .. }));
     let free = cycle.job.is_none() && cycle.view.server.job.is_none() && cycle.exit.is_none() && !reloads;
     let standby = !cycle.facts.is_primary && !cycle.facts.is_leader && !cycle.facts.has_lock;
-    // A caller that has no store has more to do than to serve copies (SLOT-16).
+    // A primary in failsafe mode is not burdened with copies.
     if slots.is_empty() || !free || !standby || cycle.facts.paused || failsafe::caller(cycle.view).is_some() {
         return Ok(rule);
     }
@@ -120,7 +132,7 @@ pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     Ok(Rule::CopyingSlots(names))
 }
 
-/// The promotion has begun: whoever uses these slots may miss something (SLOT-18).
+/// Warns at the start of a promotion that consumers of these slots may miss changes.
 pub(super) fn warn_of_unproven(cycle: &mut Cycle<'_>) {
     let names = std::mem::take(&mut cycle.memory.unproven_slots);
     if !names.is_empty() {
@@ -130,7 +142,7 @@ pub(super) fn warn_of_unproven(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// Has `hot_standby_feedback` turned on where logical slots depend on it (SLOT-22, PG-28).
+/// Forces `hot_standby_feedback` on if logical slots depend on it.
 pub(super) fn enforce_feedback(cycle: &mut Cycle<'_>) {
     if cycle.view.cluster.is_err() || cycle.cluster.config.is_none() {
         return;

@@ -1,11 +1,11 @@
-//! The server starts.
+//! The cycle while the server is starting.
 
 use super::{candidates, demote, failover, leader};
 use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
 
-/// Under the lock a start has limited patience; a standby goes on as usual.
+/// The lock holder's start has a timeout. A standby continues with the later stages.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.facts.starting || cycle.facts.paused {
         cycle.memory.start_timeout = None;
@@ -25,8 +25,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         demote::begin(cycle, DemoteMode::Cluster)?;
         return Ok(Some(Rule::DemotingCluster));
     }
-    let patience = cycle.memory.start_timeout.unwrap_or(cycle.view.global.primary_start_timeout);
-    let left = patience.saturating_sub(cycle.view.now.since(cycle.view.server.state_since));
+    let time_limit = cycle.memory.start_timeout.unwrap_or(cycle.view.global.primary_start_timeout);
+    let left = time_limit.saturating_sub(cycle.view.now.since(cycle.view.server.state_since));
     if left.is_zero() {
         if candidates::exists(cycle, None)? {
             cycle.info("Demoting self because primary startup is taking too long");

@@ -1,4 +1,4 @@
-//! The end of the process.
+//! Shutdown of the agent.
 
 use super::{bootstrap, candidates, demote, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
@@ -7,13 +7,14 @@ use crate::ha::memory::ProcessEnd;
 use crate::ha::{Command, Exit, Job, JobKind, JobPhase, JobResult, Level, Rule};
 use std::time::Duration;
 
-/// How often a candidate is looked for while the postmaster archives after its shutdown checkpoint.
+/// How often to check for a candidate while the postmaster archives after its shutdown checkpoint.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// How long the end in pause waits for a server that stops for a restart: without the agent nobody starts it again.
+/// How long a shutdown in maintenance mode waits for a server that is stopping for a restart. Without the agent it
+/// would stay down.
 const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// The process was told to end, or found a reason.
+/// Applies after a termination signal or a fatal error.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.process_end.is_none() {
         if !cycle.view.stopping {
@@ -25,7 +26,6 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     proceed(cycle).map(Some)
 }
 
-/// Begins the end.
 pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), Stop> {
     let leave = cycle.facts.paused && cycle.view.stopping;
     let exit = Exit { leave_postgres: leave || exit.leave_postgres, ..exit };
@@ -40,7 +40,7 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
         if let Some(job) = &cycle.view.server.job {
             let starts_again = matches!(job.job.kind(), JobKind::Restart | JobKind::Follow);
             match job.phase {
-                // It needs nobody for that, and the next agent takes it over.
+                // The start completes without the agent, and the next agent adopts the server.
                 JobPhase::WaitReady => {}
                 JobPhase::Stopping | JobPhase::ShutDown { .. } if starts_again => {
                     let waited = cycle.view.now.since(end.since);
@@ -48,7 +48,10 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
                         cycle.wake_within(RESTART_TIMEOUT.saturating_sub(waited));
                         return Ok(Rule::Stopping);
                     }
-                    cycle.warn("PostgreSQL is still stopping for a restart. Start it again when it has stopped: nobody else will");
+                    cycle.warn(
+                        "PostgreSQL is still stopping for a restart. \
+                         The agent is exiting, so start it manually once it has stopped",
+                    );
                     cycle.tail(Command::CancelJob);
                 }
                 _ => cycle.tail(Command::CancelJob),
@@ -84,8 +87,8 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
     finish(cycle, end)
 }
 
-/// The lock is renewed as long as the server may write. Returns whether it is held; an unanswered renewal counts as
-/// held until the lease ends (the fence looks after that).
+/// Renews the lock while the server may write. Returns whether it is held. After an unconfirmed renewal it counts as
+/// held until the lease expires, which the fence enforces.
 fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, Stop> {
     let silent = cycle.view.cluster.is_err();
     if end.released || !silent && !cycle.facts.has_lock {
@@ -137,7 +140,7 @@ fn start_stop(cycle: &mut Cycle<'_>, job: Job) -> Result<(), Stop> {
     Ok(())
 }
 
-/// The stop is under way: keep the lock until a candidate has received everything.
+/// During the stop, keeps the lock until a candidate has received all WAL.
 fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     demote::at_safe_point(cycle);
     let lost_before = end.released || !cycle.facts.is_leader;
@@ -171,7 +174,7 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     Ok(Rule::Stopping)
 }
 
-/// A server that did not stop in good order must not outlive the lock that nobody renews any more.
+/// A server that did not stop cleanly must not outlive the lock, which will no longer be renewed.
 fn escalate(cycle: &mut Cycle<'_>) -> Step {
     cycle.warn("pg_ctl stop failed");
     if let Some(end) = cycle.memory.process_end.as_mut() {
@@ -185,7 +188,7 @@ fn escalate(cycle: &mut Cycle<'_>) -> Step {
 }
 
 fn failed(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
-    // What goes on writing is ended by the watchdog when nobody feeds it any more (WD-09).
+    // The watchdog is no longer fed, so it will fence a server that still accepts writes.
     let watchdog = if cycle.view.watchdog.active { " Leaving watchdog running." } else { "" };
     cycle.log(Level::Error, format!("PostgreSQL shutdown failed, leader key not removed.{watchdog}"));
     let code = if end.exit.code == 0 { 1 } else { end.exit.code };
@@ -193,8 +196,8 @@ fn failed(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     Ok(Rule::Stopping)
 }
 
-/// A bootstrap was cut short. Nobody could go on with what it left, and the key would keep everybody waiting for it for
-/// ever: both go. Returns whether that takes longer than this cycle.
+/// Cleans up an interrupted bootstrap. Its data directory is unusable, and its `initialize` key would block all members
+/// indefinitely. Returns whether that takes longer than this cycle.
 fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let moved = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
     if !moved && cycle.view.server.facts.data_dir != DataDir::Empty {
@@ -208,9 +211,9 @@ fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(false)
 }
 
-/// The server is down: the key goes, the member key says so, the process ends.
+/// After the stop: release the lock, update the member key, and exit.
 fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
-    // One that is complete and only not announced yet is taken up by the next process.
+    // A bootstrap that is complete but not yet published is continued by the next agent process.
     let is_complete = cycle.memory.post_bootstrap_done && !cycle.memory.bootstrap_failed;
     let unfinished = cycle.memory.bootstrapping && !is_complete;
     if unfinished && give_up_bootstrap(cycle)? {

@@ -1,9 +1,11 @@
-//! Synchronous replication: what is common to its modes, and a standby's part in them (SYNC-01 to
-//! SYNC-21).
+//! Synchronous replication: what both modes share, and the standby's part.
+//!
+//! In these modules "the list" is `synchronous_standby_names`, and "the key" is the `sync` key in the DCS.
 
 use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::memory::ServerClaim;
 use crate::ha::sync::names::Filler;
 use crate::ha::sync::senders::Context;
 use crate::ha::sync::{NameSet, Observed, Tracker, Wanted};
@@ -12,21 +14,21 @@ use crate::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How soon what was not answered is tried again.
+/// How soon an unconfirmed change is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// The list of a server whose commits wait for any one standby.
 pub(super) const ANY: &str = "*";
-/// How long a standby that was put into the list is looked at in short intervals, and how short they are.
+/// For how long, and how often, a newly listed standby is checked for confirmation.
 pub(super) const CONFIRM: Duration = Duration::from_secs(2);
 pub(super) const LOOK: Duration = Duration::from_millis(500);
-/// How soon a standby that leaves looks whether it has been released.
+/// How often a standby that is about to stop checks whether it has been released.
 const LEAVE_LOOK: Duration = Duration::from_secs(2);
-/// Questions that the rest of a cycle may need.
+/// Rounds that are reserved for the rest of the cycle.
 const RESERVED_ROUNDS: usize = 5;
 
-// --- what is the case ---
+// --- current state ---
 
-/// The mode that is wanted. A standby cluster has none (SYNC-19); quorum needs a server that can wait for more than one.
+/// The effective mode. It is off in a standby cluster, and quorum mode needs PostgreSQL 9.6.
 pub(super) fn mode(cycle: &Cycle<'_>) -> SynchronousMode {
     let global = &cycle.view.global;
     match global.synchronous_mode {
@@ -36,12 +38,12 @@ pub(super) fn mode(cycle: &Cycle<'_>) -> SynchronousMode {
     }
 }
 
-/// A mode is wanted, and a primary has put its name into the key.
+/// Whether a synchronous mode is on and a primary has written the key.
 pub(super) fn is_active(cycle: &Cycle<'_>) -> bool {
     mode(cycle) != SynchronousMode::Off && !cycle.cluster.sync.is_empty()
 }
 
-/// A mode is active, and the key takes a vote: until somebody leads by another mode, it goes by the one it was written in.
+/// Whether an election needs a quorum. The mode that the key was written in applies until a leader rewrites it.
 pub(super) fn quorum_is_active(cycle: &Cycle<'_>) -> bool {
     is_active(cycle) && (mode(cycle) == SynchronousMode::Quorum || cycle.cluster.sync.quorum > 0)
 }
@@ -58,20 +60,21 @@ pub(super) fn voters(state: &SyncState) -> NameSet {
 
 // --- steps of a primary ---
 
-/// What a strict list has where it has no name.
+/// What the list contains in strict mode when there is no standby to name.
 pub(super) fn filler(cycle: &Cycle<'_>) -> Filler {
     if cycle.view.global.strict_placeholder { Filler::Nobody } else { Filler::Anybody }
 }
 
-/// A strict mode that keeps its names has no standby at present: the list stays as the key has it, and commits wait.
-/// Returns whether that is so; then nothing else is to be done.
+/// In a strict mode that keeps its names, leaves the list as in the key while no standby is active, so commits wait.
+/// Returns whether that applies; the caller then does nothing else.
 pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Result<bool, Stop> {
     if !cycle.view.global.keeps_sync_names() || !observed.active.is_empty() {
         cycle.memory.sync.holding = false;
         return Ok(false);
     }
     if !observed.untrusted.intersection(&voters(&cycle.cluster.sync)).is_empty() {
-        // Commits are confirmed under a name that would be kept. The next cycle makes the list of the new key.
+        // An untrusted connection confirms commits under a name that would be kept. The next cycle derives the list
+        // from the new key.
         let alone = alone(cycle);
         if write(cycle, alone)? {
             cycle.wake_within(Duration::ZERO);
@@ -92,10 +95,10 @@ pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Re
     if !kept && may_go_on(cycle) {
         cycle.info(format!("Assigning synchronous_standby_names to {text}"));
         if set_list(cycle, text)? {
-            // The tracker must see each list that there was.
+            // The tracker must see every value of the list.
             observe(cycle, mode(cycle) == SynchronousMode::Quorum);
         } else if !cycle.memory.sync.unsettled && !voters(&cycle.cluster.sync).is_empty() {
-            // Commits do not wait for those in the key.
+            // Commits are not waiting for the standbys in the key.
             let alone = alone(cycle);
             write(cycle, alone)?;
         }
@@ -103,13 +106,13 @@ pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Re
     Ok(true)
 }
 
-/// Nobody but me.
+/// A key that names only this member.
 pub(super) fn alone(cycle: &Cycle<'_>) -> SyncState {
     let leader = Some(cycle.me().to_owned());
     SyncState { leader, sync_standby: Vec::new(), quorum: 0, revision: cycle.cluster.sync.revision }
 }
 
-/// Activates the mode in an empty key. Without it a cluster that never had a standby would never have a key.
+/// Writes the key if it is empty. Otherwise a cluster that never had a standby would never have a key.
 pub(super) fn activate(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     if !cycle.cluster.sync.is_empty() {
         return Ok(true);
@@ -124,8 +127,8 @@ pub(super) fn activate(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(written)
 }
 
-/// Writes the key over the version that was read. Anything but success ends all steps of this cycle; an outcome that is
-/// unknown must be settled first.
+/// Compare-and-swaps the key. Any failure ends the synchronous replication steps of this cycle. An unknown outcome must
+/// be settled before the next change.
 pub(super) fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, Stop> {
     let outcome = cycle.ask(Command::WriteSync(state.clone()))?;
     if let Outcome::Written(revision) = outcome {
@@ -140,7 +143,7 @@ pub(super) fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, Sto
     Ok(false)
 }
 
-/// Sets the list, and says whether the server goes by it.
+/// Sets the list, and returns whether it is in effect.
 pub(super) fn set_list(cycle: &mut Cycle<'_>, text: &str) -> Result<bool, Stop> {
     let outcome = cycle.ask(Command::SetSyncNames(SyncNames::Own(text.to_owned())))?;
     cycle.memory.sync.owned = true;
@@ -166,7 +169,7 @@ pub(super) fn set_list(cycle: &mut Cycle<'_>, text: &str) -> Result<bool, Stop> 
     Ok(taken && in_force)
 }
 
-/// What the server says now.
+/// Evaluates the newest server status.
 pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
     let status = cycle.latest_status.take().or_else(|| cycle.view.status.clone().map(Box::new))?;
     let several = cycle.facts.version_at_least(90_600);
@@ -194,8 +197,7 @@ pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
     Some(observed)
 }
 
-/// Whether there is room for another question about synchronous replication in this cycle. If not, the next one comes at
-/// once.
+/// Whether this cycle has rounds left for another step. If not, the next cycle starts at once.
 pub(super) fn may_go_on(cycle: &mut Cycle<'_>) -> bool {
     let room = cycle.rounds() + RESERVED_ROUNDS < MAX_ROUNDS;
     if !room {
@@ -206,13 +208,18 @@ pub(super) fn may_go_on(cycle: &mut Cycle<'_>) -> bool {
 
 // --- the standby's part ---
 
-/// In each cycle: who is no primary with the lock has nothing to remember of a primary.
+/// In each cycle: clears the primary's state unless this member is a primary that holds the lock.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     if !cycle.facts.is_primary || !cycle.facts.has_lock && cycle.view.cluster.is_ok() {
         forget(cycle);
     }
+    // Standbys cannot reconnect while the primary does not respond.
+    if cycle.view.status.is_none() {
+        cycle.memory.sync.missing_since = None;
+    }
     let asked = cycle.view.requests.iter().any(|r| matches!(r.request, Request::Restart { .. }));
     let due = cycle.memory.scheduled_restart.as_ref().is_some_and(|restart| restart.at <= cycle.view.wall);
+    let due = due || cycle.memory.operation.claim == Some(ServerClaim::Restart);
     if cycle.memory.process_end.is_none() && !asked && !due && cycle.view.server.job.is_none() {
         cycle.memory.sync.leaving_until = None;
     }
@@ -227,7 +234,7 @@ pub(super) fn forget(cycle: &mut Cycle<'_>) {
     sync.missing_since = None;
 }
 
-/// A standby waits for nobody. Its list is emptied, so that nobody wonders about it.
+/// The list has no effect on a standby. It is emptied to avoid confusing operators.
 pub(super) fn empty_list_of_standby(cycle: &mut Cycle<'_>) {
     let listed = cycle.view.status.as_ref().is_some_and(|s| s.in_recovery && !s.synchronous_standby_names.is_empty());
     if listed && mode(cycle) != SynchronousMode::Off && !cycle.facts.has_lock && cycle.job.is_none() {
@@ -236,8 +243,8 @@ pub(super) fn empty_list_of_standby(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// A synchronous standby that is about to stop asks to be released first, so that commits do not wait for it in vain
-/// (SYNC-11). Returns whether it has to wait still.
+/// A synchronous standby that is about to stop first asks to be released, so that commits do not block on it. Returns
+/// whether it must still wait.
 pub(super) fn must_wait_for_release(cycle: &mut Cycle<'_>) -> bool {
     let wanted = mode(cycle) != SynchronousMode::Off && !cycle.facts.has_lock && !cycle.facts.is_primary;
     if !wanted || cycle.view.cluster.is_err() || !cycle.facts.running || cycle.view.me.tags.nosync() {

@@ -1,8 +1,8 @@
-//! What a primary does for synchronous replication.
+//! The primary's part in synchronous replication.
 //!
-//! Two places have to agree: the list on the server says whom commits wait for, the `sync` key who may take over. They are
-//! changed one after the other, the key only over the version that was read. A change without a clear answer may still
-//! take effect, so that it is made impossible first (`settle`), and nothing is decided before.
+//! Two values must agree: `synchronous_standby_names` says which standbys commits wait for, and the `sync` key says
+//! which members may take over. They are changed one after the other, the key by compare-and-swap. A change with an
+//! unknown outcome may still take effect, so `settle` rules that out before anything else is decided.
 
 use super::sync::{self, alone, filler, mode, quorum_is_active, set_list, voters, write};
 use super::{sync_priority, sync_quorum, sync_reconnect};
@@ -14,7 +14,7 @@ use crate::ha::sync::{NameSet, SyncMemory, names};
 use crate::ha::{Command, Outcome};
 use std::sync::Arc;
 
-/// The holder of a renewed lock, whose server is a primary, deals with the mode.
+/// Runs on a primary after it has renewed the lock.
 pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if !settle(cycle)? {
         return Ok(());
@@ -27,7 +27,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     }
 }
 
-/// Whether the server goes by the list that it shows. Until then nobody but me is known to have all commits.
+/// Whether the list that the server shows is in effect. Until then only this member is known to have all commits.
 fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let Some(status) = cycle.view.status.as_ref().filter(|status| status.waits_for_nobody_yet) else { return Ok(true) };
     let listed = names::parse(&status.synchronous_standby_names).unwrap_or_default();
@@ -40,25 +40,25 @@ fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     if now < *cycle.memory.sync.confirm_until.get_or_insert(now + loop_wait) {
         cycle.wake_within(sync::RETRY);
     }
-    // What an earlier process of this agent wrote into the key it had a reason for.
+    // Names that an earlier agent process wrote to the key were valid, so they stay.
     if cycle.memory.sync.owned && !voters(&cycle.cluster.sync).is_empty() {
         let alone = alone(cycle);
         if !write(cycle, alone)? {
             return Ok(false);
         }
     }
-    // Commits may wait all the same, and nobody is there to confirm them.
+    // Commits may be waiting anyway, with too few standbys to confirm them.
     if in_vain && voters(&cycle.cluster.sync).is_empty() {
         set_list(cycle, "")?;
     }
     Ok(false)
 }
 
-/// Before a promotion. Returns whether the server may be promoted: the key says that nobody else may take over, or the
-/// list already waits for as many as the key promises.
+/// Returns whether the server may be promoted: either the key allows no other member to take over, or the list already
+/// waits for as many standbys as the key promises.
 pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     sync::forget(cycle);
-    // Both places are written below, over whatever was not answered.
+    // The key and the list are both written below, which supersedes any unconfirmed change.
     cycle.memory.sync.unsettled = false;
     if mode(cycle) == SynchronousMode::Off {
         switch_off(cycle)?;
@@ -82,8 +82,8 @@ pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     if set_list(cycle, &text)? {
         return Ok(true);
     }
-    // The first commits may wait for nobody, so that nobody else may take over until the list is in force. It need not be:
-    // there may be no room for the file, and then this server would keep the lock and never lead.
+    // The first commits may not wait for any standby, so no other member may take over until the list is in effect. The
+    // promotion does not wait for that: with a full disk this member would keep the lock and never become a primary.
     if others_may_take_over {
         let alone = alone(cycle);
         return write(cycle, alone);
@@ -91,8 +91,9 @@ pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(true)
 }
 
-/// The standbys that are synchronous from the start of a promotion by priority: all that have what the former leader
-/// acknowledged, if the names of a strict mode are kept or this member was that leader and has only been restarted. Otherwise none.
+/// The standbys that are synchronous from the start of a promotion in priority mode. These are all members that have
+/// the former leader's acknowledged commits, if strict mode keeps its names or this member was that leader and was only
+/// restarted. Otherwise none.
 fn kept_standbys(cycle: &Cycle<'_>) -> NameSet {
     let state = &cycle.cluster.sync;
     if !cycle.view.global.keeps_sync_names() && !state.leader_matches(cycle.me()) {
@@ -107,11 +108,13 @@ fn kept_standbys(cycle: &Cycle<'_>) -> NameSet {
     one.into_iter().collect()
 }
 
-/// The key goes first: then everybody may take over, as far as it concerns the rules. Then the user's list comes back.
+/// Deletes the key first, so that it no longer restricts a failover. Then restores the user's list.
 fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let state = cycle.cluster.sync.clone();
+    // An earlier agent process may have left its own list. If the list is the user's, nothing changes.
     let left_behind = !cycle.memory.sync.given_back
-        && cycle.view.status.as_ref().is_some_and(|status| status.synchronous_standby_names == sync::ANY);
+        && state.is_empty()
+        && cycle.view.status.as_ref().is_some_and(|status| !status.synchronous_standby_names.is_empty());
     let mut give_back = cycle.memory.sync.owned || left_behind;
     if let Some(revision) = state.revision.filter(|_| !state.is_empty()) {
         match cycle.ask(Command::DeleteSync(revision))? {
@@ -130,9 +133,9 @@ fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// What was asked for in an earlier cycle and not answered could take effect at any moment. Writing the key as it was
-/// read gives it another version, over which the old write is refused; the list's owner ends one change before it begins
-/// the next.
+/// An unconfirmed change from an earlier cycle could take effect at any time. Rewriting the key unchanged gives it a
+/// new revision, so the old write fails. Changes of the list are applied in order, so setting it again has the same
+/// effect.
 fn settle(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     if !cycle.memory.sync.unsettled {
         return Ok(true);

@@ -1,12 +1,12 @@
-//! `synchronous_mode: on`: commits wait for every standby of the list, and whoever is in the key has all of them.
+//! `synchronous_mode: on`: commits wait for every listed standby, and each member in the key has all commits.
 
 use super::sync;
 use crate::cluster::SyncState;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::{NameSet, Observed, names};
 
-/// Brings list and key to the standbys that are there. A name is taken out of the key before the server ceases to wait
-/// for it, and comes in only when it has confirmed everything since the server began to.
+/// Adapts the list and the key to the active standbys. A name is removed from the key before commits stop waiting for
+/// it. It is added only after the standby has confirmed all WAL up to the time it was listed.
 pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if !sync::activate(cycle)? {
         return Ok(());
@@ -37,7 +37,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     assign(cycle, &observed, &common, star)
 }
 
-/// A key of somebody else, or one that names standbys that are not confirmed, is corrected at once. `None`: it could not be.
+/// Corrects a key that names another leader or unconfirmed standbys. `None`: the write failed.
 fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>, Stop> {
     let state = cycle.cluster.sync.clone();
     let mut voters = sync::voters(&state);
@@ -70,7 +70,7 @@ fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>
     Ok(Some(voters))
 }
 
-/// The list, then the key: with those that are confirmed by then.
+/// Sets the list, then writes the key with the standbys that are confirmed by then.
 fn assign(cycle: &mut Cycle<'_>, observed: &Observed, common: &NameSet, star: bool) -> Result<(), Stop> {
     let picked = &observed.active;
     if star {
@@ -90,7 +90,7 @@ fn assign(cycle: &mut Cycle<'_>, observed: &Observed, common: &NameSet, star: bo
         let Some(observed) = sync::observe(cycle, false) else { return Ok(()) };
         now = observed;
     }
-    // The list was made of `picked`; who came or went since has its turn in the next cycle.
+    // The list was built from `picked`. Standbys that connected or left since are handled in the next cycle.
     let confirmed = now.confirmed.intersection(picked);
     if *picked != confirmed && cycle.memory.sync.confirm_until.is_some_and(|until| cycle.view.now < until) {
         cycle.wake_within(sync::LOOK);

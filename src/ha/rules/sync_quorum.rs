@@ -1,5 +1,5 @@
-//! `synchronous_mode: quorum`: commits wait for any so many of the list, and whoever is elected has asked enough of the
-//! key's voters to meet one of them. The steps are those of [`crate::ha::quorum`].
+//! `synchronous_mode: quorum`: commits wait for any N listed standbys, and a candidate needs enough votes from the
+//! key's members to include one of them. [`crate::ha::quorum`] computes the steps.
 
 use super::sync;
 use crate::cluster::SyncState;
@@ -9,15 +9,15 @@ use crate::ha::sync::{NameSet, Observed, names};
 use crate::types::Mono;
 use std::time::Duration;
 
-/// How soon it is looked again while nobody has confirmed the list.
+/// The retry interval while no standby has confirmed the list.
 const RESTART: Duration = Duration::from_secs(1);
 
-/// Brings list and key to the standbys that are there. After a promotion the others get `loop_wait` to come back.
+/// Adapts the list and the key to the active standbys. After a promotion they get `loop_wait` to reconnect.
 pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let (now, loop_wait) = (cycle.view.now, cycle.view.global.loop_wait);
     let since = *cycle.memory.sync.quorum_since.get_or_insert(now);
     let confirming = cycle.memory.sync.confirm_until.take().filter(|until| now < *until);
-    // Where names are kept, nothing is given up for those that are not back yet.
+    // If names are kept, standbys that have not reconnected are not dropped, so there is no need to wait.
     let patient = !cycle.view.global.keeps_sync_names();
     if patient && since != now && now.since(since) <= loop_wait && confirming.is_none() {
         return Ok(());
@@ -40,8 +40,8 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let (mut confirm_until, mut changed) = (confirming, false);
     loop {
         match take_steps(cycle, &observed, confirm_until.unwrap_or(now + loop_wait))? {
-            // What standbys had confirmed of the former list says nothing about this one. Who came or went since has its turn
-            // in the next cycle.
+            // Confirmations under the previous list do not apply to this one. Standbys that connected or left since are
+            // handled in the next cycle.
             Taken::List(seen) => {
                 observed = Observed { active: observed.active, ..*seen };
                 (changed, confirm_until) = (true, Some(now + loop_wait));
@@ -57,27 +57,26 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let state = state(cycle, &observed);
     let expected = i64::try_from(state.sync.len()).unwrap_or(i64::MAX) - state.numsync;
     if state.quorum > expected && confirm_until.is_some() {
-        // More votes are asked for until standbys have caught up.
+        // More votes are required until the standbys have caught up.
         cycle.memory.sync.confirm_until = confirm_until;
         cycle.wake_within(RESTART);
     }
     Ok(())
 }
 
-/// Nobody of the list is connected, though some have their member keys still: after a promotion the others need a moment to
-/// follow their new leader.
+/// Whether no listed standby is connected although some still have member keys. After a promotion they need a moment to
+/// follow the new leader.
 fn are_coming_back(cycle: &Cycle<'_>, observed: &Observed) -> bool {
     let there = |name: &str| cycle.cluster.member(name).is_some();
     observed.listed.intersection(&observed.active).is_empty() && observed.listed.iter().any(there)
 }
 
-/// How far a run has come.
+/// How many steps were taken.
 enum Taken {
-    /// To its end.
     All,
-    /// It goes on in a later cycle.
+    /// The rest follows in a later cycle.
     Some,
-    /// To a new list; what the server says of it.
+    /// Up to a new list, with the server's state after it.
     List(Box<Observed>),
 }
 
@@ -146,7 +145,7 @@ fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &NameSet) -> 
     Ok(written)
 }
 
-/// `None`: the server does not go by it.
+/// `None`: the list is not in effect.
 fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Observed>, Stop> {
     let (count, joined) = (of.len(), of.joined());
     cycle.info(format!("Setting synchronous replication to {num} of {count} ({joined})"));
@@ -165,7 +164,7 @@ fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Obse
 fn mind_strictness(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<(), Stop> {
     let strict = cycle.view.global.synchronous_mode_strict;
     let alone = observed.listed.is_empty() && observed.active.is_empty();
-    // One that waits without a `*` waits for nobody that there is.
+    // A list that requires a standby but has no `*` can never be satisfied here.
     let settled = if strict { observed.star } else { observed.num == 0 };
     if alone && !settled && sync::may_go_on(cycle) {
         set_list(cycle, 0, &NameSet::default())?;
@@ -173,16 +172,16 @@ fn mind_strictness(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<(), Sto
     Ok(())
 }
 
-/// The list for a promotion: as many of the key's other members as the key promises. The key becomes mine first: a late write
-/// of the old leader is refused from now on, and its name in the key is no proof any more that nobody has led after it.
-/// `None`: somebody else wrote it.
+/// The list for a promotion: it waits for as many of the key's other members as the key promises. This member first
+/// writes itself into the key as the leader. A late write by the former leader then fails, and the former leader can no
+/// longer use the key as proof that it was the last leader. `None`: the write failed.
 pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop> {
     let state = &cycle.cluster.sync;
     let members = sync::members(state);
     let others = members.without(cycle.me());
-    // A primary that has only been restarted goes on waiting for a standby, also if its key was in the middle of a change.
+    // A primary that was only restarted keeps waiting for a standby, even if its key was in the middle of a change.
     let was_waiting = state.leader_matches(cycle.me()) && !others.is_empty();
-    // The members stay, so that the same majorities meet; one from the outside, who was no part of the vote, adds a vote.
+    // The members stay the same, so commit sets and votes still overlap. A leader from outside the key adds one vote.
     let quorum = state.quorum + u32::from(!members.contains(cycle.me()));
     let mine = SyncState { sync_standby: others.to_vec(), quorum, ..sync::alone(cycle) };
     if !sync::write(cycle, mine)? {

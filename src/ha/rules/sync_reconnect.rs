@@ -34,7 +34,9 @@ pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     };
     let members = missing.into_iter().filter_map(|name| cycle.cluster.member(name));
     let expected: Vec<Member> = members.filter(is_expected).cloned().collect();
-    if now.since(*cycle.memory.sync.missing_since.get_or_insert(now)) >= RECONNECT_TIMEOUT {
+    // Each start of the primary restarts the timeout.
+    let since = (*cycle.memory.sync.missing_since.get_or_insert(now)).max(cycle.view.server.state_since);
+    if now.since(since) >= RECONNECT_TIMEOUT {
         return Ok(false);
     }
     let answers = poll::ask(cycle, &expected)?;

@@ -7,7 +7,7 @@ use crate::types::Timeline;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A promotion skips at most so many numbers. A higher number in the DCS or from another member is not plausible.
+/// A promotion skips at most this many numbers. A higher number in the DCS or from another member is not plausible.
 const MAX_SKIPPED: u32 = 1000;
 /// Identities that are kept, the primary's own included.
 const KEPT_IDENTITIES: usize = 8;
@@ -53,7 +53,7 @@ pub(super) fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<Opti
     Ok((cycle.view.now.since(since) >= cycle.view.global.usual_ttl()).then_some(state.reserved))
 }
 
-/// Returns the number after `pre_promote` has failed, so that the next promotion does not skip it.
+/// Releases the number after `pre_promote` has failed, so that the next promotion does not skip it.
 pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let state = stored(cycle);
     let is_unused = cycle.view.server.facts.newest_timeline.is_some_and(|newest| newest < state.reserved);
@@ -78,11 +78,28 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
     let mut starts: Vec<_> = before.filter(|start| is_kept(start.timeline)).chain(own).collect();
     starts.drain(..starts.len().saturating_sub(KEPT_IDENTITIES));
     let highest = state.reserved.max(timeline).max(cycle.view.server.facts.newest_timeline.unwrap_or_default());
-    let parent = history.lines.last().map(|line| (line.timeline, line.lsn));
-    let current = PublishedTimeline { timeline, leader: cycle.me().to_owned(), parent, highest, starts };
-    let wanted = TimelineState { reserved: highest, reserved_by: None, current: Some(current), ..state.clone() };
+    let (parent, stored_end) = (history.end(), cycle.cluster.history.as_deref().and_then(History::end));
+    let replaces = match stored_end == parent {
+        true => {
+            state.current.as_ref().filter(|current| current.timeline == timeline).and_then(|current| current.replaces)
+        }
+        false => Some(stored_end.unwrap_or_default()),
+    };
+    let current = PublishedTimeline { timeline, leader: cycle.me().to_owned(), parent, replaces, highest, starts };
+    let wanted =
+        TimelineState { reserved: highest, reserved_by: None, current: Some(current), left: None, ..state.clone() };
     if wanted != state {
         cycle.tail(Command::WriteTimeline(Box::new(wanted)));
+    }
+}
+
+/// A primary that cannot read its history file publishes at least its switch point. Otherwise the position in `status`
+/// would be compared with WAL of the old timeline that this primary never had.
+pub(super) fn publish_switch_point(cycle: &mut Cycle<'_>, status: &NodeStatus) {
+    let timeline = cycle.cluster.lineage().timeline();
+    let is_due = status.timeline > timeline && cycle.cluster.unpublished_switch_point().is_none();
+    if let Some(lsn) = status.promoted_at.filter(|_| is_due) {
+        cycle.tail(Command::WriteTimeline(Box::new(TimelineState { left: Some((timeline, lsn)), ..stored(cycle) })));
     }
 }
 

@@ -1,4 +1,4 @@
-//! A primary whose server gives no answer of any kind: frozen, or on a host that is. Its clients get none either.
+//! Fails over when the primary does not respond at all, because the server or its host is frozen.
 
 use super::{candidates, demote};
 use crate::cluster::Readiness;
@@ -7,28 +7,28 @@ use crate::ha::cycle::{Cycle, Step};
 use crate::ha::memory::DemoteMode;
 use crate::types::lease;
 
-/// Remembers when the server gave a sign of life last. An error is one too: a server that refuses our query (a wrong
-/// password, no connection left) may serve everybody else.
+/// Records when the server last responded. An error counts as a response: a server that rejects the agent (wrong
+/// password, no free connection) may still serve other clients.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let (server, now) = (&cycle.view.server, cycle.view.now);
     let idle = server.job.is_none() && cycle.facts.is_primary && !cycle.facts.starting && !cycle.facts.paused;
     let answered = match server.readiness {
         _ if !idle || cycle.view.status.is_some() => Some(now),
         Readiness::NoResponse | Readiness::Unknown => None,
-        // The port is probed only when a status query has failed: an older answer is no sign of life.
+        // The port is probed only after a failed status query, so the result may be old.
         Readiness::Accepting | Readiness::Rejecting => Some(server.probed_at.unwrap_or(now)),
     };
     cycle.memory.last_sign = cycle.memory.last_sign.max(answered).or(Some(now));
 }
 
-/// My server does not answer and the lock is mine: after a ttl, in which an agent that hangs with it would have lost the lock,
-/// it is stopped for somebody else.
+/// Demotes an unresponsive primary after `ttl` if another member can take over. An agent that hung together with the
+/// server would have lost the lock by then.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     let since = cycle.memory.last_sign.unwrap_or(cycle.view.now);
     let global = &cycle.view.global;
-    // Cycles beside a silent server are slow, and the stop takes one more: under a short lease that counts.
-    let patience = if global.has_short_lease() { global.ttl - lease::margin(global.ttl) } else { global.ttl };
-    let left = patience.saturating_sub(cycle.view.now.since(since));
+    // Cycles are slow while the server hangs, and the stop takes another one. That matters with a short lease.
+    let time_limit = if global.has_short_lease() { global.ttl - lease::margin(global.ttl) } else { global.ttl };
+    let left = time_limit.saturating_sub(cycle.view.now.since(since));
     if cycle.facts.paused || !demote::gives_no_answer(cycle) {
         return Ok(Rule::ServerSilent);
     }

@@ -1,14 +1,14 @@
-//! What PostgreSQL makes of the name with which a standby connects (`application_name`), and which member is meant.
+//! How PostgreSQL transforms a standby's `application_name`, and how the result maps back to a member.
 //!
-//! The parameter is cut after 63 bytes, then each byte that is no printable ASCII character is replaced: by `?`, from 16 on
-//! by `\x` and its hexadecimal digits. `synchronous_standby_names` is compared with the result. `pg_stat_replication` shows
-//! at most 63 bytes of that.
+//! The value is truncated to 63 bytes. Each byte that is not printable ASCII is then replaced by `?` or, from
+//! PostgreSQL 16 on, by `\x` and its hexadecimal digits. `synchronous_standby_names` is compared with the result, of
+//! which `pg_stat_replication` shows at most 63 bytes.
 
 use crate::cluster::Cluster;
 use crate::types::PgVersion;
 use std::collections::BTreeMap;
 
-/// `NAMEDATALEN` less the closing zero.
+/// `NAMEDATALEN` without the terminating zero byte.
 const LONGEST: usize = 63;
 /// The first version with hexadecimal digits.
 const SHOWS_DIGITS: u32 = 160_000;
@@ -35,22 +35,22 @@ fn shown(name: &str, version: Option<PgVersion>) -> String {
     text
 }
 
-/// Another of these names that PostgreSQL does not tell from this one.
+/// Another of these names that PostgreSQL cannot distinguish from this one.
 pub fn twin<'a>(name: &str, others: impl IntoIterator<Item = &'a str>, version: Option<PgVersion>) -> Option<&'a str> {
     let mine = shown(name, version);
     others.into_iter().find(|other| other.to_lowercase() != name.to_lowercase() && shown(other, version) == mine)
 }
 
-/// The members of a cluster whose names PostgreSQL changes, by what it makes of them.
+/// The members whose names PostgreSQL changes, keyed by the changed name.
 #[derive(Debug, Default)]
 pub struct Changed<'a> {
     names: BTreeMap<String, &'a str>,
-    /// Names that cannot be told apart: nobody knows which of their standbys has confirmed a commit.
+    /// Names that cannot be distinguished, so it is unknown which of these standbys confirmed a commit.
     pub twins: Vec<&'a str>,
 }
 
 impl<'a> Changed<'a> {
-    /// Of the members that are there, and those that the `sync` key names.
+    /// Covers the current members and those in the `sync` key.
     #[must_use]
     pub fn of(cluster: &'a Cluster, version: Option<PgVersion>) -> Self {
         let members = cluster.members.iter().map(|m| m.name.as_str());
@@ -73,7 +73,7 @@ impl<'a> Changed<'a> {
         changed
     }
 
-    /// The member behind a name of the server's, be it of its list or of its connections; any other name as it is.
+    /// Maps a name from the list or from a connection to its member. Other names are returned unchanged.
     #[must_use]
     pub fn member<'b>(&self, name: &'b str) -> &'b str
     where
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_be_told_apart_is_nobody() {
+    fn indistinguishable_names_match_no_member() {
         let (one, other) = (format!("{}1", "n".repeat(63)), format!("{}2", "n".repeat(63)));
         let long = cluster(&["a", &one, &other]);
         let umlauts = cluster(&["m\u{fc}nchen", "m\u{f6}nchen"]);

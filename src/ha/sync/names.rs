@@ -1,10 +1,12 @@
-//! The text of `synchronous_standby_names`, read and written (SYNC-02, SYNC-13, SYNC-17, SYNC-18).
+//! Parses and formats `synchronous_standby_names`.
 
 use super::{NameSet, appearance};
+use crate::cluster::sync_list::quoted;
+pub use crate::cluster::sync_list::{Listed, parse};
 use crate::config::settings::STRICT_PLACEHOLDER_NAME;
 use crate::types::PgVersion;
 
-/// What a list without names has, when something must confirm all the same.
+/// What a list without names contains when commits must still wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filler {
     /// Any standby at all.
@@ -22,118 +24,8 @@ impl Filler {
     }
 }
 
-/// What the parameter says.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listed {
-    /// How many standbys a commit waits for, as written.
-    pub num: usize,
-    /// The names; `*` is none of them, nor is the one that stands for nobody.
-    pub names: NameSet,
-    /// It has a `*`.
-    pub star: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Token {
-    Word(String),
-    Quoted(String),
-    Star,
-    Number(usize),
-    Comma,
-    Open,
-    Close,
-}
-
-/// Reads the parameter.
-///
-/// # Errors
-/// When PostgreSQL would not take it either.
-pub fn parse(text: &str) -> Result<Listed, String> {
-    let bad = |why: &str| format!("Unparsable synchronous_standby_names value '{text}': {why}");
-    let tokens = tokens(text).map_err(|why| bad(&why))?;
-    let (num, list) = match tokens.as_slice() {
-        [] => return Ok(Listed::default()),
-        [Token::Word(word), Token::Number(num), Token::Open, list @ .., Token::Close] if is_method(word) => {
-            (*num, list)
-        }
-        [Token::Number(num), Token::Open, list @ .., Token::Close] => (*num, list),
-        list => (1, list),
-    };
-    let mut listed = Listed { num, ..Listed::default() };
-    for (at, token) in list.iter().enumerate() {
-        match token {
-            Token::Comma if at % 2 == 1 && at + 1 < list.len() => {}
-            Token::Word(name) | Token::Quoted(name) if at % 2 == 0 => listed.names.insert(name),
-            Token::Star if at % 2 == 0 => listed.star = true,
-            other => return Err(bad(&format!("unexpected {other:?}"))),
-        }
-    }
-    if listed.names.len() == 1 && listed.names.contains(STRICT_PLACEHOLDER_NAME) {
-        listed.names = NameSet::default();
-    }
-    if list.is_empty() { Err(bad("an empty list")) } else { Ok(listed) }
-}
-
-fn is_method(word: &str) -> bool {
-    word.eq_ignore_ascii_case("first") || word.eq_ignore_ascii_case("any")
-}
-
-fn tokens(text: &str) -> Result<Vec<Token>, String> {
-    let mut found = Vec::new();
-    let mut letters = text.chars().peekable();
-    while let Some(letter) = letters.next() {
-        found.push(match letter {
-            ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c' => continue,
-            '*' => Token::Star,
-            ',' => Token::Comma,
-            '(' => Token::Open,
-            ')' => Token::Close,
-            '"' => {
-                let mut name = String::new();
-                loop {
-                    match letters.next() {
-                        Some('"') if letters.next_if_eq(&'"').is_none() => break,
-                        Some(other) => name.push(other),
-                        None => return Err("an open quote".to_owned()),
-                    }
-                }
-                Token::Quoted(name)
-            }
-            '0'..='9' => {
-                let mut digits = String::from(letter);
-                while let Some(digit) = letters.next_if(char::is_ascii_digit) {
-                    digits.push(digit);
-                }
-                Token::Number(digits.parse().map_err(|_| format!("unusable number {digits}"))?)
-            }
-            _ if starts_word(letter) => {
-                let mut word = String::from(letter);
-                while let Some(next) = letters.next_if(|c| continues_word(*c)) {
-                    word.push(next);
-                }
-                Token::Word(word)
-            }
-            other => return Err(format!("unexpected {other:?}")),
-        });
-    }
-    Ok(found)
-}
-
-fn starts_word(letter: char) -> bool {
-    letter.is_ascii_alphabetic() || letter == '_'
-}
-
-fn continues_word(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$')
-}
-
-fn quoted(name: &str) -> String {
-    let plain = name.starts_with(starts_word) && name.chars().all(continues_word);
-    if plain && !is_method(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
-}
-
-/// The parameter for a list of which each standby must confirm. No names: empty, or the filler. Servers before 9.6 take
-/// the first name alone.
+/// The value for a list in which every standby must confirm. Without names it is the filler, or empty. Servers before
+/// 9.6 get only the first name.
 #[must_use]
 pub fn all_of(names: &NameSet, version: Option<PgVersion>, filler: Option<Filler>) -> String {
     if names.is_empty() {
@@ -146,8 +38,8 @@ pub fn all_of(names: &NameSet, version: Option<PgVersion>, filler: Option<Filler
     }
 }
 
-/// The parameter for any `num` of a list: `ANY` from 10 on, in 9.6 the first of the list that are there. No names: the
-/// filler. None of them: empty.
+/// The value for any `num` of the names: `ANY` from PostgreSQL 10 on, the first connected ones in 9.6. Without names
+/// the filler is listed. If `num` is 0, the value is empty.
 #[must_use]
 pub fn any_of(num: usize, names: &NameSet, version: Option<PgVersion>, filler: Filler) -> String {
     let list = if names.is_empty() { vec![filler.text().to_owned()] } else { sorted(names, version) };
@@ -172,7 +64,6 @@ mod tests {
         names.iter().collect()
     }
 
-    // rows: SYNC-17, SYNC-18
     #[test]
     fn texts_are_read() {
         for (text, num, names, star) in [
@@ -204,7 +95,6 @@ mod tests {
         }
     }
 
-    // rows: SYNC-02, SYNC-13, SYNC-18
     #[test]
     fn texts_are_written_as_operators_know_them() {
         let new = Some(PgVersion(150_000));

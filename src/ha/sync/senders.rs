@@ -1,7 +1,7 @@
-//! Which replication connections belong to the members whose names they bear.
+//! Verifies that replication connections belong to the members whose names they use.
 //!
-//! PostgreSQL lets any connection with a listed `application_name` confirm commits. Addresses do not identify a member, because
-//! NAT and proxies change them. A name is in use by a foreign connection if
+//! PostgreSQL lets any connection with a listed `application_name` confirm commits. Addresses do not identify a member,
+//! because NAT and proxies change them. A name is in use by a foreign connection if
 //! - slots are used, and a connection of that name does not use the member's slot,
 //! - there are several connections of that name, or
 //! - the connection has confirmed WAL that the member's key does not show for a whole `ttl`.
@@ -26,7 +26,6 @@ pub struct Context<'a> {
     pub version: Option<PgVersion>,
     /// The primary's name.
     pub me: &'a str,
-    /// The present moment.
     pub now: Mono,
 }
 
@@ -50,13 +49,13 @@ struct Name {
     confirmed: Lsn,
     /// For how long it has not.
     waited: Duration,
-    /// There were several connections at the last look.
+    /// There were several connections at the last check.
     shared: bool,
     /// One of several connections is left. It is the member's when the member has received WAL beyond this position.
     proof: Option<Lsn>,
 }
 
-/// The state of the connections that bear the names of members.
+/// The state of the connections that use member names.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Senders {
     names: BTreeMap<String, Name>,
@@ -67,16 +66,16 @@ pub struct Senders {
     pub(super) faulty: NameSet,
     /// Members without a slot whose keys do not say yet that they stream.
     pub(super) pending: NameSet,
-    /// WAL senders that bear a member's name but cannot be its standby.
+    /// WAL senders that use a member's name but cannot be its standby.
     pub(super) ignored: Vec<i32>,
 }
 
-/// What follows from a look at the connections.
+/// The result of checking the connections.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// One for each name that was found in use by a foreign connection for the first time.
     pub warnings: Vec<String>,
-    /// New WAL is needed to show whose a connection is.
+    /// New WAL is needed to identify a connection.
     pub needs_wal: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Which standbys could be synchronous, and which of them are (SYNC-04 to SYNC-06, SYNC-16, SYNC-17).
+//! Tracks which standbys are eligible to be synchronous, and which of them are.
 
 use super::appearance::Changed;
 use super::senders::Senders;
@@ -8,33 +8,32 @@ use crate::types::{Lsn, PgVersion};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What is wanted of the standbys.
+/// The requirements for synchronous standbys.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// My name.
+    /// The primary's name.
     pub me: &'a str,
     /// Quorum mode; otherwise by priority.
     pub quorum: bool,
-    /// `synchronous_node_count` (1 where the server can do no more).
+    /// `synchronous_node_count`, or 1 if the server supports only one.
     pub count: usize,
     /// `maximum_lag_on_syncnode`.
     pub max_lag: Option<u64>,
-    /// The server knows `ANY`.
+    /// The server supports `ANY`.
     pub knows_any: bool,
-    /// The server's version.
     pub version: Option<PgVersion>,
 }
 
-/// What the primary's server says at one moment.
+/// A snapshot of the primary's synchronous replication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// How many standbys a commit waits for.
     pub num: usize,
-    /// The list; empty when it holds a `*`.
+    /// The listed names; empty if the list contains `*`.
     pub listed: NameSet,
-    /// It holds a `*`.
+    /// The list contains `*`.
     pub star: bool,
-    /// Standbys that have everything from the moment on at which they came into the list.
+    /// Standbys that have all WAL up to the time they were listed.
     pub confirmed: NameSet,
     /// Standbys that should be in the list.
     pub active: NameSet,
@@ -42,23 +41,22 @@ pub struct Observed {
     pub untrusted: NameSet,
 }
 
-/// Follows the list of names: a standby that came into it is synchronous only once it has received what was written
-/// before the server began to wait for it.
+/// Tracks changes of the list. A newly listed standby is synchronous only after it has received all WAL written before
+/// the server began to wait for it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tracker {
-    /// `synchronous_standby_names` as seen last.
+    /// The last seen `synchronous_standby_names`.
     names: String,
-    /// It was looked at as a quorum's.
+    /// Whether it was evaluated in quorum mode.
     #[serde(default)]
     quorum: bool,
     /// Position of the primary when the list, or the mode, was seen to change.
     since: Lsn,
     /// Standbys of the list that have reached it.
     ready: NameSet,
-    /// Members whose names PostgreSQL does not tell apart, as said last.
+    /// The last reported members whose names PostgreSQL cannot distinguish.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     twins: Vec<String>,
-    /// Whose the replication connections are.
     #[serde(default)]
     pub senders: Senders,
 }
@@ -73,14 +71,15 @@ struct Standby<'a> {
 }
 
 impl Tracker {
-    /// Takes an answer of the primary in. Also says whether the list has changed, and what is new and wrong with the names.
+    /// Evaluates a status of the primary. Also returns whether the list has changed, and any new problem with the
+    /// names.
     pub fn observe(
         &mut self,
         status: &NodeStatus,
         cluster: &Cluster,
         wanted: Wanted<'_>,
     ) -> (Observed, bool, Option<String>) {
-        // What is not in force yet is no list.
+        // A list that is not in effect yet counts as empty.
         let names = if status.waits_for_nobody_yet { "" } else { status.synchronous_standby_names.as_str() };
         let (mut listed, error) = match names::parse(names) {
             Ok(listed) => (listed, None),
@@ -91,7 +90,7 @@ impl Tracker {
         let changed = self.names != names;
         if changed || self.quorum != wanted.quorum {
             names.clone_into(&mut self.names);
-            // Of a quorum, that which was until now too, each has confirmed only some of the commits.
+            // In quorum mode, current or previous, each standby has confirmed only some of the commits.
             let by_priority = !wanted.quorum && !self.quorum;
             self.ready = if by_priority { self.ready.intersection(&listed.names) } else { NameSet::default() };
             self.quorum = wanted.quorum;
@@ -137,10 +136,10 @@ impl Tracker {
         })
     }
 
-    /// By priority a standby that the key names was confirmed before. A key with a quorum names standbys as soon as one of
-    /// them is confirmed, so that it says nothing about a single one.
+    /// In priority mode a standby in the key was confirmed earlier. A key with a quorum names all standbys as soon as
+    /// one is confirmed, so it proves nothing about a single one.
     ///
-    /// A list by priority for all of its names is the same as `ANY`, and stays when the mode becomes a quorum's.
+    /// A priority list that waits for all of its names is equivalent to `ANY`, and is kept on a switch to quorum mode.
     fn is_ready(&self, standby: &Standby<'_>, cluster: &Cluster, wanted: Wanted<'_>, waits_for_all: bool) -> bool {
         let (state, reached) = (standby.row.sync_state.as_str(), standby.lsn >= self.since);
         if wanted.quorum {
@@ -161,10 +160,14 @@ impl Tracker {
         };
         let (mut active, mut confirmed) = (NameSet::default(), NameSet::default());
         let near = |s: &&Standby<'_>| wanted.max_lag.is_none_or(|limit| furthest.ahead_of(s.lsn) <= limit);
-        let (usual, reluctant): (Vec<_>, Vec<_>) = standbys.iter().filter(near).partition(|s| !s.nofailover);
-        for standby in usual.into_iter().chain(reluctant) {
+        let is_stalled = |s: &Standby<'_>| status.stalled_senders.contains(&s.row.pid);
+        let is_overtaken =
+            |s: &Standby<'_>| is_stalled(s) && standbys.iter().any(|other| !is_stalled(other) && other.lsn > s.lsn);
+        let mut ordered: Vec<_> = standbys.iter().filter(near).collect();
+        ordered.sort_by_key(|standby| (is_overtaken(standby), standby.nofailover));
+        for standby in ordered {
             let full = active.len() >= wanted.count;
-            // A member that cannot lead adds nothing to a quorum of those who can.
+            // A `nofailover` member adds nothing to a quorum that already has enough members.
             if if wanted.quorum { standby.nofailover && full } else { full } {
                 continue;
             }
@@ -178,7 +181,7 @@ impl Tracker {
     }
 }
 
-/// Members that stream and may be synchronous, the best first: by `sync_priority`, synchronous ones, position.
+/// Streaming members that may be synchronous, best first: by `sync_priority`, then sync state, then position.
 fn standbys<'a>(
     status: &'a NodeStatus,
     cluster: &'a Cluster,
@@ -194,16 +197,13 @@ fn standbys<'a>(
     };
     let members: BTreeMap<String, &Member> =
         cluster.members.iter().filter(fit).map(|m| (m.name.as_str().to_lowercase(), m)).collect();
-    let position = |row: &ReplicationConnection| match status.synchronous_commit.as_str() {
-        "remote_apply" => row.replay_lsn,
-        "remote_write" => row.write_lsn,
-        _ => row.flush_lsn,
-    };
     let rows: BTreeMap<String, (&ReplicationConnection, Lsn)> = status
         .replication
         .iter()
         .filter(|row| !senders.ignored.contains(&row.pid))
-        .filter_map(|row| Some((renamed.member(&row.application_name).to_lowercase(), (row, position(row)?))))
+        .filter_map(|row| {
+            Some((renamed.member(&row.application_name).to_lowercase(), (row, status.confirmed_by(row)?)))
+        })
         .filter(|(name, _)| members.contains_key(name))
         .collect();
     let mut found: Vec<Standby<'_>> = rows
@@ -222,14 +222,14 @@ fn standbys<'a>(
     found
 }
 
-/// Whether the member is to stream from another standby that is there: it is connected to the primary only for now.
+/// Whether the member should stream from another running standby, and is connected to the primary only temporarily.
 fn cascades(
     members: &BTreeMap<String, &Member>,
     rows: &BTreeMap<String, (&ReplicationConnection, Lsn)>,
     member: &Member,
 ) -> bool {
     let mut at = member;
-    // A ring of members that name each other has no end.
+    // The bound guards against a cycle of `replicatefrom` tags.
     for _ in 0..=members.len() {
         let source = at.data.tags.replicatefrom().and_then(|name| members.get(&name.to_lowercase()));
         let Some(source) = source else { return false };

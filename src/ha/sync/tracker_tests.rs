@@ -47,7 +47,6 @@ fn active(status: &NodeStatus, cluster: &Cluster, wanted: Wanted<'_>) -> Vec<Str
     Tracker::default().observe(status, cluster, wanted).0.active.to_vec()
 }
 
-// rows: TAG-05, SYNC-05, SYNC-10
 #[test]
 fn the_choice_is_by_priority_state_and_position() {
     let plain = cluster(&[("a", json!({})), ("b", json!({})), ("c", json!({})), ("d", json!({}))]);
@@ -57,7 +56,7 @@ fn the_choice_is_by_priority_state_and_position() {
         ("a synchronous one stays", rows(&[("b", "sync", 900), ("c", "async", 950)]), &plain, 1, &["b"]),
         ("two", rows(&[("b", "async", 900), ("c", "async", 950), ("d", "async", 800)]), &plain, 2, &["b", "c"]),
         ("case", rows(&[("B", "async", 900)]), &plain, 1, &["B"]),
-        ("strangers and I myself", rows(&[("x", "async", 900), ("A", "async", 900)]), &plain, 2, &[]),
+        ("non-members and the primary itself", rows(&[("x", "async", 900), ("A", "async", 900)]), &plain, 2, &[]),
         ("nobody", rows(&[]), &plain, 1, &[]),
         (
             "sync_priority",
@@ -102,7 +101,6 @@ fn the_choice_is_by_priority_state_and_position() {
     assert!(active(&rows(&[("b", "sync", 900)]), &stopped, BY_PRIORITY).is_empty());
 }
 
-// rows: SYNC-05
 #[test]
 fn the_position_depends_on_synchronous_commit() {
     let members = cluster(&[("b", json!({})), ("c", json!({}))]);
@@ -115,7 +113,6 @@ fn the_position_depends_on_synchronous_commit() {
     }
 }
 
-// rows: SYNC-06
 #[test]
 fn a_standby_that_lags_is_left_out() {
     let members = cluster(&[("b", json!({})), ("c", json!({}))]);
@@ -123,12 +120,11 @@ fn a_standby_that_lags_is_left_out() {
     let two = status("", 5000, &[("b", "sync", 900), ("c", "async", 950)]);
     assert_eq!(active(&two, &members, limit(50)), ["b"]);
     assert_eq!(active(&two, &members, limit(49)), ["c"]);
-    // A single one is measured by the primary.
+    // A single standby is compared with the primary.
     let one = status("", 5000, &[("b", "sync", 900)]);
     assert_eq!((active(&one, &members, limit(4100)).len(), active(&one, &members, limit(4099)).len()), (1, 0));
 }
 
-// rows: SYNC-04
 #[test]
 fn a_new_name_counts_once_it_has_what_was_written_before() {
     let members = cluster(&[("b", json!({})), ("c", json!({}))]);
@@ -143,14 +139,13 @@ fn a_new_name_counts_once_it_has_what_was_written_before() {
     assert_eq!(confirmed("b", 2000, &[("b", "async", 1500)]), (false, none()), "the server does not wait for it yet");
     assert_eq!(confirmed("b", 2000, &[("b", "sync", 1500)]), (false, vec!["b".to_owned()]));
     assert_eq!(confirmed("b", 3000, &[("b", "potential", 1500)]), (false, none()));
-    // Another list: what b has reached before means nothing when it comes back.
+    // After another list, b's earlier confirmation no longer counts.
     assert_eq!(confirmed("c", 3000, &[("c", "sync", 2990)]), (true, none()));
     assert_eq!(confirmed("b", 4000, &[("b", "sync", 3999)]), (true, none()));
 }
 
-// rows: SYNC-04
 #[test]
-fn whoever_is_in_my_key_was_confirmed_before() {
+fn a_standby_in_the_key_counts_as_confirmed() {
     let mut members = cluster(&[("b", json!({}))]);
     let state = |leader: &str| SyncState {
         leader: Some(leader.to_owned()),
@@ -164,7 +159,7 @@ fn whoever_is_in_my_key_was_confirmed_before() {
         assert_eq!(observed.confirmed.len(), count, "written by {leader}");
     }
     members.sync = state("a");
-    // Of a key with a quorum, which stands there still after a change of the mode.
+    // A key with a quorum that is left over from a change of the mode.
     members.sync.quorum = 1;
     assert!(Tracker::default().observe(&behind, &members, BY_PRIORITY).0.confirmed.is_empty());
     members.sync.quorum = 0;
@@ -173,10 +168,9 @@ fn whoever_is_in_my_key_was_confirmed_before() {
     assert!(observed.confirmed.is_empty(), "with a quorum the key says nothing about one of them");
 }
 
-/// Under the former list a commit may have waited for the other one alone.
-// rows: SYNC-14
+/// Under the previous list a commit may have waited for the other standby only.
 #[test]
-fn with_a_quorum_each_list_is_confirmed_anew() {
+fn with_a_quorum_each_list_is_confirmed_again() {
     let members = cluster(&[("b", json!({})), ("c", json!({}))]);
     let mut tracker = Tracker::default();
     let mut confirmed = |names: &str, lsn, c| {
@@ -189,7 +183,6 @@ fn with_a_quorum_each_list_is_confirmed_anew() {
     assert_eq!(confirmed("ANY 1 (c)", 4000, 3000), 1);
 }
 
-// rows: SYNC-04
 #[test]
 fn what_a_quorum_has_confirmed_says_nothing_about_one() {
     let members = cluster(&[("b", json!({})), ("c", json!({}))]);
@@ -208,9 +201,8 @@ fn what_a_quorum_has_confirmed_says_nothing_about_one() {
     assert!(confirmed("b", "sync", 9000, 8999, BY_PRIORITY).is_empty());
 }
 
-// rows: SYNC-04
 #[test]
-fn a_list_that_is_not_in_force_yet_is_none() {
+fn a_list_that_is_not_in_effect_counts_as_empty() {
     let members = cluster(&[("b", json!({}))]);
     let mut tracker = Tracker::default();
     let mut confirmed = |waits_for_nobody_yet, lsn, b| {
@@ -219,11 +211,10 @@ fn a_list_that_is_not_in_force_yet_is_none() {
         (observed.listed.len(), observed.confirmed.len())
     };
     assert_eq!(confirmed(true, 1000, 1000), (0, 0));
-    assert_eq!(confirmed(false, 2000, 1999), (1, 0), "what was written until now nobody has waited for");
+    assert_eq!(confirmed(false, 2000, 1999), (1, 0), "earlier commits waited for no standby");
     assert_eq!(confirmed(false, 3000, 2000), (1, 1));
 }
 
-// rows: SYNC-13, SYNC-16
 #[test]
 fn quorum_takes_all_that_can_lead() {
     let members = cluster(&[("b", json!({})), ("c", json!({})), ("d", json!({"nofailover": true}))]);
@@ -236,12 +227,12 @@ fn quorum_takes_all_that_can_lead() {
     );
     assert_eq!((observed.num, observed.listed.len(), observed.star, changed), (1, 3, false, true));
     assert_eq!(active(&three, &members, Wanted { count: 3, ..QUORUM }).len(), 3, "too few without it");
-    // 9.6 has no word for it.
+    // 9.6 has no `quorum` sync state.
     let old = status("1 (b,c)", 1000, &[("b", "sync", 1000), ("c", "potential", 1000)]);
     let count =
         |knows_any| Tracker::default().observe(&old, &members, Wanted { knows_any, ..QUORUM }).0.confirmed.len();
     assert_eq!((count(false), count(true)), (2, 0));
-    // Left from the mode by priority: all of them are waited for, as a quorum of all would be.
+    // A list left over from priority mode: it waits for all, like a quorum of all.
     let all = status("2 (b,c)", 1000, &[("b", "sync", 1000), ("c", "sync", 999)]);
     assert_eq!(Tracker::default().observe(&all, &members, QUORUM).0.confirmed.to_vec(), ["b"]);
 }

@@ -1,4 +1,4 @@
-//! A driver that answers a walk's questions from a script and checks the invariants in every round.
+//! A test driver that supplies scripted outcomes for commands and checks the invariants in every round.
 
 use super::secs;
 use crate::cluster::*;
@@ -9,11 +9,11 @@ use crate::ha::{
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
 
-/// What the world answers.
+/// The scripted outcomes.
 #[derive(Clone, Debug, Default)]
 pub(in crate::ha) struct World {
     pub(in crate::ha) peers: Vec<PeerStatus>,
-    /// What they say once the leader key was asked for, if that is something else.
+    /// The peers' status after the attempt to acquire the lock, if it differs.
     pub(in crate::ha) peers_later: Option<Vec<PeerStatus>>,
     pub(in crate::ha) renew: Option<Outcome>,
     pub(in crate::ha) acquire: Option<Outcome>,
@@ -30,12 +30,14 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) slots: Vec<(String, Option<Lsn>, bool)>,
     pub(in crate::ha) write_sync: Option<Outcome>,
     pub(in crate::ha) write_timeline: Option<Outcome>,
+    /// The state of any task. By default it is running.
+    pub(in crate::ha) task: Option<operation::TaskState>,
     /// The server of the former leader accepts writes.
     pub(in crate::ha) writable: bool,
     pub(in crate::ha) set_names: Option<Outcome>,
-    /// What standbys are after a change of the list: name, `sync_state`, position; `None`: as they were.
+    /// The standbys after a change of the list (name, `sync_state`, position). `None`: unchanged.
     pub(in crate::ha) standbys: Option<Vec<(String, String, u64)>>,
-    /// Members that agree to a primary without a store, and how far they are.
+    /// Members that accept a failsafe request, and their positions.
     pub(in crate::ha) agree: Vec<(String, u64)>,
     pub(in crate::ha) slots_to_copy: Vec<String>,
     pub(in crate::ha) unproven_slots: Vec<String>,
@@ -48,7 +50,7 @@ pub(in crate::ha) fn world() -> World {
     World::default()
 }
 
-/// A standby that streams from me.
+/// A standby that streams from this member.
 pub(in crate::ha) fn standby(name: &str, sync_state: &str, lsn: u64) -> ReplicationConnection {
     ReplicationConnection {
         usename: None,
@@ -65,7 +67,7 @@ pub(in crate::ha) fn standby(name: &str, sync_state: &str, lsn: u64) -> Replicat
     }
 }
 
-/// A standby that answers its REST API.
+/// A standby whose REST API responds.
 pub(in crate::ha) fn peer(name: &str, lsn: u64) -> PeerStatus {
     PeerStatus {
         reachable: true,
@@ -90,7 +92,7 @@ impl World {
         self
     }
 
-    /// A server that takes every list in.
+    /// The status of a server that applies every list.
     fn listed(&self, view: &View, names: &SyncNames) -> Outcome {
         let mut status = view.status.clone().unwrap_or_default();
         status.synchronous_standby_names = match names {
@@ -164,6 +166,8 @@ impl World {
             },
             Command::WriteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Written(Revision(77))),
             Command::WriteTimeline(_) => self.write_timeline.clone().unwrap_or(Outcome::Written(Revision(78))),
+            Command::WriteOperation(_) => Outcome::Written(Revision(79)),
+            Command::RunTask(_) => Outcome::Task(self.task.clone().unwrap_or(operation::TaskState::Running)),
             Command::ProbeServer(_) => Outcome::Writable(self.writable),
             Command::DeleteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Ok),
             Command::SetSyncNames(names) => self.set_names.clone().unwrap_or_else(|| self.listed(view, names)),
@@ -173,7 +177,7 @@ impl World {
     }
 }
 
-/// The course of one cycle.
+/// The record of one cycle.
 #[derive(Debug)]
 pub(in crate::ha) struct Course {
     pub(in crate::ha) asked: Vec<Command>,
@@ -186,7 +190,7 @@ pub(in crate::ha) fn run(view: &View, world: &World) -> Course {
     drive(view, |view, command| world.answer(view, command))
 }
 
-/// Runs a cycle with any answers.
+/// Runs a cycle with arbitrary outcomes.
 #[track_caller]
 pub(in crate::ha) fn drive(view: &View, mut answer: impl FnMut(&View, &Command) -> Outcome) -> Course {
     let mut view = view.clone();
@@ -217,7 +221,7 @@ impl Course {
         &self.finish.sentence
     }
 
-    /// The jobs that were asked for.
+    /// The jobs that were requested.
     pub(in crate::ha) fn jobs(&self) -> Vec<&Job> {
         let mut jobs = Vec::new();
         for command in &self.asked {
@@ -281,7 +285,7 @@ impl Course {
     }
 }
 
-/// A row: the cycle says this and starts this job (`None`: none).
+/// Asserts that the cycle logs this sentence and starts this job (`None`: no job).
 #[track_caller]
 pub(in crate::ha) fn does(view: View, world: World, sentence: &str, job: Option<JobKind>) -> Course {
     let course = run(&view, &world);
@@ -290,7 +294,7 @@ pub(in crate::ha) fn does(view: View, world: World, sentence: &str, job: Option<
     course
 }
 
-/// A row: the cycle says this and starts no job.
+/// Asserts that the cycle logs this sentence and starts no job.
 #[track_caller]
 pub(in crate::ha) fn says(view: View, world: World, sentence: &str) -> Course {
     does(view, world, sentence, None)

@@ -1,4 +1,4 @@
-//! Builders of views for table tests; `driver` answers a walk's questions from a script.
+//! View builders for table tests. `driver` supplies the outcomes of commands.
 
 mod driver;
 pub(in crate::ha) mod nodes;
@@ -23,7 +23,7 @@ pub(in crate::ha) fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// A healthy standby `a` (timeline 1, position 1000) of a cluster without members: rows change it.
+/// A healthy standby `a` (timeline 1, position 1000) in a cluster without members. Tests modify it.
 pub(in crate::ha) fn view() -> View {
     let me = Me {
         name: "a".to_owned(),
@@ -91,6 +91,8 @@ fn server() -> ServerReport {
             backup_label: false,
             disk_full: false,
             newest_timeline: Some(Timeline(1)),
+            start_failure: None,
+            unfinished: None,
         },
         readiness: Readiness::Accepting,
         probed_at: None,
@@ -126,7 +128,7 @@ pub(in crate::ha) fn tags(json: serde_json::Value) -> MemberTags {
     MemberTags(json.as_object().cloned().unwrap())
 }
 
-/// The changes that rows are made of.
+/// Modifiers for test cases.
 impl View {
     pub(in crate::ha) fn change(mut self, f: impl FnOnce(&mut View)) -> Self {
         f(&mut self);
@@ -156,7 +158,7 @@ impl View {
         })
     }
 
-    /// This member leads; when it is not me it is a primary with a key.
+    /// Makes this member the leader. Any member other than the local one is added as a primary.
     pub(in crate::ha) fn leader(self, name: &str) -> Self {
         let me = self.me.name.clone();
         let view = self.member_with(name, |m| m.data.role = Some(Role::Primary));
@@ -166,7 +168,7 @@ impl View {
         if name == me { view.lease(20) } else { view }
     }
 
-    /// The leader key is mine for so many seconds more.
+    /// The local lease lasts this many more seconds.
     pub(in crate::ha) fn lease(self, seconds: u64) -> Self {
         self.change(|v| v.memory.lease_until = Some(v.now + secs(seconds)))
     }
@@ -205,7 +207,7 @@ impl View {
         self
     }
 
-    /// No postmaster; control data says this.
+    /// No postmaster, and this state in the control file.
     pub(in crate::ha) fn down(mut self, state: ControlState) -> Self {
         self.server.facts.postmaster = None;
         self.server.state = PgState::Crashed;
@@ -217,7 +219,7 @@ impl View {
         self
     }
 
-    /// The postmaster lives and does not accept connections, for so long.
+    /// The postmaster has been starting for this many seconds.
     pub(in crate::ha) fn starting(mut self, since: u64) -> Self {
         self.server.state = PgState::Starting;
         self.server.state_since = self.now - secs(since);

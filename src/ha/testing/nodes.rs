@@ -1,4 +1,4 @@
-//! The promises that take several nodes to check.
+//! Checks the invariants that involve several nodes.
 
 use crate::ha::invariant::{Invariant, Violation};
 use crate::types::{Lsn, Mono};
@@ -6,18 +6,15 @@ use crate::types::{Lsn, Mono};
 /// One node at one moment, seen from outside.
 #[derive(Clone, Debug)]
 pub struct NodeObservation {
-    /// Its name.
     pub name: String,
-    /// Its server accepts writes.
     pub writable: bool,
-    /// End of the lease that it believes to have.
+    /// When the node believes that its lease expires.
     pub lease_until: Option<Mono>,
-    /// Position of its server.
     pub position: Lsn,
 }
 
-/// The promises about several nodes at the moment `now`. `released_at`: position of the last graceful release, when
-/// nobody has led since.
+/// Checks the nodes at `now`. `released_at` is the position of the last graceful release, if there has been no leader
+/// since.
 #[must_use]
 pub fn check_nodes(nodes: &[NodeObservation], now: Mono, released_at: Option<Lsn>) -> Vec<Violation> {
     let leads = |n: &&NodeObservation| n.writable && n.lease_until.is_some_and(|until| until > now);

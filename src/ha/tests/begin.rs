@@ -15,9 +15,8 @@ fn new_member() -> View {
     view().leader("b").empty()
 }
 
-// rows: PAUSE-02, BOOT-01
 #[test]
-fn who_initializes_a_cluster() {
+fn conditions_for_initializing_a_cluster() {
     let course = does(nothing(), world(), "trying to bootstrap a new cluster", Some(JobKind::Bootstrap));
     assert_eq!(course.asked.first(), Some(&Command::Initialize { system_id: None, create_only: true }));
     assert!(course.finish.memory.bootstrapping);
@@ -35,16 +34,15 @@ fn who_initializes_a_cluster() {
     assert!(refused.finish.commands.contains(&Command::CancelInitialize) && !refused.finish.memory.bootstrapping);
 }
 
-// rows: TAG-04, BOOT-14, BOOT-13, BOOT-20
 #[test]
-fn whom_a_new_member_copies() {
+fn the_clone_source_of_a_new_member() {
     let course = does(new_member(), world(), "trying to bootstrap from leader 'b'", Some(JobKind::Clone));
     let Some(Job::Clone { source: Some(source), upstream: Some(upstream), .. }) = course.job() else { panic!() };
     assert_eq!((source.name.as_str(), upstream.name.as_str()), ("b", "b"));
     let offering =
         |name: &str, view: View| view.member_with(name, |m| m.data.tags = tags(serde_json::json!({"clonefrom": true})));
     let two = || offering("d", offering("c", new_member()));
-    // each failure goes on to the next one
+    // each failure moves on to the next source
     let from = |failed| {
         let view = two().change(|v| v.memory.failed_starts = failed);
         ["c", "d"].map(|name| run(&view, &world()).sentence() == format!("trying to bootstrap from replica '{name}'"))
@@ -67,7 +65,6 @@ fn whom_a_new_member_copies() {
     assert_eq!(says(failed, world(), "waiting for leader to bootstrap").finish.wake_in, Some(secs(1)));
 }
 
-// rows: HA-09
 #[test]
 fn a_lost_data_directory_gives_the_lock_up() {
     let course = says(
@@ -94,7 +91,6 @@ fn a_lost_data_directory_gives_the_lock_up() {
     assert_eq!(does(running, world(), "stop in progress", Some(JobKind::Stop)).release(), None, "the server first");
 }
 
-// rows: CB-05, BOOT-07
 #[test]
 fn a_bootstrap_goes_through_its_steps() {
     let fresh = || {
@@ -129,13 +125,13 @@ fn a_bootstrap_goes_through_its_steps() {
     assert_eq!(course.asked[0], expected[0]);
     assert_eq!(course.callbacks(), [(CallbackEvent::OnStart, Role::Primary)]);
     assert!(!course.finish.memory.bootstrapping && course.finish.memory.lease_until.is_some());
-    // the store does not answer: again in the next cycle
+    assert_eq!(course.finish.wake_in, Some(secs(0)), "the next cycle creates the slots");
+    // the DCS does not respond: retry in the next cycle
     let mute = world().change(|w| w.initialize = Some(Outcome::Unreachable("no".to_owned())));
     let course = says(fresh().ended(Job::PostBootstrap, JobResult::Done), mute, "DCS is not accessible");
     assert!(course.finish.memory.bootstrapping && course.finish.memory.post_bootstrap_done);
 }
 
-// rows: BOOT-03
 #[test]
 fn a_failed_bootstrap_cleans_up_after_itself() {
     let fresh = || {
@@ -157,19 +153,18 @@ fn a_failed_bootstrap_cleans_up_after_itself() {
     assert_eq!(course.finish.exit, Some(Exit { code: 1, reason, leave_postgres: false }));
 }
 
-/// The store was lost after the bootstrap and before its keys were written.
-// rows: BOOT-03
+/// The DCS became unreachable after the bootstrap, before its keys were written.
 #[test]
 fn a_complete_bootstrap_is_not_given_up() {
     let complete = |view: View| {
         view.cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() })
             .change(|v| (v.memory.bootstrapping, v.memory.post_bootstrap_done, v.memory.joined) = (true, true, false))
     };
-    // Its server crashed: like that of any member.
+    // Its server crashed: it is recovered as usual.
     let course = run(&complete(view().down(ControlState::InProduction)), &world());
     assert!(!course.finish.memory.bootstrapping && course.job() != Some(&Job::MoveDataAside), "{course:#?}");
     assert!(!course.all().any(|c| *c == Command::CancelInitialize));
-    // The process ends.
+    // The agent shuts down.
     let exit = Exit { code: 0, reason: String::new(), leave_postgres: false };
     let ending = complete(view().down(ControlState::ShutDown)).change(|v| {
         v.stopping = true;
@@ -180,7 +175,6 @@ fn a_complete_bootstrap_is_not_given_up() {
     assert!(!course.all().any(|c| *c == Command::CancelInitialize));
 }
 
-// rows: BOOT-03
 #[test]
 fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
     let view = view().primary().cluster_with(|c| c.initialize = Some("1234567890".to_owned()));
@@ -191,9 +185,8 @@ fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
     assert!(!course.all().any(touches), "{course:#?}");
 }
 
-// rows: BOOT-08
 #[test]
-fn a_recovery_from_a_backup_has_all_the_time_it_takes() {
+fn a_recovery_from_a_backup_has_no_timeout() {
     let restored = || {
         let view = view().starting(400).cluster_with(|c| c.initialize = Some(String::new()));
         view.change(|v| v.memory.bootstrapping = true)
@@ -205,7 +198,6 @@ fn a_recovery_from_a_backup_has_all_the_time_it_takes() {
     says(restored(), world(), waiting);
 }
 
-// rows: BOOT-21
 #[test]
 fn the_end_of_the_process_gives_a_bootstrap_up() {
     let ending = |view: View| {
@@ -217,11 +209,11 @@ fn the_end_of_the_process_gives_a_bootstrap_up() {
         })
     };
     let cancels = |course: &Course| course.all().any(|c| *c == Command::CancelInitialize);
-    // first the program that is making it
+    // first the bootstrap job is cancelled
     let course = says(ending(view().empty().job(Job::Bootstrap, JobPhase::Working)), world(), "");
     assert!(course.finish.commands.contains(&Command::CancelJob) && !cancels(&course));
     assert_eq!(course.finish.exit, None);
-    // then what it left, and the key that makes others wait
+    // then its data directory and the `initialize` key are removed
     let cut_short = || ending(view().down(ControlState::InProduction)).ended(Job::Bootstrap, JobResult::Cancelled);
     let course = does(cut_short(), world(), "", Some(JobKind::MoveDataAside));
     assert!(!cancels(&course) && course.finish.exit.is_none());
@@ -238,7 +230,6 @@ fn the_end_of_the_process_gives_a_bootstrap_up() {
     }
 }
 
-// rows: HA-06, HA-07, HA-08, PAUSE-03, PAUSE-09, BOOT-22
 #[test]
 fn existing_data_is_adopted_or_refused() {
     let fresh = |view: View| view.change(|v| v.memory.joined = false);
@@ -246,7 +237,7 @@ fn existing_data_is_adopted_or_refused() {
         let initialize = initialize.map(str::to_owned);
         fresh(view().primary().cluster_with(|c| c.initialize = initialize))
     };
-    // a running primary brings its own cluster
+    // a running primary initializes the cluster
     for (initialize, create_only) in [(None, true), (Some(""), false)] {
         let course = says(unknown(initialize), world(), "acquired session lock as a leader");
         assert_eq!(course.asked[0], Command::Initialize { system_id: Some(SYSTEM_ID), create_only });
@@ -254,7 +245,7 @@ fn existing_data_is_adopted_or_refused() {
     }
     let taken = world().change(|w| w.initialize = Some(Outcome::Conflict));
     says(unknown(None), taken, "failed to acquire initialize lock");
-    // The history that pg_upgrade left behind is none of it; one that goes on after initdb is.
+    // A history from before pg_upgrade is discarded; one that continues after initdb is kept.
     let upgraded = |view: View, time: &str| {
         let line = format!(r#"[[6,9,"no recovery target specified","{time}","b"]]"#);
         fresh(view)
@@ -287,7 +278,7 @@ fn existing_data_is_adopted_or_refused() {
         "PAUSE: released leader key voluntarily due to the system ID mismatch",
     );
     assert_eq!(course.release(), Some(None));
-    // the pause is over: the server is stopped, then the process ends
+    // after the pause the server is stopped, then the agent exits
     let resumed = foreign(view().primary().leader("a")).change(|v| v.memory.was_paused = true);
     let stop = does(resumed, world(), "", Some(JobKind::Stop));
     let exit = stop.finish.memory.process_end.map(|end| end.exit).unwrap();

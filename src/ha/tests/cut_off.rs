@@ -1,4 +1,4 @@
-//! An asynchronous primary whose store is silent: what it acknowledges must be somewhere else, too.
+//! An asynchronous primary without the DCS: each acknowledged commit must also be on a standby.
 
 use super::sync::streams;
 use crate::cluster::SyncNames;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 const ANY: &str = "*";
 
-/// The leader `a` of `b`, which streams, with a lease that lasts and a store that is silent.
+/// Leader `a` with a valid lease and an unreachable DCS. `b` streams from it.
 fn cut_off() -> View {
     let led = view().primary().member("b", 1000).leader("a");
     let cluster = led.cluster.as_ref().ok().map(Arc::clone);
@@ -39,12 +39,12 @@ fn commits_wait_for_any_standby_while_the_store_is_silent() {
         ),
         ("in pause the operator decides", cut_off().paused()),
         ("nobody streams", cut_off().change(|v| v.status.as_mut().unwrap().replication.clear())),
-        ("only a stranger streams", streams(cut_off(), &[("backup", "streaming", 1000)])),
+        ("only a non-member streams", streams(cut_off(), &[("backup", "streaming", 1000)])),
         (
             "only a foreign standby with a member's name streams",
             cut_off().change(|v| v.status.as_mut().unwrap().replication[0].slot_name = None),
         ),
-        ("nobody else was ever there", cut_off().change(|v| v.memory.last_led = None)),
+        ("there never was another member", cut_off().change(|v| v.memory.last_led = None)),
     ] {
         assert_eq!(lists(&view), [], "{what}");
     }
@@ -67,9 +67,10 @@ fn the_list_is_given_back_when_the_store_answers() {
         );
         assert!(!course.finish.memory.sync.owned);
     }
-    // An earlier process of the agent has left it; what stays after that is the user's.
-    for (given_back, asked) in [(false, true), (true, false)] {
-        let view = view().primary().member("b", 1000).leader("a").change(held);
+    // An earlier agent process left the list. What remains after the reset is the user's.
+    for (list, given_back, asked) in [(ANY, false, true), (ANY, true, false), ("ANY 1 (b)", false, true)] {
+        let view = view().primary().member("b", 1000).leader("a");
+        let view = view.change(|v| v.status.as_mut().unwrap().synchronous_standby_names = list.to_owned());
         let view = view.change(|v| (v.memory.sync.owned, v.memory.sync.given_back) = (false, given_back));
         let course = run(&view, &world());
         assert_eq!(course.all().any(|command| *command == Command::SetSyncNames(SyncNames::Users)), asked);

@@ -1,4 +1,4 @@
-//! Demotions and the end of the process over several cycles.
+//! Demotions and agent shutdown over several cycles.
 
 use crate::cluster::*;
 use crate::ha::memory::{DemoteMode, Memory};
@@ -25,7 +25,7 @@ fn after(view: &View, world: &World) -> (Memory, Job) {
     (course.finish.memory.clone(), course.job().unwrap().clone())
 }
 
-/// A view in which the job of the former cycle runs.
+/// A view in which the previous cycle's job is running.
 fn running(view: View, (memory, job): (Memory, Job), phase: JobPhase) -> View {
     let since = view.now - secs(1);
     view.change(|v| {
@@ -52,7 +52,6 @@ fn switchover() -> (Memory, Job) {
     after(&leading().failover(Some("a"), Some("b")), &both())
 }
 
-// rows: HA-28, HA-30, HA-38, CB-04
 #[test]
 fn a_switchover_releases_the_key_when_the_server_is_down() {
     let view = || leading().failover(Some("a"), Some("b"));
@@ -62,7 +61,7 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
             says(running(view(), switchover(), phase), both(), "updated leader lock during switchover: demote");
         assert_eq!(course.asked, [Command::RenewLeader]);
     }
-    // it is over
+    // the stop has finished
     let down = over(view().down(ControlState::ShutDown), switchover(), stopped());
     let course = says(down.clone(), both(), "waiting for a new leader after demotion");
     assert_eq!(course.release(), Some(Some(Lsn(1050))));
@@ -72,18 +71,18 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
     assert_eq!(course.member_key().unwrap().role, Some(Role::Demoted));
     assert!(course.logged("Leader key released"));
 
-    // somebody leads: follow at once
+    // there is a new leader: follow at once
     let waiting = |view: View| view.down(ControlState::ShutDown).change(|v| v.memory = course.finish.memory.clone());
     let led = waiting(self::view().leader("b")).change(|v| v.server.role = Role::Demoted);
     let follow = does(led, world(), "starting after demotion", Some(JobKind::Follow));
     assert!(matches!(follow.job(), Some(Job::Follow { upstream: Some(u), role: Role::Replica, .. }) if u.name == "b"));
     assert_eq!(follow.finish.memory.demotion, None);
-    // scripts are told of the change of role, and of nothing else
+    // only the role change callback runs
     let memory = follow.finish.memory.clone();
     let started = over(self::view().leader("b"), (memory, follow.job().unwrap().clone()), JobResult::Done);
     assert_eq!(run(&started, &world()).callbacks(), [(CallbackEvent::OnRoleChange, Role::Replica)]);
 
-    // nobody does: no race until the pause is over, then up without upstream
+    // no new leader: no race until the delay has passed, then a start without an upstream
     let alone = || waiting(self::view().member("b", 1000));
     let early = says(alone().change(|v| v.now = v.now + secs(1)), world(), "waiting for a new leader after demotion");
     assert_eq!(early.finish.wake_in, Some(secs(1)));
@@ -92,7 +91,6 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
     assert!(matches!(late.job(), Some(Job::Follow { upstream: None, .. })));
 }
 
-// rows: HA-29, HA-30
 #[test]
 fn the_key_is_released_early_while_archiving_holds_the_postmaster() {
     let phase = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };
@@ -121,13 +119,12 @@ fn a_lock_that_is_lost_during_the_stop_makes_it_immediate() {
     assert_eq!(course.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::ImmediateNolock));
     let taken = running(leading().leader("b"), switchover(), JobPhase::Stopping);
     assert!(matches!(run(&taken, &world()).job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    // silence does not: the stop is under way, the fence looks after the lease
+    // a DCS timeout does not escalate: the stop is under way, and the fence enforces the lease
     let mute = world().change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
     assert_eq!(run(&view, &mute).job(), None);
     assert_eq!(run(&view.silent(), &world()).job(), None);
 }
 
-// rows: HA-31
 #[test]
 fn a_stop_that_failed_keeps_the_key_and_becomes_immediate() {
     let failed = over(leading(), switchover(), JobResult::Failed("x".to_owned()));
@@ -171,7 +168,7 @@ fn an_offline_demotion_ends_read_only_without_upstream() {
         assert!(matches!(course.job(), Some(Job::Follow { upstream: None, .. })));
         assert_eq!((course.release(), course.finish.memory.lease_until), (None, None));
     }
-    // the lock is not renewed by a primary that is being stopped for that
+    // a primary that is being stopped for this reason does not renew the lock
     let course = run(&running(leading(), began, JobPhase::Stopping), &world());
     assert!(!course.asked.contains(&Command::RenewLeader));
 }
@@ -208,7 +205,6 @@ fn a_release_without_answer_is_repeated_and_never_renewed() {
     assert!(!course.asked.contains(&Command::RenewLeader));
 }
 
-// rows: HA-39
 #[test]
 fn a_stop_has_a_limit_only_in_a_synchronous_mode() {
     use crate::config::settings::SynchronousMode::{self, Off, On, Quorum};
@@ -233,7 +229,7 @@ fn a_stop_has_a_limit_only_in_a_synchronous_mode() {
     assert_eq!(limit(On, true, ending), None, "a standby cluster has no synchronous mode");
 }
 
-// --- the end of the process ---
+// --- agent shutdown ---
 
 fn ending(view: View) -> View {
     view.change(|v| v.stopping = true)
@@ -260,12 +256,11 @@ fn the_end_of_a_replica() {
     ended_ok(&run(&ending(view().down(ControlState::ShutDown)), &world()));
 }
 
-// rows: HA-29, HA-31
 #[test]
 fn the_end_of_a_leader() {
     let began = after(&ending(leading()), &world());
     let phase = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };
-    // archiving: a candidate that has everything gets the key, otherwise the position is published
+    // archiving: the lock is released if a candidate has all WAL, otherwise the position is published
     let course = run(&running(ending(leading()), began.clone(), phase.clone()), &world().peer(peer("b", 1100)));
     assert_eq!((course.release(), course.finish.exit), (Some(Some(Lsn(1050))), None));
     let course = run(&running(ending(leading()), began.clone(), phase), &world().peer(peer("b", 1099)));
@@ -273,7 +268,7 @@ fn the_end_of_a_leader() {
     // the stop: the lock is held
     let course = run(&running(ending(leading()), began.clone(), JobPhase::Stopping), &world());
     assert_eq!(course.asked, [Command::RenewLeader]);
-    // down: the key goes
+    // the server is down: the lock is released
     let course = run(&over(ending(leading().down(ControlState::ShutDown)), began.clone(), stopped()), &world());
     assert_eq!(course.release(), Some(Some(Lsn(1050))));
     ended_ok(&course);
@@ -290,20 +285,19 @@ fn the_end_of_a_leader() {
     // the lock is lost: immediate
     let course = run(&running(ending(leading()), began.clone(), JobPhase::Stopping), &conflict());
     assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    // the store is silent: the server is stopped all the same
+    // the DCS is unreachable: the stop continues
     let course = run(&running(ending(leading()).silent(), began.clone(), JobPhase::Stopping), &world());
     assert_eq!((course.job(), course.finish.exit.clone()), (None, None));
     ended_ok(&run(&over(ending(leading().down(ControlState::ShutDown)).silent(), began, stopped()), &world()));
 }
 
-// rows: HA-41, PAUSE-08
 #[test]
 fn the_end_in_pause_leaves_everything() {
     let course = says(ending(leading().paused()), world(), "");
     assert!(course.logged("Leader key is not deleted and Postgresql is not stopped due paused state"));
     assert!(course.finish.exit.as_ref().is_some_and(|e| e.code == 0 && e.leave_postgres));
     assert_eq!((course.release(), course.job()), (None, None));
-    // A restart that is under way comes to its end: its server is up again when the agent goes, or comes up without it.
+    // A restart in progress completes: its server is up before the agent exits, or comes up without it.
     let restart = |phase| {
         let course = run(&ending(leading().paused().job(Job::Restart { timeout: None }, phase)), &world());
         (course.finish.commands.contains(&Command::CancelJob), course.finish.exit.is_some())
@@ -311,7 +305,7 @@ fn the_end_in_pause_leaves_everything() {
     assert_eq!(restart(JobPhase::Checkpoint), (true, true));
     assert_eq!(restart(JobPhase::Stopping), (false, false));
     assert_eq!(restart(JobPhase::WaitReady), (false, true));
-    // A stop that hangs keeps the agent for five minutes.
+    // A hung stop delays the agent's exit by five minutes.
     let mut view = ending(leading().paused().job(Job::Restart { timeout: None }, JobPhase::Stopping));
     let mut waits = |seconds| {
         view.now = view.now + secs(seconds);
@@ -344,7 +338,6 @@ fn a_lease_is_not_shown_while_a_demotion_is_under_way() {
     assert_eq!(memory.shown_lease(), None);
 }
 
-// rows: REW-02
 #[test]
 fn a_divergence_is_looked_for_though_it_was_not_known_yet_whether_pg_rewind_works() {
     use crate::ha::rewind::RewindState;

@@ -1,4 +1,4 @@
-//! The server is down or starts.
+//! The server is down or starting.
 
 use crate::cluster::ControlState as S;
 use crate::cluster::*;
@@ -20,7 +20,6 @@ fn standby_down(state: S) -> View {
     view().leader("b").down(state)
 }
 
-// rows: HA-17, HA-21
 #[test]
 fn a_crashed_primary_is_started_in_place_under_the_lock() {
     for state in [S::InProduction, S::InCrashRecovery, S::ShuttingDown, S::ShutDown] {
@@ -29,7 +28,7 @@ fn a_crashed_primary_is_started_in_place_under_the_lock() {
         assert!(course.finish.memory.recovering);
         assert!(course.logged("pg_controldata:"));
     }
-    // only when it surely was a primary a moment ago
+    // only if it certainly was a primary just before
     does(crashed(S::ShutDown).change(|v| v.server.role = Role::Demoted), world(), READ_ONLY, Some(JobKind::Follow));
     does(
         crashed(S::ShutDown).change(|v| v.server.facts.recovery_files = true),
@@ -42,7 +41,6 @@ fn a_crashed_primary_is_started_in_place_under_the_lock() {
     assert!(matches!(course.job(), Some(Job::Follow { upstream: None, .. })));
 }
 
-// rows: HA-18
 #[test]
 fn fail_over_first_when_told_so() {
     let view = || crashed(S::InProduction).change(|v| v.global.primary_start_timeout = secs(0));
@@ -50,7 +48,7 @@ fn fail_over_first_when_told_so() {
     let course = says(view(), world().peer(peer("b", 1000)), fail_over);
     assert_eq!(course.release(), Some(None));
     assert_eq!(course.finish.wake_in, Some(secs(2)));
-    // nobody can: recovered here
+    // no other member can take over: it is recovered here
     does(view(), world(), READ_ONLY, Some(JobKind::Follow));
 }
 
@@ -70,7 +68,6 @@ fn without_a_renewed_lock_nothing_starts_as_a_primary() {
     does(unlocked, world(), SINGLE_USER, Some(JobKind::CrashRecovery));
 }
 
-// rows: HA-20
 #[test]
 fn crash_recovery_is_done_once_and_where_it_is_of_use() {
     for state in [S::InProduction, S::ShuttingDown, S::InCrashRecovery] {
@@ -86,7 +83,6 @@ fn crash_recovery_is_done_once_and_where_it_is_of_use() {
     does(view().down(S::ShutDown), world(), SECONDARY, Some(JobKind::Follow));
 }
 
-// rows: REW-01, REW-02, REW-03
 #[test]
 fn an_old_primary_is_rewound_before_it_follows() {
     let old = |state| {
@@ -112,7 +108,7 @@ fn an_old_primary_is_rewound_before_it_follows() {
     let beyond = leader(950).change(|w| w.checkpoint_end = Some(960));
     does(old(S::ShutDown), beyond, "running pg_rewind from b", Some(JobKind::Rewind));
     does(old(S::ShutDown), leader(950), "running pg_rewind from b", Some(JobKind::Rewind));
-    // a standby: its recovery end counts
+    // a standby: its minimum recovery point counts
     does(old(S::ShutDownInRecovery), leader(1000), SECONDARY, Some(JobKind::Follow));
     does(old(S::ShutDownInRecovery), leader(999), "running pg_rewind from b", Some(JobKind::Rewind));
     does(old(S::InArchiveRecovery), leader(999), SINGLE_USER, Some(JobKind::CrashRecovery));
@@ -142,7 +138,6 @@ fn rewind_job() -> Job {
     Job::Rewind { upstream: Box::new(upstream) }
 }
 
-// rows: REW-10
 #[test]
 fn a_failed_rewind_follows_the_settings() {
     let failed =
@@ -170,7 +165,7 @@ fn a_failed_rewind_follows_the_settings() {
         v.memory.remove_data = true;
     });
     assert_ne!(run(&resumed, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
-    // the leader was gone: again, but not at once
+    // the leader was unreachable: retry after a delay
     let again = failed(JobResult::TryAgain("gone".to_owned())).change(|v| v.memory.rewind = RewindState::Need);
     let course = says(again, world(), "running pg_rewind from b");
     assert_eq!(course.finish.wake_in, Some(secs(1)));
@@ -180,16 +175,16 @@ fn a_failed_rewind_follows_the_settings() {
         v.global.remove_data_directory_on_rewind_failure = true;
     });
     assert_ne!(run(&switched_off, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
-    // what runs is not removed later
+    // the data directory of a running server is not removed later
     let runs = view().leader("b").change(|v| v.memory.remove_data = true);
     assert!(!run(&runs, &world()).finish.memory.remove_data);
-    // nor does a control file that cannot be read say anything
+    // an unreadable control file does not prove damage
     let unread = failed(JobResult::TryAgain("gone".to_owned())).change(|v| {
         v.global.remove_data_directory_on_rewind_failure = true;
         v.server.facts.control = None;
     });
     assert_ne!(run(&unread, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
-    // unless the attempt spoiled the control file
+    // unless the attempt damaged the control file
     let spoiled = failed(JobResult::TryAgain("gone".to_owned()))
         .change(|v| v.server.facts.control.as_mut().unwrap().checksums = false);
     assert_eq!(run(&spoiled, &world()).finish.memory.rewind, RewindState::Failed);
@@ -209,7 +204,7 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
     };
     let course = does(unchanged(), world(), SECONDARY, Some(JobKind::Follow));
     assert_eq!(course.finish.memory.rewind, RewindState::Failed);
-    assert!(course.logged("only a new copy of the leader helps"));
+    assert!(course.logged("It must be reinitialized"));
     let removable = || unchanged().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(removable(), world(), "removing data directory after failed rewind", Some(JobKind::RemoveData));
     for (case, view) in [
@@ -225,9 +220,8 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
     }
 }
 
-// rows: HA-22
 #[test]
-fn a_start_that_failed_is_looked_back_on() {
+fn a_failed_start_is_detected() {
     let follow = || Job::Follow { upstream: None, role: Role::Replica, timeout: None };
     let failed = || JobResult::Failed("x".to_owned());
     let recovering = |v: &mut View| v.memory.recovering = true;
@@ -253,7 +247,7 @@ fn a_start_that_failed_is_looked_back_on() {
     assert_eq!(course.finish.wake_in, Some(secs(3)));
     let often = standby_down(S::ShutDown).ended(follow(), failed()).change(|v| v.memory.failed_starts = 9);
     assert_eq!(run(&often, &world()).finish.memory.start_not_before, Some(view().now + secs(10)));
-    // a start that went well
+    // a successful start
     let course =
         run(&view().leader("b").change(recovering).change(|v| v.memory.crash_recovery = Some(v.now)), &world());
     assert!(!course.finish.memory.recovering && course.finish.memory.crash_recovery.is_none());
@@ -261,7 +255,6 @@ fn a_start_that_failed_is_looked_back_on() {
     assert_eq!(run(&success, &world()).finish.memory.rewind, RewindState::Initial);
 }
 
-// rows: PAUSE-02, PAUSE-04
 #[test]
 fn pause_leaves_a_stopped_server_alone() {
     says(standby_down(S::ShutDown).paused(), world(), "PAUSE: postgres is not running");
@@ -282,9 +275,8 @@ fn pause_leaves_a_stopped_server_alone() {
     says(ours(RewindState::Failed), world(), "PAUSE: postgres is not running");
 }
 
-// rows: HA-19
 #[test]
-fn a_start_under_the_lock_has_limited_patience() {
+fn a_start_under_the_lock_has_a_timeout() {
     let starting = |since| view().primary().member("b", 1000).leader("a").starting(since);
     let course = says(starting(100), world(), "PostgreSQL is still starting up, 200 seconds until timeout");
     assert!(course.asked.contains(&Command::RenewLeader));
@@ -314,14 +306,14 @@ fn a_start_under_the_lock_has_limited_patience() {
         "switchover: demoting myself",
         Some(JobKind::Stop),
     );
-    // a standby goes on as usual
+    // a standby continues as usual
     let course =
         says(view().leader("b").starting(999), world(), "no action. I am (a), a secondary, and following a leader (b)");
     assert!(course.logged("Still starting up as a standby."));
 }
 
 #[test]
-fn a_primary_on_a_full_disk_makes_room_for_one_that_has_some() {
+fn a_primary_on_a_full_disk_fails_over_to_a_member_with_free_space() {
     let full = |seconds: u64| {
         view().primary().leader("a").member("b", 900).change(|v| {
             v.server.facts.disk_full = true;
@@ -342,19 +334,19 @@ fn a_primary_on_a_full_disk_makes_room_for_one_that_has_some() {
     assert_eq!(course.sentence(), "demoting self because the disk is full");
     assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Fast, .. })), "{:?}", course.job());
     assert_eq!(course.finish.memory.disk_full_since, None);
-    // Nobody has more.
+    // No other member has free space.
     assert!(stays(full(60), other(true)).logged("Member b is out of disk space"));
     stays(full(60), world());
     let alone = view().primary().leader("a").change(|v| v.server.facts.disk_full = true);
     stays(alone.change(|v| v.memory.disk_full_since = Some(Mono::default())), world());
-    // A peak that is over, and a pause.
+    // A peak that has passed, and a pause.
     let over = stays(full(9).change(|v| v.server.facts.disk_full = false), other(false));
     assert_eq!(over.finish.memory.disk_full_since, None);
     assert_eq!(run(&full(60).paused(), &other(false)).job(), None);
 }
 
 #[test]
-fn a_primary_that_gives_no_sign_of_life_for_a_ttl_makes_room() {
+fn a_primary_that_is_unresponsive_for_a_ttl_fails_over() {
     let mute = |seconds: u64| {
         view().primary().leader("a").member("b", 900).change(|v| {
             v.status = None;
@@ -375,13 +367,13 @@ fn a_primary_that_gives_no_sign_of_life_for_a_ttl_makes_room() {
     assert_eq!(course.sentence(), "demoting self because PostgreSQL has not answered for longer than ttl");
     assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     assert_eq!(course.release(), None, "not before it is stopped");
-    // Nobody else could lead.
+    // No other member can take over.
     waits(mute(300), world());
-    // It answers, though not with a status.
+    // The port responds, although the status query fails.
     for readiness in [Readiness::Accepting, Readiness::Rejecting] {
         assert_eq!(waits(mute(300).change(|v| v.server.readiness = readiness), others()), Some(now));
     }
-    // What is known of its port is older than its silence, or nothing.
+    // The last probe is older than the failure, or there was none.
     let stale = |readiness| {
         mute(300).change(|v| (v.server.readiness, v.server.probed_at) = (readiness, Some(v.now - secs(400))))
     };
@@ -390,7 +382,7 @@ fn a_primary_that_gives_no_sign_of_life_for_a_ttl_makes_room() {
     }
     let paused = run(&mute(300).paused(), &others());
     assert_eq!((paused.job(), paused.finish.memory.last_sign), (None, Some(now)));
-    // An answer begins the count anew, a new process too.
+    // A response restarts the timer, and so does a new agent process.
     let answered = mute(300).change(|v| v.status = view().primary().status);
     assert_eq!(run(&answered, &others()).finish.memory.last_sign, Some(now));
     assert_eq!(waits(mute(0).change(|v| v.memory.last_sign = None), others()), Some(now));

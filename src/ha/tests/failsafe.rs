@@ -1,4 +1,4 @@
-//! Fail-safe mode: who goes on without the store, and who leaves whom the lead.
+//! Failsafe mode: when a primary continues without the DCS, and how the other members consent.
 
 use crate::cluster::*;
 use crate::ha::memory::FailsafeCaller;
@@ -23,7 +23,7 @@ fn on(view: View, names: &[&str]) -> View {
     if view.cluster.is_err() { view } else { view.cluster_with(|c| c.failsafe = Some(map)) }
 }
 
-/// The leader `a`, its store silent, with members of the map that it knows.
+/// Leader `a` with an unreachable DCS and these members in its failsafe map.
 fn alone(names: &[&str]) -> View {
     let last = view().member("b", 900).member("c", 900).leader("a").cluster.unwrap();
     let map = map(names);
@@ -76,9 +76,8 @@ fn calls(course: &Course) -> Option<(&FailsafeCall, Vec<&str>)> {
     })
 }
 
-// rows: HA-13, FSM-01, FSM-03
 #[test]
-fn a_primary_goes_on_only_when_all_members_agree() {
+fn a_primary_continues_only_when_all_members_consent() {
     let course = goes_on(alone(&["a", "b", "c"]), agree(&["b", "c"]));
     let (call, asked) = calls(&course).unwrap();
     assert_eq!((call.name.as_str(), asked), ("a", vec!["b", "c"]));
@@ -93,29 +92,27 @@ fn a_primary_goes_on_only_when_all_members_agree() {
     steps_down(alone(&["a", "b", "c"]), agree(&[]));
     let off = steps_down(alone(&["a", "b"]).lease(5).change(|v| v.global.failsafe_mode = false), agree(&["b"]));
     assert!(calls(&off).is_none());
-    // nothing of it in pause, as without the mode
+    // no failsafe requests in maintenance mode
     let paused = run(&alone(&["a", "b"]).paused(), &agree(&["b"]));
     assert_eq!((paused.sentence(), calls(&paused)), ("PAUSE: DCS is not accessible", None));
 }
 
-// rows: HA-13, FSM-03
 #[test]
 fn a_renewal_without_an_answer_is_a_silent_store() {
     let view = || on(view().primary().member("b", 900).leader("a"), &["a", "b"]);
     let silent = |w: World| w.change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
     goes_on(view(), silent(agree(&["b"])));
     steps_down(view(), silent(world()));
-    // the lock is refused: nobody is asked whether that counts
+    // the lock is refused: no member is asked for consent
     let lost = run(&view(), &agree(&["b"]).change(|w| w.renew = Some(Outcome::Conflict)));
     assert_eq!(lost.sentence(), "demoted self because failed to update leader lock in DCS");
     assert!(calls(&lost).is_none());
-    // a new process finds the lock its own in this very cycle
+    // a new agent process that has just read its own lock
     goes_on(view().change(|v| v.memory.lease_until = None), silent(agree(&["b"])));
 }
 
-// rows: FSM-04
 #[test]
-fn who_is_not_in_the_map_steps_down_and_who_is_alone_in_it_goes_on() {
+fn a_primary_outside_the_map_steps_down_and_one_alone_in_it_continues() {
     let course = steps_down(alone(&["b"]), agree(&["b"]));
     assert!(calls(&course).is_none());
     steps_down(alone(&[]), agree(&["b", "c"]));
@@ -124,17 +121,16 @@ fn who_is_not_in_the_map_steps_down_and_who_is_alone_in_it_goes_on() {
     assert_eq!(calls(&course).unwrap().1, Vec::<&str>::new());
 }
 
-// rows: FSM-03
 #[test]
 fn an_interrupted_right_to_lead_is_not_taken_up_again() {
     let late = |v: View| v.change(|v| v.memory.lease_until = Some(v.now));
     let course = steps_down(late(alone(&["a", "b"])), agree(&["b"]));
-    assert!(calls(&course).is_none() && course.logged("the right to lead has run out"));
-    // one round carries to the next
+    assert!(calls(&course).is_none() && course.logged("the leader lease has already expired"));
+    // the consent lasts until the next cycle
     let carried = late(alone(&["a", "b"])).change(|v| v.memory.failsafe.until = Some(v.now + secs(5)));
     goes_on(carried.clone(), agree(&["b"]));
     steps_down(carried.clone(), world());
-    // also when the store says for a moment that nobody leads and then nothing
+    // also when the DCS briefly shows no leader and then fails again
     let unlocked = |v: View| {
         let back = on(view().primary().member("b", 900), &["a", "b"]).change(|b| b.memory = v.memory.clone());
         run(&back, &agree(&["b"]).change(|w| w.acquire = Some(Outcome::Unknown("late".to_owned()))))
@@ -143,9 +139,8 @@ fn an_interrupted_right_to_lead_is_not_taken_up_again() {
     assert_eq!(unlocked(late(alone(&["a", "b"]))).finish.rule, Rule::DemotedOffline);
 }
 
-// rows: FSM-02
 #[test]
-fn the_leader_writes_down_who_may_lead() {
+fn the_leader_publishes_the_failsafe_map() {
     let written = |course: &Course| {
         course.finish.commands.iter().find_map(|c| match c {
             Command::WriteFailsafe(map) => Some(map.clone()),
@@ -159,7 +154,7 @@ fn the_leader_writes_down_who_may_lead() {
     };
     let course = run(&leader(&["a", "c"]), &world());
     assert_eq!(written(&course), Some(own(map(&["a", "b"]))));
-    // either map may stand in the store until it is read again
+    // the DCS may have either map until it is read again
     let known: Vec<&String> = course.finish.memory.failsafe.members.as_ref().unwrap().keys().collect();
     assert_eq!(known, ["a", "c", "b"]);
     assert_eq!(written(&run(&leader(&["b", "a"]), &world())), None, "nothing changed");
@@ -167,28 +162,27 @@ fn the_leader_writes_down_who_may_lead() {
         c.failsafe.as_mut().unwrap().insert("b".to_owned(), "http://elsewhere".to_owned());
     });
     assert!(written(&run(&moved, &world())).is_some());
-    // myself also before my key is there, and nobody without an address
+    // the leader is included before its member key exists; members without an address are not
     let new = leader(&[]).cluster_with(|c| c.members.retain(|m| m.name != "a"));
     let new = new.member_with("b", |m| m.data.api_url = None);
     let course = run(&new, &world());
     let mine = IndexMap::from([("a".to_owned(), "http://10.0.0.1:8008/patroni".to_owned())]);
     assert_eq!(written(&course), Some(mine));
-    // a map that was only written is nothing to rely on
+    // a map that was written but never read is not relied on
     let first = run(&leader(&[]).cluster_with(|c| c.failsafe = None), &world());
     assert!(written(&first).is_some() && first.finish.memory.failsafe.members.is_none());
     assert_eq!(written(&run(&leader(&[]).change(|v| v.global.failsafe_mode = false), &world())), None);
     let standby = on(view().member("b", 900).leader("b"), &[]);
     assert_eq!(written(&run(&standby, &world())), None);
-    // during a promotion only to name myself
+    // during a promotion, only to add the leader itself
     for (names, writes) in [(["a"], false), (["b"], true)] {
         let promoted = on(view().member("b", 900).leader("a"), &names).change(|v| v.server.role = Role::Promoted);
         assert_eq!(written(&run(&promoted, &world())).is_some(), writes);
     }
 }
 
-// rows: FSM-07, FSM-08, RACE-01
 #[test]
-fn who_was_called_sees_the_caller_in_the_lead() {
+fn a_called_member_treats_the_caller_as_the_leader() {
     let free = || on(view().member("b", 1000).member("c", 1000), &["a", "b", "c"]);
     let course = says(called(free(), "b", 1), world(), FOLLOWS);
     assert!(!course.asked.contains(&Command::AcquireLeader));
@@ -197,23 +191,22 @@ fn who_was_called_sees_the_caller_in_the_lead() {
         _ => None,
     });
     assert_eq!(follows.unwrap().conn.get("port").map(String::as_str), Some("6000"), "where the caller says it is");
-    // its key may have run out
+    // the caller's key may have expired
     let gone = on(view().member("c", 1000), &["a", "b", "c"]);
     says(called(gone, "b", 1), world(), FOLLOWS);
-    // the promise ends, or another is in the lead; it holds when the mode is turned off
+    // the consent ends when it expires or another member leads; it stays valid when the mode is turned off
     assert_eq!(run(&called(free(), "b", 0), &world()).finish.rule, Rule::Promoted);
     let led = called(free().leader("c"), "b", 20);
     says(led, world(), "no action. I am (a), a secondary, and following a leader (c)");
     let off = called(free(), "b", 20).change(|v| v.global.failsafe_mode = false);
     says(off, world(), FOLLOWS);
-    // the last view that had a leader is what the store said
+    // the last state with a leader comes from the DCS, not from the caller
     let last = run(&called(free(), "b", 20), &world()).finish.memory.last_led;
     assert!(last.unwrap().is_unlocked());
 }
 
-// rows: FSM-08, RACE-01, RACE-07
 #[test]
-fn who_is_not_in_the_map_does_not_race_and_all_in_it_are_asked() {
+fn only_members_in_the_map_race_and_all_of_them_are_polled() {
     let free = |names: &[&str]| on(view().member("b", 1000), names);
     let course = says(free(&["b", "c"]), world(), NOT_FIRST);
     assert!(course.logged("I am not in the failsafe map") && !course.asked.contains(&Command::AcquireLeader));
@@ -229,10 +222,9 @@ fn who_is_not_in_the_map_does_not_race_and_all_in_it_are_asked() {
     assert!(says(free(&["a", "b", "c"]), world().peer(primary), NOT_FIRST).logged("Primary (c) is still alive"));
 }
 
-// rows: FSM-08, RACE-01
 #[test]
-fn nobody_waits_for_a_member_that_does_not_race() {
-    // An old primary that comes back with a little more than those who are in the map.
+fn a_member_that_does_not_race_is_not_waited_for() {
+    // A former primary returns with slightly more WAL than the members in the map.
     let free = |names: &[&str]| on(view().member("b", 1000).member("c", 1100), names);
     let ahead = || world().peer(peer("b", 900)).peer(peer("c", 1100));
     says(free(&["a", "b", "c"]), ahead(), NOT_FIRST);
@@ -255,21 +247,20 @@ fn nobody_waits_for_a_member_that_does_not_race() {
     }
 }
 
-// rows: FSM-08, RACE-01
 #[test]
 fn a_new_process_may_have_promised_something() {
     let fresh = |v: View| v.change(|v| v.memory.failsafe.promised_until = Some(v.now + secs(8)));
     let free = || fresh(on(view(), &["a", "b", "c"]));
     let answers = |names: &[&str]| names.iter().fold(world(), |world, name| world.peer(peer(name, 900)));
     let course = says(free(), answers(&["b"]), NOT_FIRST);
-    assert!(course.logged("c may lead by a promise"));
+    assert!(course.logged("c may rely on a failsafe consent"));
     assert_eq!(course.finish.wake_in, Some(secs(1)));
     assert_eq!(run(&free(), &answers(&["b", "c"])).finish.rule, Rule::Promoted);
     assert_eq!(
         run(&on(view(), &["a"]).change(|v| v.memory = fresh(view()).memory), &world()).finish.rule,
         Rule::Promoted
     );
-    // whose key says that it is a standby, or has stopped, cannot lead
+    // a member whose key shows a standby or a stopped server cannot be the leader
     let known = |state, role| {
         let member =
             |v: View, name: &str| v.member_with(name, |m| (m.data.state, m.data.role) = (Some(state), Some(role)));
@@ -278,14 +269,13 @@ fn a_new_process_may_have_promised_something() {
     assert_eq!(known(PgState::Running, Role::Replica), Rule::Promoted);
     assert_eq!(known(PgState::Stopped, Role::Primary), Rule::Promoted);
     assert_eq!(known(PgState::Running, Role::Primary), Rule::NotHealthiestFollowing);
-    // set once, at the first reading of the store
+    // set once, at the first read of the DCS
     let first = |v: View| run(&v, &world()).finish.memory.failsafe.promised_until;
     assert_eq!(first(view().leader("b")), Some(view().now + secs(30)));
     assert_eq!(first(fresh(view().leader("b"))), Some(view().now + secs(8)));
     assert_eq!(first(view().silent()), None);
 }
 
-// rows: FSM-11, HA-14, SLOT-06
 #[test]
 fn a_standby_keeps_its_slots_by_what_the_caller_said() {
     let last = view().member("b", 900).member("c", 850).leader("b").cluster.unwrap();
@@ -313,12 +303,11 @@ fn a_standby_keeps_its_slots_by_what_the_caller_said() {
     assert_eq!(slots(silent(true).change(|v| v.status = None)), None);
     let paused = run(&silent(true).paused(), &world());
     assert_eq!((paused.sentence(), paused.slot_plan()), ("PAUSE: DCS is not accessible", None));
-    // a promotion that goes on has the server
+    // a promotion is in progress
     let promotes = silent(true).job(crate::ha::Job::Promote { wait: secs(1), timeline: None }, JobPhase::PrePromote);
     assert!(run(&promotes, &world()).finish.commands.contains(&Command::CancelJob));
 }
 
-// rows: FSM-06, FSM-11, SLOT-16
 #[test]
 fn slots_of_cascading_members_follow_what_they_answered() {
     let cascade = |v: View| v.member_with("c", |m| m.data.tags = tags(json!({"replicatefrom": "b"})));
@@ -327,7 +316,7 @@ fn slots_of_cascading_members_follow_what_they_answered() {
     let course = goes_on(view, agree(&["b", "c"]));
     let plan = course.slot_plan().unwrap();
     assert_eq!((plan.wanted("c").unwrap().lsn, plan.primary), (Some(Lsn(950)), true));
-    // who leaves the lead to a caller copies nothing from it when the store is there
+    // no slots are copied from a failsafe caller, even if the DCS is reachable
     let free = called(on(self::view().member("b", 1000), &["a", "b"]), "b", 5).change(|v| {
         v.global.slots =
             json!({"l": {"type": "logical", "database": "d", "plugin": "p"}}).as_object().cloned().unwrap();
@@ -335,7 +324,6 @@ fn slots_of_cascading_members_follow_what_they_answered() {
     says(free, world().change(|w| w.slots_to_copy = vec!["l".to_owned()]), FOLLOWS);
 }
 
-// rows: FSM-12
 #[test]
 fn the_first_cycle_with_the_store_ends_it() {
     let until = |view: View, world: World| {
@@ -348,16 +336,15 @@ fn the_first_cycle_with_the_store_ends_it() {
     };
     let back = || on(view().primary().member("b", 900), &["a", "b"]);
     assert_eq!(until(back().leader("a"), world()), (None, 0));
-    assert_eq!(until(back(), world()), (None, 0), "the key had run out and was taken again");
+    assert_eq!(until(back(), world()), (None, 0), "the key had expired and was taken again");
     assert_eq!(until(alone(&["a"]), world()).0, Some(view().now + secs(30)));
-    // another member leads: whatever was agreed to is over
+    // another member is the leader: the consent is void
     let memory = run(&back().leader("b").change(|v| v.memory.failsafe.until = Some(v.now + secs(9))), &world());
     assert_eq!((memory.finish.memory.leads_until(), memory.job().unwrap().kind()), (None, JobKind::Stop));
 }
 
-// rows: FSM-07
 #[test]
-fn a_promise_is_kept_also_by_who_has_just_bootstrapped() {
+fn a_consent_also_binds_a_member_that_has_just_bootstrapped() {
     let made = || {
         let view = view().primary().cluster_with(|c| *c = Cluster::default());
         view.change(|v| (v.memory.bootstrapping, v.memory.post_bootstrap_done) = (true, true))

@@ -31,6 +31,7 @@ fn published(view: View, switch_point: u64) -> View {
             timeline: Timeline(2),
             leader: "b".to_owned(),
             parent: Some((Timeline(1), Lsn(switch_point))),
+            replaces: None,
             highest: Timeline(2),
             starts: vec![TimelineStart { timeline: Timeline(2), crc: 7 }],
         });
@@ -73,7 +74,7 @@ fn synchronous(mode: SynchronousMode, confirmed: u64, optime: u64) -> View {
     )
 }
 
-/// Whom the standby is told to stream from, and with which slot.
+/// The standby's new upstream and slot.
 fn upstream(course: &Course) -> Option<(&str, Option<&str>)> {
     course.asked.iter().find_map(|command| match command {
         Command::CheckRecovery { upstream: Some(to) } => Some((to.name.as_str(), to.slot.as_deref())),
@@ -131,6 +132,25 @@ fn a_primary_publishes_its_timeline_once() {
     assert!(course.finish.commands.contains(&Command::WriteHistory(file.unwrap())));
     let again = says(view.history(&[(1, 950)]).cluster_with(|c| c.timeline_state = state), world(), STAYS);
     assert!(written(&again).is_none() && !again.all().any(|c| matches!(c, Command::ReadHistory(_))));
+}
+
+#[test]
+fn a_timeline_counts_although_its_primary_did_not_write_the_history() {
+    for before in [cluster(), published(cluster(), 900)] {
+        let view = on(reserved(before, 3, Some("a")).primary().leader("a"), 3, 8);
+        let file = view.clone().history(&[(1, 950)]).cluster.unwrap().history.as_deref().cloned();
+        let world = || world().change(|w| w.history.clone_from(&file));
+        let state = written(&says(view.clone(), world(), STAYS)).unwrap().clone();
+        let view = view.cluster_with(|c| c.timeline_state = state);
+        let lineage = view.cluster.as_ref().unwrap().lineage();
+        let locate = |timeline, lsn| {
+            let (received, replayed) = (Lsn(lsn), Lsn(lsn));
+            lineage.locate(WalEnd { timeline: Some(Timeline(timeline)), start: None, received, replayed }).is_some()
+        };
+        assert_eq!([locate(3, 990), locate(1, 950), locate(1, 951), locate(2, 920)], [true, true, false, false]);
+        let again = says(view.clone(), world(), STAYS);
+        assert!(again.finish.commands.contains(&Command::WriteHistory(file.clone().unwrap())));
+    }
 }
 
 #[test]
@@ -278,8 +298,9 @@ fn the_confirmed_position_is_one_that_every_election_finds() {
     for (case, mode, quorum, names, rows, before, expected) in [
         ("all of two", On, 0, "2 (b,c)", &rows[..], 0, Some(800)),
         ("any of two", Quorum, 1, "ANY 1 (b,c)", &rows[..], 0, Some(900)),
-        ("a standby was set back", On, 0, "2 (b,c)", &rows[..], 850, Some(850)),
+        ("a standby was restored to an older state", On, 0, "2 (b,c)", &rows[..], 850, Some(850)),
         ("of other data", On, 0, "2 (b,c)", &rows[..], 5000, Some(800)),
+        ("one is ahead of the primary", On, 0, "2 (b,c)", &[rows[0], ("c", "sync", 5000)][..], 0, None),
         ("one is reconnecting", On, 0, "2 (b,c)", &rows[1..], 850, None),
     ] {
         let view = listed(streams(key(leading(mode), "a", quorum, &["b", "c"]), rows), names)
@@ -302,6 +323,10 @@ fn a_healthy_synchronous_standby_gets_time_to_reconnect() {
         let healthy = || world().peer(peer("b", 1000));
         assert!(steps(&says(view(6), healthy(), STAYS)).is_empty(), "{mode:?}");
         assert!(!steps(&says(view(7), healthy(), STAYS)).is_empty(), "{mode:?}");
+        let frozen = run(&view(7).change(|v| v.status = None), &healthy());
+        assert_eq!(frozen.finish.memory.sync.missing_since, None, "{mode:?}");
+        let restarted_again = view(7).change(|v| v.server.state_since = v.now - secs(1));
+        assert!(steps(&says(restarted_again, healthy(), STAYS)).is_empty(), "{mode:?}");
         assert!(!steps(&says(view(0), world(), STAYS)).is_empty(), "{mode:?}: it is down");
     }
 }
@@ -329,7 +354,7 @@ fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
         assert_eq!(course.finish.memory.unfenced_primary.as_deref(), Some("b"));
         assert_eq!(does(view, world(), WON, Some(JobKind::Promote)).finish.memory.unfenced_primary, None);
     }
-    // Without a guard nothing ever stops it.
+    // Without a guard nothing would ever stop it.
     does(after(None), writable(), WON, Some(JobKind::Promote));
     let paused = |m: &mut Member| (m.data.guard, m.data.pause) = (Some(GuardState::Idle), Some(true));
     let led = cluster().leader("b").member_with("b", paused).cluster.ok();
@@ -381,4 +406,23 @@ fn a_standby_that_has_fetched_an_abandoned_timeline_is_restarted_once() {
     let course = run(&view, &real);
     assert_eq!(course.job().map(Job::kind), Some(JobKind::Follow));
     assert_eq!(run(&view.change(|v| v.memory = course.finish.memory), &real).job(), None);
+}
+
+#[test]
+fn wal_beyond_an_unpublished_switch_point_does_not_hide_a_lag() {
+    let promoted = reserved(published(cluster(), 500), 3, Some("a")).primary().leader("a").change(|v| {
+        let status = v.status.as_mut().unwrap();
+        (status.timeline, status.promoted_at) = (Timeline(3), Some(Lsn(600)));
+    });
+    let left = written(&run(&promoted, &world())).unwrap().left;
+    assert_eq!(left, Some((Timeline(2), Lsn(600))));
+
+    let standby = |left| {
+        let view = on(reserved(published(cluster(), 500), 3, Some("b")), 2, 7);
+        view.cluster_with(|c| c.timeline_state.left = left).change(|v| v.global.maximum_lag_on_failover = 100)
+    };
+    says(standby(left), world(), NOT_FIRST);
+    does(standby(Some((Timeline(2), Lsn(900)))), world(), WON, Some(JobKind::Promote));
+    // A later leader has changed `history` and has left the entry in the key.
+    does(standby(Some((Timeline(1), Lsn(400)))), world(), WON, Some(JobKind::Promote));
 }

@@ -1,4 +1,4 @@
-//! Cycles beside a job and what ended jobs tell the scripts (CB-*).
+//! Cycles during a job, and the callbacks after it.
 
 use crate::cluster::CallbackEvent::{OnReload, OnRestart, OnRoleChange, OnStart};
 use crate::cluster::*;
@@ -18,7 +18,6 @@ fn restart() -> Job {
     Job::Restart { timeout: Some(secs(300)) }
 }
 
-// rows: HA-10
 #[test]
 fn the_lock_is_renewed_beside_any_job() {
     for (job, action) in [
@@ -53,7 +52,6 @@ fn the_lock_is_renewed_beside_any_job() {
     assert!(run(&view().job(follow(), JobPhase::Working), &world()).logged("not healthy enough for leader race"));
 }
 
-// rows: HA-10, HA-11
 #[test]
 fn nothing_becomes_a_primary_without_the_lock() {
     let lost = || world().change(|w| w.renew = Some(Outcome::Conflict));
@@ -68,7 +66,7 @@ fn nothing_becomes_a_primary_without_the_lock() {
         );
         assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     }
-    // promoted by hand while the script runs
+    // promoted manually while the script runs
     let by_hand = view().primary().leader("a").job(promote(), JobPhase::PrePromote);
     does(by_hand, lost(), "lost leader lock during promote", Some(JobKind::Stop));
     let down = |v: View| v.primary().down(ControlState::InProduction);
@@ -76,7 +74,7 @@ fn nothing_becomes_a_primary_without_the_lock() {
         let course = run(&down(view().leader("b")).job(job, JobPhase::WaitReady), &lost());
         assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     }
-    // what makes no primary goes on, whatever the role was before
+    // a job that creates no primary continues, whatever the previous role
     for job in [follow(), Job::CrashRecovery] {
         assert_eq!(run(&down(view().leader("b")).job(job, JobPhase::Working), &lost()).job(), None);
     }
@@ -90,9 +88,8 @@ fn nothing_becomes_a_primary_without_the_lock() {
     assert_eq!(run(&starts().paused(), &world()).job(), None);
 }
 
-// rows: HA-10
 #[test]
-fn crash_recovery_under_the_lock_has_limited_patience() {
+fn crash_recovery_under_the_lock_has_a_timeout() {
     let recovering = |since: u64| {
         view()
             .primary()
@@ -119,9 +116,8 @@ fn told(view: View) -> Vec<(CallbackEvent, Role)> {
     run(&view, &world()).callbacks()
 }
 
-// rows: CB-01, CB-04, CB-05
 #[test]
-fn scripts_are_told_once() {
+fn callbacks_run_once() {
     let standby = || view().leader("b");
     let event = |event| move |v: &mut View| v.memory.start_event = Some(event);
     let done = JobResult::Done;
@@ -136,7 +132,7 @@ fn scripts_are_told_once() {
     );
     let change = StartEvent::RoleChange(Role::Replica);
     assert_eq!(told(standby().ended(follow(), done.clone()).change(event(change))), [(OnRoleChange, Role::Replica)]);
-    // not ready yet: told when it is
+    // not ready yet: the callback runs when it is
     let starting = || standby().starting(1).ended(follow(), JobResult::StillStarting);
     assert_eq!(told(starting().change(event(StartEvent::Start))), []);
     assert_eq!(told(starting().change(event(change))), [(OnRoleChange, Role::Replica)]);
@@ -160,9 +156,8 @@ fn scripts_are_told_once() {
     assert_eq!(told(view().leader("b").ended(promote(), JobResult::Cancelled)), []);
 }
 
-// rows: CB-01
 #[test]
-fn scripts_are_told_of_a_stop_on_the_way_to_something_else() {
+fn on_stop_runs_for_a_stop_within_another_job() {
     let reinit = || view().leader("b").request(crate::ha::Request::Reinitialize { force: false, from_leader: false });
     let lost = || view().leader("b").change(|v| v.server.facts.data_dir = DataDir::Empty);
     for (start, role) in [(reinit(), Role::Replica), (lost(), Role::Uninitialized)] {
@@ -174,29 +169,28 @@ fn scripts_are_told_of_a_stop_on_the_way_to_something_else() {
             let (job, phase) = (began.job().unwrap().clone(), JobPhase::Copying);
             view.job(job, phase).change(|v| v.server.job.as_mut().unwrap().id = crate::ha::JobId(41))
         };
-        // the server runs still
+        // the server is still running
         let course = run(&next(beside(view().leader("b")), &memory), &world());
         assert_eq!(course.callbacks(), []);
-        // it is gone: at once, once
+        // it has exited: the callback runs at once, and only once
         let gone = || beside(view().leader("b").down(ControlState::ShutDown));
         let course = run(&next(gone(), &memory), &world());
         assert_eq!(course.callbacks(), [(CallbackEvent::OnStop, role)]);
         assert_eq!(run(&next(gone(), &course.finish.memory), &world()).callbacks(), []);
-        // the job is over before anybody has looked: another server runs, or the same one
+        // the job ended between cycles: a new server is running, or the same one
         let other = |v: &mut View| v.server.facts.postmaster = Some(Postmaster { pid: 101, start_ticks: 9 });
         let over = |view: View| next(view, &memory).change(|v| v.memory.start_event = None);
         assert_eq!(told(over(view().leader("b").change(other))), [(CallbackEvent::OnStop, role)]);
         assert_eq!(told(over(view().leader("b"))), []);
     }
-    // nothing ran
+    // no server was running
     let stopped = reinit().change(|v| v.server.facts.postmaster = None).paused();
     assert_eq!(run(&stopped, &world()).finish.memory.stop_event, None);
 }
 
-// rows: HA-16
 #[test]
 fn a_fault_in_the_answers_ends_the_cycle_and_panics_nowhere() {
     let view = view().leader("a").change(|v| v.done = vec![(Command::AcquireLeader, Outcome::Ok)]);
-    let crate::ha::Round::Done(finish) = crate::ha::decide(&view) else { panic!("asked on") };
+    let crate::ha::Round::Done(finish) = crate::ha::decide(&view) else { panic!("the cycle did not end") };
     assert_eq!(finish.sentence, "Unexpected exception raised, please report it as a BUG");
 }

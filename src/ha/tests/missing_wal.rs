@@ -22,7 +22,7 @@ fn answers(removed: &[(&'static str, bool)]) -> World {
     world().change(|w| w.wal_removed = removed.to_vec())
 }
 
-/// The view so many seconds after a cycle.
+/// The view this many seconds after a cycle.
 fn later(view: View, world: &World, seconds: u64) -> View {
     let memory = run(&view, world).finish.memory;
     view.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds)))
@@ -92,7 +92,7 @@ fn the_fault_lasts_until_the_standby_can_go_on() {
 }
 
 #[test]
-fn it_is_copied_anew_only_if_the_leader_has_all_of_its_data() {
+fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
     let cascading = || allowed().member("c", 9000).tagged(json!({"replicatefrom": "c"}));
     let copied = |ago| allowed().change(|v| v.memory.copied_for_wal_at = Some(v.now - secs(ago)));
     for (what, view, world, copies) in [

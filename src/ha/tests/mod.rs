@@ -1,4 +1,4 @@
-//! Table tests of the decisions: a row is one line of differences from a healthy standby, and what must come of it.
+//! Table tests of the rules. Each case lists its differences from a healthy standby, and the expected result.
 
 mod begin;
 mod cut_off;
@@ -16,6 +16,7 @@ mod race;
 mod requests;
 mod returning;
 mod slots;
+mod stalls;
 mod standby_cluster;
 mod standby_demotion;
 mod steady;
@@ -23,4 +24,6 @@ mod strict_names;
 mod sync;
 mod sync_takeover;
 mod together;
+mod unfinished;
+mod upgrade;
 mod watchdog;

@@ -1,5 +1,5 @@
-//! Whatever the view and whatever the answers: a cycle ends in time and keeps the invariants (`drive` checks them in
-//! every round), and nothing panics.
+//! For any view and any outcomes, a cycle ends within its round limit, keeps the invariants (`drive` checks them in
+//! every round), and does not panic.
 
 use crate::cluster::*;
 use crate::ha::memory::{Archiving, DemoteMode, Demotion, FailsafeCaller, ProcessEnd, StartEvent};
@@ -55,7 +55,7 @@ fn results() -> Vec<JobResult> {
 
 type Change = std::sync::Arc<dyn Fn(View) -> View + Send + Sync>;
 
-/// Changes by topic: of each topic one is picked. The first does nothing.
+/// Changes grouped by topic. One of each topic is picked; the first changes nothing.
 fn topics() -> Vec<Vec<Change>> {
     fn c(f: impl Fn(View) -> View + Send + Sync + 'static) -> Change {
         std::sync::Arc::new(f)
@@ -210,7 +210,7 @@ fn views() -> impl Strategy<Value = View> {
     (picks, job, ended).prop_map(move |(picks, job, ended)| {
         let mut view = view();
         for (topic, pick) in topics.iter().zip(picks) {
-            // A silent store stays silent.
+            // An unreachable DCS stays unreachable.
             let silent = view.cluster.is_err();
             view = topic.get(pick).map_or(view.clone(), |change| change(view));
             view = if silent { view.silent() } else { view };
@@ -225,7 +225,7 @@ fn views() -> impl Strategy<Value = View> {
     })
 }
 
-/// The n-th of the answers that fit a question.
+/// The n-th of the possible outcomes of a command.
 fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
     let silence =
         [Outcome::Unreachable("no".to_owned()), Outcome::Unknown("late".to_owned()), Outcome::Failed("x".to_owned())];
@@ -303,7 +303,7 @@ proptest! {
         prop_assert_eq!(course.sentence().starts_with("PAUSE: "), view.global.pause && !course.sentence().is_empty());
     }
 
-    /// Each cycle's memory is the next cycle's: no state gets stuck in a panic or a fault.
+    /// Each cycle's memory feeds the next cycle: no state leads to a panic or an internal error.
     #[test]
     fn cycles_follow_each_other(
         start in views(),

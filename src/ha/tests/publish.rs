@@ -26,13 +26,12 @@ fn three(leader: &str) -> View {
     view.leader(leader)
 }
 
-// rows: TAG-07, SLOT-01, SLOT-02, SLOT-03, SLOT-05, SLOT-19, SLOT-24
 #[test]
 fn slots_of_members() {
-    // retention: everywhere for everybody
+    // with retention: every node has a slot for every member
     assert_eq!(names(three("a")), ["b", "c"]);
     assert_eq!(names(three("b")), ["b", "c"]);
-    // without it: where the member streams from
+    // without retention: only on the member's upstream
     let old = |v: &mut View| v.server.version = Some(PgVersion(100_000));
     let off = |v: &mut View| v.global.member_slots_ttl = secs(0);
     assert_eq!(names(three("a").change(old)), ["b"]);
@@ -48,7 +47,7 @@ fn slots_of_members() {
     let nofailover = serde_json::json!({"nofailover": true});
     assert!(names(three("b").tagged(nofailover.clone())).is_empty());
     assert_eq!(names(source(three("b")).tagged(nofailover.clone())), ["c"]);
-    // kept names
+    // retained slots
     let kept = |v: View| {
         v.cluster_with(|c| c.status.retain_slots = Some(vec!["a".to_owned(), "c".to_owned(), "gone".to_owned()]))
     };
@@ -61,7 +60,6 @@ fn slots_of_members() {
     assert_eq!(course.slot_plan().unwrap().slots.len(), 2);
 }
 
-// rows: SLOT-06
 #[test]
 fn slots_that_nobody_uses_move_with_what_is_published() {
     let published = |v: View| {
@@ -69,7 +67,7 @@ fn slots_that_nobody_uses_move_with_what_is_published() {
             c.status.slots = Some([("b".to_owned(), Lsn(700)), ("c".to_owned(), Lsn(800))].into_iter().collect());
         })
     };
-    // b streams from me, c from b: its own position is newer than what the leader knows
+    // b streams from a, c from b: c's own position is newer than the one that the leader publishes
     assert_eq!(slots(published(three("a"))), [("b".to_owned(), None), ("c".to_owned(), Some(850))]);
     assert_eq!(slots(published(three("b"))), [("b".to_owned(), Some(700)), ("c".to_owned(), Some(850))]);
     assert_eq!(slots(three("b"))[0], ("b".to_owned(), None));
@@ -77,7 +75,6 @@ fn slots_that_nobody_uses_move_with_what_is_published() {
     assert_eq!(slots(old_leader)[0], ("b".to_owned(), Some(900)));
 }
 
-// rows: PAUSE-06, SLOT-10
 #[test]
 fn when_slots_are_dealt_with() {
     let plans = |view: View| run(&view, &world()).asked.iter().filter(|c| matches!(c, Command::SyncSlots(_))).count();
@@ -92,7 +89,6 @@ fn when_slots_are_dealt_with() {
     assert!(drops(three("a")) && !drops(three("a").paused()));
 }
 
-// rows: SLOT-03, SLOT-23
 #[test]
 fn the_leader_publishes_its_status() {
     let seen = || {
@@ -110,7 +106,7 @@ fn the_leader_publishes_its_status() {
     assert_eq!(status.optime, Some(Lsn(1000)));
     assert_eq!(slots, [("b".to_owned(), 950), ("gone".to_owned(), 5), ("a".to_owned(), 1000)]);
     assert_eq!(status.retain_slots, Some(vec!["a".to_owned(), "b".to_owned()]));
-    // a member that is away is kept for its time
+    // an absent member's slot is retained for member_slots_ttl
     let away = |since: u64| {
         three("a").change(move |v| {
             v.memory.retain_slots.insert("gone".to_owned(), v.now - secs(since));
@@ -119,7 +115,7 @@ fn the_leader_publishes_its_status() {
     let retained = |view: View| run(&view, &seen()).status().cloned().unwrap().retain_slots.unwrap();
     assert_eq!(retained(away(1799)), ["a", "b", "gone"]);
     assert_eq!(retained(away(1800)), ["a", "b"]);
-    // nothing of members without retention, and what was there before goes
+    // without retention no member slots are published, and earlier ones are removed
     let off = |view: View| {
         let course = run(&view.change(|v| v.global.member_slots_ttl = secs(0)), &seen());
         let status = course.status().cloned().unwrap();
@@ -130,12 +126,11 @@ fn the_leader_publishes_its_status() {
     let seen_last = |v: &mut View| {
         v.memory.retain_slots = ["a", "b", "c", "gone"].map(|name| (name.to_owned(), v.now)).into_iter().collect();
     };
-    assert_eq!(off(three("a").change(seen_last)), [false, false, false, true], "only who is away");
+    assert_eq!(off(three("a").change(seen_last)), [false, false, false, true], "only absent members");
     assert!(run(&three("b"), &seen()).status().is_none());
     assert!(run(&three("a").change(|v| v.status = None), &seen()).status().is_none());
 }
 
-// rows: HA-03, HA-44, HA-45
 #[test]
 fn the_member_key() {
     let key = |view: View| run(&view, &world()).member_key().cloned().unwrap();
@@ -160,7 +155,7 @@ fn the_member_key() {
     assert_eq!(course.member_key().unwrap().timeline, Some(Timeline(3)));
     let known = archive.change(|v| v.memory.last_timeline = Some(Timeline(1)));
     assert!(!run(&known, &world()).asked.contains(&Command::QueryOwnTimeline));
-    // nothing about positions while a job has the server
+    // no positions while a job is running
     let busy = key(view().leader("b").job(Job::CrashRecovery, JobPhase::Working));
     assert_eq!((busy.xlog_location, busy.timeline), (None, None));
     assert!(

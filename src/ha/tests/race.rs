@@ -1,4 +1,4 @@
-//! No leader: who takes over.
+//! The leader race.
 
 use crate::cluster::*;
 use crate::ha::testing::*;
@@ -27,7 +27,6 @@ fn cluster() -> View {
     view().member("b", 1000).member("c", 1000)
 }
 
-// rows: RACE-08, RACE-09, RACE-10, RACE-23, TAG-01
 #[test]
 fn position_decides() {
     wins(view(), world());
@@ -36,7 +35,7 @@ fn position_decides() {
     wins(cluster(), world().peer(peer("b", 999)).peer(peer("c", 0)));
     assert!(stands_back(cluster(), world().peer(peer("b", 1001))).logged("Wal position of b is ahead"));
     stands_back(cluster(), world().peer(peer("b", 10)).peer(peer("c", 2000)));
-    // whoever cannot lead is not in the way
+    // an ineligible member does not block the winner
     let nofailover = |name: &str| {
         let mut peer = peer(name, 2000);
         peer.tags = tags(serde_json::json!({"nofailover": true}));
@@ -49,7 +48,7 @@ fn position_decides() {
     let course = wins(tagged, world().peer(peer("b", 2000)));
     assert!(!course.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
     wins(view().member_with("b", |m| m.data.api_url = None), world().peer(peer("b", 2000)));
-    // a living primary
+    // a running primary
     let primary = PeerStatus { in_recovery: Some(false), position: Lsn(0), ..peer("b", 0) };
     assert!(stands_back(cluster(), world().peer(primary)).logged("Primary (b) is still alive"));
 }
@@ -62,7 +61,7 @@ fn a_member_on_a_full_disk_leaves_the_race_to_those_with_room() {
     assert!(stands_back(cluster(), world().peer(primary)).logged("Primary (b) is still alive"));
     let full = || cluster().change(|v| v.server.facts.disk_full = true);
     assert!(stands_back(full(), world().peer(b(900, false))).logged("The disk is full"));
-    // It races all the same where nobody has more.
+    // It still takes part if no other member has free space.
     wins(full(), world().peer(b(900, true)));
     wins(full(), world());
     // The disk became full when the race was won, or a primary came back as a standby under its lock.
@@ -72,7 +71,6 @@ fn a_member_on_a_full_disk_leaves_the_race_to_those_with_room() {
     does(full().leader("a"), world(), "promoted self to leader because I had the session lock", Some(JobKind::Promote));
 }
 
-// rows: NEXT-03
 #[test]
 fn the_race_is_left_alone_while_wal_comes_in() {
     // loop_wait is 10 s; the last cycle saw position 900, or nothing new.
@@ -90,15 +88,15 @@ fn the_race_is_left_alone_while_wal_comes_in() {
     assert_eq!((course.finish.wake_in, course.finish.memory.position), (Some(secs(30)), Some(Lsn(1000))));
     assert!(!course.all().any(|c| matches!(c, Command::PollPeers(_) | Command::AcquireLeader)), "{:?}", course.asked);
     says(lost(Some(9), 1000), world(), &waits(21));
-    // after the first loop_wait only what comes in counts
+    // after the first loop_wait it waits only while WAL arrives
     wins(lost(Some(10), 1000), world());
     says(lost(Some(10), 999), world(), &waits(20));
     says(lost(Some(29), 999), world(), &waits(1));
     wins(lost(Some(30), 999), world());
-    // what does not come in by streaming does not
+    // WAL from the archive does not count
     let archive = |v: &mut View| v.status.as_mut().unwrap().receiver = None;
     wins(lost(Some(10), 999).change(archive), world());
-    // it does not hold up who was chosen, a primary, or anybody by default
+    // it does not delay a requested candidate or a primary, and it is off by default
     wins(lost(None, 999).failover(None, Some("a")), world());
     says(lost(None, 999).primary(), world(), "acquired session lock as a leader");
     wins(lost(None, 999).change(|v| v.global.primary_race_backoff = secs(0)), world());
@@ -110,7 +108,6 @@ fn the_race_is_left_alone_while_wal_comes_in() {
     assert_eq!(led.finish.memory.backing_off_since, None);
 }
 
-// rows: RACE-06
 #[test]
 fn what_was_received_counts_as_what_was_replayed() {
     let at = |received: Option<u64>, replayed: u64| {
@@ -126,7 +123,6 @@ fn what_was_received_counts_as_what_was_replayed() {
     stands_back(at(Some(999), 999), b());
 }
 
-// rows: RACE-04, RACE-05
 #[test]
 fn lag_and_timeline_decide() {
     let lag = |optime, limit| {
@@ -153,7 +149,7 @@ fn lag_and_timeline_decide() {
         wins(key(Some("b"), None), own(2));
         stands_back(key(Some("a"), None), own(1));
         wins(key(Some("a"), None), own(2));
-        // nobody waits for one who will not lead, not even the former leader
+        // an ineligible member is not waited for, even if it is the former leader
         wins(key(Some("a"), None), own(2).peer(peer("b", 9000)));
         wins(key(Some("a"), Some("c")), own(2).peer(peer("b", 9000)));
         let current = PeerStatus { timeline: Some(Timeline(2)), ..peer("b", 9000) };
@@ -161,7 +157,7 @@ fn lag_and_timeline_decide() {
         stands_back(key(Some("b"), Some("a")), own(1));
         wins(key(Some("b"), Some("a")), own(2));
         wins(key(None, Some("a")), own(1));
-        // whoever is behind is not in the way of whoever is not, as long as he is no primary
+        // a member on an old timeline does not block the others, unless it is a primary
         let far = peer("b", 9000);
         let reason = if check { "Ignoring b: it is on an old timeline" } else { "Ignoring b: it is diverged" };
         assert!(wins(timeline(check), own(2).peer(far.clone())).logged(reason));
@@ -183,14 +179,13 @@ fn lag_and_timeline_decide() {
 
 #[test]
 fn a_primary_does_not_remember_the_timeline_on_which_it_was_a_standby() {
-    // It may never see the store while it leads.
+    // It may never reach the DCS while it is the primary.
     let promoted = view().primary().silent().change(|v| v.memory.last_timeline = Some(Timeline(1)));
     assert_eq!(run(&promoted, &world()).finish.memory.last_timeline, None);
     let standby = view().silent().change(|v| v.memory.last_timeline = Some(Timeline(1)));
     assert_eq!(run(&standby, &world()).finish.memory.last_timeline, Some(Timeline(1)));
 }
 
-// rows: RACE-11, TAG-02
 #[test]
 fn priority_decides_between_equals() {
     let with = |name: &str, priority: i64, lsn| {
@@ -207,19 +202,17 @@ fn priority_decides_between_equals() {
     assert!(wins(led, world().peer(with("b", 2, 1000))).logged("Ignoring former leader b having priority 2"));
 }
 
-// rows: RACE-07
 #[test]
 fn members_of_the_last_led_view_are_asked_too() {
     let view = view().change(|v| v.memory.last_led = cluster().leader("b").cluster.ok());
     stands_back(view, world().peer(peer("b", 2000)));
 }
 
-// rows: RACE-01, RACE-02, RACE-22, TAG-01, TAG-02
 #[test]
-fn who_may_not_lead() {
+fn ineligible_members_do_not_race() {
     let nofailover = || cluster().tagged(serde_json::json!({"nofailover": true}));
     says(nofailover(), world(), NEVER);
-    // it may be ahead of whoever wins
+    // it may be ahead of the winner
     let rewinding = |view: View| run(&view.change(|v| v.global.use_pg_rewind = true), &world()).finish.memory.rewind;
     assert_eq!(rewinding(nofailover()), crate::ha::rewind::RewindState::Check);
     assert_eq!(rewinding(nofailover().paused()), crate::ha::rewind::RewindState::Initial);
@@ -255,7 +248,7 @@ fn a_running_primary_that_sees_nobody_waits_too_and_is_left_running() {
 }
 
 #[test]
-fn who_waited_for_the_key_asks_the_others_again() {
+fn members_are_polled_again_after_a_slow_acquire() {
     let slow = |took| {
         let until = view().now + secs(30);
         world().peer(peer("b", 900)).change(|w| w.acquire = Some(Outcome::Leased { until, took: secs(took) }))
@@ -279,7 +272,6 @@ fn a_primary_that_takes_its_key_back_keeps_a_switchover_from_it() {
     assert!(writes(Some("b")));
 }
 
-// rows: HA-27
 #[test]
 fn losing_the_race_means_to_follow_the_winner() {
     let world = world().change(|w| {
@@ -307,11 +299,10 @@ fn an_unanswered_acquire_promotes_nobody() {
     }
 }
 
-// rows: RACE-14, RACE-15, RACE-16, RACE-17, RACE-21, RACE-22
 #[test]
 fn a_failover_key_decides_who_may_race() {
     let key = |leader, candidate| cluster().failover(leader, candidate);
-    // it is me
+    // this member is the candidate
     let course = wins(key(Some("b"), Some("a")), world());
     assert!(course.finish.commands.contains(&Command::WriteFailover {
         leader: None,
@@ -329,20 +320,19 @@ fn a_failover_key_decides_who_may_race() {
     wins(key(Some("b"), None).cannot_catch_up(), world().peer(peer("b", 9000)));
     stands_back(key(Some("b"), None), world().peer(peer("c", 9000)));
     stands_back(key(Some("b"), None).cluster_with(|c| c.status.optime = Some(Lsn(u64::MAX))), world());
-    // I was the leader: only when nobody else can
+    // the former leader wins only if no other member can
     wins(key(Some("a"), None), world());
     stands_back(key(Some("a"), None), world().peer(peer("b", 1000)));
     wins(key(Some("a"), Some("b")), world());
     stands_back(key(Some("a"), Some("b")), world().peer(peer("c", 1000)));
-    // an emptied key is none
+    // an empty key is ignored
     wins(key(None, None), world());
-    // whoever is passed over may be ahead of the chosen one
+    // a member that is passed over may be ahead of the candidate
     let course =
         stands_back(key(Some("b"), Some("c")).change(|v| v.global.use_pg_rewind = true), world().peer(peer("c", 10)));
     assert_eq!(course.finish.memory.rewind, crate::ha::rewind::RewindState::Check);
 }
 
-// rows: RACE-20, RACE-21, PAUSE-02
 #[test]
 fn in_pause_only_a_named_candidate_takes_over() {
     let key = |leader, candidate| cluster().paused().failover(leader, candidate);
@@ -357,12 +347,11 @@ fn in_pause_only_a_named_candidate_takes_over() {
     says(key(Some("b"), None), world(), alone);
     says(key(Some("b"), Some("c")), world(), alone);
     says(key(Some("b"), Some("a")).tagged(serde_json::json!({"nofailover": true})), world(), alone);
-    // the candidate is gone and I am the primary: the key goes
+    // the candidate is missing and this member is the primary: the key is cleared
     let course = says(key(Some("b"), Some("gone")).primary(), world(), "PAUSE: acquired session lock as a leader");
     assert!(course.logged("removing failover key because failover candidate is not running"));
 }
 
-// rows: RACE-21
 #[test]
 fn a_request_for_later_keeps_its_time_in_pause() {
     let later = |view: View| {
@@ -379,13 +368,12 @@ fn a_request_for_later_keeps_its_time_in_pause() {
         scheduled_at: Some("2026-05-01T14:00+02".to_owned()),
         expect: Some(Revision(3))
     }));
-    // what is left of it waits as well
+    // the remaining request also waits
     let leading = later(self::view().primary().leader("a").member("b", 1000).paused().failover(None, Some("b")));
     let course = says(leading, world().peer(peer("b", 1000)), "PAUSE: no action. I am (a), the leader with the lock");
     assert!(!course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })));
 }
 
-// rows: RACE-07, QUIRK-08
 #[test]
 fn each_known_member_is_asked_once_however_long_nobody_leads() {
     let last_led = cluster().member("gone", 900).leader("b").cluster.ok();
@@ -415,22 +403,21 @@ fn a_leader_that_is_lost_with_its_keys_is_not_waited_for() {
     };
     let course = wins(race(cluster()), world().peer(peer("b", 900)).peer(peer("c", 900)));
     assert_eq!(lost(&course), Some((2, "gone".to_owned())));
-    // One without a guard, as all Python ones are, may be a primary still and gets the time to say so.
+    // A leader without a guard, such as Python Patroni, may still be a primary, so its response is awaited.
     for guard in [None, Some(GuardState::Broken)] {
         let view = cluster().change(|v| v.memory.last_led = led(guard));
         assert_eq!(lost(&run(&view, &world().peer(peer("b", 900)).peer(peer("c", 900)))), None);
     }
-    // What it says counts.
+    // Its response counts.
     let primary = PeerStatus { in_recovery: Some(false), ..peer("gone", 1) };
     assert!(stands_back(race(cluster()), world().peer(primary)).logged("Primary (gone) is still alive"));
-    // Its key is there: it has given the lead up, or an operator has taken it.
+    // Its member key exists: it released the lock, or an operator deleted it.
     assert_eq!(lost(&run(&race(cluster()).member("gone", 900), &world())), None);
-    // All keys are gone, mine too: the store was away, and whoever led may be as well as I am.
+    // All keys have expired, including this member's: the DCS was down, and the leader may be healthy.
     let empty = race(view()).cluster_with(|c| c.members.clear());
     assert_eq!(lost(&run(&empty, &world())), None);
 }
 
-// rows: QUIRK-17
 #[test]
 fn the_wall_clock_decides_nothing_about_the_lock() {
     let hours = |h: i64| move |v: &mut View| v.wall += jiff::SignedDuration::from_hours(h);
@@ -445,7 +432,6 @@ fn the_wall_clock_decides_nothing_about_the_lock() {
     }
 }
 
-// rows: SLOT-04
 #[test]
 fn winning_resets_the_clocks_of_kept_slots() {
     let view = cluster().cluster_with(|c| c.status.retain_slots = Some(vec!["gone".to_owned()]));
@@ -468,15 +454,15 @@ fn a_fresh_agent_that_sees_nobody_waits_once_for_the_others() {
     };
     assert_eq!(stands_back(later(9), world()).finish.wake_in, Some(secs(1)));
     wins(later(10), world());
-    // the others are back, and are asked when the time has come
+    // the other members are back, and are polled after the wait
     stands_back(later(9).member("b", 2000), world().peer(peer("b", 2000)));
     stands_back(later(10).member("b", 2000), world().peer(peer("b", 2000)));
-    // nothing to wait for: somebody is there, or nobody ever was
+    // no wait: another member is present, or the cluster is new
     wins(fresh(cluster()), world());
     wins(fresh(view()).cluster_with(|c| c.initialize = None), world());
     let lived = fresh(view()).cluster_with(|c| c.initialize = None).history(&[(1, 10)]);
     stands_back(lived, world());
-    // a chosen one does not wait, nor does the silence of the store count
+    // a requested candidate does not wait, and a failed DCS read does not start the wait
     wins(fresh(view()).failover(None, Some("a")), world());
     assert_eq!(run(&fresh(view()).silent(), &world()).finish.memory.members_awaited, None);
 }

@@ -1,4 +1,4 @@
-//! Restart, scheduled restart, reinitialize (HA-35, REW-12, API-23 to API-31).
+//! Restart, scheduled restart, reinitialize.
 
 use crate::cluster::*;
 use crate::ha::memory::ScheduledRestart;
@@ -16,7 +16,6 @@ fn reinit(force: bool) -> Request {
     Request::Reinitialize { force, from_leader: false }
 }
 
-// rows: PAUSE-05
 #[test]
 fn a_restart_runs_and_is_answered_at_its_end() {
     for view in [view().leader("b"), view().primary().leader("a"), view().leader("b").paused()] {
@@ -30,7 +29,7 @@ fn a_restart_runs_and_is_answered_at_its_end() {
         assert_eq!(course.answer(), None);
         assert_eq!(course.finish.memory.waiting, [(JobId(41), RequestId(9))]);
         assert!(course.finish.memory.recovering);
-        // it is not begun again by the request that waits
+        // the waiting request does not start it again
         let waiting = view.change(|v| v.memory = course.finish.memory).request(restart_request());
         let beside = run(&waiting.job(Job::Restart { timeout: None }, JobPhase::Working), &world());
         assert_eq!((beside.job(), beside.answer()), (None, None));
@@ -46,7 +45,7 @@ fn a_restart_runs_and_is_answered_at_its_end() {
         assert_eq!(course.answer(), Some((kind, text)));
         assert!(course.finish.memory.waiting.is_empty());
     }
-    // nobody becomes a second primary by it, and a standby that is down is started
+    // a restart never creates a second primary, but it starts a stopped standby
     for (recovery_files, job) in [(true, Some(JobKind::Restart)), (false, None)] {
         let view = view().leader("b").down(ControlState::ShutDown).change(|v| {
             v.server.facts.recovery_files = recovery_files;
@@ -55,7 +54,7 @@ fn a_restart_runs_and_is_answered_at_its_end() {
         let course = run(&view.request(restart_request()), &world());
         assert_eq!((course.job().map(Job::kind), course.answer().is_some()), (job, job.is_none()));
     }
-    // PostgreSQL's usual time where a start after a crash gets none
+    // with primary_start_timeout 0, a requested restart uses the default timeout
     let eager = view().primary().leader("a").change(|v| v.global.primary_start_timeout = secs(0));
     let course = run(&eager.request(restart_request()), &world());
     assert_eq!(course.job(), Some(&Job::Restart { timeout: None }));
@@ -89,7 +88,6 @@ fn conditions_of_a_restart() {
     }
 }
 
-// rows: REW-12
 #[test]
 fn requests_that_cannot_be_met_now() {
     let busy = view().leader("b").job(Job::CrashRecovery, JobPhase::Working);
@@ -109,7 +107,6 @@ fn requests_that_cannot_be_met_now() {
     assert_eq!(run(&view().leader("b").request(Request::Wake), &world()).answer(), Some((AnswerKind::Done, "")));
 }
 
-// rows: PAUSE-05, REW-12
 #[test]
 fn a_reinitialization_starts_or_waits_for_the_job_it_cancels() {
     for (view, sentence) in [
@@ -123,7 +120,7 @@ fn a_reinitialization_starts_or_waits_for_the_job_it_cancels() {
     let course = run(&busy, &world());
     assert!(course.finish.commands.contains(&Command::CancelJob));
     assert_eq!(course.answer(), None);
-    // the job has ended, and left nothing: no new copy comes before it
+    // the cancelled job left an empty directory: no ordinary clone precedes the reinitialization
     let cancelled = view().leader("b").empty().request(reinit(true));
     does(cancelled, world(), "reinitialize in progress", Some(JobKind::Reinitialize));
     // a directory that cannot join can be replaced
@@ -153,7 +150,6 @@ fn scheduled(offset: i64, start_time: &str) -> View {
     })
 }
 
-// rows: HA-35
 #[test]
 fn a_restart_for_later() {
     let Request::Restart { filter, timeout, .. } = restart_request() else { panic!() };
@@ -178,7 +174,6 @@ fn a_restart_for_later() {
     assert_eq!(course.answer(), Some((AnswerKind::NotFound, "no restarts are scheduled")));
 }
 
-// rows: HA-35, PAUSE-05
 #[test]
 fn a_scheduled_restart_has_its_window() {
     let kept = |course: &Course| course.finish.memory.scheduled_restart.is_some();
@@ -190,13 +185,13 @@ fn a_scheduled_restart_has_its_window() {
     }
     let course = run(&scheduled(-16, "then"), &world());
     assert_eq!((course.job(), kept(&course)), (None, false));
-    // it lapses when the server was restarted meanwhile
+    // it is cancelled if the server was restarted meanwhile
     let course = run(&scheduled(0, "earlier"), &world());
     assert_eq!((course.job(), kept(&course)), (None, false));
     assert!(course.logged("Cancelling scheduled restart: postgres restart has already happened at then"));
     let course = run(&scheduled(0, "then").paused(), &world());
     assert_eq!((course.job(), kept(&course)), (None, true));
-    // conditions are looked at when it is due
+    // conditions are checked when it is due
     let filtered = scheduled(0, "then").change(|v| {
         let restart = v.memory.scheduled_restart.as_mut().unwrap();
         restart.data.rest.insert("role".to_owned(), "primary".into());
@@ -204,7 +199,7 @@ fn a_scheduled_restart_has_its_window() {
     let course = run(&filtered, &world());
     assert_eq!((course.job(), kept(&course)), (None, false));
     assert!(course.logged("Scheduled restart: restart conditions are not satisfied"));
-    // without a leader, or without the store, it waits for its window to end
+    // without a leader or the DCS it stays pending until its window ends
     let no_leader = |v: &mut View| *v = v.clone().cluster_with(|c| c.leader = None);
     for view in [scheduled(0, "then").change(no_leader), scheduled(0, "then").silent()] {
         let course = run(&view.tagged(serde_json::json!({"nofailover": true})), &world());

@@ -1,4 +1,4 @@
-//! A primary that runs while nobody leads, and members that may have led on a newer timeline.
+//! A primary that runs without a leader lock, and members that may have been promoted to a newer timeline.
 
 use super::sync::key;
 use crate::cluster::*;
@@ -22,7 +22,7 @@ fn on(timeline: u32, peer: PeerStatus) -> PeerStatus {
     PeerStatus { timeline: Some(Timeline(timeline)), ..peer }
 }
 
-/// A member whose agent answers and whose server does not; what its data directory knows.
+/// A member whose agent responds while its server is down, with the newest timeline in its data directory.
 fn down(name: &str, newest: Option<u32>) -> PeerStatus {
     PeerStatus { answered: true, newest_timeline: newest.map(Timeline), ..PeerStatus::unreachable(name) }
 }
@@ -41,7 +41,7 @@ fn steps_down(view: View, world: World) -> Course {
     course
 }
 
-/// It stays as it is, asks again in a second, and gives its memory for later.
+/// Asserts that the primary keeps running and polls again in a second. Returns when the wait began.
 #[track_caller]
 fn waits(view: View, world: World) -> Option<Mono> {
     let course = says(view, world, WAITS);
@@ -50,16 +50,15 @@ fn waits(view: View, world: World) -> Option<Mono> {
     course.finish.memory.race.since
 }
 
-/// So many seconds after the wait began.
+/// The view this many seconds after the wait began.
 fn waited(view: View, seconds: u64) -> View {
     view.change(|v| v.memory.race.since = Some(v.now - secs(seconds)))
 }
 
-// rows: RACE-03
 #[test]
 fn a_primary_without_leader_takes_the_lock_unless_the_cluster_moved_on() {
     leads(cluster().primary(), world().peer(peer("b", 5000)));
-    // another one led, and the store was lost before that was written down
+    // another member was promoted, and the DCS failed before that was recorded
     steps_down(cluster().primary(), world().peer(on(2, peer("b", 5000))));
     leads(cluster().primary(), world().peer(on(1, peer("b", 5000))));
     let silent = PeerStatus { reachable: false, answered: false, ..on(2, peer("b", 0)) };
@@ -79,7 +78,7 @@ fn a_returning_primary_believes_the_disks_of_members_whose_servers_are_down() {
     assert!(
         steps_down(cluster().primary(), asks(down("b", Some(2)))).logged("My timeline 1 is behind timeline 2 of b")
     );
-    // a server that runs on mine may have heard of a later one
+    // a server on the same timeline may have the history file of a later one
     let heard = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("b", 900) };
     steps_down(cluster().primary(), asks(heard));
     leads(cluster().primary(), asks(down("b", Some(1))));
@@ -95,20 +94,19 @@ fn a_returning_primary_waits_for_members_that_cannot_tell_yet() {
         assert_eq!(waits(view(), asks()), Some(view().now));
         waits(waited(view(), 9), asks());
         leads(waited(view(), 10), asks());
-        // meanwhile they have told
+        // the members have reported meanwhile
         steps_down(waited(view(), 1), world().peer(down("b", Some(2))));
         leads(waited(view(), 1), world().peer(down("b", Some(1))));
-        // somebody else knows for sure
+        // another member has proof
         steps_down(view(), world().peer(unsure.clone()).peer(on(2, peer("c", 900))));
     }
-    // each time without a leader has a wait of its own
+    // each period without a leader has its own wait
     let led = waited(view().primary().leader("a"), 5);
     assert_eq!(run(&led, &world()).finish.memory.race.since, None);
     let paused = cluster().primary().paused();
     says(paused, world().peer(down("b", None)), &format!("PAUSE: {LEADS}"));
 }
 
-// rows: SYNC-12
 #[test]
 fn a_returning_primary_respects_a_sync_key_that_another_has_written() {
     let mine = || cluster().primary().change(|v| v.global.synchronous_mode = On);
@@ -118,7 +116,7 @@ fn a_returning_primary_respects_a_sync_key_that_another_has_written() {
         key(mine().change(|v| v.global.synchronous_mode = crate::config::settings::SynchronousMode::Off), "b", 0, &[]),
         world(),
     );
-    // who has written it was about to be promoted, and may have been
+    // the member that wrote the key was about to be promoted, and may have been
     let theirs = || key(mine(), "b", 0, &["c"]);
     let others = [
         ("does not answer", world(), None),
@@ -142,7 +140,6 @@ fn a_returning_primary_respects_a_sync_key_that_another_has_written() {
     }
 }
 
-// rows: SYNC-14
 #[test]
 fn a_returning_primary_in_quorum_mode_needs_votes_unless_the_key_is_its_own() {
     let mine = || cluster().primary().change(|v| v.global.synchronous_mode = Quorum);
@@ -188,7 +185,7 @@ fn a_member_on_a_twin_timeline_has_no_vote_and_is_not_ahead() {
             assert_eq!(course.asked.contains(&crate::ha::Command::AcquireLeader), votes, "{case}");
         }
     }
-    // The writer of the key has all that was acknowledged, however far a twin went.
+    // The writer of the key has all acknowledged commits, however far a twin timeline advanced.
     does(me(cluster(), "a", &["b", "c"]), asks(c(start(2), 5000)), WON, Some(JobKind::Promote));
     leads(me(cluster().primary(), "a", &["b", "c"]), asks(c(start(2), 5000)));
     says(me(cluster(), "a", &["b", "c"]), asks(c(start(1), 5000)), NOT_FIRST);
@@ -206,23 +203,23 @@ fn in_the_race_a_newer_timeline_comes_before_a_position() {
     for b in [told(2, None, 900), told(2, Some(2), 900), down("b", Some(2))] {
         let course = stands_back(cluster(), world().peer(b.clone()).change(mine(1)));
         assert_eq!(course.finish.memory.race.since, Some(view().now));
-        // I am on it too, which is seen when I am asked
+        // this member is on it too, as the query of its server shows
         wins(cluster(), world().peer(b.clone()).change(mine(2)));
-        // as long as a leader has for its start (300 s), then it counts as lost
+        // it is waited for up to primary_start_timeout (300 s)
         stands_back(waited(cluster(), 299), world().peer(b.clone()).change(mine(1)));
         wins(waited(cluster(), 300), world().peer(b.clone()).change(mine(1)));
         let at_once = cluster().change(|v| v.global.primary_start_timeout = secs(0));
         wins(at_once, world().peer(b).change(mine(1)));
     }
-    // what one has only heard of it has not
+    // a history file alone does not put a member on that timeline
     wins(cluster(), world().peer(told(1, Some(2), 900)).change(mine(1)));
-    // one that will not lead
+    // an ineligible member
     let never = || tags(serde_json::json!({"nofailover": true}));
     wins(cluster(), world().peer(PeerStatus { tags: never(), ..told(2, None, 900) }).change(mine(1)));
     wins(cluster(), world().peer(PeerStatus { tags: never(), ..down("b", Some(2)) }).change(mine(1)));
     let lags = cluster().change(|v| v.global.maximum_lag_on_failover = 0);
     wins(lags, world().peer(told(2, None, 900)).change(mine(1)));
-    // one that was left behind, however far it went
+    // a member on an abandoned timeline, however far it advanced
     let ahead = cluster().change(|v| v.memory.last_timeline = Some(Timeline(2)));
     let ahead = || ahead.clone().change(|v| v.status.as_mut().unwrap().receiver = None);
     wins(ahead(), world().peer(told(1, None, 5000)));
@@ -231,7 +228,7 @@ fn in_the_race_a_newer_timeline_comes_before_a_position() {
 }
 
 #[test]
-fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vote() {
+fn a_member_that_knows_of_a_newer_timeline_gives_no_vote() {
     let racer = key(cluster(), "b", 1, &["a", "c"]).change(|v| v.global.synchronous_mode = Quorum);
     let c = |timeline, newest: Option<u32>, lsn| {
         let c = PeerStatus { newest_timeline: newest.map(Timeline), ..on(timeline, peer("c", lsn)) };
@@ -239,7 +236,7 @@ fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vot
     };
     assert_eq!(run(&racer, &c(1, Some(1), 900)).sentence(), WON);
     assert_eq!(run(&racer, &c(1, Some(2), 900)).sentence(), NOT_FIRST);
-    // and it is ignored as one of an older timeline only when it knows of none after that of the key's writer
+    // it is ignored as being on an older timeline only if it knows of none after that of the key's writer
     let newer = racer.change(|v| {
         v.memory.last_timeline = Some(Timeline(2));
         v.status.as_mut().unwrap().receiver = None;
@@ -251,7 +248,6 @@ fn where_commits_are_promised_whoever_has_heard_of_a_newer_timeline_gives_no_vot
     assert_eq!(run(&newer, &ask(1, None)).sentence(), WON);
 }
 
-// rows: RACE-05
 #[test]
 fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
     let standby = |switch_point, on_disk| {
@@ -260,7 +256,7 @@ fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
     };
     let own = || world().change(|w| w.own_timeline = Some(1));
     does(standby(1000, 2), own(), WON, Some(JobKind::Promote));
-    // Both were away, and the server of the one that led is still starting.
+    // Both were down, and the former leader's server is still starting.
     says(standby(1000, 2), own().peer(down("b", Some(2))), NOT_FIRST);
     // The last leader's server does not start.
     let saw_it_lead = standby(1000, 2).change(|v| v.memory.last_led = cluster().leader("b").cluster.ok());
@@ -280,7 +276,7 @@ fn a_standby_that_may_still_replay_a_newer_timeline_is_waited_for() {
     };
     let at_switch_point = || racer(&[(1, 1000)]);
     let saw_it_lead = at_switch_point().change(|v| v.memory.last_led = cluster().leader("b").cluster.ok());
-    // My view, my timeline; the timeline that b replays and the newest on its disk; whether I wait.
+    // The view and the local timeline; the timeline that b replays and the newest on its disk; whether to wait.
     for (view, mine, replayed, on_disk, waits) in [
         (at_switch_point(), 1, 2, 2, true),
         (at_switch_point(), 1, 1, 2, true),
@@ -300,7 +296,7 @@ fn a_standby_that_may_still_replay_a_newer_timeline_is_waited_for() {
 }
 
 #[test]
-fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_went_on_on_the_timeline_before() {
+fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_continued_on_the_previous_timeline() {
     for (writer, voters, heard, expected) in
         [("a", ["b", "c"], 2, WON), ("a", ["b", "c"], 3, NOT_FIRST), ("c", ["a", "b"], 2, NOT_FIRST)]
     {

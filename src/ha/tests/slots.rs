@@ -1,4 +1,4 @@
-//! Permanent slots, logical slots, slots of members that are away. Member slots: `publish`.
+//! Permanent slots, logical slots, and slots of absent members. Member slots are tested in `publish`.
 
 use crate::cluster::*;
 use crate::ha::testing::*;
@@ -44,7 +44,6 @@ fn logical() -> Value {
     json!({"type": "logical", "database": "d", "plugin": "p"})
 }
 
-// rows: SLOT-03
 #[test]
 fn an_agent_that_was_restarted_keeps_the_slots_of_members_that_are_away() {
     let restarted = cluster("a")
@@ -54,14 +53,13 @@ fn an_agent_that_was_restarted_keeps_the_slots_of_members_that_are_away() {
     assert!(course.slot_plan().unwrap().wanted("gone").is_some());
     assert_eq!(course.status().unwrap().retain_slots, Some(vec!["a".to_owned(), "gone".to_owned()]));
     assert_eq!(course.finish.memory.retain_slots.get("gone"), Some(&restarted.now));
-    // its clock runs on from there: no new start in every cycle
+    // its timer keeps running and is not restarted in every cycle
     let memory = course.finish.memory.clone();
     let later = restarted.change(|v| (v.memory, v.now) = (memory, v.now + secs(10)));
     let before = later.now - secs(10);
     assert_eq!(run(&later, &world()).finish.memory.retain_slots.get("gone"), Some(&before));
 }
 
-// rows: SLOT-13, SLOT-24
 #[test]
 fn permanent_physical_slots() {
     let slots = json!({"p": {"type": "physical"}, "q": 0});
@@ -73,7 +71,7 @@ fn permanent_physical_slots() {
         plan(&standby),
         [row("b", None, Some(false)), row("p", Some(7), Some(false)), row("q", None, Some(false))]
     );
-    // before 11 on the leader alone; never where no failover leads to
+    // before 11 only on the leader; never on a nofailover member
     let old = |v: &mut View| v.server.version = Some(PgVersion(100_000));
     assert_eq!(names(&leader.clone().change(old)), ["b", "p", "q"]);
     assert!(names(&standby.clone().change(old)).is_empty());
@@ -81,29 +79,27 @@ fn permanent_physical_slots() {
     assert!(names(&leader.clone().change(|v| v.global.use_slots = false)).is_empty());
     // a standby that does not stream keeps physical ones
     assert_eq!(names(&standby.tagged(json!({"nostream": true}))), ["b", "p", "q"]);
-    // my own name, a member's
+    // the local member's name, and another member's
     assert_eq!(names(&with_slots(cluster("a"), json!({"a": {}, "b": {}}))), ["b"]);
-    // a member that is away, or streams from another: its own position counts
+    // for a cascading member its own position counts
     let cascading = cluster("a").member_with("c", |m| {
         m.data.tags = tags(json!({"replicatefrom": "b", "nostream": true}));
         m.data.xlog_location = Some(Lsn(850));
     });
     let cascading = with_slots(published(cascading, &[("c", 800)]), json!({"c": {}}));
     assert_eq!(plan(&cascading)[1], row("c", Some(850), Some(false)));
-    // one that was kept for an absent member before it became permanent is moved on a standby
+    // a slot that was retained for an absent member before it became permanent is advanced on a standby
     let kept = with_slots(published(cluster("b"), &[("c", 800)]), json!({"c": {}}));
     let kept = kept.cluster_with(|c| c.status.retain_slots = Some(vec!["c".to_owned()]));
     assert_eq!(plan(&kept)[1], row("c", Some(800), Some(false)));
 }
 
-// rows: SLOT-14
 #[test]
 fn cluster_type_limits_physical_slots() {
     let slots = json!({"p": {"cluster_type": "primary"}, "s": {"type": "physical", "cluster_type": "standby"}});
     assert_eq!(names(&with_slots(cluster("a"), slots)), ["b", "p"]);
 }
 
-// rows: SLOT-15, SLOT-19, SLOT-20
 #[test]
 fn what_cannot_be_made_is_named() {
     let slots = json!({"Bad": {}, "x": "physical", "y": {"type": "logical", "database": "d"}, "b": logical()});
@@ -130,7 +126,6 @@ fn what_cannot_be_made_is_named() {
     );
 }
 
-// rows: SLOT-15, SLOT-17
 #[test]
 fn permanent_logical_slots() {
     let slots = json!({"l": logical()});
@@ -153,13 +148,12 @@ fn permanent_logical_slots() {
     assert!(!cascade(json!({"replicatefrom": "a"}), json!({"replicatefrom": "c"})));
     assert!(!cascade(json!({}), json!({"nostream": true})));
     assert!(!cascade(json!({}), json!({"nofailover": true})));
-    // the proof is in the slot of whom connects me to the primary
+    // the proof uses the slot of the member at the top of the cascade
     let behind = standby.member("c", 900).tagged(json!({"replicatefrom": "c"}));
     let proof = run(&behind, &world()).slot_plan().cloned().unwrap().proof.unwrap();
     assert_eq!(proof.slot.as_deref(), Some("c"));
 }
 
-// rows: SLOT-07
 #[test]
 fn xmin_is_cleaned_only_under_a_leader() {
     let cleans = |view: View| run(&view, &world()).slot_plan().unwrap().drop_xmin;
@@ -168,7 +162,6 @@ fn xmin_is_cleaned_only_under_a_leader() {
     assert!(!cleans(view().member("b", 900).leader("a")));
 }
 
-// rows: SLOT-15, SLOT-16
 #[test]
 fn missing_logical_slots_are_copied() {
     let view = || with_slots(published(cluster("b"), &[("l", 700)]), json!({"l": logical(), "m": logical()}));
@@ -178,12 +171,12 @@ fn missing_logical_slots_are_copied() {
     assert_eq!((upstream.name.as_str(), slots.len(), slots[0].name.as_str()), ("b", 1, "l"));
     let following = "no action. I am (a), a secondary, and following a leader (b)";
     says(view(), world(), following);
-    // not in pause, not while the server is pointed elsewhere, not beside another job
+    // not in pause, not while the upstream changes, not during another job
     says(view().paused(), missing(), &format!("PAUSE: {following}"));
     says(view(), missing().change(|w| w.recovery = Some((true, false))), following);
     let busy = view().job(Job::CrashRecovery, JobPhase::Working);
     assert!(run(&busy, &missing()).jobs().is_empty());
-    // never by who leads, nor without a leader
+    // never on the leader, nor without a leader
     let led = with_slots(cluster("a"), json!({"l": logical()}));
     assert!(run(&led, &missing()).jobs().is_empty());
     assert!(
@@ -194,7 +187,6 @@ fn missing_logical_slots_are_copied() {
     );
 }
 
-// rows: SLOT-18
 #[test]
 fn a_promotion_warns_of_unproven_slots() {
     let unproven = run(&cluster("b"), &world().change(|w| w.unproven_slots = vec!["l".to_owned()]));
@@ -205,7 +197,6 @@ fn a_promotion_warns_of_unproven_slots() {
     assert!(!run(&won.change(|v| v.memory.unproven_slots.clear()), &world()).logged("unsafe"));
 }
 
-// rows: SLOT-22
 #[test]
 fn feedback_is_enforced_where_logical_slots_depend_on_it() {
     let enforced = |view: View| {
@@ -226,7 +217,7 @@ fn feedback_is_enforced_where_logical_slots_depend_on_it() {
     assert_eq!(enforced(slots(cluster("b")).change(|v| v.global.use_slots = false)), None);
     assert_eq!(enforced(slots(cluster("b")).change(|v| v.server.version = Some(PgVersion(100_000)))), None);
     assert_eq!(enforced(slots(cluster("b")).silent()), None);
-    // for whom streams from me
+    // for a member that streams from this one
     let never = |v: View| slots(v).tagged(json!({"nofailover": true}));
     let child =
         |name: &str, of: &str, v: View| v.member_with(name, |m| m.data.tags = tags(json!({"replicatefrom": of})));
@@ -241,7 +232,6 @@ fn feedback_is_enforced_where_logical_slots_depend_on_it() {
     assert_eq!(enforced(slots(deaf)), None);
 }
 
-// rows: QUIRK-07, SLOT-23
 #[test]
 fn permanent_slots_in_status() {
     let there = || {
@@ -256,15 +246,28 @@ fn permanent_slots_in_status() {
         (names.join(" "), status.retain_slots.unwrap_or_default().join(" "))
     };
     let leader = with_slots(cluster("a"), slots);
-    // a permanent slot needs no clock
+    // a permanent slot needs no retention timer
     assert_eq!(status(&leader), ("b p l a".to_owned(), "a".to_owned()));
-    // a name that was kept by a clock before it became permanent is not kept twice
+    // a slot that was retained before it became permanent is not listed twice
     let known = leader.clone().change(|v| _ = v.memory.retain_slots.insert("b".to_owned(), v.now));
     assert_eq!(status(&known), status(&leader));
-    // without retention the permanent ones alone
+    // without retention, only the permanent slots
     let off = leader.clone().change(|v| v.global.member_slots_ttl = secs(0));
     assert_eq!(status(&off), ("b p l".to_owned(), String::new()));
-    // a leader that would not stream is not kept, wherever it stands in the list of members
+    // a nostream leader's slot is not retained, wherever it is in the member list
     let nostream = |v: View| v.member_with("a", |m| m.data.tags = tags(json!({"nostream": true})));
     assert_eq!(status(&nostream(cluster("a"))).1, "b");
+}
+
+#[test]
+fn failover_slots_are_given_up_only_behind_a_primary() {
+    let follows = |view: View| {
+        let course = run(&view.change(|v| v.server.version = Some(PgVersion(170_000))), &world());
+        course.slot_plan().unwrap().follows_primary
+    };
+    assert!(follows(cluster("b")));
+    assert!(!follows(cluster("a")));
+    assert!(!follows(cluster("b").paused()));
+    assert!(!follows(cluster("b").member_with("b", |m| m.data.role = Some(Role::Replica))));
+    assert!(!follows(cluster("b").change(|v| v.status.as_mut().unwrap().receiver = None)));
 }

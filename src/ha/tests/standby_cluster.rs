@@ -1,4 +1,4 @@
-//! Standby clusters: who follows whom, in which role, and how they begin and end.
+//! Standby clusters: upstreams, roles, bootstrap and promotion.
 
 use crate::cluster::*;
 use crate::ha::rewind::RewindState;
@@ -14,12 +14,12 @@ fn standby() -> View {
     view().standby_cluster().member("b", 1000)
 }
 
-/// The standby leader in good order.
+/// A healthy standby leader.
 fn leading() -> View {
     standby().leader("a").change(|v| v.server.role = Role::StandbyLeader)
 }
 
-/// A member below the standby leader.
+/// A replica of the standby leader.
 fn following() -> View {
     standby().leader("b").member_with("b", |m| m.data.role = Some(Role::StandbyLeader))
 }
@@ -28,7 +28,7 @@ fn texts(pairs: &[(&str, &str)]) -> indexmap::IndexMap<String, String> {
     pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
 }
 
-/// Whom the cycle compared the server's settings with.
+/// The upstream that the cycle compared the recovery settings with.
 fn wanted(course: &Course) -> Option<Upstream> {
     course.asked.iter().find_map(|c| match c {
         Command::CheckRecovery { upstream } => upstream.as_deref().cloned(),
@@ -46,7 +46,6 @@ fn point(read_write: bool, timeline: u32, history: &[(u32, u64)]) -> World {
     world().change(|w| (w.leader_point, w.own_timeline) = (Some(point), Some(1)))
 }
 
-// rows: STBY-01, STBY-02
 #[test]
 fn the_leader_follows_the_remote_server() {
     let course = says(leading(), world(), LEADS);
@@ -61,7 +60,7 @@ fn the_leader_follows_the_remote_server() {
     let all = |c: &Command| matches!(c, Command::RenewLeader | Command::WriteHistory(_) | Command::WatchdogActivate);
     assert_eq!(course.all().filter(|c| all(c)).count(), 1, "the lock is renewed, no history is written");
 
-    // without slots there is no slot; without a name neither
+    // no slot without use_slots or without a slot name
     let course = says(leading().change(|v| v.global.use_slots = false), world(), LEADS);
     assert_eq!(wanted(&course).unwrap().slot, None);
     let unnamed = |v: &mut View| v.global.standby_cluster.as_mut().unwrap().primary_slot_name = None;
@@ -74,34 +73,32 @@ fn the_leader_follows_the_remote_server() {
     assert!(wanted(&says(leading().change(archive), world(), LEADS)).unwrap().conn.is_empty());
 }
 
-// rows: STBY-03, STBY-04, HA-25
 #[test]
 fn others_follow_the_standby_leader_and_the_remote_archive() {
     let course = says(following(), world(), FOLLOWS);
     let leader = wanted(&course).unwrap();
     assert_eq!((leader.name.as_str(), leader.is_member, leader.slot.as_deref()), ("b", true, Some("a")));
     let recovery = [("restore_command", "fetch %f %p"), ("archive_cleanup_command", "clean %r")];
-    assert_eq!(leader.recovery, texts(&recovery), "the delay is the leader's alone");
+    assert_eq!(leader.recovery, texts(&recovery), "only the leader has the delay");
     assert_eq!(course.member_key().unwrap().role, Some(Role::Replica));
     let cascading = following().member("c", 1000).tagged(json!({"replicatefrom": "c"}));
     assert_eq!(wanted(&says(cascading, world(), FOLLOWS)).unwrap().name, "c");
     let alone = following().tagged(json!({"nostream": true}));
     assert_eq!(wanted(&says(alone, world(), FOLLOWS)), None);
 
-    // nobody leads, and b is ahead: behind the remote server, but in pause everything stays
+    // no leader, and b is ahead: follow the remote server, but change nothing in pause
     let unlocked = standby().change(|v| v.memory.last_led = None);
     let ahead = world().peer(peer("b", 2000));
     let text = "following a different leader because i am not the healthiest node";
     assert_eq!(wanted(&says(unlocked, ahead, text)).unwrap().name, "remote_member");
 }
 
-// rows: STBY-10
 #[test]
 fn in_pause_without_a_leader_the_upstream_stays() {
     let course = says(standby().paused(), world(), "PAUSE: no action. I am (a)");
     assert_eq!(wanted(&course), None);
     assert!(!course.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
-    // The leader of a paused standby cluster is no primary, and keeps the lock.
+    // The leader of a paused standby cluster is not a primary, and keeps the lock.
     let course = says(leading().paused(), world(), &format!("PAUSE: {LEADS}"));
     assert_eq!(course.release(), None);
 }
@@ -113,7 +110,6 @@ fn a_leader_without_address_is_not_followed() {
     assert_eq!(wanted(&course), None);
 }
 
-// rows: STBY-03
 #[test]
 fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
     let won = standby().leader("a").cluster;
@@ -124,7 +120,7 @@ fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
     let course = says(unlocked(), w.clone(), text);
     assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
     assert_eq!(course.member_key().unwrap().role, Some(Role::StandbyLeader));
-    assert!(!course.asked.contains(&Command::QueryOwnTimeline), "the history is from former times");
+    assert!(!course.asked.contains(&Command::QueryOwnTimeline), "the history is outdated");
     // It has to change its upstream: a reload, or before PostgreSQL 13 a restart.
     let course = says(unlocked(), World { recovery: Some((true, false)), ..w.clone() }, text);
     assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
@@ -132,7 +128,7 @@ fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
     assert_eq!(course.all().filter(reload).count(), 1);
     let restarted = does(unlocked(), World { recovery: Some((true, true)), ..w }, text, Some(JobKind::Follow));
     assert!(matches!(restarted.job(), Some(Job::Follow { role: Role::StandbyLeader, .. })));
-    // In pause a switchover's key is used up at once: there is no promotion to wait for.
+    // In pause the switchover key is cleared at once: there is no promotion to wait for.
     let chosen = standby().paused().failover(Some("b"), Some("a"));
     let w = world().change(|w| w.reload = won.ok());
     let course = run(&chosen, &w);
@@ -141,13 +137,12 @@ fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
     assert!(course.all().any(|c| *c == emptied), "{:?}", course.finish.commands);
 }
 
-// rows: STBY-03
 #[test]
-fn a_former_standby_leader_is_told_to_scripts_as_replica() {
+fn callbacks_see_a_former_standby_leader_as_a_replica() {
     let former = following().change(|v| v.server.role = Role::StandbyLeader);
     let course = says(former.clone(), changed(false), FOLLOWS);
     assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::Replica)]);
-    // The same upstream, the lock lost for a moment: nothing is told.
+    // The lock was lost briefly and the upstream is the same: no callback runs.
     let unlocked = standby().change(|v| v.server.role = Role::StandbyLeader);
     let course = run(&unlocked, &world().peer(peer("b", 2000)));
     assert_eq!((course.callbacks(), course.member_key().unwrap().role), (vec![], Some(Role::StandbyLeader)));
@@ -159,7 +154,6 @@ fn a_former_standby_leader_is_told_to_scripts_as_replica() {
     assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
 }
 
-// rows: STBY-07
 #[test]
 fn without_the_section_the_leader_is_promoted_without_a_race() {
     let detached = leading().change(|v| v.global.standby_cluster = None);
@@ -168,7 +162,6 @@ fn without_the_section_the_leader_is_promoted_without_a_race() {
     assert!(!course.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
 }
 
-// rows: SYNC-19, STBY-06
 #[test]
 fn synchronous_modes_and_logical_slots_are_not_for_standby_clusters() {
     let slots = json!({"l": {"type": "logical", "database": "d", "plugin": "p"}, "p": {"type": "physical"},
@@ -189,39 +182,37 @@ fn synchronous_modes_and_logical_slots_are_not_for_standby_clusters() {
     }
 }
 
-// rows: STBY-11, REW-15
 #[test]
 fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
     let rewinds =
         |view: View| view.change(|v| (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::NotNeed));
     let line = view().history(&[(1, 900)]).cluster.unwrap().history.clone();
     let promoted = |world: World| world.change(|w| w.history = line.as_deref().cloned());
-    // Replayed up to 1000, the remote server left at 900: rewound from there, whoever leads here.
+    // Replayed up to 1000, but the remote server switched timelines at 900: every member rewinds from it.
     for view in [rewinds(leading().member_with("a", |m| m.data.timeline = Some(Timeline(1)))), rewinds(following())] {
         let w = promoted(point(true, 2, &[(1, 900)]));
         let course = does(view, w, "running pg_rewind from remote_member", Some(JobKind::Rewind));
         let from = |j: &Job| matches!(j, Job::Rewind { upstream } if !upstream.is_member && upstream.slot.is_none());
         assert!(course.job().is_some_and(from));
     }
-    // It was left at 1000: nothing is lost.
+    // It switched at 1000: no divergence.
     let course = says(rewinds(leading()), promoted(point(true, 2, &[(1, 1000)])), LEADS);
     assert_eq!(course.finish.memory.rewind, RewindState::NotNeed);
-    // A remote standby cannot be compared with: asked again.
+    // A remote standby cannot be used for the comparison: the check stays pending.
     let course = says(rewinds(leading()), promoted(point(false, 2, &[])), LEADS);
     assert_eq!(course.finish.memory.rewind, RewindState::Check);
-    // No history file, no question.
+    // Without a history file there is no check.
     let course =
         says(rewinds(leading()), point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default())), LEADS);
     assert!(!course.asked.iter().any(|c| matches!(c, Command::QueryLeader(_))));
-    // A new timeline of the leader has the same effect on who is below it.
+    // A new timeline of the leader has the same effect on its replicas.
     let grown = rewinds(following().member_with("b", |m| m.data.timeline = Some(Timeline(2))));
     let w = point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default()));
     does(grown, w, "running pg_rewind from remote_member", Some(JobKind::Rewind));
 }
 
-// rows: REW-11
 #[test]
-fn a_diverged_member_of_a_standby_cluster_is_not_copied_anew() {
+fn a_diverged_member_of_a_standby_cluster_is_not_reinitialized() {
     let diverged = following().change(|v| {
         v.global.remove_data_directory_on_diverged_timelines = true;
         v.memory.rewind = RewindState::Check;
@@ -229,7 +220,6 @@ fn a_diverged_member_of_a_standby_cluster_is_not_copied_anew() {
     says(diverged, point(true, 2, &[(1, 900)]), FOLLOWS);
 }
 
-// rows: BOOT-19
 #[test]
 fn a_new_standby_cluster_is_a_copy_of_the_remote_server() {
     let new = || view().standby_cluster().empty().cluster_with(|c| c.initialize = None);
@@ -263,7 +253,6 @@ fn a_new_standby_cluster_is_a_copy_of_the_remote_server() {
     says(member(), world(), "waiting for standby_leader to bootstrap");
 }
 
-// rows: STBY-04
 #[test]
 fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
     let down = |view: View| view.down(ControlState::ShutDownInRecovery);
@@ -279,7 +268,7 @@ fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
     assert_eq!(upstream(&does(down(standby()), world(), text, Some(JobKind::Follow))), (remote(), Role::Replica));
     let course = does(down(following()), world(), "starting as a secondary", Some(JobKind::Follow));
     assert_eq!(upstream(&course), ("b".to_owned(), Role::Replica));
-    // When it cannot be started another one leads, also while the remote server does not say whether the data diverge.
+    // If it cannot be started it releases the lock, even while the divergence check is waiting for the remote server.
     let follow = Job::Follow { upstream: None, role: Role::StandbyLeader, timeout: None };
     let failed = down(leading()).ended(follow, JobResult::Failed("x".to_owned())).change(|v| {
         v.global.use_pg_rewind = true;

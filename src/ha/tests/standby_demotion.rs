@@ -9,7 +9,7 @@ use crate::types::Lsn;
 const BEGINS: &str = "cannot be a real primary in standby cluster";
 const GOES_ON: &str = "updated leader lock during demoting to a standby cluster";
 
-/// The primary of a cluster that has just got the section.
+/// The primary of a cluster whose configuration has just gained `standby_cluster`.
 fn leading() -> View {
     view().primary().standby_cluster().member("b", 1100).leader("a")
 }
@@ -29,7 +29,7 @@ fn running(view: View, (memory, job): (Memory, Job), phase: JobPhase) -> View {
     })
 }
 
-/// The server is down, and the job of the former cycle has ended so.
+/// The server is down, and the previous cycle's job has ended with `result`.
 fn over(view: View, (memory, job): (Memory, Job), result: JobResult) -> View {
     let at = view.now;
     view.down(ControlState::ShutDown).change(|v| {
@@ -53,20 +53,19 @@ fn starts_as_standby_leader(course: &Course) -> bool {
     matches!(course.job(), Some(Job::Follow { upstream, role: Role::StandbyLeader, .. }) if remote(upstream))
 }
 
-// rows: STBY-08, HA-24
 #[test]
 fn the_primary_stops_fast_archives_and_starts_again_with_the_lock() {
     let course = does(leading(), archiving(), BEGINS, Some(JobKind::Stop));
     let stop = Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: Some(Role::Demoted) };
     assert_eq!(course.job(), Some(&stop));
     assert!(course.logged("Demoting self (demote-cluster)") && course.finish.memory.shown_lease().is_none());
-    // While it stops the lock is renewed; it stays ours even when somebody else has received everything.
+    // The lock is renewed during the stop, and kept even if another member has received all WAL.
     let shut = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };
     for phase in [JobPhase::Stopping, shut] {
         let course = says(running(leading(), begun(&archiving()), phase), archiving(), GOES_ON);
         assert_eq!(course.asked, [Command::RenewLeader]);
     }
-    // Down: the last segment first.
+    // After the stop, the last segment is archived first.
     let down = over(leading(), begun(&archiving()), stopped());
     let course = does(down, archiving(), GOES_ON, Some(JobKind::ArchiveCheckpoint));
     assert_eq!(course.callbacks(), [(CallbackEvent::OnStop, Role::Primary)]);
@@ -74,7 +73,7 @@ fn the_primary_stops_fast_archives_and_starts_again_with_the_lock() {
     let stopped_view = || leading().down(ControlState::ShutDown).change(|v| v.server.role = Role::Demoted);
     let beside = running(stopped_view(), archive.clone(), JobPhase::Working);
     assert_eq!(says(beside, archiving(), GOES_ON).asked, [Command::RenewLeader]);
-    // Then the standby leader, whether or not the archive took it. What is published is the checkpoint's place.
+    // It then starts as the standby leader, even if archiving failed. The checkpoint's position is published.
     for result in [JobResult::Done, JobResult::Failed("x".to_owned())] {
         let view = over(leading(), archive.clone(), result);
         let course = does(view, archiving(), "starting after demotion", Some(JobKind::Follow));
@@ -85,14 +84,13 @@ fn the_primary_stops_fast_archives_and_starts_again_with_the_lock() {
     }
 }
 
-// rows: STBY-08
 #[test]
-fn without_an_archive_the_lock_may_go_to_who_has_received_everything() {
+fn without_an_archive_the_lock_may_go_to_a_member_that_has_all_wal() {
     let plain = || world().peer(peer("b", 1100));
     let shut = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };
     let course = run(&running(leading(), begun(&plain()), shut.clone()), &plain());
     assert_eq!(course.release(), Some(Some(Lsn(1100))), "where the checkpoint is, not the record before it");
-    // Nobody has it: the lock stays, and nothing is archived.
+    // No member has the checkpoint: the lock is kept, and nothing is archived.
     let behind = || world().peer(peer("b", 1099));
     assert_eq!(run(&running(leading(), begun(&behind()), shut), &behind()).release(), None);
     let down = over(leading(), begun(&behind()), stopped());
@@ -100,7 +98,7 @@ fn without_an_archive_the_lock_may_go_to_who_has_received_everything() {
     assert!(starts_as_standby_leader(&course));
     assert!(course.logged("Not archiving latest checkpoint WAL file. Archiving is not configured."));
     assert_eq!(course.callbacks(), [(CallbackEvent::OnStop, Role::Primary)]);
-    // Released: as in a switchover others have two seconds.
+    // Released: as in a switchover, other members get two seconds.
     let (memory, job) = begun(&plain());
     let given =
         over(leading(), (memory, job), stopped()).change(|v| v.memory.demotion.as_mut().unwrap().released = true);
@@ -110,14 +108,13 @@ fn without_an_archive_the_lock_may_go_to_who_has_received_everything() {
     assert!(matches!(course.job(), Some(Job::Follow { role: Role::Replica, .. })));
 }
 
-// rows: HA-24
 #[test]
-fn a_primary_without_the_lock_is_demoted_in_good_order() {
+fn a_primary_without_the_lock_is_demoted_cleanly() {
     let without = || view().primary().standby_cluster().leader("b");
     let course = does(without(), world(), "cannot be a real primary in a standby cluster", Some(JobKind::Stop));
     assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Fast, .. })));
     let memory = (course.finish.memory.clone(), course.job().unwrap().clone());
-    // It may end so: nobody can be promoted here. Once the section is gone somebody can.
+    // The clean stop may finish, because no member can be promoted. That changes once the section is removed.
     let course = says(
         running(without(), memory.clone(), JobPhase::Stopping),
         world(),
@@ -127,7 +124,7 @@ fn a_primary_without_the_lock_is_demoted_in_good_order() {
     let detached = running(without(), memory.clone(), JobPhase::Stopping).change(|v| v.global.standby_cluster = None);
     let course = run(&detached, &world());
     assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })), "{:?}", course.job());
-    // It starts below the leader.
+    // It starts as a replica of the leader.
     let down = over(without(), memory, stopped());
     let course = does(down, world(), "starting after demotion", Some(JobKind::Follow));
     assert!(matches!(course.job(), Some(Job::Follow { role: Role::Replica, .. })));
@@ -166,7 +163,7 @@ fn what_would_become_a_primary_is_ended() {
     let promote = Job::Promote { wait: secs(10), timeline: None };
     let course = run(&standby().job(promote.clone(), JobPhase::PrePromote), &archiving());
     assert!(course.all().any(|c| *c == Command::CancelJob) && course.finish.memory.demotion.is_none());
-    // The signal is given: once it is a primary it is demoted.
+    // The promotion was signalled: the server is demoted once it is a primary.
     let course = run(&standby().job(promote, JobPhase::Promoting), &archiving());
     assert!(!course.all().any(|c| *c == Command::CancelJob));
     demotes(leading().change(|v| v.server.role = Role::Promoted));

@@ -1,4 +1,4 @@
-//! Servers that run: the leader, the replica, silence of the store, pause.
+//! Running servers: the leader, a replica, DCS outages, maintenance mode.
 
 use crate::cluster::*;
 use crate::ha::rewind::RewindState;
@@ -18,7 +18,6 @@ fn mute(world: World) -> World {
     world.change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())))
 }
 
-// rows: HA-23, PAUSE-11
 #[test]
 fn the_leader_renews_and_stays() {
     let course = says(view().primary().leader("a"), world(), LEADER);
@@ -27,7 +26,7 @@ fn the_leader_renews_and_stays() {
     assert!(course.logged("Lock owner: a; I am a"));
     says(view().primary().leader("a").member("b", 900), world(), LEADER);
     says(view().primary().leader("a").paused(), world(), &format!("PAUSE: {LEADER}"));
-    // promoted by hand: the role is taken over
+    // promoted manually: the role is adopted
     let course = says(view().primary().leader("a").change(|v| v.server.role = Role::Replica), world(), LEADER);
     assert!(course.finish.commands.contains(&Command::SetRole(Role::Primary)));
     assert_eq!(course.member_key().unwrap().role, Some(Role::Primary));
@@ -43,18 +42,16 @@ fn the_leader_of_a_member_that_starts_produces_wal() {
     assert!(!helped(PgState::Running) && !helped(PgState::Stopped));
 }
 
-// rows: HA-15
 #[test]
 fn a_leader_without_answer_of_its_server_keeps_the_lock() {
     let silent = "Error communicating with PostgreSQL. Will try again later";
     let course = says(view().primary().leader("a").change(|v| v.status = None), world(), silent);
     assert!(course.asked.contains(&Command::RenewLeader));
     says(view().leader("a").change(|v| v.status = None), world(), silent);
-    // a standby does not care
+    // a standby is not affected
     says(view().leader("b").change(|v| v.status = None), world(), REPLICA);
 }
 
-// rows: HA-12
 #[test]
 fn a_lost_lock_stops_a_primary_at_once() {
     let lost = "demoted self because failed to update leader lock in DCS";
@@ -71,14 +68,14 @@ fn a_lost_lock_stops_a_primary_at_once() {
 }
 
 #[test]
-fn silence_is_not_loss() {
+fn a_dcs_failure_is_not_a_lost_lock() {
     let down = "demoted self because DCS is not accessible and I was a leader";
     for view in [view().primary().silent(), view().primary().leader("a").silent().lease(5)] {
         let course = does(view, world(), down, Some(JobKind::Stop));
         let stop = course.job().unwrap();
         assert!(matches!(stop, Job::Stop { mode: StopMode::Fast, checkpoint: false, .. }), "{stop:?}");
         assert_eq!(course.release(), None);
-        assert_eq!(course.member_key(), None, "the store is silent");
+        assert_eq!(course.member_key(), None, "the DCS is unreachable");
     }
     for (answer, why) in [
         (Outcome::Unknown("late".to_owned()), "unknown"),
@@ -100,17 +97,16 @@ fn silence_is_not_loss() {
     says(view().primary().silent().change(|v| v.memory.bootstrapping = true), world(), "DCS is not accessible");
 }
 
-// rows: HA-13
 #[test]
 fn a_primary_asks_a_silent_store_again_as_long_as_its_lease_allows() {
     let led = || view().primary().leader("a");
-    assert_eq!(led().global.ttl, secs(30), "2 s for the fence, 3 s for the stop, 1 s until the next question");
+    assert_eq!(led().global.ttl, secs(30), "2 s for the fence, 3 s for the stop, 1 s until the next request");
     let holds = |view: View, world: World, left: u64, wake: Duration| {
         let course = does(
             view,
             world,
             &format!(
-                "DCS is not accessible, continue to run as a leader for the {left} seconds that nobody else can be one"
+                "DCS is not accessible, continue to run as a leader for the remaining {left} seconds of the lease"
             ),
             None,
         );
@@ -119,19 +115,19 @@ fn a_primary_asks_a_silent_store_again_as_long_as_its_lease_allows() {
     };
     holds(led().silent().lease(20), world(), 14, secs(1));
     holds(led().silent().lease(6), world(), 0, secs(1));
-    // The renewal has been tried in vain for an unknown time: the next cycle looks at the clock.
+    // The failed renewal took an unknown time, so the next cycle starts at once.
     holds(led().lease(20), mute(world()), 14, Duration::ZERO);
     let demoted = |view: View, world: World| {
         assert_eq!(run(&view, &world).finish.rule, Rule::DemotedOffline);
     };
     demoted(led().silent().lease(5), world());
     demoted(led().silent().change(|v| v.memory.lease_until = None), world());
-    // The key was gone when the store spoke last: anybody can have it by now.
+    // The key was missing at the last read: any member may hold the lock by now.
     let unlocked = view().primary().member("b", 900).lease(20);
     demoted(unlocked, world().change(|w| w.acquire = Some(Outcome::Unknown("late".to_owned()))));
-    // The device would not wait.
+    // A watchdog device fires before the lease expires.
     demoted(led().silent().lease(20).change(|v| v.watchdog.resets = true), world());
-    // Fail-safe mode decides by the word of the others.
+    // Failsafe mode depends on the consent of the other members instead.
     demoted(led().silent().lease(20).change(|v| v.global.failsafe_mode = true), world());
 }
 
@@ -156,22 +152,21 @@ fn a_primary_without_the_lock_is_demoted() {
     says(view().primary().leader("b").paused(), world(), "PAUSE: continue to run as primary without lock");
 }
 
-// rows: HA-21
 #[test]
 fn a_standby_with_the_lock_is_promoted() {
     let promoted = "promoted self to leader because I had the session lock";
     let course = does(view().leader("a"), world(), promoted, Some(JobKind::Promote));
     assert_eq!(course.asked.iter().position(|c| *c == Command::RenewLeader), Some(0));
     assert_eq!(course.finish.memory.rewind, RewindState::Initial);
-    // the signal was given before
-    says(view().leader("a").change(|v| v.server.role = Role::Promoted), world(), LEADER);
-    // another job is in the way
+    // the promotion was already signalled
+    let unfinished = "waiting to become primary after promote...";
+    says(view().leader("a").change(|v| v.server.role = Role::Promoted), world(), unfinished);
+    // another job is running
     let world = world().change(|w| w.job = Some(Outcome::Conflict));
     let course = run(&view().leader("a"), &world);
     assert!(matches!(course.finish.rule, Rule::JobRefused(..)));
 }
 
-// rows: RACE-02, CB-06
 #[test]
 fn a_failed_pre_promote_script_gives_the_lock_up() {
     let promote = || Job::Promote { wait: secs(10), timeline: None };
@@ -179,7 +174,7 @@ fn a_failed_pre_promote_script_gives_the_lock_up() {
     let course = says(view, world(), "Promotion cancelled because the pre-promote script failed");
     assert_eq!(course.release(), Some(None));
     assert_eq!(course.finish.memory.no_race_until, Some(self::view().now + secs(30)));
-    // a new attempt, in pause, clears what was before it
+    // a new attempt, in pause, clears the earlier failure
     let chosen = self::view().leader("a").failover(None, Some("a"));
     let course = run(&chosen.paused().change(|v| v.memory.pre_promote_failed = true), &world());
     assert_eq!((course.job().map(Job::kind), course.finish.memory.pre_promote_failed), (Some(JobKind::Promote), false));
@@ -189,7 +184,20 @@ fn a_failed_pre_promote_script_gives_the_lock_up() {
     assert_eq!(course.finish.wake_in, Some(secs(1)));
 }
 
-// rows: HA-04, HA-05
+#[test]
+fn a_member_whose_promotions_keep_failing_leaves_the_lock_to_another() {
+    let (mut view, world) = (view().leader("a").member("b", 1000), world().peer(peer("b", 1000)));
+    for _ in 0..2 {
+        let course = run(&view, &world);
+        assert_eq!(course.job().map(Job::kind), Some(JobKind::Promote));
+        view.memory.promotion_attempts = course.finish.memory.promotion_attempts;
+    }
+    let course = says(view.clone(), world.clone(), "Not promoting self because the previous promotions failed");
+    assert_eq!((course.release(), course.finish.memory.no_race_until), (Some(None), Some(view.now + secs(30))));
+    assert_eq!(run(&view, &self::world()).job().map(Job::kind), Some(JobKind::Promote), "no other member responds");
+    assert_eq!(run(&view.primary(), &world).finish.memory.promotion_attempts, 0);
+}
+
 #[test]
 fn the_leader_repairs_missing_keys() {
     let view = view().primary().leader("a").cluster_with(|c| {
@@ -212,7 +220,6 @@ fn the_leader_repairs_missing_keys() {
     assert!(!course.all().any(|c| matches!(c, Command::WriteConfig { .. })), "not without the lock");
 }
 
-// rows: HA-32
 #[test]
 fn history_follows_the_timeline() {
     let on = |timeline: u32| {
@@ -242,7 +249,6 @@ fn history_follows_the_timeline() {
     assert_eq!(written(&says(on(3), self::world(), LEADER)), None, "no history file yet");
 }
 
-// rows: HA-33
 #[test]
 fn a_new_primary_runs_a_checkpoint() {
     let fresh = |control: u32| {
@@ -259,7 +265,6 @@ fn a_new_primary_runs_a_checkpoint() {
     assert_eq!(course.member_key().unwrap().checkpoint_after_promote, None);
 }
 
-// rows: HA-26
 #[test]
 fn a_replica_follows() {
     let change = |change, restart| world().change(|w| w.recovery = Some((change, restart)));
@@ -280,9 +285,8 @@ fn a_replica_follows() {
     assert_eq!(course.callbacks().last(), Some(&(CallbackEvent::OnStart, Role::Replica)));
 }
 
-// rows: TAG-06, TAG-07
 #[test]
-fn whom_a_replica_follows() {
+fn the_upstream_of_a_replica() {
     let followed = |view: View| {
         let course = run(&view, &world());
         course.asked.iter().find_map(|c| match c {
@@ -302,7 +306,7 @@ fn whom_a_replica_follows() {
     ] {
         assert_eq!(followed(view), whom.map(|w| w.map(str::to_owned)));
     }
-    // between two leaders the upstream is kept; a cascading replica looks after its own
+    // without a leader the upstream is kept; a cascading replica still follows its source
     let leaderless = || view().member("b", 2000).tagged(serde_json::json!({"nofailover": true}));
     assert_eq!(followed(leaderless()), None);
     assert_eq!(
@@ -311,7 +315,6 @@ fn whom_a_replica_follows() {
     );
 }
 
-// rows: HA-46
 #[test]
 fn replay_that_stands_still_is_resumed() {
     let halted = || view().leader("b").change(|v| v.status.as_mut().unwrap().replay_paused = true);
@@ -322,7 +325,6 @@ fn replay_that_stands_still_is_resumed() {
     assert!(!resumes(view().leader("b")));
 }
 
-// rows: PAUSE-02, PAUSE-03, PAUSE-04, PAUSE-09, PAUSE-12
 #[test]
 fn pause_leaves_servers_alone() {
     says(view().leader("a").paused(), world(), "PAUSE: removed leader lock because postgres is not running as primary");
@@ -333,14 +335,14 @@ fn pause_leaves_servers_alone() {
     let other = view().primary().paused().cluster_with(|c| c.initialize = Some("7999999999999999999".to_owned()));
     let course = says(other, world(), "PAUSE: continue to run as primary without lock");
     assert!(course.logged("system ID has changed while in paused mode"));
-    // what an operator starts is not asked to follow before it has told that it is a primary
+    // a server that an operator is starting is not reconfigured before it reports its role
     let by_hand = view().leader("b").paused().change(|v| {
         v.server.facts.recovery_files = false;
         v.status = None;
     });
     let course = says(by_hand, world(), "PAUSE: no action. I am (a)");
     assert!(!course.asked.iter().any(|c| matches!(c, Command::CheckRecovery { .. })), "{:?}", course.asked);
-    // leaving pause: divergence is looked at anew
+    // leaving pause: divergence is checked again
     let answered = |v: &mut View| {
         v.memory.was_paused = true;
         v.memory.rewind = RewindState::Failed;
@@ -348,7 +350,7 @@ fn pause_leaves_servers_alone() {
     let course = run(&view().leader("b").change(answered), &world());
     assert_eq!(course.finish.memory.rewind, RewindState::Initial);
     assert!(!course.finish.memory.was_paused);
-    // so is the checkpoint of a primary that was promoted by hand
+    // so is the checkpoint of a primary that was promoted manually
     let promoted = |v: &mut View| {
         v.memory.was_paused = true;
         v.status.as_mut().unwrap().timeline = Timeline(2);
@@ -357,7 +359,6 @@ fn pause_leaves_servers_alone() {
     assert!(course.finish.commands.contains(&Command::CheckpointAfterPromote));
 }
 
-// rows: REW-02, REW-03, REW-04, REW-05, REW-11, REW-14
 #[test]
 fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
     let point = |lines: Vec<(Timeline, Lsn)>, timeline: u32| {
@@ -387,7 +388,7 @@ fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
     says(behind(), diverged(), REPLICA);
     let remove = behind().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(remove, diverged(), "reinitializing due to diverged timelines", Some(JobKind::Reinitialize));
-    // nothing is thrown away before it is known that pg_rewind is of no use
+    // no data is discarded before it is known that pg_rewind cannot be used
     let unknown = |works| {
         rewinding().change(|v| {
             v.global.remove_data_directory_on_diverged_timelines = true;
@@ -396,7 +397,7 @@ fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
     };
     assert_eq!(says(unknown(None), diverged(), "running pg_rewind from b").job(), None);
     does(unknown(Some(false)), diverged(), "reinitializing due to diverged timelines", Some(JobKind::Reinitialize));
-    // what a standby cluster's primary has become is no reason to throw data away
+    // in a standby cluster a divergence from the remote server never discards data
     let elsewhere = behind().change(|v| {
         v.global.remove_data_directory_on_diverged_timelines = true;
         v.global.standby_cluster = Some(crate::config::StandbyCluster::default());
@@ -414,10 +415,10 @@ fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
         m.data.checkpoint_after_promote = Some(false);
     });
     assert!(says(early, diverged(), "running pg_rewind from b").logged("Waiting for checkpoint on b before rewind"));
-    // the leader is no primary yet
+    // the leader is not a primary yet
     let standby = rewinding().member_with("b", |m| m.data.role = Some(Role::Replica));
     assert_eq!(says(standby, diverged(), REPLICA).finish.memory.rewind, RewindState::Check);
-    // answers are missing
+    // the queries failed
     for world in [world(), straight().change(|w| w.own_timeline = None)] {
         assert_eq!(says(rewinding(), world, REPLICA).finish.memory.rewind, RewindState::Check);
     }
@@ -451,13 +452,13 @@ fn timelines_of_the_same_number_that_began_elsewhere_are_twins() {
     let course = says(armed(), twin(500), REPLICA);
     assert_eq!(course.finish.memory.rewind, RewindState::NotNeed);
     assert!(course.asked.contains(&crate::ha::Command::ReadHistory(Timeline(2))));
-    // pg_rewind finds nothing to do between timelines of one number, so it is not asked to
+    // pg_rewind changes nothing between timelines with the same number, so it is not run
     let course = says(armed(), twin(400), REPLICA);
     assert_eq!(course.finish.memory.rewind, RewindState::Twin);
-    assert!(course.logged("Timeline 2 of the leader was begun at another point than mine"));
+    assert!(course.logged("Timeline 2 of the leader started at another point in WAL than the local one"));
     let allowed = armed().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(allowed, twin(400), "reinitializing due to diverged timelines", Some(JobKind::Reinitialize));
-    // where the leader has gone on since, pg_rewind compares the histories
+    // if the leader is on a later timeline by now, pg_rewind compares the histories
     let gone_on = |switch_point: u64| {
         twin(switch_point).change(|w| {
             let history = vec![(Timeline(1), Lsn(500)), (Timeline(2), Lsn(2000))];
@@ -466,9 +467,9 @@ fn timelines_of_the_same_number_that_began_elsewhere_are_twins() {
         })
     };
     let course = does(armed(), gone_on(400), "running pg_rewind from b", Some(JobKind::Rewind));
-    assert!(course.logged("Timeline 2 in the leader's history was begun at another point than mine"));
+    assert!(course.logged("Timeline 2 in the leader's history started at another point in WAL than the local one"));
     assert_eq!(says(armed(), gone_on(500), REPLICA).finish.memory.rewind, RewindState::NotNeed);
-    // a history that is missing tells nothing, and without a question nobody asks
+    // a missing history proves nothing, and none is read without a pending check
     let unknown = says(armed(), twin(400).change(|w| w.history = None), REPLICA);
     assert_eq!(unknown.finish.memory.rewind, RewindState::NotNeed);
     let unarmed = says(armed().change(|v| v.memory.rewind = RewindState::NotNeed), twin(400), REPLICA);

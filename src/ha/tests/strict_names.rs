@@ -17,7 +17,6 @@ fn strict(view: View) -> View {
     })
 }
 
-// rows: NEXT-04
 #[test]
 fn without_standbys_key_and_list_stay_as_they_are() {
     let nobody = NOBODY.to_owned();
@@ -47,7 +46,6 @@ fn without_standbys_key_and_list_stay_as_they_are() {
     }
 }
 
-// rows: NEXT-04
 #[test]
 fn it_is_told_once_and_again_after_a_standby_was_there() {
     let view = || strict(streams(listed(key(leading(On), "a", 0, &["b"]), "b"), &[]));
@@ -62,7 +60,6 @@ fn it_is_told_once_and_again_after_a_standby_was_there() {
     assert!(!alone.logged("Continue using"));
 }
 
-// rows: NEXT-04
 #[test]
 fn a_standby_that_comes_takes_the_place_of_those_that_are_gone() {
     let view = listed(key(leading(On), "a", 0, &["b"]), "b");
@@ -77,7 +74,6 @@ fn a_standby_that_comes_takes_the_place_of_those_that_are_gone() {
     assert_eq!(steps(&says(quorum, become_sync(&[("b", "quorum", 1000)]), STAYS)), ["list ANY 1 (b)", "key a 0 b"]);
 }
 
-// rows: NEXT-04
 #[test]
 fn switched_off_the_usual_filler_comes_back() {
     let usual = |view: View| streams(view, &[]).change(|v| v.global.synchronous_mode_strict = true);
@@ -91,7 +87,6 @@ fn switched_off_the_usual_filler_comes_back() {
 
 const PROMOTED: &str = "promoted self to leader because I had the session lock";
 
-// rows: NEXT-04
 #[test]
 fn a_promotion_keeps_those_that_have_everything() {
     let holder =
@@ -110,7 +105,7 @@ fn a_promotion_keeps_those_that_have_everything() {
         let course = does(strict(view), world(), PROMOTED, Some(JobKind::Promote));
         assert_eq!(steps(&course), wanted, "{what}");
     }
-    // Others may take over at once: without the list nobody may.
+    // Other members could take over at once, so the key excludes them while the list is not in effect.
     let other =
         Outcome::Status(Box::new(NodeStatus { synchronous_standby_names: "x".to_owned(), ..NodeStatus::default() }));
     let stubborn = || world().change(|w| w.set_names = Some(other.clone()));
@@ -126,9 +121,8 @@ fn a_promotion_keeps_those_that_have_everything() {
     assert_eq!(steps(&does(old, world(), PROMOTED, Some(JobKind::Promote))), ["key a 0 c", "list c"]);
 }
 
-// rows: NEXT-04
 #[test]
-fn a_quorum_does_not_give_up_who_is_not_back_after_a_promotion() {
+fn a_quorum_keeps_standbys_that_have_not_reconnected_after_a_promotion() {
     let view = |ago: u64| {
         let view = strict(listed(streams(key(leading(Quorum), "a", 0, &["b"]), &[]), "ANY 1 (b)"));
         view.change(|v| v.memory.sync.quorum_since = Some(v.now - secs(ago)))
@@ -137,7 +131,7 @@ fn a_quorum_does_not_give_up_who_is_not_back_after_a_promotion() {
         let course = says(view(ago), world(), STAYS);
         assert!(steps(&course).is_empty() && course.logged(HELD));
     }
-    // The key is the former leader's still.
+    // The key still names the former leader.
     let view = strict(listed(streams(key(leading(Quorum), "b", 0, &["a"]), &[]), "ANY 1 (b)"));
     let course = says(view, world(), STAYS);
     assert_eq!(steps(&course), ["key a 0 b"]);

@@ -1,4 +1,4 @@
-//! Synchronous modes: the order of list and key, promotion, race, leaving.
+//! Synchronous modes: the order of changes to the list and the key, promotion, the race, and standbys that stop.
 
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{self, *};
@@ -8,7 +8,7 @@ use crate::types::Lsn;
 
 pub(super) const STAYS: &str = "no action. I am (a), the leader with the lock";
 
-/// A sentence about a step, short enough for tables.
+/// A short description of each step, for tables.
 pub(super) fn steps(course: &Course) -> Vec<String> {
     let text = |command: &Command| match command {
         Command::WriteSync(state) => {
@@ -66,7 +66,6 @@ pub(super) fn become_sync(standbys: &[(&str, &str, u64)]) -> World {
     world().change(|w| w.standbys = Some(standbys))
 }
 
-// rows: SYNC-02, SYNC-03, SYNC-07, SYNC-19, SYNC-21
 #[test]
 fn by_priority_the_key_shrinks_first_and_grows_last() {
     let b = |state| ("b", state, 1000);
@@ -149,7 +148,6 @@ fn by_priority_the_key_shrinks_first_and_grows_last() {
     }
 }
 
-// rows: SYNC-03
 #[test]
 fn a_standby_that_is_behind_is_looked_at_again_soon() {
     let view = streams(key(leading(On), "a", 0, &[]), &[("b", "async", 999)]);
@@ -165,7 +163,6 @@ fn a_standby_that_is_behind_is_looked_at_again_soon() {
     assert_eq!(steps(&says(view, world(), STAYS)), ["key a 0 b"]);
 }
 
-// rows: SYNC-03
 #[test]
 fn a_step_that_was_not_done_ends_all_steps() {
     let view = || listed(streams(key(leading(On), "a", 0, &["b"]), &[("c", "async", 1000)]), "b");
@@ -182,7 +179,7 @@ fn a_step_that_was_not_done_ends_all_steps() {
     let course = says(view(), world().change(|w| w.set_names = Some(Outcome::Unknown("late".to_owned()))), STAYS);
     assert_eq!(steps(&course), ["key a 0 ", "list c"]);
     assert!(course.finish.memory.sync.unsettled);
-    // A server that keeps another list is no server that waits.
+    // A server that still has another list is not waiting for the standby.
     let other =
         Outcome::Status(Box::new(NodeStatus { synchronous_standby_names: "x".to_owned(), ..NodeStatus::default() }));
     let course = says(view(), world().change(|w| w.set_names = Some(other.clone())), STAYS);
@@ -204,7 +201,6 @@ fn what_was_not_answered_is_made_impossible_before_anything_is_decided() {
     assert!(course.finish.memory.sync.unsettled);
 }
 
-// rows: SYNC-07, SYNC-12, SYNC-21
 #[test]
 fn quorum_takes_the_steps_of_the_resolver() {
     let (b, c) = (("b", "quorum", 1000), ("c", "quorum", 1000));
@@ -239,7 +235,7 @@ fn quorum_takes_the_steps_of_the_resolver() {
             &["key a 1 b,c", "list ANY 1 (b,c)"],
         ),
         (
-            "one is gone, and what it alone has confirmed is on nobody else",
+            "one is gone, and no other standby has what it confirmed",
             listed(streams(key(leading(Quorum), "a", 1, &["b", "c"]), &[("c", "quorum", 900)]), "ANY 1 (b,c)"),
             become_sync(&[("c", "quorum", 900)]),
             &["list ANY 1 (c)", "key a 1 c"],
@@ -268,7 +264,6 @@ fn quorum_takes_the_steps_of_the_resolver() {
     }
 }
 
-// rows: SYNC-13
 #[test]
 fn older_servers_do_what_they_can() {
     let b = |state| streams(key(leading(Quorum), "a", 0, &[]), &[("b", state, 1000), ("c", state, 1000)]);
@@ -291,7 +286,6 @@ fn older_servers_do_what_they_can() {
     }
 }
 
-// rows: SYNC-15
 #[test]
 fn quorum_waits_after_a_promotion() {
     let view = |ago| {
@@ -305,12 +299,11 @@ fn quorum_waits_after_a_promotion() {
     let course = says(first(), world(), STAYS);
     assert!(steps(&course).is_empty());
     assert_eq!(course.finish.memory.sync.quorum_since, Some(first().now));
-    // Who has no key any more does not come back.
+    // A member whose key has expired is not waited for.
     let dead = first().cluster_with(|c| c.members.retain(|m| m.name != "b"));
     assert_eq!(steps(&says(dead, world(), STAYS)), ["key a 0 ", "list "]);
 }
 
-// rows: SYNC-01, SYNC-21
 #[test]
 fn switched_off_the_key_goes_first() {
     let view = || listed(key(leading(Off), "a", 0, &["b"]), "b");
@@ -330,7 +323,6 @@ fn switched_off_the_key_goes_first() {
     assert!(steps(&says(leading(Off), world(), STAYS)).is_empty());
 }
 
-// rows: SYNC-11
 #[test]
 fn a_synchronous_standby_asks_to_be_released_before_it_stops() {
     let standby =

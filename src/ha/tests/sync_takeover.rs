@@ -1,4 +1,4 @@
-//! Synchronous modes: promotion, the race, and a leader by choice.
+//! Synchronous modes: promotion, the leader race, and requested candidates.
 
 use super::sync::{STAYS, key, leading, listed, steps, streams};
 use crate::cluster::*;
@@ -9,7 +9,6 @@ use crate::ha::{JobKind, Outcome, View};
 const PROMOTED: &str = "promoted self to leader because I had the session lock";
 const POSTPONED: &str = "Postponing promotion because synchronous replication state was updated by somebody else";
 
-// rows: SYNC-09, SYNC-12
 #[test]
 fn before_a_promotion_the_key_and_the_list_are_made_safe() {
     let holder =
@@ -35,7 +34,7 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
         let view = || key(holder(mode), "b", 0, &["a"]);
         says(view(), failing(Outcome::Conflict), POSTPONED);
         says(view(), failing(Outcome::Unknown("late".to_owned())), POSTPONED);
-        // Whose file cannot be written leads all the same: he has the lock, and nobody else would ever.
+        // The member is promoted even if the file cannot be written: it holds the lock, so no other member could be.
         for outcome in [Outcome::Unknown("late".to_owned()), Outcome::Failed("No space left on device".to_owned())] {
             let mute = world().change(|w| w.set_names = Some(outcome));
             let course = does(view(), mute, PROMOTED, Some(JobKind::Promote));
@@ -43,7 +42,7 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
             assert!(course.finish.memory.sync.unsettled);
         }
     }
-    // Where commits do not wait for others, nobody else may lead.
+    // While commits wait for no standby, no other member may take over.
     let other =
         Outcome::Status(Box::new(NodeStatus { synchronous_standby_names: "x".to_owned(), ..NodeStatus::default() }));
     let stubborn = || world().change(|w| w.set_names = Some(other.clone()));
@@ -52,8 +51,7 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
     assert_eq!(steps(&course), ["key a 0 b", "list ANY 1 (b)", "key a 0 "]);
 }
 
-/// The checkpointer, which has commits wait, is busy with the checkpoint after a promotion.
-// rows: SYNC-04
+/// The checkpointer, which makes the list take effect, is busy with the checkpoint after a promotion.
 #[test]
 fn nobody_is_synchronous_before_commits_wait() {
     for (mode, names, state) in [(On, "b", "sync"), (Quorum, "ANY 1 (b)", "quorum")] {
@@ -63,14 +61,14 @@ fn nobody_is_synchronous_before_commits_wait() {
         };
         let course = says(view(&[]), world(), STAYS);
         assert!(steps(&course).is_empty() && course.finish.wake_in == Some(secs(1)), "{:#?}", course.finish.log);
-        // Not every second for as long as a checkpoint may take.
+        // It does not poll every second for the whole checkpoint.
         let later = view(&[]).change(|v| v.memory.sync.confirm_until = Some(v.now));
         assert_ne!(says(later, world(), STAYS).finish.wake_in, Some(secs(1)));
-        // An earlier process of the agent knew that they do.
+        // An earlier agent process verified that commits wait.
         assert!(steps(&says(view(&["b"]), world(), STAYS)).is_empty());
         let owned = |v: &mut View| v.memory.sync.owned = true;
         assert_eq!(steps(&says(view(&["b"]).change(owned), world(), STAYS)), ["key a 0 "]);
-        // Perhaps they do already, and whoever could confirm them is gone.
+        // Commits may already be waiting, with no standby left to confirm them.
         assert_eq!(steps(&says(streams(view(&[]), &[]), world(), STAYS)), ["list "]);
         let strict = |v: &mut View| v.global.synchronous_mode_strict = true;
         assert!(steps(&says(streams(view(&[]), &[]).change(strict), world(), STAYS)).is_empty());
@@ -91,7 +89,6 @@ fn nobody_is_synchronous_before_commits_wait() {
 const WON: &str = "promoted self to leader by acquiring session lock";
 const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
 
-// rows: RACE-01, RACE-10, RACE-12, RACE-13, SYNC-12
 #[test]
 fn the_race_is_for_members_of_the_key() {
     let racer = |mode| view().member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = mode);
@@ -119,8 +116,7 @@ fn the_race_is_for_members_of_the_key() {
     }
 }
 
-/// After a start its positions are those of the replay.
-// rows: RACE-13
+/// After a start, a standby reports only its replay position.
 #[test]
 fn a_voter_that_replays_its_own_log_still_may_have_more_than_it_says() {
     let racer = view().member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = Quorum);
@@ -132,7 +128,6 @@ fn a_voter_that_replays_its_own_log_still_may_have_more_than_it_says() {
     }
 }
 
-// rows: QUIRK-15
 #[test]
 fn a_voter_that_never_leads_has_its_vote_and_no_veto() {
     let nofailover = || tags(serde_json::json!({"nofailover": true}));
@@ -156,12 +151,11 @@ fn a_voter_that_never_leads_has_its_vote_and_no_veto() {
         let course = run(&view, &world().peer(voter));
         assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", course.finish.log);
     }
-    // where its vote is not needed it is in nobody's way
+    // it blocks no member when its vote is not needed
     let enough = key(racer(), "b", 0, &["a", "c"]).cannot_catch_up();
     assert_eq!(run(&enough, &world().peer(voter(2000))).sentence(), WON);
 }
 
-// rows: RACE-18, RACE-19
 #[test]
 fn a_switchover_is_for_members_of_the_key_and_a_failover_for_all() {
     let both = || world().peer(peer("b", 1000)).peer(peer("c", 1000));
@@ -182,7 +176,7 @@ fn a_switchover_is_for_members_of_the_key_and_a_failover_for_all() {
     let course = run(&only_b(On).failover(Some("a"), Some("c")), &both());
     assert!(course.logged("Switchover candidate=c does not match with sync_standbys=b"), "{:#?}", course.finish.log);
 
-    // Nobody leads any more.
+    // There is no leader any more.
     let racer = |mode| view().member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = mode);
     for (what, view, wins) in [
         ("not in the key", key(racer(On), "b", 0, &["c"]).failover(Some("b"), None), false),
@@ -194,9 +188,8 @@ fn a_switchover_is_for_members_of_the_key_and_a_failover_for_all() {
     }
 }
 
-// rows: SYNC-14
 #[test]
-fn with_a_quorum_nobody_takes_over_by_choice_who_may_lack_commits() {
+fn with_a_quorum_a_requested_candidate_that_may_lack_commits_does_not_take_over() {
     let chosen = |leader: &str| {
         let view = view().member("b", 1000).member("c", 1000).failover(Some(leader), Some("a"));
         key(view.change(|v| v.global.synchronous_mode = Quorum), "b", 1, &["a", "c"])
@@ -217,7 +210,7 @@ fn with_a_quorum_nobody_takes_over_by_choice_who_may_lack_commits() {
         let course = run(&view.cannot_catch_up(), &world);
         assert_eq!(course.sentence() == WON, wins, "{what}: {:#?}", course.finish.log);
     }
-    // A named member may be told to take over whatever it lacks, and by priority the key alone decides.
+    // A manual failover promotes the named member whatever it lacks. In priority mode only the key decides.
     assert_eq!(run(&chosen("b").failover(None, Some("a")), &b_and_c(2000, 2000)).sentence(), WON);
     let by_priority = key(chosen("b").change(|v| v.global.synchronous_mode = On), "b", 0, &["a", "c"]);
     assert_eq!(run(&by_priority.cannot_catch_up(), &b_and_c(2000, 2000)).sentence(), WON);
@@ -227,7 +220,6 @@ fn with_a_quorum_nobody_takes_over_by_choice_who_may_lack_commits() {
     assert_eq!(run(&other, &world().peer(peer("c", 900))).sentence(), WON);
 }
 
-// rows: SYNC-14
 #[test]
 fn a_member_on_a_newer_timeline_is_ahead_wherever_it_is() {
     let racer = |mode| {

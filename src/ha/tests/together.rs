@@ -1,5 +1,5 @@
-//! Three nodes together, on the simplest store and server that will do: the rules must bring the cluster to a leader
-//! with two followers, from nothing and after each blow.
+//! Three nodes on a minimal simulated DCS and server. The rules must reach one leader with two standbys, from scratch
+//! and after each fault.
 
 mod cases;
 
@@ -82,7 +82,7 @@ impl Node {
         self.control(control);
     }
 
-    /// What the server says of itself.
+    /// Updates the server's status.
     fn refresh(&mut self) {
         let upstream = self.upstream.is_some();
         let timeline = Timeline(self.timeline);
@@ -222,7 +222,7 @@ impl World3 {
     fn leader_point(&self, name: &str) -> Outcome {
         match self.nodes.get(name).filter(|n| n.alive && n.writable()) {
             None => Outcome::Unreachable("no".to_owned()),
-            // Each timeline began where the leader stands now, less what it wrote since: enough for these tests.
+            // Approximates each switch point from the leader's current position, which is enough for these tests.
             Some(n) => Outcome::LeaderPoint {
                 read_write: true,
                 timeline: Timeline(n.timeline),
@@ -357,12 +357,12 @@ fn second(world: &RefCell<World3>) {
         .collect();
     assert_eq!(check_nodes(&seen, now, released), [], "{:#?}", w.said);
     for name in ["a", "b", "c"] {
-        // A job that was running at the begin of this second is over.
+        // A job that was running at the start of this second finishes.
         w.finish_job(name);
     }
 }
 
-/// A leader that everybody else who lives follows on its timeline.
+/// The leader, if all other live nodes follow it on its timeline.
 fn healthy(world: &RefCell<World3>) -> Option<String> {
     let w = world.borrow();
     let leader = w.store.leader_name()?.as_str().to_owned();

@@ -1,4 +1,4 @@
-//! The watchdog in the rules: no leadership without a required one, and off where nothing is left to end.
+//! The watchdog in the rules: a required one is a condition for leading, and it is disabled when no primary is left.
 
 use crate::cluster::*;
 use crate::ha::memory::DemoteMode;
@@ -34,7 +34,6 @@ fn activates(course: &Course) -> bool {
     course.all().any(|c| *c == Command::WatchdogActivate)
 }
 
-// rows: WD-04
 #[test]
 fn it_is_activated_before_a_promotion() {
     let promoted = "promoted self to leader by acquiring session lock";
@@ -48,28 +47,26 @@ fn it_is_activated_before_a_promotion() {
         );
         assert!(lock < watchdog && watchdog < promote, "{:?}", course.asked);
     }
-    // Nothing to activate, or done already.
+    // There is no watchdog, or it is already active.
     assert!(!activates(&run(&view(), &world())));
     assert!(!activates(&run(&with(COUNTING, view()), &world())));
 }
 
-// rows: WD-04
 #[test]
 fn a_standby_whose_required_watchdog_fails_gives_the_key_back() {
     let refused = "Not promoting self because watchdog could not be activated";
     let course = says(with(REQUIRED, view()), refusing(), refused);
     assert_eq!(course.release(), Some(None));
-    assert!(disables(&course), "it may be armed by an answer that came too late");
+    assert!(disables(&course), "an activation that timed out may have armed it");
     let course = says(with(REQUIRED, view().leader("a")), refusing(), refused);
     assert_eq!(course.release(), Some(None));
     let silent = world().change(|w| w.watchdog = Some(Outcome::Failed("no answer in time".to_owned())));
     says(with(REQUIRED, view()), silent, refused);
-    // One that is not required is not missed.
+    // The failure of an optional watchdog is ignored.
     let promoted = "promoted self to leader by acquiring session lock";
     does(with(AUTOMATIC, view()), refusing(), promoted, Some(JobKind::Promote));
 }
 
-// rows: WD-04
 #[test]
 fn a_primary_whose_required_watchdog_fails_steps_down() {
     let leads = || view().primary().leader("a");
@@ -81,13 +78,12 @@ fn a_primary_whose_required_watchdog_fails_steps_down() {
     assert_eq!(course.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
     says(with(AUTOMATIC, leads()), refusing(), LEADER);
     says(with(COUNTING, leads()), refusing(), LEADER);
-    // in pause it is off, and nobody asks for it
+    // in pause it is not activated
     assert!(!activates(&says(with(REQUIRED, leads().paused()), refusing(), &format!("PAUSE: {LEADER}"))));
 }
 
-// rows: WD-07, RACE-01
 #[test]
-fn who_has_no_usable_watchdog_does_not_race() {
+fn a_member_without_a_usable_watchdog_does_not_race() {
     let stands_back = "following a different leader because i am not the healthiest node";
     let course = says(with(BROKEN, view()), world(), stands_back);
     assert!(course.logged("Watchdog device is not usable"));
@@ -97,15 +93,14 @@ fn who_has_no_usable_watchdog_does_not_race() {
     does(with(unneeded, view()), world(), promoted, Some(JobKind::Promote));
 }
 
-// rows: WD-07, RACE-01
 #[test]
-fn a_peer_without_its_watchdog_is_in_nobodys_way() {
+fn a_peer_without_its_watchdog_blocks_no_member() {
     let promoted = "promoted self to leader by acquiring session lock";
     let rival = |failed| world().peer(PeerStatus { watchdog_failed: failed, ..peer("b", 2000) });
     does(view().member("b", 2000), rival(true), promoted, Some(JobKind::Promote));
     let stands_back = "following a different leader because i am not the healthiest node";
     says(view().member("b", 2000), rival(false), stands_back);
-    // nor is it somebody to hand over to
+    // nor is such a member a switchover candidate
     let asked = |failed| {
         let leads = view().primary().leader("a").member("b", 1000).failover(Some("a"), Some("b"));
         run(&leads, &world().peer(PeerStatus { watchdog_failed: failed, ..peer("b", 1000) })).job().is_some()
@@ -113,7 +108,6 @@ fn a_peer_without_its_watchdog_is_in_nobodys_way() {
     assert!(asked(false) && !asked(true));
 }
 
-// rows: PAUSE-07, WD-06
 #[test]
 fn a_pause_disables_it() {
     for view in [view().primary().leader("a"), view().leader("a"), view().leader("b")] {
@@ -138,7 +132,6 @@ fn demoting(no_clients: bool) -> View {
     })
 }
 
-// rows: WD-06
 #[test]
 fn a_demotion_disables_it_once_no_session_is_left() {
     assert!(!disables(&run(&demoting(false), &world())));
@@ -167,7 +160,6 @@ fn ending(no_clients: bool, phase: JobPhase) -> View {
     })
 }
 
-// rows: WD-06
 #[test]
 fn the_end_of_the_process_disables_it_when_sessions_are_gone() {
     assert!(!disables(&run(&ending(false, JobPhase::Stopping), &world())));
@@ -177,7 +169,6 @@ fn the_end_of_the_process_disables_it_when_sessions_are_gone() {
     assert!(disables(&course) && course.finish.exit.is_some());
 }
 
-// rows: WD-09
 #[test]
 fn a_stop_that_failed_leaves_it_running() {
     let failed = |escalated| {
@@ -200,23 +191,21 @@ fn a_stop_that_failed_leaves_it_running() {
     assert!(course.logged("leader key not removed.") && !course.logged("Leaving watchdog running"));
 }
 
-// rows: WD-06
 #[test]
 fn it_is_disabled_where_there_is_nothing_to_end() {
-    // the data directory is gone
+    // the data directory is missing
     assert!(disables(&run(&with(COUNTING, view().empty().leader("a")), &world())));
     // the server did not start
     let failed = view().down(ControlState::InArchiveRecovery).leader("a").change(|v| v.memory.recovering = true);
     assert!(disables(&run(&with(COUNTING, failed), &world())));
-    // a standby without the lock: nobody feeds it
+    // a standby without the lock: the watchdog would not be fed
     assert!(disables(&run(&with(COUNTING, view().leader("b")), &world())));
-    // a crashed primary is started again under the lock: it stays
+    // a crashed primary is restarted under the lock: the watchdog stays active
     let crashed = view().primary().leader("a").down(ControlState::InProduction);
     let course = run(&with(COUNTING, crashed), &world());
     assert_eq!((course.job().map(Job::kind), disables(&course)), (Some(JobKind::StartPrimary), false));
 }
 
-// rows: WD-04
 #[test]
 fn a_new_cluster_needs_it_before_its_keys_are_written() {
     let made = || {

@@ -1,8 +1,8 @@
-//! A heartbeat file, for file systems whose locks other hosts do not see.
+//! A heartbeat file, for file systems whose locks are not visible to other hosts.
 //!
-//! Each lock scope (a mount on a host) has a file of its own, which its agent rewrites all the time. An agent writes its file first and
-//! looks for others afterwards, so of two that come at once at least one sees the other. No clocks are compared: a file is stale
-//! when the reader has seen no change in it for [`STALE_AFTER`].
+//! Each lock scope (a mount on a host) has its own file, which its agent rewrites periodically. An agent writes its
+//! file before it checks for others, so if two start at the same time, at least one sees the other. Clocks are not
+//! compared: a file is stale when the reader has seen no change in it for [`STALE_AFTER`].
 
 use crate::postgres::PgError;
 use crate::postgres::files::data_file_mode;
@@ -19,41 +19,41 @@ use tracing::{debug, warn};
 
 const PERIOD: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(20);
-/// A file that has vanished may be written again: pg_rewind removes it, for example.
+/// A missing file may be written again, for example after pg_rewind has removed it.
 const GONE_AFTER: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// This agent's heartbeat, and what it has seen of others.
+/// This agent's heartbeat, and the observed heartbeats of others.
 pub(super) struct Heartbeat {
     folder: PathBuf,
-    /// What the names of all heartbeat files of this data directory begin with.
+    /// The common prefix of all heartbeat file names for this data directory.
     prefix: String,
     own: PathBuf,
-    /// Who this agent is, and on the next line the address of its server.
+    /// This agent's identity, followed by a line with the address of its server.
     text: String,
     pid_file: PathBuf,
-    /// The text of each foreign file, and since when it has been that.
+    /// The content of each other agent's file, and when it last changed.
     seen: BTreeMap<PathBuf, (String, Mono)>,
-    /// The writing thread ends when this is dropped.
+    /// The writer thread exits when this is dropped.
     beating: Option<mpsc::Sender<()>>,
 }
 
 impl Heartbeat {
-    /// `beside`: the lock's file beside the data directory, or the directory itself where that is a mount point.
+    /// `beside` is the lock file next to the data directory, or the directory itself if it is a mount point.
     pub(super) fn new(data_dir: &Path, beside: &Path, scope: &str, text: String) -> Self {
         let (folder, prefix) = match (beside.parent(), beside.file_name()) {
             (Some(parent), Some(name)) if !beside.is_dir() => (parent.to_owned(), format!("{}.", name.display())),
-            // Base backups leave out what is in this folder.
+            // Base backups exclude the contents of this directory.
             _ => (data_dir.join("pg_stat_tmp"), format!("{}.", super::INSIDE)),
         };
         let (own, pid_file) = (folder.join(format!("{prefix}{scope}")), data_dir.join("postmaster.pid"));
         Self { folder, prefix, own, text, pid_file, seen: BTreeMap::new(), beating: None }
     }
 
-    /// Starts the heartbeat, unless it runs.
+    /// Starts the heartbeat unless it is already running.
     ///
     /// # Errors
-    /// Another agent has come at the same moment.
+    /// Another agent started at the same time.
     pub(super) fn start(&mut self, now: Mono) -> Result<(), PgError> {
         if self.beating.is_some() {
             return Ok(());
@@ -61,7 +61,7 @@ impl Heartbeat {
         match beat(&self.own, &self.text) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 warn!(
-                    "{} cannot be written ({error}): nothing keeps other hosts from this data directory",
+                    "{} cannot be written ({error}): this data directory is not protected against other hosts",
                     self.own.display()
                 );
             }
@@ -78,15 +78,15 @@ impl Heartbeat {
             }
         };
         let started = std::thread::Builder::new().name("heartbeat".to_owned()).spawn(write);
-        started.map_err(|error| PgError::Program(format!("no thread for the data directory's heartbeat: {error}")))?;
+        started.map_err(|error| PgError::Program(format!("could not start the heartbeat thread: {error}")))?;
         self.beating = Some(beating);
         Ok(())
     }
 
-    /// Looks at the files of others, and removes those that are stale.
+    /// Checks the files of other agents and removes stale ones.
     ///
     /// # Errors
-    /// Another agent or its server lives, or may still live.
+    /// Another agent or its server is, or may still be, running.
     pub(super) fn refuse_others(&mut self, now: Mono) -> Result<(), PgError> {
         let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let files = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&self.prefix));
@@ -101,7 +101,7 @@ impl Heartbeat {
             if !file.exists() {
                 return now.since(*since) < GONE_AFTER;
             }
-            // A server outlives an agent that is killed, or stopped in pause.
+            // A server outlives an agent that is killed, or stopped in maintenance mode.
             let serves = || self.pid_file.exists() && text.lines().nth(1).is_some_and(server_answers);
             let lives = now.since(*since) < STALE_AFTER || serves();
             if !lives {
@@ -111,8 +111,8 @@ impl Heartbeat {
         });
         let Some((file, (text, _))) = self.seen.first_key_value() else { return Ok(()) };
         Err(PgError::Program(format!(
-            "the data directory is in use by {}: it is free when {} has not changed for {} s and that member's PostgreSQL is \
-             stopped. If this directory is only a copy, remove that file",
+            "the data directory is in use by {}: it becomes free when {} has not changed for {} s and that member's \
+             PostgreSQL is stopped. If this directory is only a copy, remove that file",
             text.lines().next().unwrap_or("another agent"),
             file.display(),
             STALE_AFTER.as_secs()
@@ -120,7 +120,8 @@ impl Heartbeat {
     }
 }
 
-/// Opens and closes the file each time, because that is when NFS shows changes to other hosts. Overwriting works on a full disk.
+/// Opens and closes the file each time, because NFS makes changes visible to other hosts on close. Overwriting in place
+/// works on a full disk.
 fn beat(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
     file.write_all(format!("{text}\n{:016x}\n", fastrand::u64(..)).as_bytes())?;
@@ -129,7 +130,7 @@ fn beat(path: &Path, text: &str) -> io::Result<()> {
 
 fn remove(file: &Path) {
     if let Err(error) = fs::remove_file(file) {
-        debug!("{} stays: {error}", file.display());
+        debug!("could not remove {}: {error}", file.display());
     }
 }
 
@@ -171,7 +172,7 @@ mod tests {
         assert!(second.start(at(219)).is_err());
         second.start(at(220)).unwrap();
         assert!(second.own.exists() && !first.own.exists());
-        // On the same host the locks tell whether the former agent is gone.
+        // On the same host, the locks show whether the previous agent has exited.
         on_host(dir.path(), "two", "").start(at(221)).unwrap();
     }
 

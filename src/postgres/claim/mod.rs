@@ -1,10 +1,10 @@
-//! One agent and one server for a data directory, also where several containers or hosts have the same files and see none of each
-//! other's processes. PostgreSQL's own `postmaster.pid` names a process, which says nothing there.
+//! Ensures that a data directory has one agent and one server, even if several containers or hosts share the files and
+//! cannot see each other's processes. The PID in `postmaster.pid` is meaningless in that case.
 //!
-//! The agent holds a lock in the data directory. While there is none, or it is being replaced, the lock is on a file beside it, and
-//! on the directory itself where that is a mount point: then only the directory is what others see, too. The server holds another
-//! lock, as its standard input: it outlives an agent that is killed. Where other hosts do not see locks, a heartbeat file stands in
-//! for them.
+//! The agent holds a lock in the data directory. While the directory is missing or being replaced, it locks a file next
+//! to it instead. If the directory is a mount point, it locks the directory itself, because others may see nothing
+//! else. The server holds a second lock through its standard input, since it outlives an agent that is killed. If locks
+//! are not visible to other hosts, a heartbeat file replaces them.
 
 mod heartbeat;
 mod mounts;
@@ -23,45 +23,49 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// In the data directory. Not hidden: with all visible files it goes when somebody empties the directory by hand.
+/// The lock file in the data directory. It is not hidden, so that `rm -r *` removes it too.
 const INSIDE: &str = "patroni.lock";
-/// Which byte of the file is whose.
+/// The byte of the file that each process locks.
 const AGENT: i64 = 0;
 const SERVER: i64 = 1;
-/// How often a lock is tried whose file is replaced under our hands.
+/// Maximum number of attempts when the lock file is replaced concurrently.
 const TRIES: usize = 10;
-/// An agent that waits takes a lock for a moment, to see whether it may have the next one. So a lock that is taken is tried again.
+/// A waiting agent briefly takes one lock to try the next one, so a busy lock is retried after this delay.
 const MOMENT: Duration = Duration::from_millis(2);
 const MOMENTS: usize = 2;
+/// How long to wait for a server's lock. An exiting process holds it briefly after its files have left `/proc`.
+const SERVER_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const SERVER_LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// This agent's right to a data directory.
+/// This agent's exclusive claim to a data directory.
 #[derive(Default)]
 pub struct Claim {
-    /// Who holds it, for those who wait; `None`: nothing is locked by this instance.
+    /// The holder's description, shown to waiting agents. `None` if this instance takes no locks.
     owner: RefCell<Option<String>>,
     inside: RefCell<Option<File>>,
     beside: RefCell<Option<File>>,
-    /// Nothing in the data directory can be locked, and that was said.
+    /// Locking in the data directory is impossible, and the warning has been logged.
     without: Cell<bool>,
     heartbeat: RefCell<Option<Heartbeat>>,
 }
 
 enum Attempt {
     Held,
-    /// The file was replaced meanwhile.
+    /// The file was replaced in the meantime.
     Gone,
-    /// No lock can be had here.
+    /// Locking is not possible here.
     Impossible,
 }
 
 impl Claim {
-    /// From now on this agent is to be the only one.
+    /// Enables locking for this agent.
     pub fn engage(&self, member: &str) {
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         self.owner.replace(Some(format!("{member} on host {host} (pid {})", std::process::id())));
     }
 
-    /// Extends the claim to hosts that do not see the locks of this one. `address`: where they reach this member's server.
+    /// Extends the claim to hosts that cannot see this host's locks. `address` is where they can reach this member's
+    /// server.
     pub fn extend_to_other_hosts(&self, data_dir: &Path, address: &str) {
         let text = format!("{}\n{address}", self.owner.borrow().as_deref().unwrap_or_default());
         let (inside, beside) = places(data_dir);
@@ -70,10 +74,10 @@ impl Claim {
         }
     }
 
-    /// Holds the directory as it is now.
+    /// Locks the data directory in its current state.
     ///
     /// # Errors
-    /// Another agent has it.
+    /// Another agent holds it.
     pub fn hold(&self, data_dir: &Path) -> Result<(), PgError> {
         if self.owner.borrow().is_none() {
             return Ok(());
@@ -89,7 +93,7 @@ impl Claim {
     fn take_locks(&self, data_dir: &Path) -> Result<(), PgError> {
         let (inside, beside) = places(data_dir);
         for _ in 0..TRIES {
-            // Whoever replaces the directory holds the file beside it. One that nobody holds was left by a crash.
+            // An agent that replaces the directory locks the file next to it. An unlocked file was left by a crash.
             if beside.exists() && matches!(self.lock(&self.beside, &beside)?, Attempt::Gone) {
                 continue;
             }
@@ -107,67 +111,54 @@ impl Claim {
                 }
             }
         }
-        Err(PgError::Program(format!("the lock on the data directory {} changes all the time", data_dir.display())))
+        Err(PgError::Program(format!("the lock file of the data directory {} keeps changing", data_dir.display())))
     }
 
-    /// Before the directory is changed or replaced without its server: the claim outlasts all that is in it.
+    /// Takes a lock that outlasts the directory's contents, before they are changed or replaced with the server
+    /// stopped.
     ///
     /// # Errors
-    /// Another agent has it, or a server that is not among the processes here runs on it.
-    pub fn hold_place(&self, data_dir: &Path) -> Result<(), PgError> {
+    /// Another agent holds the directory, or a server in another host or container is running on it.
+    pub async fn hold_place(&self, data_dir: &Path) -> Result<(), PgError> {
         if self.owner.borrow().is_none() {
             return Ok(());
         }
         self.hold(data_dir)?;
         let (inside, beside) = places(data_dir);
         if let Ok(file) = OpenOptions::new().append(true).open(&inside) {
-            self.refuse_server_elsewhere(&file, data_dir)?;
+            refuse_server_elsewhere(&file, data_dir).await?;
         }
         self.lock(&self.beside, &beside).map(|_| ())
     }
 
-    /// The standard input of a server that is to be started: as long as it or a process of it lives, no other one starts.
-    /// `None`: nothing can be locked here.
+    /// The standard input for a server about to start. No other server can start while any of its processes holds this
+    /// file. `None` if locking is not possible.
     ///
     /// # Errors
-    /// As [`Self::hold_place`].
-    pub fn for_server(&self, data_dir: &Path) -> Result<Option<File>, PgError> {
+    /// See [`Self::hold_place`].
+    pub async fn for_server(&self, data_dir: &Path) -> Result<Option<File>, PgError> {
         self.hold(data_dir)?;
         if self.inside.borrow().is_none() {
             return Ok(None);
         }
         let (inside, _) = places(data_dir);
-        // Reading it gives the end of the file, as /dev/null does.
+        // Reading it returns end of file, like /dev/null.
         let Ok(file) = OpenOptions::new().read(true).append(true).open(inside) else { return Ok(None) };
-        self.refuse_server_elsewhere(&file, data_dir)?;
-        // pg_rewind writes what the leader's file says.
+        refuse_server_elsewhere(&file, data_dir).await?;
+        // pg_rewind overwrites the file with the leader's content.
         self.sign(&file, data_dir);
         std::io::Seek::seek(&mut &file, std::io::SeekFrom::End(0)).map_err(|e| PgError::File(e.to_string()))?;
         Ok(Some(file))
     }
 
-    /// Takes the server's lock, unless a process here has it: an archive command may outlive its server.
-    fn refuse_server_elsewhere(&self, file: &File, data_dir: &Path) -> Result<(), PgError> {
-        match file_lock::try_lock(file, SERVER) {
-            Ok(false) if !file.metadata().is_ok_and(|meta| has_as_input(meta.dev(), meta.ino())) => {
-                Err(PgError::Program(format!(
-                    "a PostgreSQL server that is not among the processes of this host or container runs on the data directory {}: \
-                     stop it, or give this member a data directory of its own",
-                    data_dir.display()
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-
     fn release_beside(&self, beside: &Path) {
-        // Removed before it is let go: nobody may lock a file that is about to vanish.
+        // Remove the file before unlocking it, so that no agent locks a file that is about to disappear.
         if let Some(file) = self.beside.take()
             && !beside.is_dir()
             && is_at(&file, beside)
             && let Err(error) = fs::remove_file(beside)
         {
-            debug!("{} stays: {error}", beside.display());
+            debug!("could not remove {}: {error}", beside.display());
         }
     }
 
@@ -207,11 +198,12 @@ impl Claim {
         }
     }
 
-    /// A full disk is no reason to have no server. Where no file can be made beside the directory, nobody can replace it either.
+    /// A full disk must not prevent the server from running. If no file can be created next to the directory, the
+    /// directory cannot be replaced either.
     fn go_without(&self, path: &Path, error: &std::io::Error) -> Attempt {
         if path.ends_with(INSIDE) && !self.without.replace(true) {
             warn!(
-                "{} cannot be locked ({error}): nothing keeps a second agent from this data directory",
+                "{} cannot be locked ({error}): this data directory is not protected against a second agent",
                 path.display()
             );
         } else {
@@ -220,16 +212,33 @@ impl Claim {
         Attempt::Impossible
     }
 
-    /// Says whose it is. A lock that does not say so counts, too.
+    /// Writes the holder's description to the file. The lock is valid even if this fails.
     fn sign(&self, mut file: &File, path: &Path) {
         let owner = self.owner.borrow().clone().unwrap_or_default();
         if let Err(error) = file.set_len(0).and_then(|()| writeln!(file, "{owner}")) {
-            debug!("{} does not say who holds it: {error}", path.display());
+            debug!("could not write the lock holder to {}: {error}", path.display());
         }
     }
 }
 
-/// The lock's files: in the directory, and beside it. A link in its place is followed, for others may come by another way.
+/// Takes the server's lock, unless a local process holds it: an archive command may outlive its server.
+async fn refuse_server_elsewhere(file: &File, data_dir: &Path) -> Result<(), PgError> {
+    let is_held_here = || file.metadata().is_ok_and(|meta| has_as_input(meta.dev(), meta.ino()));
+    let released = async {
+        while matches!(file_lock::try_lock(file, SERVER), Ok(false)) && !is_held_here() {
+            tokio::time::sleep(SERVER_LOCK_POLL).await;
+        }
+    };
+    tokio::time::timeout(SERVER_LOCK_TIMEOUT, released).await.map_err(|_| {
+        PgError::Program(format!(
+            "a PostgreSQL server on another host or in another container runs on the data directory {}: \
+             stop it, or give this member its own data directory",
+            data_dir.display()
+        ))
+    })
+}
+
+/// The lock files inside and next to the directory. Symlinks are resolved, because other agents may use another path.
 fn places(data_dir: &Path) -> (PathBuf, PathBuf) {
     let place = behind_link(data_dir).unwrap_or_else(|| data_dir.components().collect());
     let name = place.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -250,12 +259,12 @@ fn lock_directory(directory: &File) -> std::io::Result<bool> {
     }
 }
 
-/// Also the folders that PostgreSQL's programs would make on the way to the data directory.
+/// Also creates the parent directories, as the PostgreSQL binaries would.
 fn create(path: &Path) -> std::io::Result<File> {
     let mode = path.parent().map_or(0o600, data_file_mode);
     let open = || -> std::io::Result<File> {
         let file = OpenOptions::new().create(true).read(true).append(true).mode(mode).open(path)?;
-        // Backups that are taken by the group have to read every file.
+        // Backups that rely on group access must be able to read every file.
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         Ok(file)
     };
@@ -306,9 +315,9 @@ mod tests {
         assert!(text.contains(&format!("in use by {by} on host ")), "{text}");
     }
 
-    /// From an empty place to a server, and to another copy: at no moment a second agent is let in.
-    #[test]
-    fn a_data_directory_has_one_agent_from_before_it_is_made() {
+    /// A second agent is refused at every stage, from an empty path through a running server to a new clone.
+    #[tokio::test(start_paused = true)]
+    async fn a_data_directory_has_one_agent_from_before_it_is_made() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("not/there/yet");
         let data = dir.join("data");
@@ -322,17 +331,17 @@ mod tests {
         first.hold(&data).unwrap();
         assert_eq!((names(&dir), names(&data)), (vec!["data".into()], vec!["PG_VERSION".into(), INSIDE.into()]));
         refused(second.hold(&data), "one");
-        first.hold_place(&data).unwrap();
+        first.hold_place(&data).await.unwrap();
         fs::remove_dir_all(&data).unwrap();
         refused(second.hold(&data), "one");
-        // A killed one leaves its files, and no lock.
+        // A killed agent leaves its files but no lock.
         drop(first);
         second.hold(&data).unwrap();
-        refused(agent("three").hold_place(&data), "two");
+        refused(agent("three").hold_place(&data).await, "two");
     }
 
-    #[test]
-    fn what_it_says_is_right_after_a_rewind_and_for_the_group_to_read() {
+    #[tokio::test(start_paused = true)]
+    async fn the_lock_file_is_correct_after_a_rewind_and_group_readable() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o750)).unwrap();
         fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
@@ -340,7 +349,7 @@ mod tests {
         claim.hold(dir.path()).unwrap();
         // pg_rewind keeps the file and writes the leader's content.
         fs::write(dir.path().join(INSIDE), "leader on host far\n").unwrap();
-        let input = claim.for_server(dir.path()).unwrap().unwrap();
+        let input = claim.for_server(dir.path()).await.unwrap().unwrap();
         refused(agent("two").hold(dir.path()), "one");
         assert_eq!(input.metadata().unwrap().mode() & 0o777, 0o640);
         assert_eq!(std::io::read_to_string(input).unwrap(), "");
@@ -356,33 +365,48 @@ mod tests {
         refused(agent("two").hold(&data), "one");
     }
 
-    #[test]
-    fn a_server_keeps_others_away_when_its_agent_is_gone() {
+    #[tokio::test(start_paused = true)]
+    async fn a_server_keeps_others_away_when_its_agent_is_gone() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().to_owned();
         fs::write(data.join("PG_VERSION"), "15\n").unwrap();
         let first = agent("one");
-        let input = first.for_server(&data).unwrap().unwrap();
+        let input = first.for_server(&data).await.unwrap().unwrap();
         drop(first);
-        // This process holds it as another file than its input, as a server does in another container.
+        // This process holds the lock, but not as its standard input, so it looks like a server in another container.
         let second = agent("two");
         second.hold(&data).unwrap();
-        let refusal = second.hold_place(&data).unwrap_err().to_string();
+        let refusal = second.hold_place(&data).await.unwrap_err().to_string();
         assert!(refusal.contains("runs on the data directory"), "{refusal}");
-        assert!(second.for_server(&data).is_err());
-        // One that is seen here is for others to judge.
+        assert!(second.for_server(&data).await.is_err());
+        // A server that is visible locally is handled by other checks.
         let mut server = Command::new("sleep").arg("60").stdin(Stdio::from(input)).spawn().unwrap();
-        second.hold_place(&data).unwrap();
+        second.hold_place(&data).await.unwrap();
         server.kill().unwrap();
         server.wait().unwrap();
-        assert!(second.for_server(&data).unwrap().is_some());
+        assert!(second.for_server(&data).await.unwrap().is_some());
     }
 
-    #[test]
-    fn what_cannot_be_locked_is_used_all_the_same() {
+    #[tokio::test(start_paused = true)]
+    async fn what_cannot_be_locked_is_used_all_the_same() {
         let claim = agent("one");
         claim.hold(Path::new("/proc/none/data")).unwrap();
-        claim.hold_place(Path::new("/proc/none/data")).unwrap();
-        assert!(claim.for_server(Path::new("/proc/none/data")).unwrap().is_none());
+        claim.hold_place(Path::new("/proc/none/data")).await.unwrap();
+        assert!(claim.for_server(Path::new("/proc/none/data")).await.unwrap().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lock_of_a_server_that_is_exiting_is_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
+        let claim = agent("one");
+        let release_soon = |lock: Option<File>| async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            drop(lock.unwrap());
+        };
+        let lock = claim.for_server(dir.path()).await.unwrap();
+        let (lock, ()) = tokio::join!(claim.for_server(dir.path()), release_soon(lock));
+        let (held, ()) = tokio::join!(claim.hold_place(dir.path()), release_soon(lock.unwrap()));
+        held.unwrap();
     }
 }

@@ -1,9 +1,9 @@
-//! Which mounts keep their file locks to themselves, although other hosts may have the same files.
+//! Detects mounts whose file locks are local, although other hosts may share the files.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// A name for all processes that see the locks taken in `folder`. `None`: everybody who has these files sees them.
+/// A name for the set of processes that see locks taken in `folder`. `None` if all hosts that share the files see them.
 pub(super) fn lock_scope(folder: &Path) -> Option<String> {
     let device = folder.ancestors().find_map(|path| path.metadata().ok())?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -26,7 +26,7 @@ fn has_local_locks(mountinfo: &str, device: &str) -> bool {
         "cifs" | "smb3" => has_any(&["nobrl"]),
         // The root file system of one container.
         "fuse.fuse-overlayfs" => false,
-        // These do not tell whether they pass locks on.
+        // These do not report whether they forward locks.
         "fuse" | "virtiofs" | "9p" | "vboxsf" => true,
         other => other.starts_with("fuse."),
     }

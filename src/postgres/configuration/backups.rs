@@ -1,4 +1,4 @@
-//! Copies of the configuration files in the data directory, from which a clone gets them back (PG-21).
+//! Backup copies of the configuration files in the data directory, from which a clone restores them.
 
 use super::conf_file::HEADER;
 use super::hba;
@@ -18,8 +18,8 @@ fn saved_files(instance: &Instance) -> Vec<String> {
     names
 }
 
-/// Copies the configuration files to `*.backup` in the data directory: a base backup skips links, and some tools copy no
-/// configuration. A failure is only logged.
+/// Copies the configuration files to `*.backup` in the data directory, because a base backup skips symlinks and some
+/// tools do not copy the configuration. A failure is only logged.
 pub async fn save_backups(instance: &Instance) {
     let data_dir = instance.data_dir();
     let mode = files::data_file_mode(&data_dir);
@@ -34,18 +34,15 @@ pub async fn save_backups(instance: &Instance) {
     }
 }
 
-/// Whether this host has a configuration of its own in a directory of its own. It becomes the base with the next start, not that
-/// of the member from which the data were copied.
+/// Whether this host has its own configuration in a separate directory. At the next start, that file becomes the base
+/// configuration instead of the one from the cloned member.
 fn has_own_conf(instance: &Instance) -> bool {
     let text = std::fs::read(postgresql_conf(instance)).ok();
     instance.config_dir() != instance.data_dir() && text.is_some_and(|text| !text.starts_with(HEADER.as_bytes()))
 }
 
-/// Restores configuration files that are missing (after a clone) from their `*.backup`; an empty pg_ident.conf where there
-/// is none.
-///
-/// # Errors
-/// [`PgError::File`].
+/// Restores missing configuration files from their `*.backup` after a clone. Creates an empty pg_ident.conf if there is
+/// no backup of it.
 pub async fn restore_backups(instance: &Instance) -> Result<(), PgError> {
     let data_dir = instance.data_dir();
     let mut steps = Vec::new();

@@ -1,5 +1,5 @@
-//! Which parameters each version of PostgreSQL has and which values they take (PG-20), by `catalogue.txt`, which
-//! `scripts/parameter-catalogue` makes of PostgreSQL's own catalogues. Nothing of it is kept in memory.
+//! The parameters of each PostgreSQL version and their valid values. `scripts/parameter-catalogue` generates
+//! `catalogue.txt` from PostgreSQL's own catalogues.
 
 use super::values::readable;
 use crate::types::PgVersion;
@@ -7,26 +7,28 @@ use crate::types::quantity::{parse_bool, parse_int, parse_real};
 use std::sync::LazyLock;
 
 const TEXT: &str = include_str!("catalogue.txt");
-/// A rule that holds for this major holds for later ones, too.
+/// A parameter of this major version is assumed to exist in later ones, with any value.
 const NEWEST: PgVersion = PgVersion(180_000);
 
-/// What becomes of a parameter.
+/// The result of validating a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It stays as it is.
     Keep,
-    /// It gets this value; the sentence says why.
+    /// The replacement value and a warning.
     Change(String, String),
-    /// It cannot be used; the sentence says why.
+    /// The parameter is invalid; holds the warning.
     Remove(String),
-    /// The catalogue does not have it for this version.
+    /// The parameter is not in the catalogue for this version.
     Unknown,
 }
 
-/// Judges a value by the rule of this version. Recovery parameters are judged by their names of this version, too.
+/// Validates a value for this version. Recovery parameters must have the name that this version uses.
 #[must_use]
 pub fn judge(name: &str, value: &str, version: PgVersion) -> Verdict {
     let Some(rule) = rule(name, version) else { return Verdict::Unknown };
+    if !covers(version) {
+        return Verdict::Keep;
+    }
     let (kind, rest) = rule.split_once(' ').unwrap_or((rule, ""));
     let taken = match kind {
         "bool" => parse_bool(value).is_some(),
@@ -53,6 +55,12 @@ pub fn judge(name: &str, value: &str, version: PgVersion) -> Verdict {
     }
 }
 
+/// Whether the catalogue includes this major version.
+#[must_use]
+pub fn covers(version: PgVersion) -> bool {
+    version.major() <= NEWEST
+}
+
 /// Whether this version has the parameter.
 #[must_use]
 pub fn has(name: &str, version: PgVersion) -> bool {
@@ -65,13 +73,13 @@ pub fn kind(name: &str) -> Option<&'static str> {
     lines_of(name).last().and_then(|line| line.rule.split(' ').next())
 }
 
-/// A minor release brought this parameter: whether a server has it depends on its full version.
+/// Whether the parameter was added in a minor release, so that its presence depends on the full version.
 #[must_use]
 pub fn came_with_a_minor(name: &str) -> bool {
     lines_of(name).any(|line| line.first != line.first.major())
 }
 
-/// A number's bounds, as the catalogue has them.
+/// The bounds of a numeric parameter.
 struct Bounds {
     kind: &'static str,
     least: &'static str,
@@ -94,7 +102,7 @@ impl Bounds {
         }
     }
 
-    /// [`Verdict::Unknown`] for what is no number.
+    /// Returns [`Verdict::Unknown`] for an invalid number.
     fn judge(&self, name: &str, value: &str) -> Verdict {
         let (Some(number), Some(least), Some(most)) =
             (self.number(value), self.number(self.least), self.number(self.most))
@@ -115,7 +123,6 @@ impl Bounds {
     }
 }
 
-/// A line of the catalogue.
 struct Line {
     first: PgVersion,
     last: PgVersion,
@@ -131,7 +138,7 @@ fn lines_of(name: &str) -> impl Iterator<Item = Line> {
             rule: words.next()?,
         })
     };
-    // A standby looks its recovery parameters up in each cycle.
+    // Indexed, because a standby looks up its recovery parameters in each cycle.
     static BY_NAME: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
         let mut lines: Vec<_> = TEXT.lines().filter_map(|line| line.split_once(' ')).collect();
         lines.sort_by(|a, b| compare_names(a.0, b.0));

@@ -10,7 +10,6 @@ fn says(name: &str, value: &str, version: u32) -> String {
     }
 }
 
-// rows: PG-20
 #[test]
 fn values_are_judged_by_the_version() {
     for (name, value, version, wanted) in [
@@ -93,7 +92,7 @@ fn values_are_judged_by_the_version() {
             "0: Value=-1 of parameter=recovery_min_apply_delay is too low, increasing to 0ms",
         ),
         ("recovery_target_lsn", "0/0", 90_600, "unknown"),
-        // A version that is not there yet has what the newest one has.
+        // A future version has the parameters of the newest known one.
         ("io_method", "worker", 190_000, "kept"),
         ("io_method", "worker", 170_000, "unknown"),
         ("nonsense", "1", 150_000, "unknown"),
@@ -103,7 +102,6 @@ fn values_are_judged_by_the_version() {
     }
 }
 
-// rows: PG-20
 #[test]
 fn some_came_with_a_minor_release() {
     let name = "restrict_nonsystem_relation_kind";
@@ -115,7 +113,6 @@ fn some_came_with_a_minor_release() {
     }
 }
 
-// rows: PG-01, PG-20
 #[test]
 fn each_major_since_9_3_is_in_it() {
     let majors = [
@@ -134,9 +131,9 @@ fn each_major_since_9_3_is_in_it() {
     assert_eq!(of(90_200), 0);
 }
 
-/// Each line is of the form that the header describes, and no version has two rules for a name.
+/// Each line has the format that the header describes, and no version has two rules for a name.
 #[test]
-fn the_catalogue_is_whole() {
+fn the_catalogue_is_well_formed() {
     let mut last: BTreeMap<&str, PgVersion> = BTreeMap::new();
     let lines = TEXT.lines().filter(|line| !line.starts_with('#'));
     for text in lines {

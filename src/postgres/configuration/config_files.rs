@@ -1,24 +1,22 @@
-//! Rewriting of the configuration files after a change of settings, and what takes a restart (PG-22, PG-25).
+//! Rewrites the configuration files after a settings change, and detects changes that need a restart.
 
 use super::backups::save_backups;
 use super::guc;
 use super::parameters::{self, Parameters, SettingRow};
 use super::recovery_check::{self, Seen};
 use super::state::Configuration;
-use super::values::{readable, same_value};
-use super::{config_writer, hba, sync_names};
+use super::values::readable;
+use super::{config_writer, hba, sync_names, synchronized_slots};
 use crate::cluster::{PendingRestart, PendingRestartValue, SyncNames, Upstream};
 use crate::config::parameters::{is_recovery, on_command_line};
 use crate::postgres::PgError;
+use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
 use tracing::{info, warn};
 
-/// Rewrites the files after a change of settings. Returns whether any of them changed, so that the server must reload.
-///
-/// # Errors
-/// [`PgError::File`].
+/// Rewrites the files after a settings change. Returns whether any file changed, so that the server must reload.
 pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     let instance = &*configuration.instance;
     if configuration.custom_bootstrap.get().running {
@@ -30,9 +28,10 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     let mut parameters = config_writer::wanted_parameters(configuration, version).await;
     let names = configuration.sync_names.borrow().clone();
     sync_names::apply(instance, names, &mut parameters, None, version);
+    synchronized_slots::apply(&instance.settings().global, &mut parameters, version);
     if postmaster::find(instance).is_some() {
         match guc::settings(&configuration.connection).await {
-            Ok(rows) => compare_with_server(&mut parameters, &rows),
+            Ok(rows) => compare_with_server(&configuration.connection, &mut parameters, &rows).await,
             Err(reason) => warn!("could not compare parameters with the running server: {reason}"),
         }
     }
@@ -41,7 +40,7 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     steps.extend(hba::steps(instance, configuration.custom_bootstrap.get().running, &parameters).await);
     if postmaster::find(instance).is_some() && instance.last_status().as_ref().is_some_and(|status| !status.in_recovery)
     {
-        // Left from its time as a standby: with the next start the primary would recover.
+        // A leftover from when the server was a standby. It would make the primary enter recovery at the next start.
         steps.push(files::Step::Remove(instance.data_dir().join("recovery.signal")));
     }
     let changed = files::carry_out(steps).await?;
@@ -55,11 +54,10 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     Ok(changed)
 }
 
-/// Makes this the value of `synchronous_standby_names` in this and all later versions of the files. Returns whether a file
-/// changed.
+/// Sets `synchronous_standby_names` for this and all later rewrites. Returns whether a file changed.
 ///
 /// # Errors
-/// [`PgError::File`]: nothing was written, and the value is the one before.
+/// [`PgError::File`]. Nothing was written, and the previous value is kept.
 pub async fn set_sync_names(configuration: &Configuration, names: &SyncNames) -> Result<bool, PgError> {
     let before = configuration.sync_names.replace(Some(names.clone()));
     let result = rewrite(configuration).await;
@@ -69,10 +67,10 @@ pub async fn set_sync_names(configuration: &Configuration, names: &SyncNames) ->
     result
 }
 
-/// Compares recovery settings of the server with those that it should have: (something differs, a restart is needed for it).
+/// Compares the server's recovery settings with the wanted ones. Returns (they differ, a restart is needed).
 ///
 /// # Errors
-/// Those of [`recovery_check::check`].
+/// See [`recovery_check::check`].
 pub async fn check_recovery(
     configuration: &Configuration,
     upstream: Option<&Upstream>,
@@ -80,35 +78,51 @@ pub async fn check_recovery(
     recovery_check::check(&configuration.connection, &configuration.written, upstream).await
 }
 
-/// Logs what differs from the running server, and removes parameters that it does not know.
-fn compare_with_server(parameters: &mut Parameters, rows: &[SettingRow]) {
-    parameters.retain(|name, value| {
-        if is_recovery(name) || name.eq_ignore_ascii_case("hot_standby") || name.contains('.') {
-            return true;
-        }
-        let Some(row) = rows.iter().find(|r| r.name.eq_ignore_ascii_case(name)) else {
-            warn!("Removing invalid parameter `{name}` from postgresql.parameters");
-            return false;
-        };
-        let unit = row.unit.as_deref();
-        if row.context != "internal" && !same_value(&row.vartype, unit, &row.setting, value) {
-            let old = readable(&row.setting, &row.vartype, unit);
-            let restart = if row.context == "postmaster" { " (restart might be required)" } else { "" };
-            info!("Changed {} from '{old}' to '{value}'{restart}", row.name);
-        }
-        true
-    });
-}
-
-/// Why a restart is pending: parameters whose file says otherwise than the running server (9.5+: whoever changed it; the
-/// server goes on to call one pending that was set and taken back), and those of the command line that the settings have otherwise, above all limits that control data forced on a standby.
+/// Whether the running standby has lower limits than the WAL that it has replayed requires.
 ///
 /// # Errors
-/// [`PgError::NoConnection`] or [`PgError::Sql`] when the server cannot be asked.
+/// [`PgError::NoConnection`] or [`PgError::Sql`] if the server cannot be queried.
+pub async fn has_too_low_limits(configuration: &Configuration) -> Result<bool, PgError> {
+    let rows = guc::settings(&configuration.connection).await?;
+    let control = configuration.control.read().await;
+    Ok(control.is_some_and(|control| parameters::is_below_control_data(&rows, &control.lines)))
+}
+
+/// Logs differences from the running server, and removes parameters that it does not recognize.
+async fn compare_with_server(connection: &LocalConnection, parameters: &mut Parameters, rows: &[SettingRow]) {
+    let mut unknown = Vec::new();
+    for (name, value) in parameters.iter() {
+        if is_recovery(name) || name.eq_ignore_ascii_case("hot_standby") || name.contains('.') {
+            continue;
+        }
+        match rows.iter().find(|r| r.name.eq_ignore_ascii_case(name)) {
+            Some(row) if row.context != "internal" && !parameters::is_in_force(rows, row, value) => {
+                let old = readable(&row.setting, &row.vartype, row.unit.as_deref());
+                let restart = if row.context == "postmaster" { " (restart might be required)" } else { "" };
+                let [old, value] = [&old, value].map(|text| crate::types::secrets::shown(&row.name, text));
+                info!("Changed {} from '{old}' to '{value}'{restart}", row.name);
+            }
+            None if !guc::is_hidden(connection, name).await => {
+                warn!("Removing invalid parameter `{name}` from postgresql.parameters");
+                unknown.push(name.clone());
+            }
+            _ => {}
+        }
+    }
+    parameters.retain(|name, _| !unknown.contains(name));
+}
+
+/// The parameters that need a restart:
+/// - those whose value in the files differs from the running server, whatever changed them (9.5+). The values are
+///   compared, because the server keeps `pending_restart` set after a change is reverted;
+/// - command-line parameters that differ from the settings, mainly limits that control data forced on a standby.
+///
+/// # Errors
+/// [`PgError::NoConnection`] or [`PgError::Sql`] if the server cannot be queried.
 pub async fn pending_restart(configuration: &Configuration) -> Result<PendingRestart, PgError> {
     let instance = &*configuration.instance;
     let version = instance.major_version();
-    // With the values that were written, so that one brought within bounds counts as what is wanted.
+    // Compare with the values as written, so that a value clamped to its bounds counts as the wanted one.
     let wanted = match version {
         Some(version) => config_writer::fitted_parameters(configuration, version).await.0,
         None => parameters::server_parameters(&instance.settings(), &instance.config_dir(), None),
@@ -129,7 +143,7 @@ pub async fn pending_restart(configuration: &Configuration) -> Result<PendingRes
         if pending.contains_key(&row.name) {
             continue;
         }
-        if let Some(value) = own_difference(row, &wanted) {
+        if let Some(value) = own_difference(&rows, row, &wanted) {
             pending.insert(row.name.clone(), value);
         } else if let Some(value) = difference_by_files(instance, row, &rows).await {
             foreign.push(row.name.clone());
@@ -146,14 +160,14 @@ pub async fn pending_restart(configuration: &Configuration) -> Result<PendingRes
     Ok(pending)
 }
 
-/// What our settings say of a parameter, if that is not what runs.
-fn own_difference(row: &SettingRow, wanted: &Parameters) -> Option<PendingRestartValue> {
+/// The value from our settings, if it differs from the one in effect.
+fn own_difference(rows: &[SettingRow], row: &SettingRow, wanted: &Parameters) -> Option<PendingRestartValue> {
     let value = parameters::get(wanted, &row.name)?;
-    let same = same_value(&row.vartype, row.unit.as_deref(), &row.setting, value);
-    (!same).then(|| parameters::difference(row, value))
+    (!parameters::is_in_force(rows, row, value)).then(|| parameters::difference(row, value))
 }
 
-/// What the files say of a parameter that somebody else has changed, by asking the program; `None`: what runs.
+/// The value in the files of a parameter that was changed externally, read with `postgres -C`. `None` if it is the
+/// value in effect.
 async fn difference_by_files(
     instance: &Instance,
     row: &SettingRow,

@@ -1,4 +1,4 @@
-//! postgresql.conf and the recovery files (PG-13 to PG-15, PG-21, PG-39).
+//! Writes postgresql.conf and the recovery files.
 
 use super::backups::save_backups;
 use super::conf_file::{self, HEADER};
@@ -6,7 +6,7 @@ use super::parameters::{self, Parameters};
 use super::places::{base_conf_name, has_recovery_file, postgresql_conf};
 use super::recovery::{self, Recovery};
 use super::state::Configuration;
-use super::{hba, known, sync_names};
+use super::{hba, known, sync_names, synchronized_slots};
 use crate::config::parameters::is_recovery;
 use crate::postgres::connection::pgpass;
 use crate::postgres::files::{self, Step};
@@ -16,20 +16,19 @@ use crate::types::PgVersion;
 use std::path::Path;
 use tracing::{info, warn};
 
-/// What a server of this directory is to be started with.
+/// The configuration to start the server with.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effective {
-    /// Major version, by PG_VERSION.
+    /// The major version from PG_VERSION.
     pub version: PgVersion,
-    /// Server parameters.
     pub parameters: Parameters,
 }
 
-/// Parameters for a start: those of the settings, on a standby raised to the limits in control data (PG-23), without
-/// `hot_standby` where a custom bootstrap recovers and promotes by itself.
+/// The parameters for a start. On a standby, limits are raised to the values in control data. `hot_standby` is off if a
+/// custom bootstrap recovers and promotes automatically.
 ///
 /// # Errors
-/// [`PgError::File`] when there is no data directory of known version.
+/// [`PgError::File`] if there is no data directory with a known version.
 pub async fn effective(configuration: &Configuration, start: &StartAs) -> Result<Effective, PgError> {
     let instance = &*configuration.instance;
     let version = known_version(instance)?;
@@ -44,10 +43,11 @@ pub async fn effective(configuration: &Configuration, start: &StartAs) -> Result
     }
     let names = configuration.sync_names.borrow().clone();
     sync_names::apply(instance, names, &mut parameters, Some(start), version);
+    synchronized_slots::apply(&instance.settings().global, &mut parameters, version);
     Ok(Effective { version, parameters })
 }
 
-/// Parameters of the settings for a server of this version, fitted to what it takes (PG-20). The log names what was changed.
+/// The configured parameters, adjusted to what this version accepts. Adjustments are logged.
 pub(crate) async fn wanted_parameters(configuration: &Configuration, version: PgVersion) -> Parameters {
     let (parameters, complaints) = fitted_parameters(configuration, version).await;
     for complaint in complaints {
@@ -56,7 +56,7 @@ pub(crate) async fn wanted_parameters(configuration: &Configuration, version: Pg
     parameters
 }
 
-/// The same, with what there is to complain of.
+/// Like `wanted_parameters`, but returns the warnings instead of logging them.
 pub(crate) async fn fitted_parameters(configuration: &Configuration, version: PgVersion) -> (Parameters, Vec<String>) {
     let instance = &configuration.instance;
     let mut parameters = parameters::server_parameters(&instance.settings(), &instance.config_dir(), Some(version));
@@ -72,7 +72,7 @@ fn known_version(instance: &Instance) -> Result<PgVersion, PgError> {
     instance.major_version().ok_or_else(|| PgError::File(format!("no version can be read from {}", file.display())))
 }
 
-/// A hot standby would pause, or refuse to go on, when limits grew after the backup was made.
+/// A hot standby would pause or stop recovery if limits were raised after the backup was taken.
 fn promotes_by_itself(configuration: &Configuration, start: &StartAs, version: PgVersion) -> bool {
     let custom = configuration.custom_bootstrap.get();
     match start {
@@ -86,9 +86,6 @@ fn promotes_by_itself(configuration: &Configuration, start: &StartAs, version: P
 }
 
 /// Removes the recovery files of all versions.
-///
-/// # Errors
-/// [`PgError::File`].
 pub fn remove_recovery_files(configuration: &Configuration) -> Result<(), PgError> {
     for name in ["recovery.conf", "standby.signal", "recovery.signal"] {
         files::remove(&configuration.instance.data_dir().join(name))?;
@@ -97,19 +94,19 @@ pub fn remove_recovery_files(configuration: &Configuration) -> Result<(), PgErro
     Ok(())
 }
 
-/// Writes all files for the next start (or, with the same upstream, for a reload).
+/// Writes all files for the next start, or for a reload with the same upstream.
 ///
-/// For [`StartAs::Primary`] recovery files are left as they are: a start "as it was" must never turn a standby into a
-/// primary. The signal file is written first, so that a crash half-way leaves a standby, too.
+/// For [`StartAs::Primary`], recovery files are left unchanged: a start in the previous role must never turn a standby
+/// into a primary. The signal file is written first, so that a crash partway through also leaves a standby.
 ///
 /// # Errors
-/// [`PgError::File`]; what was not written yet is as it was.
+/// [`PgError::File`]. Files that were not written yet are unchanged.
 pub async fn write(configuration: &Configuration, start: &StartAs) -> Result<(), PgError> {
     let instance = &*configuration.instance;
     let _turn = configuration.files_turn.lock().await;
     let Effective { version, parameters } = effective(configuration, start).await?;
     check_directories(instance, &parameters)?;
-    // What the method's command has written is kept; a `recovery_conf` of its section counts all the same.
+    // Keep what the method's command wrote, but still apply the method's `recovery_conf` section.
     let of_section = matches!(start, StartAs::CustomRecovery { recovery } if !recovery.is_empty());
     let recovery = if keeps_recovery(configuration) && !of_section {
         None
@@ -136,7 +133,7 @@ pub async fn write(configuration: &Configuration, start: &StartAs) -> Result<(),
     Ok(())
 }
 
-/// Recovery settings that a rewrite must keep: what was written last, or (after a restart of the agent) what the file says.
+/// The recovery settings that a rewrite must keep: those last written or, after an agent restart, those in the file.
 pub(crate) fn kept_recovery(configuration: &Configuration, version: PgVersion) -> Option<Recovery> {
     let instance = &*configuration.instance;
     if !version.at_least(120_000) || !has_recovery_file(instance, version) {
@@ -160,16 +157,16 @@ fn recovery_file_steps(instance: &Instance, recovery: &Recovery, version: PgVers
         return Ok(vec![Step::Write { path: data_dir.join("recovery.conf"), content, mode }]);
     }
     Ok(if recovery.standby {
-        // A backup tool may have left it. PostgreSQL removes only the file by which it was started, and the other one would make
-        // a primary recover with its next start.
+        // A backup tool may have left recovery.signal. PostgreSQL removes only the signal file that it used, and the
+        // other one would make a primary enter recovery at its next start.
         vec![touch("standby.signal"), Step::Remove(data_dir.join("recovery.signal"))]
     } else {
         vec![touch("recovery.signal"), Step::Remove(data_dir.join("standby.signal"))]
     })
 }
 
-/// Steps that bring postgresql.conf to this content: the original is renamed to its base name once, and recovery parameters
-/// leave postgresql.auto.conf, where they would win over ours.
+/// The steps that write postgresql.conf. The original file is renamed to the base name once. Recovery parameters are
+/// removed from postgresql.auto.conf, where they would override ours.
 pub(crate) fn postgresql_conf_steps(
     configuration: &Configuration,
     parameters: &Parameters,
@@ -204,9 +201,9 @@ fn base_conf_steps(instance: &Instance, path: &Path, mode: &dyn Fn(&Path) -> u32
     if !text.starts_with(HEADER.as_bytes()) {
         return Ok(vec![Step::Rename { from: path.to_owned(), to: base }]);
     }
-    // Ours already, and the base was lost: renaming it would let the file include itself.
+    // The file is already ours and the base file is missing. Renaming it would make it include itself.
     let backup = instance.data_dir().join(format!("{name}.backup"));
-    warn!("{} is missing, taking its backup", base.display());
+    warn!("{} is missing, restoring it from its backup", base.display());
     let content = std::fs::read(&backup).unwrap_or_default();
     Ok(vec![Step::Write { mode: mode(&base), path: base, content }])
 }
@@ -226,7 +223,7 @@ fn render(
     let mut sorted: Vec<_> = parameters.iter().filter(|(name, _)| !is_recovery(name)).collect();
     sorted.sort();
     for (name, value) in sorted {
-        // While trust opens the way for a custom bootstrap, the file that says so must be the one in force.
+        // A custom bootstrap relies on trust authentication, so our pg_hba.conf must be the one in effect.
         if !(custom_bootstrap && name.eq_ignore_ascii_case("hba_file")) {
             text += &conf_file::line(name, value);
         }
@@ -250,12 +247,12 @@ fn render(
     Ok(text)
 }
 
-/// Whether the included configuration sends the server to another data directory than ours: that of the member from which
-/// it came with a copy. It would count for more than the one on the command line.
+/// Whether the included configuration sets `data_directory` to another path, typically that of the cloned member. That
+/// setting would override the command line.
 fn names_other_data(instance: &Instance, include: &str) -> bool {
     let place = |path: &Path| std::fs::canonicalize(path).ok();
     let config_dir = instance.config_dir();
-    // The base is renamed, or comes back from its backup, after this.
+    // The base file is renamed, or restored from its backup, only after this check.
     let backup = instance.data_dir().join(format!("{include}.backup"));
     let files = [config_dir.join(include), postgresql_conf(instance), backup];
     let text =
@@ -285,7 +282,7 @@ fn auto_conf_step(data_dir: &Path) -> Option<Step> {
     Some(Step::Write { mode: files::data_file_mode(data_dir), path, content })
 }
 
-/// Creates the directories for sockets, statistics and the password file where they are missing.
+/// Creates the directories for sockets, statistics and the password file if they are missing.
 fn check_directories(instance: &Instance, parameters: &Parameters) -> Result<(), PgError> {
     let data_dir = instance.data_dir();
     let mode = if files::data_file_mode(&data_dir) == 0o640 { 0o750 } else { 0o700 };

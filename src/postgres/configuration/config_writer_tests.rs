@@ -7,13 +7,13 @@ use std::fs;
 
 const BASE_CONF: &str = "postgresql.base.conf";
 
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
     configuration: Configuration,
 }
 
-/// A data directory of this major version with the files that initdb leaves.
-fn place(version: &str, change: impl FnOnce(&mut Settings)) -> Place {
+/// A data directory of this major version with the files that initdb creates.
+fn place(version: &str, change: impl FnOnce(&mut Settings)) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     fs::create_dir_all(data.join("global")).unwrap();
@@ -23,10 +23,10 @@ fn place(version: &str, change: impl FnOnce(&mut Settings)) -> Place {
     fs::write(data.join("pg_ident.conf"), "").unwrap();
     let mut settings = settings(&data);
     change(&mut settings);
-    Place { dir, configuration: configuration(settings) }
+    Fixture { dir, configuration: configuration(settings) }
 }
 
-impl Place {
+impl Fixture {
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.configuration.instance.data_dir().join(name)).unwrap_or_else(|e| format!("{name}: {e}"))
     }
@@ -45,7 +45,6 @@ fn standby() -> StartAs {
     StartAs::Standby { upstream: Some(Box::new(upstream("node2", 5433))) }
 }
 
-// rows: PG-13
 #[tokio::test]
 async fn postgresql_conf_has_sorted_quoted_parameters_over_the_original() {
     let p = place("15", |s| {
@@ -68,14 +67,13 @@ async fn postgresql_conf_has_sorted_quoted_parameters_over_the_original() {
     assert_eq!(p.read("postgresql.conf"), expected);
     assert_eq!(p.read("postgresql.base.conf"), "# from initdb\n");
     assert_eq!(p.read("pg_hba.conf"), "local all all trust\n");
-    // A second time the original stays what it was.
+    // A second write leaves the base file unchanged.
     write(&p.configuration, &StartAs::Primary).await.unwrap();
     assert_eq!(p.read("postgresql.base.conf"), "# from initdb\n");
     assert_eq!(p.read("postgresql.conf"), expected);
     assert!(!p.names().iter().any(|n| n.ends_with(".tmp") || n.contains("recovery") || n.contains("standby")));
 }
 
-// rows: PG-14, PG-15
 #[tokio::test]
 async fn a_standby_has_its_signal_file_and_settings() {
     let p = place("15", |_| {});
@@ -117,7 +115,7 @@ async fn a_start_as_it_was_keeps_a_standby_a_standby() {
     write(&p.configuration, &StartAs::Primary).await.unwrap();
     assert_eq!(p.read("postgresql.conf"), conf);
     assert_eq!(p.read("standby.signal"), "");
-    // The same by a new agent, which knows only the files.
+    // The same with a new agent, which has only the files.
     let again = configuration((*p.configuration.instance.settings()).clone());
     write(&again, &StartAs::Primary).await.unwrap();
     assert_eq!(p.read("postgresql.conf"), conf);
@@ -126,7 +124,6 @@ async fn a_start_as_it_was_keeps_a_standby_a_standby() {
     assert!(!p.read("postgresql.conf").contains("recovery"));
 }
 
-// rows: PG-14
 #[tokio::test]
 async fn before_12_recovery_has_a_file_of_its_own() {
     let p = place("9.6", |s| {
@@ -147,7 +144,6 @@ async fn before_12_recovery_has_a_file_of_its_own() {
     assert!(p.read("postgresql.conf").contains("wal_level = 'replica'\n"));
 }
 
-// rows: BOOT-09, BOOT-11
 #[tokio::test]
 async fn a_custom_bootstrap_recovers_to_its_target() {
     let p = place("15", |s| {
@@ -171,7 +167,6 @@ async fn a_custom_bootstrap_recovers_to_its_target() {
     assert!(options.contains(&"--hot_standby=off".to_owned()));
 }
 
-// rows: BOOT-09
 #[tokio::test]
 async fn recovery_settings_of_the_section_count_beside_those_that_the_command_wrote() {
     let settings: Parameters = [("restore_command".to_owned(), "true".to_owned())].into_iter().collect();
@@ -197,7 +192,6 @@ async fn a_lost_base_file_does_not_let_the_file_include_itself() {
     assert_eq!(p.read("postgresql.conf").matches("include").count(), 1);
 }
 
-// rows: PG-33
 #[tokio::test]
 async fn a_custom_configuration_is_included_instead() {
     let p = place("15", |s| s.postgresql.custom_conf = Some("/etc/it's.conf".to_owned()));
@@ -206,7 +200,6 @@ async fn a_custom_configuration_is_included_instead() {
     assert!(!p.names().contains(&BASE_CONF.to_owned()));
 }
 
-// rows: PG-21
 #[tokio::test]
 async fn files_lost_in_a_clone_come_back() {
     let p = place("15", |_| {});
@@ -221,7 +214,6 @@ async fn files_lost_in_a_clone_come_back() {
     assert_eq!(names.map(|n| p.read(n)), before);
 }
 
-// rows: PG-39
 #[tokio::test]
 async fn directories_are_created_and_a_missing_data_directory_is_an_error() {
     let p = place("15", |s| {
@@ -236,9 +228,8 @@ async fn directories_are_created_and_a_missing_data_directory_is_an_error() {
     assert!(matches!(&error, PgError::File(m) if m.contains("PG_VERSION")), "{error}");
 }
 
-// rows: PG-33
 #[tokio::test]
-async fn configuration_may_lie_in_a_directory_of_its_own() {
+async fn configuration_may_be_in_a_separate_directory() {
     let etc = tempfile::tempdir().unwrap();
     let p = place("15", |s| etc.path().clone_into(&mut s.postgresql.config_dir));
     fs::write(etc.path().join("postgresql.conf"), "# Debian's\n").unwrap();
@@ -252,8 +243,7 @@ async fn configuration_may_lie_in_a_directory_of_its_own() {
     );
 }
 
-/// What comes with a copy: the configuration of the member from which it was made, with its paths.
-// rows: PG-21, PG-33
+/// A clone includes the configuration of its source, with the source's paths.
 #[tokio::test]
 async fn a_copy_does_not_bring_the_data_directory_of_its_source() {
     let other = tempfile::tempdir().unwrap();
@@ -280,7 +270,6 @@ async fn a_copy_does_not_bring_the_data_directory_of_its_source() {
     }
 }
 
-// rows: PG-13
 #[tokio::test]
 async fn the_files_of_a_fork_have_another_name() {
     let p = place("15", |s| "pipelinedb".clone_into(&mut s.postgresql.config_base_name));
@@ -297,7 +286,6 @@ async fn the_files_of_a_fork_have_another_name() {
     assert!(!names.iter().any(|name| name.starts_with("postgresql.")), "{names:?}");
 }
 
-// rows: PG-28
 #[tokio::test]
 async fn feedback_is_on_while_it_is_enforced() {
     let p = place("15", |s| {
@@ -310,7 +298,6 @@ async fn feedback_is_on_while_it_is_enforced() {
     }
 }
 
-// rows: PG-20
 #[tokio::test]
 async fn values_are_fitted_to_the_version() {
     let p = place("12", |s| {

@@ -1,10 +1,10 @@
-//! Parameters of the running server as `pg_settings` shows them, and of a stopped one as `postgres -C` prints them.
+//! Reads parameters from `pg_settings` on a running server, or with `postgres -C` on a stopped one.
 
 use super::parameters::SettingRow;
 use super::places::postgresql_conf;
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
-use crate::postgres::connection::session::Row;
+use crate::postgres::connection::session::{Row, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
 use crate::sys;
@@ -12,11 +12,11 @@ use std::time::Duration;
 
 /// All versions.
 const SETTINGS: &str = "SELECT name, setting, unit, vartype, context, sourcefile FROM pg_catalog.pg_settings";
-/// 9.5 and later: the files say otherwise than the running server, whoever changed them.
+/// 9.5 and later: parameters whose value in the files differs from the running server.
 const PENDING: &str = "SELECT name, setting, unit, vartype, context, sourcefile FROM pg_catalog.pg_settings \
     WHERE pending_restart";
 
-/// `postgres -C` starts the program, reads the files and ends.
+/// `postgres -C` only reads the files and exits.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All parameters of the running server.
@@ -24,13 +24,18 @@ pub async fn settings(connection: &LocalConnection) -> Result<Vec<SettingRow>, S
     rows(connection, SETTINGS).await
 }
 
-/// The parameters of which the server itself says that they need a restart; none before 9.5.
+/// The parameters that the server flags as `pending_restart`; empty before 9.5.
 pub async fn pending_restart(connection: &LocalConnection) -> Result<Vec<SettingRow>, SqlError> {
     if connection.heartbeat().await?.version().at_least(90_500) {
         rows(connection, PENDING).await
     } else {
         Ok(Vec::new())
     }
+}
+
+/// Whether the running server has a parameter that `pg_settings` does not show.
+pub async fn is_hidden(connection: &LocalConnection, name: &str) -> bool {
+    connection.query(&format!("SELECT pg_catalog.current_setting({})", literal(name))).await.is_ok()
 }
 
 async fn rows(connection: &LocalConnection, sql: &str) -> Result<Vec<SettingRow>, SqlError> {
@@ -47,7 +52,7 @@ async fn rows(connection: &LocalConnection, sql: &str) -> Result<Vec<SettingRow>
     Ok(settings.collect())
 }
 
-/// A parameter of the stopped server by its files (`postgres -C`); `None` when it is empty.
+/// Reads a parameter from the files with `postgres -C`; `None` if it is empty.
 pub async fn offline(instance: &Instance, name: &str) -> Result<Option<String>, PgError> {
     let config_file = postgresql_conf(instance);
     let mut command = tokio::process::Command::new(instance.bin("postgres"));

@@ -1,4 +1,4 @@
-//! pg_hba.conf and pg_ident.conf (PG-19).
+//! pg_hba.conf and pg_ident.conf.
 
 use super::parameters::{self, Parameters};
 use crate::postgres::PgError;
@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tracing::warn;
 
-/// How long the look-up of the own host may take.
+/// Timeout for resolving the local host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether `hba_file` or `ident_file` of the settings leads to another file than `own` in the configuration directory.
+/// Whether `hba_file` or `ident_file` points to a file other than `own` in the configuration directory.
 fn points_elsewhere(instance: &Instance, parameter: &str, own: &str) -> bool {
     let settings = instance.settings();
     let config_dir = instance.config_dir();
@@ -22,7 +22,7 @@ fn points_elsewhere(instance: &Instance, parameter: &str, own: &str) -> bool {
         .is_some_and(|p| config_dir.join(p) != config_dir.join(own))
 }
 
-/// The files of these two that the agent takes care of.
+/// Which of the two files the agent manages.
 #[must_use]
 pub fn own_files(instance: &Instance) -> Vec<&'static str> {
     let files = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
@@ -33,8 +33,8 @@ pub fn own_files(instance: &Instance) -> Vec<&'static str> {
         .collect()
 }
 
-/// Steps that write both files where the settings list their lines. While a custom bootstrap runs nothing is known of
-/// passwords: pg_hba.conf then trusts this machine.
+/// The steps that write each file whose lines are configured. During a custom bootstrap the passwords are unknown, so
+/// pg_hba.conf trusts the local host.
 pub(crate) async fn steps(instance: &Instance, custom_bootstrap: bool, parameters: &Parameters) -> Vec<Step> {
     let settings = instance.settings();
     let file = |name: &str, lines: &[String]| {
@@ -61,8 +61,8 @@ fn render(lines: &[String]) -> String {
     format!("{}{lines}", super::conf_file::HEADER)
 }
 
-/// Trust for the socket and for the addresses of the own host: for replication as the replication user, and for all
-/// databases as the superuser.
+/// Trusts the socket and the local host's addresses: the replication user for replication, and the superuser for all
+/// databases.
 async fn trusted(instance: &Instance, parameters: &Parameters) -> Vec<String> {
     let replication = instance.replication_user().username.unwrap_or_else(|| "all".to_owned());
     let superuser = instance.superuser().username.unwrap_or_else(|| "all".to_owned());
@@ -82,7 +82,7 @@ async fn trusted(instance: &Instance, parameters: &Parameters) -> Vec<String> {
     found
 }
 
-/// A user name as pg_hba.conf takes it literally: `all`, `+role`, commas and blanks have a meaning there.
+/// Quotes a user name for pg_hba.conf if it contains special characters such as `+`, commas or spaces.
 fn quoted(user: &str) -> String {
     let plain =
         !user.is_empty() && user.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-' || b == b'.');
@@ -105,11 +105,11 @@ async fn addresses(host: Option<String>, port: u16) -> BTreeSet<IpAddr> {
     }
 }
 
-/// Appends `bootstrap.pg_hba` to the file that initdb or a custom method wrote, unless `postgresql.pg_hba` replaces the file
-/// anyway or `hba_file` leads elsewhere.
+/// Appends `bootstrap.pg_hba` to the file that initdb or a custom method wrote, unless `postgresql.pg_hba` replaces the
+/// file or `hba_file` points elsewhere.
 ///
 /// # Errors
-/// [`PgError::File`]; the file is then as it was.
+/// [`PgError::File`]. The file is then unchanged.
 pub async fn append(instance: &Instance, lines: &[String]) -> Result<(), PgError> {
     let replaced = instance.settings().postgresql.pg_hba.as_ref().is_some_and(|l| !l.is_empty());
     if replaced || !own_files(instance).contains(&"pg_hba.conf") {
@@ -152,7 +152,6 @@ mod tests {
         steps.into_iter().map(file).collect()
     }
 
-    // rows: PG-19
     #[tokio::test]
     async fn lists_replace_the_files() {
         let dir = tempfile::tempdir().unwrap();
@@ -170,7 +169,6 @@ mod tests {
         assert_eq!(found[1], ("pg_ident.conf".to_owned(), format!("{header}m a b\n")));
     }
 
-    // rows: PG-19
     #[tokio::test]
     async fn files_elsewhere_are_left_alone() {
         let dir = tempfile::tempdir().unwrap();
@@ -186,7 +184,6 @@ mod tests {
         assert_eq!(written(&elsewhere("pg_hba.conf"), false).await.len(), 1);
     }
 
-    // rows: BOOT-10
     #[tokio::test]
     async fn a_custom_bootstrap_trusts_this_machine() {
         let dir = tempfile::tempdir().unwrap();

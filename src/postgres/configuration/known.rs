@@ -1,5 +1,5 @@
-//! Parameters fitted to the installed server (PG-20): an unknown name or an impossible value in postgresql.conf would keep
-//! it from starting.
+//! Adjusts parameters to the installed server. An unknown name or an invalid value in postgresql.conf would prevent it
+//! from starting.
 
 use super::catalogue::{self, Verdict};
 use super::parameters::Parameters;
@@ -11,12 +11,15 @@ use std::collections::HashSet;
 use std::time::Duration;
 use tracing::warn;
 
-/// `postgres --describe-config` prints a list and ends.
+/// `postgres --describe-config` and `postgres -C` only print and exit.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Removes parameters that the server does not know or whose values it does not take, and brings numbers within its bounds.
-/// Returns a sentence for each. Names with a dot belong to extensions; recovery parameters are judged where they are
-/// written. A name that the catalogue does not have stays when the program lists it, or when its list cannot be had.
+/// Removes unknown parameters and invalid values, and clamps numbers to their bounds. Returns a warning for each
+/// change.
+///
+/// Names with a dot belong to extensions and are kept. Recovery parameters are validated when they are written. Names
+/// that are not in the catalogue, and all names of a newer major version, are checked with the `postgres` binary. They
+/// are kept if it lists or accepts them, or if its list is unavailable.
 pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, version: PgVersion) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut listed = None;
@@ -27,7 +30,9 @@ pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, versio
             continue;
         }
         let version = exact(instance, &name, version).await;
-        match catalogue::judge(&name, &value, version) {
+        let verdict =
+            if catalogue::covers(version) { catalogue::judge(&name, &value, version) } else { Verdict::Unknown };
+        match verdict {
             Verdict::Keep => {
                 fitted.insert(name, value);
             }
@@ -41,7 +46,7 @@ pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, versio
                     listed = Some(names_of_program(instance).await);
                 }
                 let known = listed.as_ref().and_then(Option::as_ref).is_none_or(|l| l.contains(&name.to_lowercase()));
-                if known {
+                if known || is_accepted(instance, &name, &value).await {
                     fitted.insert(name, value);
                 } else {
                     complaints.push(format!("Removing unexpected parameter={name} value={value} from the config"));
@@ -53,7 +58,7 @@ pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, versio
     complaints
 }
 
-/// The version with its minor number, where that matters and the programs are of this major version.
+/// The full version, if it matters for this parameter and the binaries are of this major version.
 async fn exact(instance: &Instance, name: &str, version: PgVersion) -> PgVersion {
     if !catalogue::came_with_a_minor(name) {
         return version;
@@ -61,7 +66,19 @@ async fn exact(instance: &Instance, name: &str, version: PgVersion) -> PgVersion
     instance.program_version().await.filter(|program| program.major() == version).unwrap_or(version)
 }
 
-/// The names that the program lists, in lower case.
+/// Whether the binary accepts this setting. Its list omits developer options and others that are not in the sample
+/// file.
+async fn is_accepted(instance: &Instance, name: &str, value: &str) -> bool {
+    // On the command line a dash counts as an underscore, and `=` ends the name.
+    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+        return false;
+    }
+    let mut command = tokio::process::Command::new(instance.bin("postgres"));
+    command.args(["-C", "port", "--config-file=/dev/null", "-c", &format!("{name}={value}"), "-D"]);
+    sys::output(command.arg(instance.data_dir()), TIMEOUT).await.is_ok_and(|output| output.status.success())
+}
+
+/// The names that the binary lists, in lower case.
 async fn names_of_program(instance: &Instance) -> Option<HashSet<String>> {
     let program = instance.bin("postgres");
     let mut command = tokio::process::Command::new(&program);
@@ -90,6 +107,13 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    /// Lists two names and accepts one more.
+    const PROGRAM: &str = r#"case "$*" in
+        --describe-config) printf 'own_of_build\tuser\tx\nwork_mem\tuser\n';;
+        *" -c unlisted=on "*) echo 5432;;
+        *) exit 1;;
+    esac"#;
+
     fn instance(dir: &Path, script: &str) -> Instance {
         let mut settings = settings(dir);
         settings.postgresql.bin_dir = Some(dir.to_owned());
@@ -105,11 +129,10 @@ mod tests {
         (parameters.iter().map(|(name, value)| format!("{name}={value}")).collect(), complaints)
     }
 
-    // rows: PG-20
     #[tokio::test]
     async fn what_the_server_does_not_take_is_removed_or_brought_within_bounds() {
         let dir = tempfile::tempdir().unwrap();
-        let instance = instance(dir.path(), "printf 'own_of_build\\tuser\\tx\\nport\\tpostmaster\\n'");
+        let instance = instance(dir.path(), PROGRAM);
         let given = [
             ("Work_Mem", "1"),
             ("max_connections", "999999999"),
@@ -143,7 +166,6 @@ mod tests {
         );
     }
 
-    // rows: PG-20
     #[tokio::test]
     async fn without_a_list_of_the_program_unknown_names_stay() {
         let dir = tempfile::tempdir().unwrap();
@@ -152,15 +174,24 @@ mod tests {
         assert_eq!((parameters, complaints), (vec!["nonsense=1".to_owned()], vec![]));
     }
 
-    // rows: PG-20
     #[tokio::test]
     async fn what_came_with_a_minor_release_depends_on_the_program() {
         for (program, kept) in [("16.3", false), ("16.4", true), ("17.0", false)] {
             let dir = tempfile::tempdir().unwrap();
-            let script = format!("[ \"$1\" = --version ] && echo 'postgres (PostgreSQL) {program}'; true");
+            let script = format!("[ \"$1\" = --version ] && echo 'postgres (PostgreSQL) {program}'; [ \"$1\" != -C ]");
             let instance = instance(dir.path(), &script);
             let (parameters, _) = fitted(&instance, &[("restrict_nonsystem_relation_kind", "view")], 160_000).await;
             assert_eq!(!parameters.is_empty(), kept, "{program}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_program_decides_what_the_catalogue_cannot_know() {
+        let dir = tempfile::tempdir().unwrap();
+        let instance = instance(dir.path(), PROGRAM);
+        assert_eq!(fitted(&instance, &[("unlisted", "on")], 150_000).await, (vec!["unlisted=on".to_owned()], vec![]));
+        let (parameters, complaints) = fitted(&instance, &[("work_mem", "1"), ("array_nulls", "on")], 990_000).await;
+        assert_eq!(parameters, ["work_mem=1"]);
+        assert_eq!(complaints, ["Removing unexpected parameter=array_nulls value=on from the config"]);
     }
 }

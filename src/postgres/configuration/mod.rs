@@ -1,4 +1,4 @@
-//! What PostgreSQL is configured with: its files and their content, and what the running server has of it.
+//! PostgreSQL's configuration: the files, their content, and the values in effect on the running server.
 
 pub mod backups;
 pub mod catalogue;
@@ -14,4 +14,5 @@ pub mod recovery;
 pub mod recovery_check;
 pub mod state;
 pub mod sync_names;
+mod synchronized_slots;
 pub mod values;

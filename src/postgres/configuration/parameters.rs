@@ -1,5 +1,5 @@
-//! Server parameters that are in force: names by version, limits of a standby, and what would need a restart (PG-09, PG-12,
-//! PG-22, PG-23, PG-26). Defaults and bounds are the business of [`crate::config::parameters`].
+//! The effective server parameters: version-specific names, a standby's limits, and changes that need a restart.
+//! Defaults and bounds are in [`crate::config::parameters`].
 
 use super::values::{readable, same_value};
 use crate::cluster::{PendingRestart, PendingRestartValue};
@@ -13,12 +13,12 @@ use indexmap::IndexMap;
 use std::path::Path;
 use tracing::{info, warn};
 
-/// Parameters by name.
 pub type Parameters = IndexMap<String, String>;
 
-/// The parameters for a server of this major version (`None`: not known yet, then all names stay): the settings' own,
-/// `cluster_name`, `listen_addresses` and `port`, renamed ones under the version's name, without controlled ones that it does
-/// not have yet, `hba_file` and `ident_file` as absolute paths. Names keep the settings' order and spelling.
+/// The parameters for a server of this major version: the configured ones plus `cluster_name`, `listen_addresses` and
+/// `port`, in their configured order and spelling. `hba_file` and `ident_file` become absolute paths.
+///
+/// If the version is known, renamed parameters get its names, and controlled parameters that it lacks are removed.
 #[must_use]
 pub fn server_parameters(settings: &Settings, config_dir: &Path, version: Option<PgVersion>) -> Parameters {
     let mut parameters = settings.postgresql.parameters.clone();
@@ -42,8 +42,8 @@ pub fn server_parameters(settings: &Settings, config_dir: &Path, version: Option
     parameters
 }
 
-/// What Citus wants (CIT-03): its library before all others, prepared transactions, logical decoding to move shards, and the
-/// address at which it connects to its own server.
+/// Adds what Citus needs: its library first, prepared transactions, logical decoding to move shards, and the address
+/// for connections to its own server.
 fn suit_citus(parameters: &mut Parameters, postgresql: &Postgresql) {
     let libraries = get(parameters, "shared_preload_libraries").unwrap_or_default();
     let others = libraries.split(',').map(str::trim).filter(|name| !name.is_empty() && *name != "citus");
@@ -59,13 +59,13 @@ fn suit_citus(parameters: &mut Parameters, postgresql: &Postgresql) {
     set(parameters, "citus.local_hostname", own.get("host").map_or("localhost", String::as_str).to_owned());
 }
 
-/// The value of a parameter; names are compared without regard to case.
+/// Looks up a parameter, case-insensitively.
 #[must_use]
 pub fn get<'a>(parameters: &'a Parameters, name: &str) -> Option<&'a str> {
     parameters.iter().find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, v)| v.as_str())
 }
 
-/// Sets a parameter, whatever the case of the name that stands there.
+/// Sets a parameter, matching its name case-insensitively.
 pub fn set(parameters: &mut Parameters, name: &str, value: String) {
     match parameters.iter_mut().find(|(n, _)| n.eq_ignore_ascii_case(name)) {
         Some((_, old)) => *old = value,
@@ -75,7 +75,7 @@ pub fn set(parameters: &mut Parameters, name: &str, value: String) {
     }
 }
 
-/// Removes a parameter, whatever the case of its name.
+/// Removes a parameter, matching its name case-insensitively.
 pub fn remove(parameters: &mut Parameters, name: &str) -> Option<String> {
     let place = parameters.keys().position(|n| n.eq_ignore_ascii_case(name))?;
     parameters.shift_remove_index(place).map(|(_, value)| value)
@@ -89,7 +89,8 @@ fn rename_wal_level(parameters: &mut Parameters, version: PgVersion) {
     }
 }
 
-/// `wal_keep_segments` became `wal_keep_size` in 13. Segments are taken for 16 MB each: whoever has others sets the right name.
+/// `wal_keep_segments` became `wal_keep_size` in 13. The conversion assumes 16 MB segments. With another size, the user
+/// must set the right parameter.
 fn rename_wal_keep(parameters: &mut Parameters, version: PgVersion) {
     if version.at_least(130_000) {
         let segments = remove(parameters, "wal_keep_segments").and_then(|v| parse_int(&v, None)).unwrap_or(8);
@@ -104,13 +105,13 @@ fn rename_wal_keep(parameters: &mut Parameters, version: PgVersion) {
     }
 }
 
-/// The postmaster's options: `--name=value` of the controlled parameters, in a fixed order (PG-02).
+/// The postmaster's options: `--name=value` for the controlled parameters, in a fixed order.
 #[must_use]
 pub fn command_line(parameters: &Parameters) -> Vec<String> {
     controlled::on_command_line().filter_map(|name| Some(format!("--{name}={}", get(parameters, name)?))).collect()
 }
 
-/// Parameters that a standby must not have lower than its primary had, their names in control data, and their first version.
+/// Parameters that must be at least as high on a standby as on its primary: name, label in control data, first version.
 const STANDBY_LIMITS: [(&str, &str, u32); 5] = [
     ("max_connections", "max_connections setting", 0),
     ("max_prepared_transactions", "max_prepared_xacts setting", 0),
@@ -119,8 +120,8 @@ const STANDBY_LIMITS: [(&str, &str, u32); 5] = [
     ("max_wal_senders", "max_wal_senders setting", 120_000),
 ];
 
-/// Raises the limits of a standby to what control data has (`lines` as in [`crate::cluster::ControlData`]): it would not
-/// start with less. A restart is then pending, as [`restart_needed`] finds.
+/// Raises a standby's limits to the values in control data, because it would not start with lower ones.
+/// [`restart_needed`] then reports a pending restart. `lines` comes from [`crate::cluster::ControlData`].
 pub fn raise_to_control_data(parameters: &mut Parameters, lines: &[(String, String)], version: PgVersion) {
     for (name, label, _) in STANDBY_LIMITS.iter().filter(|(_, _, since)| version.at_least(*since)) {
         let Some((_, text)) = lines.iter().find(|(l, _)| l == label) else {
@@ -140,24 +141,30 @@ pub fn raise_to_control_data(parameters: &mut Parameters, lines: &[(String, Stri
     }
 }
 
+/// Whether a running standby has a lower limit than control data, where replay records the primary's limits.
+#[must_use]
+pub fn is_below_control_data(rows: &[SettingRow], lines: &[(String, String)]) -> bool {
+    STANDBY_LIMITS.iter().any(|(name, label, _)| {
+        let running = rows.iter().find(|row| row.name == *name).and_then(|row| parse_int(&row.setting, None));
+        let needed = lines.iter().find(|(l, _)| l == label).and_then(|(_, text)| parse_int(text, None));
+        running.zip(needed).is_some_and(|(running, needed)| running < needed)
+    })
+}
+
 /// A row of pg_settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingRow {
-    /// `name`.
     pub name: String,
     /// `setting`, in base units.
     pub setting: String,
-    /// `unit`.
     pub unit: Option<String>,
-    /// `vartype`.
     pub vartype: String,
-    /// `context`.
     pub context: String,
-    /// `sourcefile`; `None` when the value comes from no file.
+    /// `None` if the value does not come from a file.
     pub sourcefile: Option<String>,
 }
 
-/// Both values of a parameter as people write them (PG-22).
+/// The current and the wanted value in human-readable units.
 #[must_use]
 pub fn difference(row: &SettingRow, wanted: &str) -> PendingRestartValue {
     let shown = |value: &str| readable(value, &row.vartype, row.unit.as_deref());
@@ -166,35 +173,50 @@ pub fn difference(row: &SettingRow, wanted: &str) -> PendingRestartValue {
     PendingRestartValue { old_value: shown(&row.setting), new_value: shown(&wanted) }
 }
 
-/// Parameters of context `postmaster` that the running server has otherwise than wanted. `wal_buffers` -1 is compared by
-/// its computed value (PG-26), for which `rows` should hold shared_buffers, wal_segment_size and wal_block_size too.
-/// Recovery parameters and `hot_standby` are none of this function's business.
+/// Parameters of context `postmaster` whose wanted value is not in effect (see [`is_in_force`]). Recovery parameters
+/// and `hot_standby` are ignored.
 #[must_use]
 pub fn restart_needed(rows: &[SettingRow], wanted: &Parameters) -> PendingRestart {
     let differing = rows.iter().filter(|r| r.context == "postmaster").filter_map(|row| {
         if row.name.eq_ignore_ascii_case("hot_standby") || controlled::is_recovery(&row.name) {
             return None;
         }
-        // The server shortens the scope, and replaces what is not ASCII.
+        // The server truncates the scope and replaces non-ASCII characters.
         if row.name == "cluster_name" {
             return None;
         }
         let value = get(wanted, &row.name)?;
-        let same = if row.name == "wal_buffers" {
-            same_wal_buffers(rows, row, value)
-        } else {
-            same_value(&row.vartype, row.unit.as_deref(), &row.setting, value)
-        };
-        if same { None } else { Some((row.name.clone(), difference(row, value))) }
+        if is_in_force(rows, row, value) { None } else { Some((row.name.clone(), difference(row, value))) }
     });
     differing.collect()
+}
+
+/// Parameters that the server can size automatically at startup, with the value that selects this.
+const SELF_SIZING: [(&str, i64); 5] = [
+    ("wal_buffers", -1),
+    ("commit_timestamp_buffers", 0),
+    ("subtransaction_buffers", 0),
+    ("transaction_buffers", 0),
+    ("io_max_concurrency", -1),
+];
+
+/// Whether this value is in effect. An automatically chosen size has no source file. `wal_buffers = -1` is also
+/// compared by its computed value, for which `rows` should include shared_buffers, wal_segment_size and wal_block_size.
+#[must_use]
+pub fn is_in_force(rows: &[SettingRow], row: &SettingRow, value: &str) -> bool {
+    let unit = row.unit.as_deref();
+    let is_automatic =
+        |(name, automatic): &(&str, i64)| row.name == *name && parse_int(value, unit) == Some(*automatic);
+    row.sourcefile.is_none() && SELF_SIZING.iter().any(is_automatic)
+        || row.name == "wal_buffers" && same_wal_buffers(rows, row, value)
+        || same_value(&row.vartype, unit, &row.setting, value)
 }
 
 /// -1 means 1/32 of shared_buffers, at least 8 blocks, at most one segment.
 fn same_wal_buffers(rows: &[SettingRow], row: &SettingRow, wanted: &str) -> bool {
     let number = |name: &str| rows.iter().find(|r| r.name == name).and_then(|r| parse_int(&r.setting, None));
     let block = number("wal_block_size").unwrap_or(8192).max(1);
-    // Bytes from 11 on; before that in blocks, which the unit says ("8kB").
+    // In bytes since 11; before that in blocks, as the unit shows ("8kB").
     let segment = rows.iter().find(|r| r.name == "wal_segment_size").and_then(|r| {
         let unit = r.unit.as_deref().filter(|u| u.starts_with(|c: char| c.is_ascii_digit()));
         let size = unit.map_or(Some(1), |u| parse_int(u, Some("B")))?;

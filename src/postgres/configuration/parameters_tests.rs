@@ -9,7 +9,6 @@ fn parameters(pairs: &[(&str, &str)], version: u32) -> Parameters {
     server_parameters(&settings, &PathBuf::from("/etc/pg"), Some(PgVersion(version)))
 }
 
-// rows: PG-09
 #[test]
 fn the_agents_own_parameters_win() {
     let found = parameters(&[("port", "1"), ("cluster_name", "other")], 150_000);
@@ -18,7 +17,6 @@ fn the_agents_own_parameters_win() {
     }
 }
 
-// rows: CIT-03
 #[test]
 fn citus_gets_what_it_needs() {
     let found = |given: &[(&str, &str)]| {
@@ -36,7 +34,6 @@ fn citus_gets_what_it_needs() {
     assert_eq!(found(&given), ["citus,a,b", "5", "logical", "localhost"]);
 }
 
-// rows: PG-12, PG-19
 #[test]
 fn names_follow_the_version() {
     let segments = |pairs: &[(&str, &str)], version| {
@@ -60,7 +57,6 @@ fn names_follow_the_version() {
     assert_eq!(get(&parameters(&[("hba_file", "/x/hba")], 150_000), "hba_file"), Some("/x/hba"));
 }
 
-// rows: PG-02, PG-09, PG-11
 #[test]
 fn the_command_line_has_a_fixed_order() {
     let found = command_line(&parameters(&[("work_mem", "8MB"), ("max_worker_processes", "9")], 150_000));
@@ -84,7 +80,6 @@ fn the_command_line_has_a_fixed_order() {
     );
 }
 
-// rows: PG-23, PG-24
 #[test]
 fn a_standby_is_never_below_control_data() {
     let line = |label: &str, value: &str| (label.to_owned(), value.to_owned());
@@ -116,7 +111,6 @@ fn row(name: &str, setting: &str, unit: Option<&str>, vartype: &str, context: &s
     }
 }
 
-// rows: PG-22
 #[test]
 fn only_what_differs_in_value_needs_a_restart() {
     let rows = [
@@ -145,7 +139,6 @@ fn only_what_differs_in_value_needs_a_restart() {
     assert_eq!(restart_needed(&rows, &bigger).get("shared_buffers"), Some(&value));
 }
 
-// rows: PG-26
 #[test]
 fn wal_buffers_are_compared_by_their_computed_value() {
     let rows = |buffers: &str, shared: &str| {
@@ -165,4 +158,17 @@ fn wal_buffers_are_compared_by_their_computed_value() {
     assert!(!needed("2048", "1000000", "-1"));
     assert!(!needed("8", "16", "-1"));
     assert!(needed("512", "16384", "16MB"));
+}
+
+#[test]
+fn a_size_that_the_server_chose_needs_no_restart() {
+    for (name, unit, automatic) in [("transaction_buffers", Some("8kB"), "0"), ("io_max_concurrency", None, "-1")] {
+        let needed = |sourcefile: Option<&str>, wanted: &str| {
+            let sourcefile = sourcefile.map(str::to_owned);
+            let rows = [SettingRow { sourcefile, ..row(name, "32", unit, "integer", "postmaster") }];
+            !restart_needed(&rows, &Parameters::from_iter([(name.to_owned(), wanted.to_owned())])).is_empty()
+        };
+        assert!(!needed(None, automatic) && needed(None, "64"), "{name}");
+        assert!(needed(Some("postgresql.conf"), automatic), "{name} was started with a fixed size");
+    }
 }

@@ -1,10 +1,10 @@
-//! Where the configuration files of an instance are.
+//! The paths of an instance's configuration files.
 
 use crate::postgres::instance::Instance;
 use crate::types::PgVersion;
 use std::path::PathBuf;
 
-/// Path of postgresql.conf, which `config_base_name` may call otherwise.
+/// The path of postgresql.conf. `config_base_name` can change the file name.
 #[must_use]
 pub fn postgresql_conf(instance: &Instance) -> PathBuf {
     instance.config_dir().join(conf_name(instance))
@@ -16,13 +16,13 @@ pub fn conf_name(instance: &Instance) -> String {
     format!("{}.conf", instance.settings().postgresql.config_base_name)
 }
 
-/// Where the configuration that was there before the agent goes: postgresql.base.conf.
+/// The name that the original configuration is renamed to: postgresql.base.conf.
 #[must_use]
 pub fn base_conf_name(instance: &Instance) -> String {
     format!("{}.base.conf", instance.settings().postgresql.config_base_name)
 }
 
-/// `standby.signal`, `recovery.signal` or `recovery.conf` is there: a start would recover.
+/// Whether `standby.signal`, `recovery.signal` or `recovery.conf` exists, so that a start would enter recovery.
 #[must_use]
 pub fn has_recovery_file(instance: &Instance, version: PgVersion) -> bool {
     let names: &[&str] =

@@ -1,4 +1,4 @@
-//! Recovery settings of a standby or a restored server: which ones are wanted, and how they are written (PG-14).
+//! The recovery settings of a standby or a restored server, and how they are written.
 
 use super::catalogue::{self, Verdict};
 use super::parameters::{self, Parameters};
@@ -12,28 +12,29 @@ use crate::types::PgVersion;
 use crate::types::quantity::parse_bool;
 use tracing::warn;
 
-/// From 12 on these may stand in an included file and would stop or promote a standby: they are emptied.
+/// Since 12, an included file may set these, which would stop or promote a standby. They are set to empty.
 const TARGETS: [&str; 5] =
     ["recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn"];
 
-/// Names of the recovery parameters that a comparison looks at.
+/// The recovery parameters that are compared.
 pub fn compared(version: PgVersion) -> impl Iterator<Item = &'static str> {
     let skipped = ["pause_at_recovery_target", "recovery_target_inclusive", "recovery_target_action", "standby_mode"];
     RECOVERY_PARAMETERS.into_iter().filter(move |name| !skipped.contains(name) && catalogue::has(name, version))
 }
 
-/// What a server recovers by.
+/// A server's recovery settings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovery {
-    /// It stays a standby (`standby.signal`, `standby_mode`), or recovers up to its target (`recovery.signal`).
+    /// Whether the server stays a standby (`standby.signal`, `standby_mode`) or recovers to a target
+    /// (`recovery.signal`).
     pub standby: bool,
-    /// Whom it streams from, password in clear; `None`: nobody.
+    /// The server to stream from, if any. The password is in clear text.
     pub primary_conninfo: Option<Conninfo>,
     /// All other settings.
     pub settings: Parameters,
 }
 
-/// What a standby that follows `upstream` should have.
+/// The settings for a standby that follows `upstream`.
 #[must_use]
 pub fn wanted(settings: &Settings, upstream: Option<&Upstream>, version: PgVersion) -> Recovery {
     let mut values = configured(settings, version);
@@ -58,7 +59,7 @@ pub fn wanted(settings: &Settings, upstream: Option<&Upstream>, version: PgVersi
     Recovery { standby: true, primary_conninfo, settings: values }
 }
 
-/// The recovery settings of the configuration. The trigger file has the name that this version knows.
+/// The configured recovery settings, with the trigger file parameter named as in this version.
 fn configured(settings: &Settings, version: PgVersion) -> Parameters {
     let mut found = settings.postgresql.recovery_conf.clone();
     let (wrong, right) = trigger_file_names(version);
@@ -87,7 +88,7 @@ pub fn of_method(section: &Parameters) -> Recovery {
 }
 
 impl Recovery {
-    /// Reads what is written in a configuration file (see [`super::conf_file::parse`]): to keep it over a rewrite.
+    /// Reads the settings from a parsed file (see [`super::conf_file::parse`]), to keep them across a rewrite.
     #[must_use]
     pub fn of_file(content: &[(String, String)], standby: bool) -> Self {
         let own = content.iter().filter(|(name, _)| is_recovery(name));
@@ -95,11 +96,11 @@ impl Recovery {
         Self { standby, ..of_method(&section) }
     }
 
-    /// Names and values as this version's file gets them, sorted by name. Writes the password file, from version 10 on,
-    /// so that the password does not stand in the file. What the version does not know is left out with a warning.
+    /// The names and values for this version's file, sorted by name. Since version 10, the password is written to the
+    /// password file instead. Parameters that the version does not support are omitted with a warning.
     ///
     /// # Errors
-    /// [`PgError::File`] when the password file cannot be written.
+    /// [`PgError::File`] if the password file cannot be written.
     pub fn lines(&self, settings: &Settings, version: PgVersion) -> Result<Vec<(String, String)>, PgError> {
         let mut values = self.settings.clone();
         rename_pause(&mut values, version);
@@ -128,7 +129,7 @@ impl Recovery {
     }
 }
 
-/// The value that a recovery parameter gets in the files of this version (PG-20), if any, and what there is to complain of.
+/// The value to write for a recovery parameter in this version, if any, and an optional warning.
 pub(crate) fn written(name: &str, value: &str, version: PgVersion) -> (Option<String>, Option<String>) {
     match catalogue::judge(name, value, version) {
         Verdict::Keep => (Some(value.to_owned()), None),
@@ -155,7 +156,7 @@ fn rename_pause(settings: &mut Parameters, version: PgVersion) {
     }
 }
 
-/// Whether a recovery by these settings ends in a promotion when its target is reached.
+/// Whether recovery with these settings promotes the server when the target is reached.
 #[must_use]
 pub fn promotes_at_target(section: &Parameters) -> bool {
     let pause = parameters::get(section, "pause_at_recovery_target").and_then(parse_bool);

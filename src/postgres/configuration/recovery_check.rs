@@ -1,5 +1,4 @@
-//! Comparing a standby's actual recovery settings with the wanted ones (HA-26): does something differ, and is a reload
-//! enough to change it?
+//! Compares a standby's actual recovery settings with the wanted ones, and decides whether a reload is enough.
 
 use super::conf_file;
 use super::guc;
@@ -22,10 +21,10 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long what was written counts as what the server has: a reload takes a moment.
+/// How long written settings are assumed to be in effect, since a reload is not immediate.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// May stand in an included file: if they do, and our settings say nothing, they are left alone.
+/// If an included file sets these and our settings do not, they are left unchanged.
 const MAY_BE_INCLUDED: [&str; 5] = [
     "archive_cleanup_command",
     "promote_trigger_file",
@@ -34,29 +33,30 @@ const MAY_BE_INCLUDED: [&str; 5] = [
     "restore_command",
 ];
 
-/// What `pg_stat_wal_receiver` shows in the place of a secret (`password`, `sslpassword`, `scram_client_key`, ...).
+/// What `pg_stat_wal_receiver` shows instead of a secret (`password`, `sslpassword`, `scram_client_key`, ...).
 const MASK: &str = "********";
 
-/// One setting as the server has it.
+/// One setting in effect on the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Actual {
     value: String,
-    /// It changes with a restart only.
+    /// Changing it needs a restart.
     restart: bool,
-    /// It comes from another file than those that the agent writes or cleans.
+    /// It comes from a file that the agent neither writes nor cleans.
     included: bool,
 }
 
-/// Recovery settings that a server was seen to have, and by what we would notice a change.
+/// The observed recovery settings of a server, with a stamp to detect changes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Seen {
     settings: IndexMap<String, Actual>,
     stamp: Stamp,
-    /// Set when this is what was written, and not yet confirmed by the server.
+    /// When the settings were written, if the server has not confirmed them yet.
     written: Option<Mono>,
 }
 
-/// Times of change of postgresql.conf (or recovery.conf), postgresql.auto.conf and the password file; the postmaster.
+/// The modification times of postgresql.conf (or recovery.conf), postgresql.auto.conf and the password file, and the
+/// postmaster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stamp {
     conf: Option<(i64, i64)>,
@@ -78,8 +78,8 @@ impl Stamp {
     }
 }
 
-/// Whether a change of a setting needs a restart: before 12 always; 12 for the connection and restore_command, 13 for
-/// restore_command; recovery targets always.
+/// Whether changing a setting needs a restart: always before 12, for the connection before 13, for restore_command
+/// before 14, and always for recovery targets.
 fn needs_restart(name: &str, version: PgVersion) -> bool {
     match name {
         "primary_conninfo" | "primary_slot_name" => !version.at_least(130_000),
@@ -89,7 +89,7 @@ fn needs_restart(name: &str, version: PgVersion) -> bool {
 }
 
 impl Seen {
-    /// As if the server had taken what was just written. `None` when the files cannot be rendered.
+    /// Assumes that the server has loaded what was just written. `None` if the files cannot be rendered.
     pub(crate) fn as_written(instance: &Instance, recovery: &Recovery, version: PgVersion) -> Option<Self> {
         let lines = recovery.lines(&instance.settings(), version).ok()?;
         let settings = of_lines(&lines, version);
@@ -97,7 +97,7 @@ impl Seen {
     }
 }
 
-/// Settings by a file's lines; absent ones are empty.
+/// The settings in a file's lines. Absent ones are empty.
 fn of_lines(lines: &[(String, String)], version: PgVersion) -> IndexMap<String, Actual> {
     let actual = |name: &str, value: &str| {
         let actual = Actual { value: value.to_owned(), restart: needs_restart(name, version), included: false };
@@ -108,14 +108,14 @@ fn of_lines(lines: &[(String, String)], version: PgVersion) -> IndexMap<String, 
     found
 }
 
-/// What was last written, and what the server was seen to have of it.
+/// The recovery settings that were last written, and those last observed on the server.
 #[derive(Debug, Default)]
 pub struct Written {
-    /// Recovery settings; `None`: no standby, or not written by this agent process yet.
+    /// `None` if the server is not a standby or this agent process has not written them yet.
     pub(super) recovery: Option<Recovery>,
-    /// The server's actual recovery settings, when they were looked at.
+    /// The server's actual recovery settings, if they have been read.
     pub(super) seen: Option<Seen>,
-    /// This agent process has written recovery settings: before that, a running standby gets them by one reload at least.
+    /// This agent process has written recovery settings. Until then, a running standby needs at least a reload.
     pub(super) joined: bool,
 }
 
@@ -134,19 +134,18 @@ impl Written {
     }
 }
 
-/// Compares: (something differs, a restart is needed for it).
+/// Returns (the settings differ, a restart is needed).
 ///
 /// # Errors
-/// [`PgError::File`] without a data directory of known version; [`PgError::NoConnection`] or [`PgError::Sql`] when the
-/// settings of a running server must be asked for and it does not answer.
+/// [`PgError::File`] if there is no data directory with a known version. [`PgError::NoConnection`] or [`PgError::Sql`]
+/// if a running server must be queried and does not respond.
 pub async fn check(
     connection: &LocalConnection,
     written: &RefCell<Written>,
     upstream: Option<&Upstream>,
 ) -> Result<(bool, bool), PgError> {
     let instance = connection.instance();
-    let version =
-        instance.major_version().ok_or_else(|| PgError::File("the server's version is not known".to_owned()))?;
+    let version = instance.major_version().ok_or_else(|| PgError::File("the server version is unknown".to_owned()))?;
     let new = version.at_least(120_000);
     if !instance.has_file(if new { "standby.signal" } else { "recovery.conf" }) {
         return Ok((true, true));
@@ -155,7 +154,7 @@ pub async fn check(
     let Some(settings) = actual(connection, written, version, answers).await? else { return Ok((true, true)) };
     let receiver = instance.last_status().as_ref().and_then(|status| status.receiver.clone());
     let wanted = recovery::wanted(&instance.settings(), upstream, version);
-    // A server that was taken over gets our settings by a reload, even if they look the same.
+    // An adopted server is reloaded with our settings, even if they look the same.
     let mut reload = new && answers && !written.borrow().joined;
     let mut restart = false;
     for (name, actual) in &settings {
@@ -171,7 +170,7 @@ pub async fn check(
     Ok((reload || restart, restart))
 }
 
-/// The settings as last seen, or looked at anew when something changed. `None`: the file cannot be understood.
+/// The cached settings, read again if something changed. `None` if the file cannot be read.
 async fn actual(
     connection: &LocalConnection,
     written: &RefCell<Written>,
@@ -185,7 +184,7 @@ async fn actual(
         let fresh = seen.written.is_some_and(|at| instance.clock().mono().since(at) < RELOAD_TIMEOUT);
         let confirmed = seen.written.is_none() || !version.at_least(120_000);
         let unchanged = seen.stamp == stamp && (fresh || confirmed);
-        // While it starts, it has what was written for that start.
+        // A server that is still starting has the settings written for that start.
         if unchanged || !answers {
             return Ok(Some(seen.settings.clone()));
         }
@@ -215,7 +214,7 @@ async fn by_server(connection: &LocalConnection, version: PgVersion) -> Result<I
     Ok(found.collect())
 }
 
-/// What the files say: recovery.conf, or postgresql.conf and then postgresql.auto.conf.
+/// The settings in recovery.conf, or in postgresql.conf followed by postgresql.auto.conf.
 fn by_files(instance: &Instance, version: PgVersion) -> Option<IndexMap<String, Actual>> {
     if !version.at_least(120_000) {
         let text = std::fs::read_to_string(instance.data_dir().join("recovery.conf")).ok()?;
@@ -241,7 +240,7 @@ fn same(name: &str, actual: &Actual, wanted: &Recovery, receiver: Option<&WalRec
             let given = if actual.value.is_empty() {
                 Conninfo::new()
             } else {
-                // What cannot be understood is broken, and certainly not what is wanted.
+                // An invalid value cannot be the wanted one.
                 match conninfo::parse_for_comparison(&actual.value) {
                     Some(conn) => conn,
                     None => return false,
@@ -251,7 +250,7 @@ fn same(name: &str, actual: &Actual, wanted: &Recovery, receiver: Option<&WalRec
         }
         "primary_slot_name" if wanted.primary_conninfo.is_none() => true,
         "primary_slot_name" => {
-            // A living receiver says what is really used.
+            // A running WAL receiver shows the slot that is actually used.
             let used = receiver.filter(|r| r.slot_name.is_some() || r.conninfo.is_some());
             let used = used.map_or(actual.value.as_str(), |r| r.slot_name.as_deref().unwrap_or_default());
             used == value.unwrap_or_default()
@@ -260,8 +259,9 @@ fn same(name: &str, actual: &Actual, wanted: &Recovery, receiver: Option<&WalRec
     }
 }
 
-/// Whether the actual connection has everything that is wanted. The receiver's own string counts when it lives; its secrets
-/// are masked, and its database is always "replication". A password file is as good as the password if its lines fit.
+/// Whether the actual connection string has all wanted values. A running WAL receiver's string takes precedence, but
+/// its secrets are masked and its database is always "replication". A password file with matching lines counts as the
+/// password.
 fn same_conninfo(
     actual: Conninfo,
     wanted: Option<&Conninfo>,
@@ -275,7 +275,7 @@ fn same_conninfo(
     let used = receiver.and_then(|r| r.conninfo.as_deref()).and_then(conninfo::parse_for_comparison);
     let mut actual = match used {
         Some(mut used) => {
-            // What the receiver does not tell stands in the server's setting, if anywhere.
+            // Take the values that the receiver hides from the server's setting.
             let masked = used.iter().filter(|(_, value)| *value == MASK).map(|(keyword, _)| keyword.clone());
             for keyword in masked.chain(["dbname".to_owned(), "password".to_owned()]).collect::<Vec<_>>() {
                 match actual.get(&keyword) {
@@ -299,7 +299,7 @@ fn same_conninfo(
         }
         actual.insert("password".to_owned(), password.clone());
     }
-    // The database matters from 17 on only (slot synchronisation).
+    // The database matters only since 17 (slot synchronization).
     let matters = |keyword: &str| keyword != "dbname" || version.at_least(170_000);
     wanted.iter().filter(|(keyword, _)| matters(keyword)).all(|(keyword, value)| actual.get(keyword) == Some(value))
 }

@@ -6,12 +6,12 @@ use crate::postgres::configuration::state::{Configuration, CustomBootstrap};
 use crate::postgres::test_settings::{configuration, settings, upstream};
 use std::fs;
 
-struct Place {
+struct Fixture {
     _dir: tempfile::TempDir,
     configuration: Configuration,
 }
 
-async fn standby(version: &str) -> Place {
+async fn standby(version: &str) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     fs::create_dir_all(data.join("global")).unwrap();
@@ -20,7 +20,7 @@ async fn standby(version: &str) -> Place {
     let configuration = configuration(settings(&data));
     assert_eq!(configuration.custom_bootstrap.get(), CustomBootstrap::default());
     follow(&configuration, 5433).await;
-    Place { _dir: dir, configuration }
+    Fixture { _dir: dir, configuration }
 }
 
 async fn follow(configuration: &Configuration, port: u16) {
@@ -50,7 +50,6 @@ async fn what_was_written_is_what_is_wanted() {
     }
 }
 
-// rows: HA-26
 #[tokio::test]
 async fn the_version_says_whether_a_reload_is_enough() {
     for (version, restart) in [("9.6", true), ("11", true), ("12", true), ("13", false), ("14", false), ("18", false)] {
@@ -78,7 +77,7 @@ async fn without_signal_file_a_restart_is_needed() {
 }
 
 #[tokio::test]
-async fn a_living_receiver_says_what_is_really_used() {
+async fn a_running_receiver_shows_what_is_actually_used() {
     let p = standby("15").await;
     let receiver = |port: u16, slot: Option<&str>| {
         let passfile = pgpass::path(&p.configuration.instance.settings());
@@ -119,7 +118,7 @@ async fn another_password_needs_another_password_file() {
     answer(&p.configuration, None);
     assert_eq!(against(&p.configuration, 5433).await, (false, false));
     fs::write(pgpass::path(&p.configuration.instance.settings()), "elsewhere:1:*:x:y\n").unwrap();
-    // The file's time changed: what the configuration says is read anew, here from the files, as no server answers.
+    // The modification time changed, so the settings are read again: from the files, since no server responds.
     p.configuration.instance.remember_status(None);
     p.configuration.written.borrow_mut().seen = None;
     assert_eq!(against(&p.configuration, 5433).await, (true, false));

@@ -11,7 +11,6 @@ fn text(lines: &[(String, String)]) -> String {
     lines.iter().map(|(n, v)| format!("{n}={v}\n")).collect()
 }
 
-// rows: PG-16, PG-18
 #[test]
 fn a_standby_streams_with_a_password_file() {
     let dir = tempfile::tempdir().unwrap();
@@ -30,7 +29,6 @@ fn a_standby_streams_with_a_password_file() {
     assert!(wanted.standby);
 }
 
-// rows: PG-14, PG-20
 #[test]
 fn old_versions_have_their_own_names() {
     let dir = tempfile::tempdir().unwrap();
@@ -57,7 +55,7 @@ fn old_versions_have_their_own_names() {
 }
 
 #[test]
-fn nobody_follows_itself() {
+fn a_member_does_not_follow_itself() {
     let dir = tempfile::tempdir().unwrap();
     let settings = changed(dir.path(), |_| {});
     let version = PgVersion(150_000);
@@ -65,7 +63,6 @@ fn nobody_follows_itself() {
     assert!(parameters::get(&wanted(&settings, None, version).settings, "primary_slot_name").is_none());
 }
 
-// rows: STBY-02, STBY-05
 #[test]
 fn an_upstream_outside_the_cluster_must_be_writable_and_gives_its_commands() {
     let dir = tempfile::tempdir().unwrap();
@@ -83,7 +80,7 @@ fn an_upstream_outside_the_cluster_must_be_writable_and_gives_its_commands() {
 }
 
 #[test]
-fn a_methods_own_section_is_no_standby() {
+fn a_methods_recovery_section_does_not_make_a_standby() {
     let section = |pairs: &[(&str, &str)]| -> Parameters {
         pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
     };

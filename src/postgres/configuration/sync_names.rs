@@ -1,4 +1,4 @@
-//! `synchronous_standby_names` belongs to the rules while a synchronous mode is on, and until they give it back (PG-27).
+//! The rules control `synchronous_standby_names` while a synchronous mode is on, and until they release it.
 
 use super::conf_file;
 use super::parameters::{self, Parameters};
@@ -13,19 +13,16 @@ use crate::types::PgVersion;
 
 const NAME: &str = "synchronous_standby_names";
 
-/// A transaction that takes an id writes a commit record; it must not wait for standbys itself.
+/// A transaction that gets an ID writes a commit record. This one must not wait for standbys.
 const PRODUCE_WAL: &str = "DO $$BEGIN SET LOCAL synchronous_commit = 'off'; PERFORM pg_catalog.txid_current(); END$$";
 
-/// Writes a little WAL.
-///
-/// # Errors
-/// [`PgError::NoConnection`] or [`PgError::Sql`].
+/// Writes a small amount of WAL.
 pub async fn produce_wal(connection: &LocalConnection) -> Result<(), PgError> {
     connection.query(PRODUCE_WAL).await?;
     Ok(())
 }
 
-/// Puts the value into the parameters of a start, or of a rewrite (`None`).
+/// Sets the value in the parameters for a start, or for a rewrite if `start` is `None`.
 pub(crate) fn apply(
     instance: &Instance,
     known: Option<SyncNames>,
@@ -47,7 +44,7 @@ pub(crate) fn apply(
     }
 }
 
-/// A synchronous mode is on, and the rules have not spoken yet in this process.
+/// The value to use if a synchronous mode is on and the rules have not set one yet in this process.
 fn unsaid(instance: &Instance, start: Option<&StartAs>, version: PgVersion) -> String {
     let kept = match start {
         Some(StartAs::Standby { .. }) => return String::new(),
@@ -56,19 +53,19 @@ fn unsaid(instance: &Instance, start: Option<&StartAs>, version: PgVersion) -> S
     };
     let strict = instance.settings().global.synchronous_mode_strict;
     let standby = start.is_none() && has_recovery_file(instance, version);
-    // A cluster that must not lose anything does not begin with commits that nobody else has (SYNC-08).
+    // In strict mode, commits must wait for a standby from the start.
     let filler = if instance.settings().global.strict_placeholder { STRICT_PLACEHOLDER_NAME } else { "*" };
     let filler = if strict && !standby { filler } else { "" };
     kept.filter(|text| !text.is_empty()).unwrap_or_else(|| filler.to_owned())
 }
 
-/// Whether the rules own the parameter by the settings: not in a standby cluster (SYNC-19).
+/// Whether the settings give the rules control of the parameter. They never do in a standby cluster.
 fn is_active(settings: &Settings) -> bool {
     settings.global.synchronous_mode != SynchronousMode::Off && settings.global.standby_cluster.is_none()
 }
 
-/// What an earlier process of this agent wrote: commits of a running primary must go on waiting for the standbys that may
-/// take over.
+/// The value that an earlier agent process wrote. A running primary must keep waiting for the standbys that may be
+/// promoted.
 fn in_file(instance: &Instance) -> Option<String> {
     let text = std::fs::read_to_string(postgresql_conf(instance)).ok()?;
     if !text.starts_with(conf_file::HEADER) {
@@ -84,7 +81,7 @@ mod tests {
     use crate::postgres::test_settings;
     use std::sync::Arc;
 
-    /// The value in a start or rewrite of a server whose files held `before`; `None`: it is not set.
+    /// The value for a start or rewrite when the files contained `before`; `None` if it is not set.
     fn applied(change: impl FnOnce(&mut Settings), start: Option<&StartAs>, before: Option<&str>) -> Option<String> {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = test_settings::settings(dir.path());
@@ -101,9 +98,8 @@ mod tests {
         parameters.get(NAME).cloned()
     }
 
-    // rows: SYNC-01, SYNC-08, SYNC-19, PG-27
     #[test]
-    fn before_the_rules_have_spoken() {
+    fn the_value_before_the_rules_have_set_one() {
         let strict = |s: &mut Settings| s.global.synchronous_mode_strict = true;
         let off = |s: &mut Settings| s.global.synchronous_mode = SynchronousMode::Off;
         let standby_cluster =
@@ -118,7 +114,7 @@ mod tests {
             ("strict, a restored cluster", applied(strict, Some(&restore), Some("x")), Some("*")),
             ("what an earlier agent wrote", applied(strict, Some(&primary), Some("b")), Some("b")),
             ("strict, the list was empty", applied(strict, None, Some("")), Some("*")),
-            ("a standby waits for nobody", applied(strict, Some(&standby), Some("b")), None),
+            ("a standby has no list", applied(strict, Some(&standby), Some("b")), None),
         ] {
             assert_eq!(value.as_deref(), wanted, "{what}");
         }

@@ -1,10 +1,8 @@
-//! Values of parameters as `pg_settings` has them, beside those that people write: whether both mean the same, and how they
-//! are shown.
+//! Compares and formats parameter values, between the base units of `pg_settings` and the units that users write.
 
 use crate::types::quantity::{BaseUnit, Unit, parse_bool, parse_int, parse_real};
 
-/// Whether `setting` (a column of pg_settings, in base units) and `wanted` (as somebody wrote it) mean the same, by
-/// `vartype` of pg_settings.
+/// Whether `setting` (from pg_settings, in base units) and `wanted` (as configured) are equal for this `vartype`.
 #[must_use]
 pub fn same_value(vartype: &str, unit: Option<&str>, setting: &str, wanted: &str) -> bool {
     match vartype {
@@ -16,8 +14,8 @@ pub fn same_value(vartype: &str, unit: Option<&str>, setting: &str, wanted: &str
     }
 }
 
-/// A number in base units as people write it: the largest unit that holds it without loss ("16384" of 8kB: "128MB").
-/// Anything else stays as it is.
+/// Formats a number in the largest unit that represents it exactly ("16384" of 8kB is "128MB"). Other values are
+/// returned unchanged.
 #[must_use]
 pub fn readable(value: &str, vartype: &str, unit: Option<&str>) -> String {
     let number = match vartype {

@@ -1,4 +1,4 @@
-//! libpq connection strings: parsing both forms, writing, and what a standby's `primary_conninfo` should be (PG-16).
+//! libpq connection strings: parsing, formatting, and a standby's `primary_conninfo`.
 
 use crate::cluster::Upstream;
 use crate::config::Settings;
@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 /// libpq keywords and their values.
 pub type Conninfo = IndexMap<String, String>;
 
-/// Keywords that are written, in this order. `passfile` or `password` stands third.
+/// The keywords that are written, in this order. Only one of `passfile` and `password` is written.
 const KEYWORDS: [&str; 20] = [
     "dbname",
     "user",
@@ -34,7 +34,7 @@ const KEYWORDS: [&str; 20] = [
     "sslnegotiation",
 ];
 
-/// Since which server version libpq knows a keyword; all others it always did.
+/// The first version whose libpq supports a keyword.
 fn since(keyword: &str) -> u32 {
     match keyword {
         "target_session_attrs" => 100_000,
@@ -46,11 +46,11 @@ fn since(keyword: &str) -> u32 {
     }
 }
 
-/// What libpq assumes of an absent keyword: filled in before two connection strings are compared.
+/// libpq's defaults, filled in before two connection strings are compared.
 const ASSUMED: [(&str, &str); 4] =
     [("sslmode", "prefer"), ("gssencmode", "prefer"), ("channel_binding", "prefer"), ("sslnegotiation", "postgres")];
 
-/// Reads a connection string of either form. `None`: it cannot be understood.
+/// Parses a keyword/value string or a URL. `None` if it is invalid.
 #[must_use]
 pub fn parse(text: &str) -> Option<Conninfo> {
     let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
@@ -62,7 +62,7 @@ pub fn parse(text: &str) -> Option<Conninfo> {
     Some(conn)
 }
 
-/// As [`parse`], with libpq's assumptions about absent keywords filled in: for comparison.
+/// Like [`parse`], with libpq's defaults filled in for comparison.
 #[must_use]
 pub fn parse_for_comparison(text: &str) -> Option<Conninfo> {
     let mut conn = parse(text)?;
@@ -89,7 +89,8 @@ fn parse_keywords(text: &str) -> Option<Conninfo> {
     Some(conn)
 }
 
-/// A value, quoted or up to the next blank, with backslashes resolved; and what follows. `None`: a quote is left open.
+/// Reads a value that is quoted or ends at the next space, and unescapes it. Also returns the rest of the input. `None`
+/// if a quote is not closed.
 fn read_value(text: &str) -> Option<(String, &str)> {
     let quoted = text.starts_with('\'');
     let mut value = String::new();
@@ -105,7 +106,7 @@ fn read_value(text: &str) -> Option<(String, &str)> {
     if quoted { None } else { Some((value, "")) }
 }
 
-/// A connection URL, with its escapes resolved.
+/// Parses and percent-decodes a connection URL.
 fn parse_url(text: &str) -> Option<Conninfo> {
     let url = ConnUrl::parse(text)?;
     let mut conn = Conninfo::new();
@@ -131,8 +132,8 @@ fn parse_url(text: &str) -> Option<Conninfo> {
     Some(conn)
 }
 
-/// Writes keywords that this version's libpq knows as `keyword=value ...`; a password only if there is no `passfile`.
-/// Unknown keywords are left out.
+/// Formats the keywords that this version's libpq supports as `keyword=value ...`. The password is included only if
+/// there is no `passfile`.
 #[must_use]
 pub fn format(conn: &Conninfo, version: PgVersion) -> String {
     let passfile = conn.get("passfile").is_some_and(|p| !p.is_empty());
@@ -142,7 +143,11 @@ pub fn format(conn: &Conninfo, version: PgVersion) -> String {
     pairs.collect::<Vec<_>>().join(" ")
 }
 
-/// A value for a connection string: quotes, backslashes and blanks get a backslash; in quotes when that is not enough.
+/// Appended for pg_basebackup and pg_rewind, so that they fail 90 s after the source host is lost. The Linux default is
+/// two hours.
+pub const KEEPALIVES: &str = "keepalives_idle=30 keepalives_interval=10 keepalives_count=6";
+
+/// Escapes quotes, backslashes and spaces with a backslash, and adds quotes if that is not enough.
 #[must_use]
 pub fn quote(value: &str) -> String {
     let mut text = String::with_capacity(value.len());
@@ -156,7 +161,7 @@ pub fn quote(value: &str) -> String {
     if value.is_empty() || blank { format!("'{text}'") } else { text }
 }
 
-/// Sets user, password and TLS options of a user over whatever `conn` has. `options` and `connect_timeout` are not taken.
+/// Sets a user's name, password and TLS options, overriding `conn`. `options` and `connect_timeout` are skipped.
 pub fn set_user(conn: &mut Conninfo, user: &PgUser) {
     let name = user.username.as_ref().map(|name| ("user", name.as_str()));
     let password = user.password.as_ref().map(|password| ("password", password.reveal()));
@@ -168,7 +173,7 @@ pub fn set_user(conn: &mut Conninfo, user: &PgUser) {
     }
 }
 
-/// Adds user, password and TLS options of a user; what `conn` has already stays.
+/// Adds a user's name, password and TLS options. Existing values in `conn` are kept.
 pub fn add_user(conn: &mut Conninfo, user: &PgUser) {
     let name = user.username.as_ref().map(|name| ("user", name.as_str()));
     let password = user.password.as_ref().map(|password| ("password", password.reveal()));
@@ -178,8 +183,8 @@ pub fn add_user(conn: &mut Conninfo, user: &PgUser) {
     }
 }
 
-/// What a standby of this member streams with from `upstream`, `password` in clear. `None`: from nobody (no upstream, an
-/// upstream without address, or this member itself).
+/// The connection for streaming from `upstream`, with `password` in clear text. `None` if there is no upstream, it has
+/// no address, or it is this member.
 #[must_use]
 pub fn primary_conninfo(settings: &Settings, upstream: Option<&Upstream>, version: PgVersion) -> Option<Conninfo> {
     let upstream = upstream.filter(|u| !(u.conn.is_empty() || u.is_member && u.name == settings.name))?;
@@ -195,7 +200,7 @@ pub fn primary_conninfo(settings: &Settings, upstream: Option<&Upstream>, versio
     if conn.get("dbname").is_none_or(String::is_empty) {
         conn.insert("dbname".to_owned(), settings.postgresql.database.clone());
     }
-    // A standby leader with several hosts to choose from must find the one that is primary.
+    // A standby leader with several hosts must find the primary among them.
     let several = conn.get("host").is_some_and(|h| h.contains(','));
     if !upstream.is_member && upstream.slot.is_some() && several {
         conn.insert("target_session_attrs".to_owned(), "read-write".to_owned());
@@ -250,7 +255,6 @@ mod tests {
         }
     }
 
-    // rows: PG-16
     #[test]
     fn what_is_written_is_read_back() {
         let conn = map(&[
@@ -272,7 +276,6 @@ mod tests {
         assert_eq!(format(&with_file, PgVersion(150_000)), "user=u passfile=/p");
     }
 
-    // rows: CFG-23, PG-16
     #[test]
     fn each_option_has_its_first_version() {
         for (keyword, first) in [

@@ -1,4 +1,4 @@
-//! libpq keywords as a configuration of the driver.
+//! Converts libpq keywords to a driver configuration.
 
 use super::conninfo::Conninfo;
 use super::options::SessionOptions;
@@ -9,10 +9,10 @@ use super::wire::Endpoint;
 use std::time::Duration;
 use tokio_postgres::config::{ChannelBinding, SslMode, SslNegotiation, TargetSessionAttrs};
 
-/// A connection without traffic is probed after this: a vanished host must not keep a session "open".
+/// An idle connection is probed after this time, so that a session to a lost host is closed.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 
-/// Keywords that mean nothing to this client: decided elsewhere ([`Tls`], [`endpoints`]), or without effect here.
+/// Keywords that are handled elsewhere ([`Tls`], [`endpoints`]) or have no effect on this client.
 const OTHERS: [&str; 21] = [
     "host",
     "hostaddr",
@@ -37,7 +37,7 @@ const OTHERS: [&str; 21] = [
     "replication",
 ];
 
-/// The driver's configuration for one attempt at all places.
+/// The driver configuration for one attempt on all endpoints.
 pub(crate) fn build(
     conn: &Conninfo,
     places: &[Endpoint],
@@ -92,9 +92,10 @@ pub(crate) fn build(
     Ok(config)
 }
 
-/// The driver wants an address for every host as soon as one has `hostaddr`.
+/// If one host has `hostaddr` or has been resolved, the driver needs an address for every host.
 fn add_addresses(config: &mut tokio_postgres::Config, conn: &Conninfo, places: &[Endpoint]) -> Result<(), SqlError> {
-    if conn.get("hostaddr").is_none_or(String::is_empty) {
+    let is_looked_up = |place: &Endpoint| matches!(place, Endpoint::Tcp { name, address, .. } if name != address);
+    if conn.get("hostaddr").is_none_or(String::is_empty) && !places.iter().any(is_looked_up) {
         return Ok(());
     }
     for place in places {
@@ -108,13 +109,12 @@ fn add_addresses(config: &mut tokio_postgres::Config, conn: &Conninfo, places: &
     Ok(())
 }
 
-/// Session settings by which answers do not depend on the server's configuration, nor on what somebody may have created in
-/// the schema "public".
+/// Session settings that make results independent of the server's configuration and of objects in the schema "public".
 fn session_settings(given: Option<&String>, options: &SessionOptions) -> String {
     let untracked = if options.untracked { " -c pg_stat_statements.track=none" } else { "" };
     let ours = format!(
         "-c statement_timeout={} -c default_transaction_read_only=off -c search_path=pg_catalog -c DateStyle=ISO \
-         -c client_encoding=UTF8{untracked}",
+         -c lock_timeout=0 -c exit_on_error=off -c bytea_output=hex -c client_encoding=UTF8{untracked}",
         options.statement_timeout.as_millis()
     );
     given.map_or_else(|| ours.clone(), |given| format!("{given} {ours}"))
@@ -154,7 +154,6 @@ mod tests {
         build(&conn, &places, &SessionOptions::short("heartbeat"), Attempt::Plain, &tls)
     }
 
-    // rows: PG-37
     #[test]
     fn libpq_keywords_reach_the_driver() {
         let config = config(&[
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_would_not_be_obeyed_are_refused() {
+    fn unsupported_options_are_refused() {
         for (pairs, part) in [
             (&[("service", "x")][..], "\"service\""),
             (&[("target_session_attrs", "x")], "target_session_attrs"),

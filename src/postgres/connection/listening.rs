@@ -1,24 +1,22 @@
-//! Where the server listens. The settings have a change of that at once, PostgreSQL only after its next start.
+//! Where the server listens. A change appears in the settings immediately, but in PostgreSQL only after a restart.
 
 use crate::config::settings::Postgresql;
 use crate::sys;
 use indexmap::IndexMap;
 
-/// Places where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listening {
     /// `listen_addresses`.
     pub addresses: String,
-    /// Those are all; else there may be more.
+    /// Whether `addresses` is known to be complete.
     pub are_all_addresses: bool,
-    /// `port`.
     pub port: u16,
-    /// `unix_socket_directories`; `None`: PostgreSQL's own default.
+    /// `unix_socket_directories`; `None` for PostgreSQL's default.
     pub socket_directories: Option<String>,
 }
 
 impl Listening {
-    /// Those of a server that is started with these settings.
+    /// Where a server started with these settings will listen.
     #[must_use]
     pub fn planned(postgresql: &Postgresql) -> Self {
         Self {
@@ -29,19 +27,19 @@ impl Listening {
         }
     }
 
-    /// The pid in `postmaster.pid`, and where that server listens; what it does not tell is as planned. `None`: there is no
-    /// such file. One that a crash left behind is told of as well.
+    /// The PID in `postmaster.pid` and where that server listens. Values not in the file come from the settings. `None`
+    /// if the file is missing or incomplete. A stale file left by a crash is read too.
     #[must_use]
     pub fn told(postgresql: &Postgresql) -> Option<(i32, Self)> {
         let text = std::fs::read(postgresql.data_dir.join("postmaster.pid")).ok()?;
         let text = String::from_utf8_lossy(&text);
         let mut lines = text.lines().map(str::trim);
         let pid = lines.next()?.parse().ok()?;
-        // Data directory and start time stand between them.
+        // Skip the data directory and the start time.
         let port = lines.nth(2)?.parse().ok()?;
         let (directory, address) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
         let planned = Self::planned(postgresql);
-        // Of each list the file has the first only. No directory beside an address: there is no socket.
+        // The file has only the first entry of each list. An address without a directory means that there is no socket.
         let is_known = directory.starts_with('/') || directory.is_empty() && !address.is_empty();
         let socket_directories = if is_known { Some(directory.to_owned()) } else { planned.socket_directories };
         let is_other = !address.is_empty() && !planned.addresses.split(',').any(|a| a.trim() == address);
@@ -51,8 +49,9 @@ impl Listening {
         Some((pid, Self { addresses, are_all_addresses, port, socket_directories }))
     }
 
-    /// host and port of a server on this machine. By socket: the first absolute directory of `unix_socket_directories`, no host
-    /// at all when that parameter is not set, TCP when it holds no such directory.
+    /// The host and port of the local server. With `socket`, the host is the first absolute path in
+    /// `unix_socket_directories`. It is omitted if that parameter is not set, and TCP is used if it has no absolute
+    /// path.
     #[must_use]
     pub fn local_address(&self, socket: bool) -> IndexMap<String, String> {
         let tcp = || Some(tcp_host(&self.addresses));
@@ -71,7 +70,7 @@ impl Listening {
     }
 }
 
-/// The host by which a local client reaches a server that listens on these addresses: localhost where possible.
+/// The host at which a local client reaches a server with these listen addresses. Prefers localhost.
 fn tcp_host(listen_addresses: &str) -> String {
     let addresses = || listen_addresses.split(',').map(str::trim);
     let local = |a: &str| ["*", "0.0.0.0", "127.0.0.1"].contains(&a) || a.eq_ignore_ascii_case("localhost");
@@ -79,7 +78,7 @@ fn tcp_host(listen_addresses: &str) -> String {
     if addresses().any(local) { "localhost".to_owned() } else { first.unwrap_or("localhost").to_owned() }
 }
 
-/// A parameter that was given to a server as the agent does it (PG-02).
+/// Reads a parameter that the agent passed on the server's command line.
 fn by_command_line(pid: i32, name: &str) -> Option<String> {
     let option = format!("--{name}=");
     let value = |word: &Vec<u8>| Some(String::from_utf8_lossy(word.strip_prefix(option.as_bytes())?).into_owned());
@@ -93,7 +92,7 @@ mod tests {
     use std::io::Read;
     use std::process::{Command, Stdio};
 
-    /// What the file tells beside settings with port 5433.
+    /// Reads the file, with port 5433 in the settings.
     fn told(file: &str, listen: &str, sockets: Option<&str>) -> Option<(i32, Listening)> {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("postmaster.pid"), file).unwrap();
@@ -113,7 +112,7 @@ mod tests {
             ("5432\n/run/pg\n10.0.0.1\n", "10.0.0.1, 127.0.0.1", None, ("10.0.0.1, 127.0.0.1", Some("/run/pg"))),
             ("5432\n@abstract\n*\n", "*", Some("@abstract, /run/pg"), ("*", Some("@abstract, /run/pg"))),
             ("5432\n\n10.0.0.1\n", "10.0.0.1", Some("/new"), ("10.0.0.1", Some(""))),
-            // It does not listen yet.
+            // The server is not listening yet.
             ("5432\n\n", "10.0.0.1", Some("/run/pg"), ("10.0.0.1", Some("/run/pg"))),
         ] {
             let (pid, found) = told(&format!("{nobody}\n/data\n1700000000\n{lines}"), listen, sockets).unwrap();
@@ -130,7 +129,7 @@ mod tests {
         let mut server = Command::new("sh");
         server.args(["-c", "echo; read line", "postgres", "--port=5432", "--listen_addresses=10.0.0.1,10.0.0.2"]);
         let mut server = server.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        // Before it runs, its command line may be empty.
+        // The command line may be empty until the process runs.
         server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let file = format!("{}\n/data\n1700000000\n5432\n/run/pg\n10.0.0.1\n", server.id());
         let found = told(&file, "127.0.0.1,10.0.0.1", None).unwrap().1;
@@ -139,7 +138,6 @@ mod tests {
         assert_eq!((found.addresses.as_str(), found.are_all_addresses), ("10.0.0.1,10.0.0.2", true));
     }
 
-    // rows: PG-31
     #[test]
     fn localhost_is_preferred_for_local_connections() {
         for (listen, host) in [

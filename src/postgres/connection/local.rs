@@ -1,4 +1,4 @@
-//! Connections to the own server: how it is reached, and the session that is kept for monitoring.
+//! Connections to the local server, including the persistent monitoring session.
 
 use super::conninfo::{Conninfo, add_user};
 use super::listening::Listening;
@@ -21,8 +21,8 @@ const RESUME_10: &str = "SELECT pg_catalog.pg_wal_replay_resume()";
 /// Before 10.
 const RESUME_9: &str = "SELECT pg_catalog.pg_xlog_replay_resume()";
 
-/// libpq keywords for connections to the own server: host (or absent for libpq's default socket directory), port,
-/// dbname, user, password and the superuser's TLS options. With `use_unix_socket` the host is a socket directory (PG-31).
+/// libpq keywords for the local server: host, port, dbname, and the superuser's name, password and TLS options. With
+/// `use_unix_socket`, the host is a socket directory, or absent for libpq's default directory.
 #[must_use]
 pub fn conninfo(instance: &Instance) -> Conninfo {
     let settings = instance.settings();
@@ -33,7 +33,7 @@ pub fn conninfo(instance: &Instance) -> Conninfo {
     conn
 }
 
-/// libpq keywords for replication connections to the own server (`use_unix_socket_repl`).
+/// libpq keywords for replication connections to the local server (`use_unix_socket_repl`).
 #[must_use]
 pub fn replication_conninfo(instance: &Instance) -> Conninfo {
     let settings = instance.settings();
@@ -42,7 +42,7 @@ pub fn replication_conninfo(instance: &Instance) -> Conninfo {
     conn
 }
 
-/// Where the running server listens; when there is none, where the next one will.
+/// Where the running server listens or, if none is running, where the next one will.
 fn listening(instance: &Instance) -> Listening {
     let settings = instance.settings();
     let running = instance.postmaster.get().map(|postmaster| postmaster.pid);
@@ -50,27 +50,28 @@ fn listening(instance: &Instance) -> Listening {
     told.map_or_else(|| Listening::planned(&settings.postgresql), |(_, told)| told)
 }
 
-/// A new session to the own server.
+/// Opens a new session to the local server.
 pub async fn open(instance: &Instance, options: &SessionOptions) -> Result<Session, SqlError> {
     Session::open(&conninfo(instance), &options.clone().untracked()).await
 }
 
-/// CHECKPOINT on the own server, within `patience` in all.
-pub async fn checkpoint(instance: &Instance, patience: Duration) -> Result<(), SqlError> {
-    checkpoint_by(&conninfo(instance), false, patience).await
+/// Runs CHECKPOINT on the local server. `time_limit` includes connecting.
+pub async fn checkpoint(instance: &Instance, time_limit: Duration) -> Result<(), SqlError> {
+    checkpoint_by(&conninfo(instance), false, time_limit).await
 }
 
-/// The session for monitoring.
+/// The monitoring session.
 struct Heartbeat {
     session: Rc<Session>,
-    /// Other options need another session.
+    /// The session is reopened if these options change.
     opened_with: Conninfo,
-    /// What the options were last derived from. That reads files, so it is done again only when these change.
+    /// The inputs that the options were derived from. Deriving them reads files, so it is repeated only when these
+    /// change.
     settings: Arc<Settings>,
     postmaster: Option<Postmaster>,
 }
 
-/// The long-lived connection to the own server.
+/// The persistent connection to the local server.
 pub struct LocalConnection {
     instance: Rc<Instance>,
     heartbeat: Mutex<Option<Heartbeat>>,
@@ -78,25 +79,24 @@ pub struct LocalConnection {
 }
 
 impl LocalConnection {
-    /// Nothing is connected yet.
+    /// Does not connect yet.
     #[must_use]
     pub fn new(instance: Rc<Instance>) -> Self {
         Self { instance, heartbeat: Mutex::default(), told_version: Cell::default() }
     }
 
-    /// The server at the other end.
     #[must_use]
     pub fn instance(&self) -> &Rc<Instance> {
         &self.instance
     }
 
-    /// `server_version` as the server itself told it last.
+    /// The `server_version` that the server last reported.
     #[must_use]
     pub fn told_version(&self) -> Option<PgVersion> {
         self.told_version.get()
     }
 
-    /// The session for monitoring; opened anew when there is none, or it broke, or the connection options changed.
+    /// The monitoring session. It is opened if it is missing or broken, or if the connection options changed.
     pub async fn heartbeat(&self) -> Result<Rc<Session>, SqlError> {
         let mut kept = self.heartbeat.lock().await;
         let (settings, postmaster) = (self.instance.settings(), self.instance.postmaster.get());
@@ -109,7 +109,7 @@ impl LocalConnection {
         }
         let conn = conninfo(&self.instance);
         *kept = None;
-        // Said of a connection that is there: a server that is down or starts is asked in each cycle.
+        // Log only after connecting, because this is retried in each cycle while the server is down or starting.
         let session = Rc::new(Session::open(&conn, &SessionOptions::short("heartbeat").untracked()).await?);
         info!("establishing a new patroni heartbeat connection to postgres");
         self.told_version.set(Some(session.version()));
@@ -117,13 +117,13 @@ impl LocalConnection {
         Ok(session)
     }
 
-    /// The end of the present session for monitoring.
+    /// A handle that reports when the current monitoring session closes.
     #[must_use]
     pub fn heartbeat_end(&self) -> Option<SessionEnd> {
         self.heartbeat.try_lock().ok()?.as_ref().map(|open| open.session.end())
     }
 
-    /// Runs a short statement on the session for monitoring; a broken session is forgotten.
+    /// Runs a short statement on the monitoring session, and drops the session if it is broken.
     pub async fn query(&self, sql: &str) -> Result<Vec<Row>, SqlError> {
         let session = self.heartbeat().await?;
         let result = session.query(sql).await;
@@ -131,7 +131,7 @@ impl LocalConnection {
         result
     }
 
-    /// Drops the kept session if this error means that it is of no use any more.
+    /// Drops the session if this error makes it unusable.
     pub async fn forget_broken(&self, session: &Rc<Session>, error: Option<&SqlError>) {
         if error.is_some_and(|e| matches!(e.stage, Stage::Lost | Stage::TimedOut)) {
             let mut kept = self.heartbeat.lock().await;
@@ -141,14 +141,13 @@ impl LocalConnection {
         }
     }
 
-    /// Closes the connection: before a shutdown (it would count as a client), after a change of password.
+    /// Closes the connection, before a shutdown (it would count as a client) or after a password change.
     pub async fn close(&self) {
         if self.heartbeat.lock().await.take().is_some() {
             info!("closed patroni connections to postgres");
         }
     }
 
-    /// Resumes WAL replay.
     pub async fn resume_replay(&self) -> Result<(), SqlError> {
         let is_new = self.heartbeat().await?.version().at_least(100_000);
         self.query(if is_new { RESUME_10 } else { RESUME_9 }).await.map(|_| ())
@@ -171,7 +170,6 @@ mod tests {
         Instance::new(Arc::new(settings), Clock::system())
     }
 
-    // rows: PG-31, PG-36
     #[test]
     fn own_connections_go_by_socket_where_that_is_asked_for() {
         let host = |directories: Option<&str>, socket: bool| {

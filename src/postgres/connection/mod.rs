@@ -1,4 +1,4 @@
-//! Connections to servers: connection strings, sessions, TLS, and the protocol where the driver does not speak it.
+//! Connections to servers: connection strings, sessions, TLS, and the parts of the protocol that the driver lacks.
 
 pub mod conninfo;
 pub(super) mod driver_config;
@@ -10,6 +10,7 @@ pub mod pgpass;
 pub mod readiness;
 pub mod replication;
 pub mod session;
+pub(super) mod session_defaults;
 pub mod sql_error;
 pub mod text_query;
 pub mod tls;

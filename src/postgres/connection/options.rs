@@ -1,29 +1,28 @@
-//! What kind of session is wanted.
+//! Session options.
 
 use std::time::Duration;
 
-/// How long establishing a connection may take, for each host (PG-37).
+/// The connection timeout per host.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// `statement_timeout` of the agent's sessions (PG-37).
+/// The `statement_timeout` of the agent's sessions.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What kind of session is wanted.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// `application_name`.
     pub application_name: String,
     /// `statement_timeout`; zero for none.
     pub statement_timeout: Duration,
-    /// Patience for each host.
+    /// Applies to each host.
     pub connect_timeout: Duration,
-    /// The session's parameters stay as the server has them, application name included.
+    /// Do not set any session parameters, not even the application name.
     pub bare: bool,
-    /// It is one of the superuser on the own server, who keeps its statements out of pg_stat_statements: others may not.
+    /// Keep the statements out of pg_stat_statements. Only a superuser may set this, so it is used for the local
+    /// server.
     pub untracked: bool,
 }
 
 impl SessionOptions {
-    /// Short statements for this purpose: application name `Patroni <purpose>`, or only `Patroni` for none.
+    /// Options for short statements. The application name is `Patroni <purpose>`, or `Patroni` if `purpose` is empty.
     #[must_use]
     pub fn short(purpose: &str) -> Self {
         Self {
@@ -35,19 +34,19 @@ impl SessionOptions {
         }
     }
 
-    /// The same on the own server.
+    /// For the superuser on the local server.
     #[must_use]
     pub fn untracked(self) -> Self {
         Self { untracked: true, ..self }
     }
 
-    /// Without settings of its own: for a look at the server's.
+    /// Options for reading the server's settings without overriding any.
     #[must_use]
     pub fn bare() -> Self {
         Self { bare: true, ..Self::unlimited() }
     }
 
-    /// Statements without a time limit on the server's side.
+    /// Options without a server-side statement timeout.
     #[must_use]
     pub fn unlimited() -> Self {
         Self { statement_timeout: Duration::ZERO, ..Self::short("") }

@@ -1,4 +1,4 @@
-//! Passwords that the user keeps in libpq's password file (`passfile`, PGPASSFILE, `~/.pgpass`) and not in the
+//! Passwords that the user keeps in libpq's password file (`passfile`, PGPASSFILE, `~/.pgpass`) instead of the
 //! configuration.
 
 use super::conninfo::Conninfo;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use tracing::warn;
 
-/// As libpq has it: the connection's own password, else PGPASSWORD, else the first one in the password file that fits.
+/// Same order as libpq: the connection's password, then PGPASSWORD, then the first match in the password file.
 #[must_use]
 pub fn password(conn: &Conninfo) -> Option<String> {
     let given = conn.get("password").filter(|p| !p.is_empty());
@@ -20,7 +20,7 @@ fn place(conn: &Conninfo) -> Option<PathBuf> {
     named.or_else(by_environment).or_else(|| Some(std::env::home_dir()?.join(".pgpass")))
 }
 
-/// As libpq, a file that others may read is not used.
+/// Like libpq, ignores a file with group or world access.
 fn read(place: &PathBuf) -> Option<String> {
     let meta = std::fs::metadata(place).ok().filter(std::fs::Metadata::is_file)?;
     if meta.permissions().mode() & 0o077 != 0 {
@@ -31,7 +31,7 @@ fn read(place: &PathBuf) -> Option<String> {
     std::fs::read_to_string(place).ok()
 }
 
-/// The driver has one password for all hosts: that of the first one that has any.
+/// The driver takes one password for all hosts, so use that of the first host with a match.
 fn look_up(conn: &Conninfo, text: &str) -> Option<String> {
     let hosts = conn.get("host").map_or(1, |hosts| hosts.split(',').count());
     (0..hosts).find_map(|index| look_up_host(conn, index, text))
@@ -44,11 +44,11 @@ fn look_up_host(conn: &Conninfo, index: usize, text: &str) -> Option<String> {
         let items: Vec<&str> = list.split(',').map(str::trim).collect();
         items.get(index).or(items.first()).filter(|item| !item.is_empty()).map(|item| (*item).to_owned())
     };
-    // Sockets go by the name localhost.
+    // Socket connections match the name localhost.
     let host = item("host").filter(|h| !h.starts_with('/')).unwrap_or_else(|| "localhost".to_owned());
     let user = whole("user").unwrap_or_default();
     let database = whole("dbname").unwrap_or_else(|| user.clone());
-    // A WAL sender's "database" is called replication; the agent's own files say * there.
+    // The "database" of a replication connection is `replication`. The agent's own files use `*` in that field.
     let wanted = [host, item("port").unwrap_or_else(|| "5432".to_owned()), database, user];
     text.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
         let fields = fields(line);
@@ -58,7 +58,7 @@ fn look_up_host(conn: &Conninfo, index: usize, text: &str) -> Option<String> {
     })
 }
 
-/// Fields between colons; a backslash takes the next character's meaning away.
+/// Splits a line at colons. A backslash escapes the next character.
 fn fields(line: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut characters = line.chars();

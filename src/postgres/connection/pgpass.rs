@@ -1,13 +1,14 @@
-//! The password file for libpq (PG-18): `postgresql.pgpass`, by default `~/pgpass`.
+//! The password file for libpq: `postgresql.pgpass`, by default `~/pgpass`.
 
 use super::conninfo::Conninfo;
 use crate::config::Settings;
 use crate::postgres::PgError;
 use crate::postgres::files;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Lines for the password in `conn`: one for each host with its port, and one for localhost when a host is a socket directory
-/// (libpq asks for that name then). `None` when there is no password.
+/// The lines for the password in `conn`: one per host and port, plus one for localhost if a host is a socket directory
+/// (libpq looks up that name). `None` if there is no password.
 #[must_use]
 pub fn content(conn: &Conninfo) -> Option<String> {
     let password = conn.get("password")?;
@@ -17,7 +18,7 @@ pub fn content(conn: &Conninfo) -> Option<String> {
         if text.is_empty() { Vec::new() } else { text.split(',').map(str::trim).collect() }
     };
     let (hosts, ports) = (list("host"), list("port"));
-    // One port counts for all hosts; an empty one in a list is libpq's default.
+    // A single port applies to all hosts. An empty entry in a list means libpq's default.
     let port = |index: usize| match ports.get(index).or(ports.first()) {
         None => "*",
         Some(&"") => "5432",
@@ -40,12 +41,11 @@ pub fn content(conn: &Conninfo) -> Option<String> {
     Some(places.iter().map(|(host, port)| format!("{host}:{port}:*:{user}:{password}\n")).collect())
 }
 
-/// Colons and backslashes have a meaning in the file.
+/// Colons and backslashes are special in the file.
 fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace(':', "\\:")
 }
 
-/// Where the file is.
 #[must_use]
 pub fn path(settings: &Settings) -> PathBuf {
     let given = settings.postgresql.pgpass.as_ref().filter(|p| !p.as_os_str().is_empty());
@@ -54,11 +54,11 @@ pub fn path(settings: &Settings) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
 }
 
-/// Writes the file for this connection, readable by its owner alone, and returns its path (for `passfile` or
-/// `PGPASSFILE`). `None`: there is no password to write.
+/// Writes the file for this connection with mode 0600 and returns its path, for `passfile` or `PGPASSFILE`. `None` if
+/// there is no password.
 ///
 /// # Errors
-/// [`PgError::File`] when it cannot be written.
+/// [`PgError::File`] if it cannot be written.
 pub fn write(settings: &Settings, conn: &Conninfo) -> Result<Option<PathBuf>, PgError> {
     let Some(content) = content(conn) else { return Ok(None) };
     let path = path(settings);
@@ -67,10 +67,14 @@ pub fn write(settings: &Settings, conn: &Conninfo) -> Result<Option<PathBuf>, Pg
         return Err(PgError::File(format!("'{}' {reason}", path.display())));
     }
     files::write_changed(&path, content.as_bytes(), 0o600)?;
+    // libpq ignores a file with group or world access, which Kubernetes' `fsGroup` adds at each mount.
+    if std::fs::metadata(&path).is_ok_and(|meta| meta.mode() & 0o077 != 0) {
+        files::write(&path, content.as_bytes(), 0o600)?;
+    }
     Ok(Some(path))
 }
 
-/// Whether a password file holds just the lines that `conn` needs.
+/// Whether a password file has exactly the lines that `conn` needs.
 #[must_use]
 pub fn fits(file: &str, conn: &Conninfo) -> bool {
     let Ok(text) = std::fs::read_to_string(file) else { return false };
@@ -91,7 +95,6 @@ mod tests {
         content(&pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
     }
 
-    // rows: PG-18
     #[test]
     fn a_line_for_each_host() {
         let given = [("host", "10.0.0.1, h2"), ("port", "5433"), ("user", "u:x"), ("password", "p\\w:d")];

@@ -1,4 +1,4 @@
-//! pg_isready: does the server accept connections? Nobody logs in for that.
+//! Checks whether the server accepts connections without logging in, like pg_isready.
 
 use super::conninfo::Conninfo;
 use super::local;
@@ -12,12 +12,12 @@ use postgres_protocol::message::frontend;
 use std::time::Duration;
 use tracing::debug;
 
-/// pg_isready's own default.
+/// pg_isready's default.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// SQLSTATE cannot_connect_now: starting up, shutting down, in recovery without hot standby.
 const CANNOT_CONNECT_NOW: &str = "57P03";
 
-/// Asks the own server (PG-05).
+/// Probes the local server.
 pub async fn readiness(instance: &Instance) -> Readiness {
     let conn = local::conninfo(instance);
     match tokio::time::timeout(TIMEOUT, probe(&conn)).await {
@@ -30,8 +30,8 @@ pub async fn readiness(instance: &Instance) -> Readiness {
     }
 }
 
-/// The server decides whether it can take a client before it asks who that is, so the start-up packet is enough, and
-/// TLS is not needed for it.
+/// The server decides whether it accepts connections before authentication, so the startup packet is enough and TLS is
+/// not needed.
 async fn probe(conn: &Conninfo) -> Result<Readiness, SqlError> {
     let mut last = SqlError::new(Stage::Connect, "no host");
     let tls = Tls::of(&Conninfo::new(), true)?;
@@ -47,7 +47,7 @@ async fn probe(conn: &Conninfo) -> Result<Readiness, SqlError> {
             Ok(Message::ErrorResponse(body)) if server_error(Stage::Connect, &body).is(CANNOT_CONNECT_NOW) => {
                 return Ok(Readiness::Rejecting);
             }
-            // A request for a password, but also "no such role" or "no such entry in pg_hba.conf": it takes clients.
+            // A password request, or an error about the role or pg_hba.conf, shows that the server accepts connections.
             Ok(_) => return Ok(Readiness::Accepting),
             Err(error) => last = error,
         }

@@ -1,4 +1,4 @@
-//! Replication connections: log in as a WAL receiver would, ask IDENTIFY_SYSTEM and TIMELINE_HISTORY, or request WAL.
+//! Replication connections: log in like a WAL receiver, then run IDENTIFY_SYSTEM or TIMELINE_HISTORY, or request WAL.
 
 use super::conninfo::{Conninfo, set_user};
 use super::local;
@@ -8,6 +8,7 @@ use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
 use super::wire::{Endpoint, Wire, endpoints, server_error};
 use crate::cluster::Upstream;
+use crate::net::Failures;
 use crate::postgres::data_dir::history::parse;
 use crate::postgres::instance::Instance;
 use crate::postgres::{LeaderPoint, PgError};
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{debug, error, info};
 
-/// A WAL sender answers these questions from memory or from one small file.
+/// A WAL sender serves these commands from memory or from one small file.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A session with a WAL sender. Dropping it closes it.
@@ -28,48 +29,55 @@ pub struct ReplicationSession {
     wire: Wire,
 }
 
-/// The answer to IDENTIFY_SYSTEM.
+/// The result of IDENTIFY_SYSTEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SystemIdentity {
     /// `systemid`.
     pub system_id: String,
-    /// `timeline`.
     pub timeline: Timeline,
     /// `xlogpos`: flushed on a primary, replayed or received on a standby.
     pub lsn: Lsn,
 }
 
 impl ReplicationSession {
-    /// Connects and logs in, host by host, with and without TLS as `sslmode` says; at most 3 s for each host.
+    /// Connects and logs in, trying each host with and without TLS according to `sslmode`. Each attempt times out after
+    /// 3 s.
     pub async fn open(conn: &Conninfo) -> Result<Self, SqlError> {
         let places = endpoints(conn)?;
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
-        let mut last = SqlError::new(Stage::Connect, "no host");
+        let mut failures = Failures::default();
         for place in &places {
             for attempt in tls.attempts() {
-                match timeout(CONNECT_TIMEOUT, log_in(place, *attempt, &tls, conn)).await {
+                let error = match timeout(CONNECT_TIMEOUT, log_in(place, *attempt, &tls, conn)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
-                    Ok(Err(error)) => last = error,
-                    Err(_) => last = SqlError::new(Stage::Connect, "timeout expired"),
-                }
-                if !Tls::worth_another(&last) {
+                    Ok(Err(error)) => error,
+                    Err(_) => SqlError::new(Stage::Connect, "timeout expired"),
+                };
+                let again = Tls::worth_another(&error);
+                failures.add(error);
+                if !again {
                     break;
                 }
             }
         }
-        Err(last)
+        Err(failures.or(SqlError::new(Stage::Connect, "no host")))
     }
 
-    /// IDENTIFY_SYSTEM.
     pub async fn identify_system(&mut self) -> Result<SystemIdentity, SqlError> {
         let row = self.query("IDENTIFY_SYSTEM").await?;
         let column = |i: usize| row.get(i).cloned().flatten().unwrap_or_default();
-        let unreadable = |_| SqlError::new(Stage::Statement, "unreadable answer to IDENTIFY_SYSTEM");
+        let unreadable = |_| SqlError::new(Stage::Statement, "invalid response to IDENTIFY_SYSTEM");
         Ok(SystemIdentity {
             system_id: column(0),
             timeline: Timeline(column(1).parse().map_err(|e: std::num::ParseIntError| unreadable(e.to_string()))?),
             lsn: column(2).parse().map_err(|e: crate::types::LsnParseError| unreadable(e.to_string()))?,
         })
+    }
+
+    /// The server's version (PostgreSQL 10 and later).
+    pub async fn version(&mut self) -> Result<Option<crate::types::PgVersion>, SqlError> {
+        let row = self.query("SHOW server_version_num").await?;
+        Ok(row.into_iter().next().flatten().and_then(|number| number.parse().ok()).map(crate::types::PgVersion))
     }
 
     /// TIMELINE_HISTORY: the content of the history file of a timeline above 1.
@@ -78,7 +86,7 @@ impl ReplicationSession {
         row.into_iter()
             .nth(1)
             .flatten()
-            .ok_or_else(|| SqlError::new(Stage::Statement, "unreadable answer to TIMELINE_HISTORY"))
+            .ok_or_else(|| SqlError::new(Stage::Statement, "invalid response to TIMELINE_HISTORY"))
     }
 
     /// START_REPLICATION without a slot: whether the server sends WAL from this position, or reports its segment as removed.
@@ -98,15 +106,15 @@ impl ReplicationSession {
                 }
             }
         };
-        let late = |_| SqlError::new(Stage::TimedOut, format!("no answer to {command} within 2 seconds"));
+        let late = |_| SqlError::new(Stage::TimedOut, format!("no response to {command} within 2 seconds"));
         timeout(QUERY_TIMEOUT, first_data).await.map_err(late)?
     }
 
-    /// The first row of the answer. After a missed deadline the session must not be used again.
+    /// Returns the first row of the result. The session must not be reused after a timeout.
     async fn query(&mut self, command: &str) -> Result<Vec<Option<String>>, SqlError> {
         match timeout(QUERY_TIMEOUT, self.exchange(command)).await {
             Ok(answer) => answer,
-            Err(_) => Err(SqlError::new(Stage::TimedOut, format!("no answer to {command} within 2 seconds"))),
+            Err(_) => Err(SqlError::new(Stage::TimedOut, format!("no response to {command} within 2 seconds"))),
         }
     }
 
@@ -123,14 +131,14 @@ impl ReplicationSession {
         }
         match failure {
             Some(error) => Err(error),
-            None => first.ok_or_else(|| SqlError::new(Stage::Statement, format!("{command} gave no row"))),
+            None => first.ok_or_else(|| SqlError::new(Stage::Statement, format!("{command} returned no row"))),
         }
     }
 }
 
 /// The values of a row as text.
 pub(crate) fn texts(body: &DataRowBody) -> Result<Vec<Option<String>>, SqlError> {
-    let broken = || SqlError::new(Stage::Lost, "unreadable row");
+    let broken = || SqlError::new(Stage::Lost, "invalid data row");
     let mut ranges = body.ranges();
     let mut texts = Vec::new();
     while let Some(range) = ranges.next().map_err(|_| broken())? {
@@ -165,7 +173,7 @@ async fn log_in(place: &Endpoint, attempt: Attempt, tls: &Tls, conn: &Conninfo) 
     }
 }
 
-/// Answers the server's questions until it trusts us.
+/// Performs the authentication exchange.
 pub(crate) async fn authenticate(wire: &mut Wire, user: &str, conn: &Conninfo) -> Result<(), SqlError> {
     let password = || {
         let password = super::passfile::password(conn);
@@ -203,7 +211,7 @@ pub(crate) async fn authenticate(wire: &mut Wire, user: &str, conn: &Conninfo) -
     }
 }
 
-/// An error of the server, or a message that has no place here.
+/// Converts a server error or an unexpected message.
 fn unexpected(message: &Message) -> SqlError {
     match message {
         Message::ErrorResponse(body) => server_error(Stage::Connect, body),
@@ -221,7 +229,7 @@ async fn scram(wire: &mut Wire, offer: &AuthenticationSaslBody, password: &str, 
         _ if binding == "require" => {
             return Err(SqlError::new(Stage::Connect, "channel binding is required, but it is not possible here"));
         }
-        // "We could, the server does not offer it": the server detects a downgrade by this.
+        // Signals that the client supports channel binding, so that the server can detect a downgrade.
         Some(_) => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unrequested()),
         None => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
     };
@@ -241,7 +249,7 @@ async fn scram(wire: &mut Wire, offer: &AuthenticationSaslBody, password: &str, 
     }
 }
 
-/// The own server's timeline by IDENTIFY_SYSTEM: on a standby the control file lags behind it.
+/// The local server's timeline according to IDENTIFY_SYSTEM. On a standby, the control file lags behind it.
 pub async fn own_timeline(instance: &Instance) -> Result<Timeline, PgError> {
     let asked = async {
         let mut session = ReplicationSession::open(&local::replication_conninfo(instance)).await?;
@@ -256,11 +264,11 @@ pub async fn own_timeline(instance: &Instance) -> Result<Timeline, PgError> {
     }
 }
 
-/// Connection options towards another member with a user's login. The database is ours unless the member names one.
+/// Options for connecting to another member as `user`. Uses our database name unless the member publishes one.
 #[must_use]
 pub fn member_connection(instance: &Instance, member: &Upstream, user: &crate::config::settings::PgUser) -> Conninfo {
     let mut conn = member.conn.clone();
-    // The agent's own limits must not be changed by what another member publishes.
+    // Another member's URL must not override this agent's timeouts.
     for forbidden in ["options", "connect_timeout"] {
         conn.shift_remove(forbidden);
     }
@@ -271,8 +279,8 @@ pub fn member_connection(instance: &Instance, member: &Upstream, user: &crate::c
     conn
 }
 
-/// The login for reading on a leader: the rewind user; before 11, where that user cannot exist, without `use_pg_rewind`
-/// the replication user, since then nobody needs to have a superuser's access from another host.
+/// The user for queries on the leader, normally the rewind user. Before 11 that is the superuser, so without
+/// `use_pg_rewind` the replication user is used, to avoid requiring remote superuser access.
 fn leader_login(instance: &Instance) -> crate::config::settings::PgUser {
     let settings = instance.settings();
     let old = instance.major_version().is_some_and(|v| !v.at_least(110_000));
@@ -295,15 +303,15 @@ pub async fn is_primary(conn: &Conninfo) -> Result<bool, SqlError> {
     Ok(!in_recovery)
 }
 
-/// With `target_session_attrs` when there is a choice of hosts: a single host is asked for its role, which tells more
-/// than a refused connection.
+/// Sets `target_session_attrs` if there are several hosts. A single host is queried for its role instead, which is more
+/// informative than a refused connection.
 pub fn aim_at_primary(conn: &mut Conninfo) {
     if conn.get("host").is_some_and(|hosts| hosts.contains(',')) {
         conn.insert("target_session_attrs".to_owned(), "read-write".to_owned());
     }
 }
 
-/// A leader's place in history (REW-03, REW-04).
+/// The leader's timeline, position and timeline history.
 pub async fn leader_point(instance: &Instance, leader: &Upstream) -> Result<LeaderPoint, PgError> {
     let mut conn = member_connection(instance, leader, &leader_login(instance));
     aim_at_primary(&mut conn);
@@ -324,7 +332,7 @@ pub async fn leader_point(instance: &Instance, leader: &Upstream) -> Result<Lead
 pub async fn accepts_writes(instance: &Instance, server: &Upstream) -> bool {
     let conn = member_connection(instance, server, &leader_login(instance));
     let port = conn.get("port").and_then(|port| port.parse().ok()).unwrap_or(5432_u16);
-    // A failover waits for this answer. A lost host must not cost it the whole timeout of a login.
+    // A failover waits for this result, so a lost host must not cost the full login timeout.
     if let Some(host) = conn.get("host").filter(|host| !host.starts_with('/')) {
         let timeout = crate::types::lease::scaled(Duration::from_millis(500), instance.settings().global.ttl);
         let connection = tokio::time::timeout(timeout, tokio::net::TcpStream::connect((host.as_str(), port))).await;
@@ -333,7 +341,7 @@ pub async fn accepts_writes(instance: &Instance, server: &Upstream) -> bool {
         }
     }
     is_primary(&conn).await.unwrap_or_else(|error| {
-        info!("PostgreSQL of {} does not answer: {error}", server.name);
+        info!("PostgreSQL on {} does not respond: {error}", server.name);
         false
     })
 }

@@ -1,4 +1,4 @@
-//! How talking to a server goes wrong, in the cases that this floor tells apart.
+//! Errors of connections and statements.
 
 use crate::postgres::PgError;
 
@@ -6,28 +6,26 @@ use crate::postgres::PgError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct SqlError {
-    /// At which point it failed.
     pub stage: Stage,
-    /// SQLSTATE, when the server gave one.
+    /// The SQLSTATE, if the server sent one.
     pub code: Option<String>,
-    /// For the log.
     pub message: String,
 }
 
-/// Where an [`SqlError`] arose.
+/// The stage at which an [`SqlError`] occurred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The connection options cannot be used.
+    /// The connection options are invalid.
     Options,
     /// The TLS handshake.
     Tls,
     /// Establishing the connection.
     Connect,
-    /// A statement was refused.
+    /// The server rejected a statement.
     Statement,
-    /// The connection broke while a statement was under way.
+    /// The connection was lost during a statement.
     Lost,
-    /// No answer in time.
+    /// The server did not respond in time.
     TimedOut,
 }
 
@@ -37,13 +35,13 @@ impl SqlError {
         Self { stage, code: None, message: message.into() }
     }
 
-    /// Whether the server gave this SQLSTATE.
+    /// Whether the server sent this SQLSTATE.
     #[must_use]
     pub fn is(&self, code: &str) -> bool {
         self.code.as_deref() == Some(code)
     }
 
-    /// What the driver reports, told as libpq tells it.
+    /// Converts a driver error, formatted as libpq would.
     #[must_use]
     pub fn from_driver(stage: Stage, error: &tokio_postgres::Error) -> Self {
         if let Some(db) = error.as_db_error() {
@@ -51,7 +49,7 @@ impl SqlError {
             return Self { stage, code: Some(db.code().code().to_owned()), message };
         }
         let mut message = error.to_string();
-        // The handshake has no kind of its own in the driver; its text is what names it.
+        // The driver has no error kind for the handshake, so match the message.
         let stage = if message.starts_with("error performing TLS handshake") { Stage::Tls } else { stage };
         let mut source = std::error::Error::source(error);
         while let Some(cause) = source {

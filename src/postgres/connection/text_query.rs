@@ -1,18 +1,19 @@
-//! SQL of a person: any statements at once, the first result as text together with the types of its columns. (The
-//! driver's simple protocol does not tell types, and its extended one takes a single statement.)
+//! Runs user-supplied SQL: several statements at once, with the last result as text plus its column types. The driver's
+//! simple protocol does not report types, and its extended protocol takes only one statement.
 
 use super::conninfo::Conninfo;
 use super::replication::{authenticate, texts};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
 use super::wire::{Endpoint, Wire, endpoints, server_error};
+use crate::net::Failures;
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::message::backend::{Message, RowDescriptionBody};
 use postgres_protocol::message::frontend;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Values are written alike whatever the server is set to.
+/// Makes the output format independent of the server's settings.
 const SETTINGS: &str = "-c DateStyle=ISO -c IntervalStyle=postgres -c bytea_output=hex";
 
 /// A session. Dropping it closes it.
@@ -20,66 +21,67 @@ pub struct TextSession {
     wire: Wire,
 }
 
-/// What the first of the statements gave.
+/// The result of the last statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Rows.
     Rows {
         /// Name and type (OID) of each column.
         columns: Vec<(String, u32)>,
         /// Values; `None` is null.
         rows: Vec<Vec<Option<String>>>,
     },
-    /// No rows: the command tag, none for an empty statement.
+    /// No rows. Holds the command tag, or `None` for an empty statement.
     Done(Option<String>),
-    /// COPY from or to the client, which this session does not do.
+    /// COPY from or to the client, which is not supported.
     Copy,
 }
 
 impl TextSession {
-    /// Connects, host by host, with and without TLS as `sslmode` says; `patience` is for each of these attempts.
+    /// Connects, trying each host with and without TLS according to `sslmode`. `time_limit` applies to each attempt.
     ///
     /// # Errors
-    /// That of the last attempt, in libpq's words.
-    pub async fn open(conn: &Conninfo, application_name: &str, patience: Duration) -> Result<Self, SqlError> {
+    /// The error of the attempt that got furthest, worded like libpq's.
+    pub async fn open(conn: &Conninfo, application_name: &str, time_limit: Duration) -> Result<Self, SqlError> {
         let given = conn.get("options").filter(|given| !given.is_empty());
         let options = given.map_or_else(|| SETTINGS.to_owned(), |given| format!("{given} {SETTINGS}"));
-        Self::open_with(conn, &[("application_name", application_name), ("options", &options)], patience).await
+        Self::open_with(conn, &[("application_name", application_name), ("options", &options)], time_limit).await
     }
 
-    /// The same with other startup parameters: PgBouncer's console refuses `options`.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub async fn open_with(conn: &Conninfo, parameters: &[(&str, &str)], patience: Duration) -> Result<Self, SqlError> {
+    /// Like [`Self::open`], with other startup parameters. PgBouncer's console rejects `options`.
+    pub async fn open_with(
+        conn: &Conninfo,
+        parameters: &[(&str, &str)],
+        time_limit: Duration,
+    ) -> Result<Self, SqlError> {
         let places = endpoints(conn)?;
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
-        let mut last = SqlError::new(Stage::Connect, "no host");
+        let mut failures = Failures::default();
         for place in &places {
             for attempt in tls.attempts() {
-                let connecting = log_in(place, *attempt, &tls, conn, parameters);
-                match timeout(patience, connecting).await {
+                let error = match timeout(time_limit, log_in(place, *attempt, &tls, conn, parameters)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
-                    Ok(Err(error)) => last = told_with_place(place, error),
-                    Err(_) => last = SqlError::new(Stage::Connect, "connection timeout expired"),
-                }
-                if !Tls::worth_another(&last) {
+                    Ok(Err(error)) => told_with_place(place, error),
+                    Err(_) => SqlError::new(Stage::Connect, "connection timeout expired"),
+                };
+                let again = Tls::worth_another(&error);
+                failures.add(error);
+                if !again {
                     break;
                 }
             }
         }
-        Err(last)
+        Err(failures.or(SqlError::new(Stage::Connect, "no host")))
     }
 
-    /// Runs statements and answers as the last of them, as libpq's `PQexec` does. There is no deadline: how long they may
-    /// take knows who wrote them.
+    /// Runs statements and returns the last result, like libpq's `PQexec`. There is no timeout, because only the user
+    /// knows how long they may take.
     ///
     /// # Errors
-    /// The server refused one of them, or the connection broke.
+    /// The server rejected a statement, or the connection was lost.
     pub async fn run(&mut self, sql: &str) -> Result<Answer, SqlError> {
         self.wire.send(|out| frontend::query(sql, out)).await?;
         let (mut last, mut copies, mut failure) = (Answer::Done(None), false, None);
-        // Rows belong to the description before them.
+        // Rows belong to the preceding RowDescription.
         let (mut described, mut rows) = (None, Vec::new());
         loop {
             match self.wire.receive().await? {
@@ -115,7 +117,7 @@ fn columns(body: &RowDescriptionBody) -> Result<Vec<(String, u32)>, SqlError> {
     fields.map_err(|e| SqlError::new(Stage::Lost, e.to_string()))
 }
 
-/// libpq names the place in front of whatever goes wrong there.
+/// Prefixes the error with the host and port, as libpq does.
 fn told_with_place(place: &Endpoint, error: SqlError) -> SqlError {
     let Endpoint::Tcp { address, port, .. } = place else { return error };
     let message = error.message.trim_end_matches(" (os error 111)");

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
-/// The protocol's name in the handshake, which servers want when TLS comes first (17+).
+/// The ALPN protocol name, which servers require for direct TLS (17+).
 const ALPN: &[u8] = b"\x0apostgresql";
 
 /// libpq's `sslmode`.
@@ -27,19 +27,15 @@ enum SslMode {
     VerifyFull,
 }
 
-/// How one attempt to connect treats TLS.
+/// The TLS mode of one connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
-    /// Without TLS.
     Plain,
-    /// With TLS if the server offers it.
     IfOffered,
-    /// With TLS.
     Required,
 }
 
-/// How to use TLS towards one server. Certificates are read when a handshake needs them: a server that offers no TLS costs
-/// nothing.
+/// The TLS configuration for one server. Certificates are loaded only when a handshake needs them.
 #[derive(Clone)]
 pub struct Tls(Arc<Inner>);
 
@@ -51,7 +47,7 @@ struct Inner {
 }
 
 impl Tls {
-    /// Reads the options of a connection. Over sockets of the file system TLS is never used, as in libpq.
+    /// Reads a connection's options. As in libpq, TLS is never used over Unix sockets.
     pub fn of(conn: &IndexMap<String, String>, only_sockets: bool) -> Result<Self, SqlError> {
         let get = |name: &str| conn.get(name).map(String::as_str).filter(|v| !v.is_empty());
         let mut mode = ssl_mode(get("sslmode"))?;
@@ -79,7 +75,7 @@ impl Tls {
         Ok(Self(Arc::new(Inner { mode, direct, options, connector: OnceLock::new() })))
     }
 
-    /// What to try, in order.
+    /// The attempts to make, in order.
     #[must_use]
     pub fn attempts(&self) -> &'static [Attempt] {
         match self.0.mode {
@@ -90,7 +86,7 @@ impl Tls {
         }
     }
 
-    /// Whether the next attempt may help after this failure: the server wants it otherwise, or the handshake failed.
+    /// Whether the next attempt may succeed: the handshake failed, or the server may require the other TLS mode.
     #[must_use]
     pub fn worth_another(error: &SqlError) -> bool {
         error.stage == Stage::Tls || error.is("28000")
@@ -102,7 +98,7 @@ impl Tls {
         self.0.direct
     }
 
-    /// A TLS session towards this host.
+    /// Creates a TLS session for this host.
     pub fn session(&self, host: &str) -> Result<openssl::ssl::Ssl, SqlError> {
         self.configuration()?.into_ssl(host).map_err(|e| tls_error("TLS", &e))
     }
@@ -130,7 +126,6 @@ impl Tls {
     }
 }
 
-/// For the driver.
 impl<S> MakeTlsConnect<S> for Tls
 where
     S: AsyncRead + AsyncWrite + Unpin + std::fmt::Debug + Send + Sync + 'static,
@@ -144,7 +139,6 @@ where
     }
 }
 
-/// A handshake that the driver may begin.
 pub struct Handshake {
     tls: Tls,
     host: String,
@@ -186,7 +180,7 @@ fn ssl_mode(text: Option<&str>) -> Result<SslMode, SqlError> {
     })
 }
 
-/// A file that was named, else libpq's default file in the home directory. `None` where there is none: libpq does without.
+/// The configured file, or libpq's default in the home directory. `None` if it does not exist, which libpq tolerates.
 fn file(named: Option<&str>, default: &str) -> Option<PathBuf> {
     let path = match named {
         Some(named) => PathBuf::from(named),
@@ -212,11 +206,11 @@ fn connector<'a>(mode: SslMode, get: &dyn Fn(&str) -> Option<&'a str>) -> Result
         let message = format!("root certificate file is needed with sslmode \"{}\" (sslrootcert)", mode_name(mode));
         return Err(SqlError::new(Stage::Options, message));
     }
-    // A root certificate makes "require" as strict as "verify-ca": libpq's rule for old configurations.
+    // With a root certificate, "require" behaves like "verify-ca". libpq does this for backward compatibility.
     let verify = must_verify || (mode == SslMode::Require && root.is_some());
     builder.set_verify(if verify { SslVerifyMode::PEER } else { SslVerifyMode::NONE });
     if !system {
-        // Without this the certificates of the operating system would be trusted beside the named ones.
+        // Otherwise the system's CA certificates would be trusted in addition to the configured ones.
         let store = trust_store(root.as_deref().filter(|_| verify), get)?;
         builder.set_cert_store(store.build());
     }
@@ -241,7 +235,7 @@ fn trust_store<'a>(root: Option<&Path>, get: &dyn Fn(&str) -> Option<&'a str>) -
     let name = format!("sslrootcert \"{}\"", root.display());
     let certificates = X509::stack_from_pem(&read(root)?).map_err(|e| tls_error(&name, &e))?;
     if certificates.is_empty() {
-        return Err(SqlError::new(Stage::Options, format!("{name}: no certificate in it")));
+        return Err(SqlError::new(Stage::Options, format!("{name}: the file contains no certificate")));
     }
     for certificate in certificates {
         store.add_cert(certificate).map_err(|e| tls_error(&name, &e))?;
@@ -276,7 +270,7 @@ fn client_certificate<'a>(
         .set_certificate_chain_file(&certificate)
         .map_err(|e| tls_error(&format!("sslcert \"{}\"", certificate.display()), &e))?;
     let pem = read(&key)?;
-    // The callback keeps OpenSSL from asking on the terminal when the key is encrypted and no password is given.
+    // The callback prevents OpenSSL from prompting on the terminal if the key is encrypted and no password is given.
     let password = get("sslpassword").unwrap_or_default();
     let parsed = PKey::private_key_from_pem_callback(&pem, |buffer| {
         let length = password.len().min(buffer.len());
@@ -314,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_cannot_be_obeyed_are_errors() {
+    fn invalid_options_are_errors() {
         for (pairs, part) in [
             (&[("sslmode", "yes")][..], "invalid sslmode value"),
             (&[("sslmode", "verify-ca"), ("sslrootcert", "/nowhere/root.crt")], "/nowhere/root.crt"),
@@ -327,7 +321,7 @@ mod tests {
             let error = session.map(|_| ()).unwrap_err();
             assert!(error.message.contains(part), "{error}");
         }
-        // As libpq does without what is not there.
+        // Like libpq, ignore missing files.
         let missing = ["sslcert", "sslkey", "sslcrl", "sslrootcert"].map(|name| (name, "/nowhere/file"));
         let pairs: Vec<_> = [("sslmode", "require")].into_iter().chain(missing).collect();
         assert!(Tls::of(&conn(&pairs), false).and_then(|tls| tls.session("host")).is_ok());

@@ -9,7 +9,7 @@ use crate::postgres::data_dir::history;
 use crate::types::{Lsn, Timeline};
 use std::time::Duration;
 
-/// For the whole probe, during which the cycle does not notice a free leader key.
+/// Limits the whole probe, during which the cycle cannot notice a free leader key.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The startup process waits here only after `pg_wal` and `restore_command` have failed to provide the next segment. It does
@@ -23,7 +23,7 @@ type Timelines = Vec<(Timeline, Lsn)>;
 /// Whether `upstream` has removed the WAL at `from`. It is an error if the standby is not waiting for WAL, or if `upstream`
 /// has another history or is not ahead. Needs PostgreSQL 10 or later.
 pub async fn is_removed(own: &LocalConnection, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
-    let late = |_| PgError::TimedOut(format!("no answer from {} about its WAL", upstream.name));
+    let late = |_| PgError::TimedOut(format!("{} did not respond to the WAL check in time", upstream.name));
     Ok(tokio::time::timeout(TIMEOUT, probe(own, upstream, from)).await.map_err(late)??)
 }
 
@@ -39,7 +39,7 @@ async fn probe(own: &LocalConnection, upstream: &Upstream, from: Lsn) -> Result<
     let mut session = ReplicationSession::open(&conn).await?;
     let (its_id, its) = identify(&mut session).await?;
     let timeline = timeline_of(from, &mine, &its).filter(|_| my_id == its_id);
-    let timeline = timeline.ok_or_else(|| unknown("the server has another history or is not ahead"))?;
+    let timeline = timeline.ok_or_else(|| unknown("the server has a different history or is not ahead"))?;
     Ok(!session.sends_wal(timeline, from).await?)
 }
 
@@ -50,7 +50,7 @@ async fn identify(session: &mut ReplicationSession) -> Result<(String, Timelines
     Ok((identity.system_id, former.chain([(identity.timeline, identity.lsn)]).collect()))
 }
 
-/// The timeline on which the other server wrote the WAL at `from`, if its history continues mine.
+/// The timeline on which the other server wrote the WAL at `from`, if its history continues the local one.
 fn timeline_of(from: Lsn, mine: &[(Timeline, Lsn)], its: &[(Timeline, Lsn)]) -> Option<Timeline> {
     let ((current, _), former) = mine.split_last()?;
     let rest = its.strip_prefix(former)?;

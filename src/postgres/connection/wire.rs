@@ -1,5 +1,5 @@
-//! The frontend/backend protocol on a stream of our own: for what the driver does not do (replication connections,
-//! readiness probes).
+//! The frontend/backend protocol on a raw stream, for what the driver lacks: replication connections and readiness
+//! probes.
 
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
@@ -17,28 +17,26 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
-/// Where libpq of Debian and of upstream look for sockets when no host is given.
+/// The default socket directories of Debian's and upstream's libpq.
 const SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
-/// A server's message longer than this is not believed.
+/// A longer message from the server is rejected.
 const LONGEST_MESSAGE: usize = 64 * 1024 * 1024;
 
-/// One place where a server may listen.
+/// An address at which a server may listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// Directory of the socket and port.
+    /// The socket directory and the port.
     Socket(PathBuf, u16),
-    /// Host name or address for TLS, what to connect to (`hostaddr` before `host`), port.
     Tcp {
-        /// `host`.
+        /// `host`, used for TLS verification.
         name: String,
         /// `hostaddr`, else `host`.
         address: String,
-        /// `port`.
         port: u16,
     },
 }
 
-/// All places that a connection's options name: `host`, `hostaddr` and `port` may be lists with commas.
+/// All endpoints in a connection's options. `host`, `hostaddr` and `port` may be comma-separated lists.
 pub fn endpoints(conn: &IndexMap<String, String>) -> Result<Vec<Endpoint>, SqlError> {
     let list = |name: &str| -> Vec<&str> {
         let text = conn.get(name).map_or("", String::as_str);
@@ -93,7 +91,6 @@ pub struct Wire {
     inbox: BytesMut,
     /// `tls-server-end-point` of the server's certificate, for channel binding.
     pub binding: Option<Vec<u8>>,
-    /// TLS is on.
     pub encrypted: bool,
 }
 
@@ -102,7 +99,7 @@ fn io_error(stage: Stage, error: &std::io::Error) -> SqlError {
 }
 
 impl Wire {
-    /// Connects and, as the attempt says, negotiates TLS. Has no deadline of its own.
+    /// Connects and negotiates TLS according to `attempt`. The caller must apply a timeout.
     pub async fn open(endpoint: &Endpoint, attempt: Attempt, tls: &Tls) -> Result<Self, SqlError> {
         match endpoint {
             Endpoint::Socket(dir, port) => {
@@ -114,7 +111,7 @@ impl Wire {
                 Ok(Self::plain(stream))
             }
             Endpoint::Tcp { name, address, port } => {
-                let stream = TcpStream::connect((address.as_str(), *port)).await.map_err(|e| {
+                let stream = crate::net::connect((address.as_str(), *port)).await.map_err(|e| {
                     let message = format!("connection to server at \"{address}\", port {port} failed: {e}");
                     SqlError::new(Stage::Connect, message)
                 })?;
@@ -137,7 +134,7 @@ impl Wire {
             let mut request = BytesMut::new();
             frontend::ssl_request(&mut request);
             stream.write_all(&request).await.map_err(|e| io_error(Stage::Connect, &e))?;
-            // One byte, and no more: what follows belongs to the handshake.
+            // Read exactly one byte. The rest belongs to the handshake.
             let answer = stream.read_u8().await.map_err(|e| io_error(Stage::Connect, &e))?;
             if answer != b'S' {
                 let refused = || SqlError::new(Stage::Tls, "server does not support SSL, but SSL was required");
@@ -159,7 +156,7 @@ impl Wire {
         self.stream.flush().await.map_err(|e| io_error(Stage::Lost, &e))
     }
 
-    /// The next message that is no notice, no parameter report and no CopyBothResponse.
+    /// The next message, skipping notices, parameter reports and CopyBothResponse.
     pub async fn receive(&mut self) -> Result<Message, SqlError> {
         loop {
             // The parser does not know CopyBothResponse, which only announces the stream.
@@ -187,7 +184,7 @@ impl Wire {
     }
 }
 
-/// A host that has vanished is noticed within seconds, however long its answer may take.
+/// Detects a lost host within seconds, even during a long-running statement.
 fn keep_alive(stream: &TcpStream) -> Result<(), rustix::io::Errno> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, Duration::from_secs(5))?;
@@ -195,7 +192,7 @@ fn keep_alive(stream: &TcpStream) -> Result<(), rustix::io::Errno> {
     sockopt::set_tcp_keepcnt(stream, 3)
 }
 
-/// An error message of the server, told as libpq tells it.
+/// Converts a server error, formatted as libpq would.
 #[must_use]
 pub fn server_error(stage: Stage, body: &ErrorResponseBody) -> SqlError {
     let (mut severity, mut code, mut text) = (String::from("ERROR"), None, String::new());
@@ -212,7 +209,7 @@ pub fn server_error(stage: Stage, body: &ErrorResponseBody) -> SqlError {
     SqlError { stage, code, message: format!("{severity}:  {text}") }
 }
 
-/// RFC 5929: the hash of the server's certificate, by its own signature's digest but at least SHA-256.
+/// RFC 5929: the hash of the server's certificate, using its signature's digest or SHA-256 if that is weaker.
 fn server_end_point(ssl: &openssl::ssl::SslRef) -> Option<Vec<u8>> {
     let certificate = ssl.peer_certificate()?;
     let digest = certificate.signature_algorithm().object().nid().signature_algorithms()?.digest;

@@ -1,4 +1,4 @@
-//! pg_controldata: what a server's control file says, also when the server is down.
+//! Reads the control file with pg_controldata, which also works when the server is down.
 
 use crate::cluster::{ControlData, ControlState};
 use crate::postgres::instance::Instance;
@@ -12,31 +12,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::error;
 
-/// How long pg_controldata may take: it reads 8 kB.
+/// pg_controldata reads only 8 kB.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The control file's inode, size and time of change.
+/// The control file's inode, size and modification time.
 type Stamp = (u64, u64, i64, i64);
 
 /// The control file of an instance.
 pub struct ControlFile {
     instance: Rc<Instance>,
-    /// The result of the last run, which holds for as long as the file stays as it was.
+    /// The result of the last run, valid while the file is unchanged.
     unchanged: RefCell<Option<(Stamp, ControlData)>>,
-    /// The last result of all, with the file's inode.
+    /// The last successful result, with the file's inode.
     last: RefCell<Option<(u64, ControlData)>>,
 }
 
 impl ControlFile {
-    /// That of this instance. Nothing is read yet.
+    /// Does not read the file yet.
     #[must_use]
     pub fn new(instance: Rc<Instance>) -> Self {
         Self { instance, unchanged: RefCell::default(), last: RefCell::default() }
     }
 
-    /// Control data of the server's data directory. Runs pg_controldata only if the file changed since the last run. `None`
-    /// when there is no data directory (or a base backup is under way in it, which copies the control file last), or when
-    /// pg_controldata fails, which is logged.
+    /// Returns the control data, running pg_controldata only if the file has changed. `None` if there is no data
+    /// directory, a base backup is in progress (it copies the control file last), or pg_controldata fails, which is
+    /// logged.
     pub async fn read(&self) -> Option<ControlData> {
         let data_dir = self.instance.data_dir();
         if !data_dir.join("PG_VERSION").is_file() {
@@ -54,15 +54,15 @@ impl ControlFile {
         if data.is_none() {
             error!("Error when calling pg_controldata: no cluster state in its output");
         }
-        // Times of files are coarse: what was written just now may be written again under the same stamp.
+        // Timestamps are coarse, so a file that was just written may change again without a new stamp.
         let age = self.instance.clock().wall().as_second().saturating_sub(before.2);
         let trusted = stamp(&file) == Some(before) && age > 1;
         self.unchanged.replace(data.clone().filter(|_| trusted).map(|data| (before, data)));
         data
     }
 
-    /// The same for a look at a server that may be running. Where pg_controldata fails (a host that starts no process any more, say)
-    /// a running server is told by what was read last of the same file: it has the system identifier that it had.
+    /// Like `read`, for a server that may be running. If pg_controldata fails (for example, the host cannot fork), a
+    /// running server gets the last result for the same file, since its system identifier cannot have changed.
     pub async fn read_or_remembered(&self, runs: impl Fn() -> bool) -> Option<ControlData> {
         let read = self.read().await;
         let inode = || Some(stamp(&self.instance.data_dir().join("global/pg_control"))?.0);
@@ -99,7 +99,7 @@ async fn run(instance: &Instance, data_dir: &Path) -> Option<String> {
     }
 }
 
-/// Reads pg_controldata's output of any version. `None` when it does not even tell the cluster's state.
+/// Parses pg_controldata's output of any version. `None` if it has no cluster state.
 #[must_use]
 pub fn parse(text: &str) -> Option<ControlData> {
     let lines: Arc<[(String, String)]> = text
@@ -219,12 +219,12 @@ Data page checksum version:           1
         touch(1_000_001);
         assert!(file.read().await.is_some());
         assert_eq!(count(), 2);
-        // Written this moment (or a little later, as the program takes a while): not to be trusted for long.
+        // A file that was just written is not cached. The time is in the future to allow for a slow run.
         touch(u64::try_from(crate::clock::Clock::system().wall().as_second()).unwrap() + 60);
         file.read().await.unwrap();
         file.read().await.unwrap();
         assert_eq!(count(), 4);
-        // A program that cannot be run: what was known of a running server counts on, unless it is another file.
+        // If the binary cannot be run, a running server keeps its last result, unless the file was replaced.
         let remembered = |runs: bool| file.read_or_remembered(move || runs);
         assert!(remembered(true).await.is_some());
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o644)).unwrap();

@@ -1,4 +1,4 @@
-//! The data directory as a whole: what it is, removing it, moving it aside (PG-34, PG-41).
+//! Inspecting, removing and renaming the data directory.
 
 use crate::cluster::DataDir;
 use crate::postgres::PgError;
@@ -8,21 +8,23 @@ use crate::postgres::process::postmaster;
 use crate::types::PgVersion;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
-/// How long programs of a stopped server (an archive command, say) may take to end, and how often that is looked at.
+/// How long to wait for leftover processes of a stopped server, such as an archive command.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_STEP: Duration = Duration::from_millis(50);
-/// Where a file system puts what it finds at a check; it belongs to root.
+/// fsck's directory, which is owned by root.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+/// Contains the files of an upgrade. `pg_basebackup` and pgBackRest skip names that start with `pgsql_tmp`.
+pub(crate) const UPGRADE_DIRECTORY: &str = "pgsql_tmp.upgrade";
 
-/// What stands at this place. Hidden files and `lost+found` do not count as content.
+/// Classifies the directory. Hidden files and `lost+found` do not count as content.
 #[must_use]
 pub fn look(data_dir: &Path) -> DataDir {
-    // As a rule there is a version, and the list is not needed.
+    // PG_VERSION usually exists, which saves listing the directory.
     if let Ok(text) = fs::read_to_string(data_dir.join("PG_VERSION"))
         && let Some(version) = PgVersion::from_major(&text)
     {
@@ -60,20 +62,20 @@ fn version(data_dir: &Path) -> Option<PgVersion> {
     }
 }
 
-/// Links below a data directory that lead out of it: (link, target).
+/// Symlinks that point out of a data directory: (link, target).
 type Links = Vec<(PathBuf, PathBuf)>;
 
-/// Whether a data directory has its WAL or a tablespace in this folder.
+/// Whether a data directory has its WAL or a tablespace in `folder`.
 pub(crate) fn leads_to(data_dir: &Path, folder: &Path) -> bool {
     wal_links(data_dir).into_iter().chain(tablespace_links(data_dir)).any(|(_, target)| target == folder)
 }
 
-/// The WAL directory, when it is a link.
+/// The WAL directory, if it is a symlink.
 fn wal_links(data_dir: &Path) -> Links {
     ["pg_xlog", "pg_wal"].iter().filter_map(|name| link(data_dir.join(name))).collect()
 }
 
-/// Tablespaces: links named by a number. A tablespace inside the data directory is no link.
+/// Tablespace symlinks, which have numeric names. An in-place tablespace is not a symlink.
 fn tablespace_links(data_dir: &Path) -> Links {
     let Ok(entries) = fs::read_dir(data_dir.join("pg_tblspc")) else { return Vec::new() };
     let numbered = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_digit());
@@ -87,31 +89,47 @@ fn link(path: PathBuf) -> Option<(PathBuf, PathBuf)> {
     target.map(|target| (path, target))
 }
 
-/// The file system that it is on, or would be.
+/// The device of the file system that holds, or would hold, the directory.
 pub(crate) fn file_system(data_dir: &Path) -> Option<u64> {
     data_dir.ancestors().find_map(|place| fs::metadata(place).ok()).map(|meta| meta.dev())
 }
 
-/// Makes the folder behind a link that has lost it: the link says on which disk the data are to be.
+/// Creates the missing target if the data directory is a dangling symlink. The link determines which disk holds the
+/// data.
 pub(crate) fn restore_target(data_dir: &Path) -> Result<(), PgError> {
     let Some(target) = behind_link(data_dir).filter(|_| !data_dir.exists()) else { return Ok(()) };
     let made = fs::DirBuilder::new().mode(0o700).create(&target);
     let place = data_dir.display();
-    info!("{place} leads to {}, which is not there: it is made", target.display());
-    made.map_err(|e| PgError::File(format!("{place} leads to {}, which cannot be made: {e}", target.display())))
+    info!("{place} is a symlink to {}, which does not exist: creating it", target.display());
+    made.map_err(|e| PgError::File(format!("{place} links to {}, which cannot be created: {e}", target.display())))
 }
 
-/// Removes the data directory with the targets of its WAL and tablespace links. A link in its place stays, and so does the
-/// folder behind it, without its content. What cannot be removed is moved aside.
+/// Removes permissions with which PostgreSQL refuses to start. Kubernetes adds them at each mount with `fsGroup`.
+pub(crate) fn repair_mode(instance: &Instance) {
+    let data_dir = instance.data_dir();
+    let Ok(mode) = fs::metadata(&data_dir).map(|meta| meta.mode() & 0o7777) else { return };
+    let allowed = if instance.major_version().is_some_and(|v| v.at_least(110_000)) { 0o7750 } else { 0o7700 };
+    if mode & !allowed == 0 {
+        return;
+    }
+    let (place, repaired) = (data_dir.display(), mode & allowed);
+    match fs::set_permissions(&data_dir, fs::Permissions::from_mode(repaired)) {
+        Ok(()) => warn!("Changed the mode of {place} from {mode:o} to {repaired:o}, as PostgreSQL requires"),
+        Err(error) => warn!("PostgreSQL refuses the mode {mode:o} of {place}, which cannot be changed: {error}"),
+    }
+}
+
+/// Removes the data directory and the targets of its WAL and tablespace symlinks. If the data directory is a symlink,
+/// the link is kept and its target is emptied. A directory that cannot be removed is renamed.
 ///
 /// # Errors
-/// [`PgError::Program`] while a server runs on it, [`PgError::File`] when it could neither be removed nor moved, or another
-/// file system was mounted there since a copy was begun.
+/// [`PgError::Program`] while a server is running on it. [`PgError::File`] if it can be neither removed nor renamed, or
+/// if another file system was mounted there after a copy began.
 pub async fn remove(instance: &Instance) -> Result<(), PgError> {
     refuse_while_running(instance)?;
     let data_dir = instance.data_dir();
     if instance.copying_to.get().is_some_and(|place| file_system(&data_dir) != Some(place)) {
-        let text = "was mounted while a copy was being made. What is on it is left alone";
+        let text = "was mounted while a replica was being created. Its contents are not removed";
         return Err(PgError::File(format!("{} {text}", data_dir.display())));
     }
     info!("Removing data directory: {}", data_dir.display());
@@ -120,7 +138,7 @@ pub async fn remove(instance: &Instance) -> Result<(), PgError> {
     instance.postmaster.set(None);
     match removed.map_err(|e| PgError::File(e.to_string()))? {
         Ok(()) => {
-            // The directory may have been a file system of its own: a new one in its place is on that of its parent.
+            // The removed directory may have been a separate file system. Its replacement is on the parent's.
             instance.copying_to.set(instance.copying_to.get().and_then(|_| file_system(&data_dir)));
             Ok(())
         }
@@ -131,8 +149,8 @@ pub async fn remove(instance: &Instance) -> Result<(), PgError> {
     }
 }
 
-/// An immediate stop leaves backends, and programs that they run, behind for a moment: the former are killed, the latter
-/// waited for. Whether any are left is for the one to refuse who needs the directory.
+/// Cleans up after an immediate stop: kills leftover backends and waits for the commands that they started. The caller
+/// that needs the directory checks whether any remain.
 pub(crate) async fn settle(instance: &Instance) -> Result<(), PgError> {
     postmaster::ensure_unused(instance).await?;
     let gone = async {
@@ -141,19 +159,19 @@ pub(crate) async fn settle(instance: &Instance) -> Result<(), PgError> {
         }
     };
     if tokio::time::timeout(SETTLE_TIMEOUT, gone).await.is_err() {
-        debug!("programs of the stopped server are still there");
+        debug!("processes of the stopped server are still running");
     }
     Ok(())
 }
 
-/// Neither a postmaster nor what outlived one (a backend, a single-user server) may stand on it.
+/// Fails if a postmaster, a leftover backend or a single-user server uses the data directory.
 pub(crate) fn refuse_while_running(instance: &Instance) -> Result<(), PgError> {
     let dir = instance.data_dir();
     let program = instance.bin("postgres");
     let name = program.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
     let left = || crate::sys::server_processes(&dir, &name, None).first().map(|process| process.pid);
     match postmaster::find(instance).map(|p| p.pid).or_else(left) {
-        Some(pid) => Err(PgError::Program(format!("PostgreSQL runs on the data directory (pid={pid})"))),
+        Some(pid) => Err(PgError::Program(format!("PostgreSQL is running on the data directory (pid={pid})"))),
         None => Ok(()),
     }
 }
@@ -180,8 +198,7 @@ fn remove_all(data_dir: &Path) -> io::Result<()> {
     if behind_link(data_dir).is_some() { empty(data_dir) } else { remove_tree(data_dir) }
 }
 
-/// What is left when the removal is cut short must not pass for a whole data directory: without its control file no server
-/// starts on it.
+/// Removes the control file first, so that no server can start on a partly removed directory.
 fn spoil(data_dir: &Path) -> io::Result<()> {
     let global = data_dir.join("global");
     match fs::remove_file(global.join("pg_control")) {
@@ -191,7 +208,7 @@ fn spoil(data_dir: &Path) -> io::Result<()> {
     fs::File::open(global)?.sync_all()
 }
 
-/// Removes a directory. One that cannot go itself (a mount point) is emptied, which is as good.
+/// Removes a directory. A mount point is only emptied.
 fn remove_tree(directory: &Path) -> io::Result<()> {
     empty(directory)?;
     match fs::remove_dir(directory) {
@@ -200,7 +217,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes all that is in a directory but `lost+found`, which belongs to the file system.
+/// Removes the contents of a directory, except `lost+found`.
 pub(crate) fn empty(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -212,7 +229,7 @@ pub(crate) fn empty(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether nothing but `lost+found` is in a directory, or there is none.
+/// Whether a directory is missing or contains only `lost+found`.
 pub(crate) fn is_empty(directory: &Path) -> bool {
     match fs::read_dir(directory) {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)),
@@ -220,11 +237,11 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
     }
 }
 
-/// Renames the data directory and the targets of its WAL and tablespace links to names that end in `.failed`, replacing
-/// earlier ones. Of a link in its place the folder behind it is renamed, and an empty one is put there. Returns the new place.
+/// Renames the data directory and the targets of its WAL and tablespace symlinks to `*.failed`, replacing earlier ones.
+/// If the data directory is a symlink, its target is renamed and replaced by an empty directory. Returns the new path.
 ///
 /// # Errors
-/// [`PgError::Program`] while a server runs on it, [`PgError::File`] when something cannot be renamed.
+/// [`PgError::Program`] while a server is running on it. [`PgError::File`] if a rename fails.
 pub async fn move_aside(instance: &Instance) -> Result<PathBuf, PgError> {
     refuse_while_running(instance)?;
     let data_dir = instance.data_dir();
@@ -255,8 +272,7 @@ fn move_all(data_dir: &Path) -> io::Result<PathBuf> {
     Ok(new)
 }
 
-/// Moves a link's target aside and lets the link lead to its new place. A target that was moved already (by an attempt
-/// that failed later) stays where it is.
+/// Renames a symlink's target and updates the link. A target that an earlier attempt already renamed is left alone.
 fn relink(source: &Path, target: &Path) -> io::Result<()> {
     if target.extension().is_some_and(|e| e == "failed") {
         return Ok(());
@@ -266,7 +282,7 @@ fn relink(source: &Path, target: &Path) -> io::Result<()> {
     std::os::unix::fs::symlink(&new, source)
 }
 
-/// Moves a folder to its name with `.failed`, in the place of an earlier one. Returns the new place.
+/// Renames a directory to `*.failed`, replacing an earlier one. Returns the new path.
 pub(crate) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
     let new = failed_name(folder);
     replace(folder, &new)?;
@@ -281,7 +297,7 @@ fn replace(old: &Path, new: &Path) -> io::Result<()> {
 }
 
 fn failed_name(path: &Path) -> PathBuf {
-    // Collecting components drops a closing slash.
+    // Collecting the components drops a trailing slash.
     let mut name = path.components().collect::<PathBuf>().into_os_string();
     name.push(".failed");
     PathBuf::from(name)
@@ -295,13 +311,13 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::sync::Arc;
 
-    struct Place {
+    struct Fixture {
         dir: tempfile::TempDir,
         instance: Instance,
     }
 
     /// A data directory with its WAL and a tablespace elsewhere.
-    fn place() -> Place {
+    fn place() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         for name in ["data/pg_tblspc", "data/base", "wal", "space/PG_15"] {
@@ -314,7 +330,7 @@ mod tests {
         symlink(dir.path().join("space"), data.join("pg_tblspc/16384")).unwrap();
         symlink(dir.path().join("keep"), data.join("pg_tblspc/README")).unwrap();
         let instance = Instance::new(Arc::new(settings(&data)), Clock::system());
-        Place { dir, instance }
+        Fixture { dir, instance }
     }
 
     fn names(dir: &Path) -> Vec<String> {
@@ -339,7 +355,6 @@ mod tests {
         assert!(matches!(look(&dir.path().join("x")), DataDir::Inaccessible(_)));
     }
 
-    // rows: PG-34, PG-41
     #[tokio::test]
     async fn everything_is_removed_with_what_links_lead_to() {
         let p = place();
@@ -359,7 +374,7 @@ mod tests {
         assert!(!control.exists());
     }
 
-    /// A volume that comes late brings the real data.
+    /// A volume that is mounted late contains the real data.
     #[tokio::test]
     async fn what_was_mounted_since_a_copy_was_begun_stays() {
         let p = place();
@@ -373,10 +388,9 @@ mod tests {
         remove(&p.instance).await.unwrap();
     }
 
-    /// A link chooses the disk: the new copy must lie where the old one did.
-    // rows: PG-34
+    /// The symlink selects the disk, so the new copy must be stored where the old one was.
     #[tokio::test]
-    async fn a_link_in_its_place_stays_and_leads_to_an_empty_folder() {
+    async fn a_symlinked_data_directory_keeps_its_link_and_is_emptied() {
         let p = place();
         let (data, link, further) = (p.instance.data_dir(), p.dir.path().join("link"), p.dir.path().join("further"));
         symlink(&data, &link).unwrap();
@@ -385,12 +399,12 @@ mod tests {
         remove(&instance).await.unwrap();
         assert_eq!(names(p.dir.path()), ["data", "further", "keep", "link"]);
         assert!(names(&data).is_empty() && fs::canonicalize(&further).unwrap() == fs::canonicalize(&data).unwrap());
-        // Moved aside, the folder itself goes.
+        // Moving aside renames the target.
         fs::write(data.join("PG_VERSION"), "15\n").unwrap();
         assert_eq!(move_aside(&instance).await.unwrap(), p.dir.path().join("data.failed"));
         assert_eq!(names(p.dir.path()), ["data", "data.failed", "further", "keep", "link"]);
         assert!(names(&further).is_empty());
-        // A folder that was lost is made anew, but not the disk on which it was.
+        // A missing target is created, but not its missing parent.
         fs::remove_dir(&data).unwrap();
         restore_target(&further).unwrap();
         assert_eq!(fs::metadata(&data).unwrap().mode() & 0o777, 0o700);
@@ -398,10 +412,9 @@ mod tests {
         restore_target(&p.dir.path().join("none")).unwrap();
         let away = p.dir.path().join("away");
         symlink("volume/data", &away).unwrap();
-        assert!(restore_target(&away).unwrap_err().to_string().contains("volume/data, which cannot be made"));
+        assert!(restore_target(&away).unwrap_err().to_string().contains("volume/data, which cannot be created"));
     }
 
-    // rows: PG-34, PG-41
     #[tokio::test]
     async fn it_is_moved_aside_as_a_whole() {
         let p = place();
@@ -410,7 +423,7 @@ mod tests {
             assert_eq!(new, p.dir.path().join("data.failed"));
             assert_eq!(names(p.dir.path()), ["data.failed", "keep", "space.failed", "wal.failed"], "{round}");
             assert!(new.join("pg_wal/000000010000000000000001").exists());
-            // Once more, over what was moved before.
+            // Again, replacing the earlier `.failed` directories.
             for name in ["data", "wal", "space"] {
                 fs::rename(p.dir.path().join(format!("{name}.failed")), p.dir.path().join(name)).unwrap();
             }

@@ -10,11 +10,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tracing::error;
 
-/// How this timeline came to be; empty when it has no history file. The last line, that of its parent, is completed
-/// with the file's time of change and this member's name: it is this member that promoted.
+/// The history of this timeline; empty if it has no history file. The last line (the parent timeline) gets the file's
+/// modification time and the name of this member, which did the promotion.
 ///
 /// # Errors
-/// [`PgError::File`] when the file is there and cannot be read.
+/// [`PgError::File`] if the file exists but cannot be read.
 pub fn read(instance: &Instance, timeline: Timeline) -> Result<History, PgError> {
     let path = instance.wal_dir().join(file_name(timeline));
     let failed = |e: io::Error| PgError::File(format!("Failed to read and parse {}: {e}", path.display()));
@@ -40,14 +40,14 @@ pub fn file_name(timeline: Timeline) -> String {
 /// The history files of a WAL directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct HistoryFiles {
-    /// Those with content, in ascending order.
+    /// The non-empty ones, in ascending order.
     pub real: Vec<Timeline>,
     /// The empty ones, in ascending order. They make PostgreSQL skip their numbers.
     pub placeholders: Vec<Timeline>,
 }
 
 impl HistoryFiles {
-    /// Lists them. A missing directory has none.
+    /// Lists the files. A missing directory has none.
     pub fn list(wal_dir: &Path) -> io::Result<Self> {
         let mut files = Self::default();
         let entries = match std::fs::read_dir(wal_dir) {
@@ -76,13 +76,13 @@ impl HistoryFiles {
     }
 }
 
-/// The timeline that this file is the history of.
+/// The timeline that a history file name refers to.
 fn timeline_of(name: &str) -> Option<Timeline> {
     let number = name.strip_suffix(".history").filter(|number| number.len() == 8)?;
     u32::from_str_radix(number, 16).ok().map(Timeline)
 }
 
-/// Lines of timeline, switch point and reason with tabs between; others are no history.
+/// Parses tab-separated lines of timeline, switch point and reason. Other lines are skipped.
 #[must_use]
 pub fn parse(text: &str) -> Vec<HistoryLine> {
     let line = |line: &str| {
@@ -104,7 +104,7 @@ pub fn parse(text: &str) -> Vec<HistoryLine> {
     text.lines().filter_map(line).collect()
 }
 
-/// A moment in local time, ISO 8601 with zone, microseconds unless they are zero.
+/// Formats a local time as ISO 8601 with a time zone, and with microseconds unless they are zero.
 fn local_time(seconds: i64, nanoseconds: i64) -> Option<String> {
     let moment = jiff::Timestamp::new(seconds, i32::try_from(nanoseconds).ok()?).ok()?;
     let zoned = moment.to_zoned(TimeZone::system());
@@ -119,9 +119,8 @@ mod tests {
     use crate::postgres::test_settings::settings;
     use std::sync::Arc;
 
-    // rows: HA-32
     #[test]
-    fn the_last_line_is_completed_by_whoever_promoted() {
+    fn the_last_line_is_completed_with_the_promoting_member() {
         let dir = tempfile::tempdir().unwrap();
         let instance = Instance::new(Arc::new(settings(dir.path())), Clock::system());
         assert_eq!(read(&instance, Timeline(3)), Ok(History::default()));

@@ -1,8 +1,9 @@
-//! What a data directory holds, whether or not a server runs on it.
+//! The contents of a data directory, whether or not a server is running on it.
 
 pub mod controldata;
 pub mod directory;
 pub(super) mod disk_room;
 pub mod history;
 pub(super) mod newest_timeline;
+pub(super) mod unfinished;
 pub mod waldump;

@@ -1,4 +1,4 @@
-//! The newest timeline that a data directory knows of, whether or not a server runs on it.
+//! The newest timeline recorded in a data directory, whether or not a server is running on it.
 
 use super::history::HistoryFiles;
 use crate::cluster::{ControlData, ControlState, DataDir};
@@ -12,20 +12,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tracing::error;
 
-/// So long a disk is waited for.
+/// How long to wait for the WAL disk.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Looks for the newest timeline of one data directory.
 #[derive(Default)]
 pub struct NewestTimeline {
-    /// A look at a WAL on a disk of its own is under way.
+    /// A read of a separate WAL disk is in progress.
     reading: Arc<AtomicBool>,
-    /// Only recovery brings history files. So a primary's WAL directory, which may be large, is listed once for each checkpoint.
+    /// Only recovery adds history files, so a primary's WAL directory, which may be large, is listed once per
+    /// checkpoint.
     of_primary: RefCell<Option<(ControlData, Timeline)>>,
 }
 
 impl NewestTimeline {
-    /// 0: there is nothing; `None`: it cannot be found out.
+    /// 0 if there is no data; `None` if it cannot be determined.
     pub async fn look(
         &self,
         instance: &Instance,
@@ -44,8 +44,8 @@ impl NewestTimeline {
     }
 }
 
-/// A promotion is in control data from its first record on, as the end of a recovery that a crash would begin with; a
-/// standby that follows one has the timeline's history file before any of its WAL.
+/// A promotion appears in control data from its first record on, as the minimum recovery point. A standby that follows
+/// a promotion has the timeline's history file before any of its WAL.
 async fn look(
     instance: &Instance,
     reading: &Arc<AtomicBool>,
@@ -57,7 +57,7 @@ async fn look(
         DataDir::Inaccessible(_) => return None,
         DataDir::Present(version) => *version,
     };
-    // A copy under way has no control file before it is whole.
+    // A copy in progress has no control file until it is complete.
     let unread = control.is_none() && instance.data_dir().join("global/pg_control").exists();
     if unread {
         return None;
@@ -72,22 +72,21 @@ async fn look(
     }
 }
 
-/// A WAL on a disk of its own may hang with that disk, and nothing else must: it is read in a thread of its own, one at a
-/// time.
+/// A separate WAL disk may hang, so it is read in another thread, one read at a time.
 async fn in_wal(wal_dir: PathBuf, reading: &Arc<AtomicBool>) -> io::Result<Timeline> {
     if !wal_dir.is_symlink() {
         return in_files(&wal_dir);
     }
     let reading = Arc::clone(reading);
     if reading.swap(true, Ordering::SeqCst) {
-        return Err(io::Error::other("the last look has not ended"));
+        return Err(io::Error::other("the previous read has not finished"));
     }
     let look = tokio::task::spawn_blocking(move || {
         let found = in_files(&wal_dir);
         reading.store(false, Ordering::SeqCst);
         found
     });
-    tokio::time::timeout(TIMEOUT, look).await.map_err(|_| io::Error::other("its disk does not answer"))??
+    tokio::time::timeout(TIMEOUT, look).await.map_err(|_| io::Error::other("the disk does not respond"))??
 }
 
 /// The newest timeline with a real history file, or 0.
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn control_data_and_history_files_tell_it() {
+    async fn it_is_read_from_control_data_and_history_files() {
         let dir = tempfile::tempdir().unwrap();
         let instance = Instance::new(Arc::new(settings(dir.path())), Clock::system());
         let (present, reading) = (DataDir::Present(None), Arc::default());
@@ -162,11 +161,11 @@ mod tests {
             (seen(None).await, seen(Some(control(3, 4))).await, seen(Some(control(11, 0))).await),
             (Some(10), Some(10), Some(11))
         );
-        // Control data that are there and could not be read may know more.
+        // A control file that exists but could not be read may have a newer timeline.
         std::fs::create_dir(dir.path().join("global")).unwrap();
         std::fs::write(dir.path().join("global/pg_control"), "").unwrap();
         assert_eq!((seen(None).await, seen(Some(control(3, 4))).await), (None, Some(10)));
-        // On a disk of its own; one that hangs is not looked at twice.
+        // A separate WAL disk. No second read starts while one hangs.
         let elsewhere = dir.path().join("elsewhere");
         std::fs::rename(&wal, &elsewhere).unwrap();
         std::os::unix::fs::symlink(&elsewhere, &wal).unwrap();

@@ -1,4 +1,4 @@
-//! Questions that only pg_waldump (before 10 pg_xlogdump) can answer: where the WAL of a stopped server ends.
+//! Finds the end of a stopped server's WAL with pg_waldump (pg_xlogdump before 10).
 
 use super::controldata::ControlFile;
 use crate::cluster::ControlState;
@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tracing::error;
 
-/// How long it may take to read one or two records.
+/// pg_waldump reads only one or two records.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A record as pg_waldump prints it.
@@ -51,9 +51,8 @@ impl Record {
     }
 }
 
-/// Where a cleanly stopped primary's WAL ends: with archiving on, WAL is switched
-/// before the shutdown checkpoint is written, and standbys that have the switch record have everything. `None` unless
-/// control data says "shut down".
+/// Where the WAL of a cleanly stopped primary ends. With archiving on, WAL is switched before the shutdown checkpoint
+/// is written, and a standby that has the switch record has all data. `None` unless the cluster state is "shut down".
 pub async fn shutdown_point(instance: &Instance, control: &ControlFile) -> Option<ShutdownPoint> {
     let control = control.read().await?;
     if control.state != ControlState::ShutDown || control.checkpoint_lsn == Lsn(0) {
@@ -68,17 +67,17 @@ pub async fn shutdown_point(instance: &Instance, control: &ControlFile) -> Optio
     Some(ShutdownPoint { checkpoint, release })
 }
 
-/// The record that starts just there.
+/// The record that starts exactly at `lsn`.
 async fn record(instance: &Instance, timeline: Timeline, lsn: Lsn) -> Option<Record> {
     let (out, err) = run(instance, timeline, lsn, 1).await.map_err(|e| error!("{e}")).ok()?;
     let record = Record::parse(out.lines().next()?).filter(|r| r.lsn == lsn);
     record.filter(|_| err.trim().is_empty())
 }
 
-/// Where the last record of the WAL, which starts at `lsn`, ends: read from the complaint about the missing next record.
+/// The end of the last WAL record, which starts at `lsn`. It is parsed from the error about the missing next record.
 ///
 /// # Errors
-/// [`PgError::Program`] when pg_waldump cannot be run or says something else.
+/// [`PgError::Program`] if pg_waldump cannot be run or its output is unexpected.
 pub async fn record_end(instance: &Instance, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {
     let (out, err) = run(instance, timeline, lsn, 2).await?;
     parse_end(lsn, &out, &err).ok_or_else(|| {
@@ -96,17 +95,17 @@ fn parse_end(lsn: Lsn, out: &str, err: &str) -> Option<Lsn> {
         return None;
     }
     // "... error in WAL record at 0/182E220: invalid record length at 0/182E298: expected at least 24, got 0" (16 and
-    // later), ": wanted 24, got 0" (until 15), nothing more until 9.5.
-    let marker = format!("error in WAL record at {lsn}: invalid record length at ");
-    let (_, tail) = err.split_once(&marker)?;
-    tail.split(':').next()?.trim().parse().ok()
+    // later), ": wanted 24, got 0" (until 15), nothing more until 9.5. From 19 on positions have leading zeros.
+    let (record, tail) = err.split_once("error in WAL record at ")?.1.split_once(": invalid record length at ")?;
+    tail.split(':').next()?.parse().ok().filter(|_| record.parse().ok() == Some(lsn))
 }
 
 fn name(instance: &Instance) -> &'static str {
     if instance.major_version().is_some_and(|v| !v.at_least(100_000)) { "pg_xlogdump" } else { "pg_waldump" }
 }
 
-/// Standard output and error. The exit code does not matter: a missing next record is an error to pg_waldump.
+/// Returns standard output and standard error. The exit code is ignored, because pg_waldump treats a missing next
+/// record as an error.
 async fn run(instance: &Instance, timeline: Timeline, lsn: Lsn, limit: u32) -> Result<(String, String), PgError> {
     let name = name(instance);
     let mut command = tokio::process::Command::new(instance.bin(name));
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_last_record_is_read_from_the_complaint() {
+    fn the_end_of_the_last_record_is_read_from_the_error() {
         let lsn = Lsn(0x300_0028);
         for ending in [": expected at least 24, got 0", ": wanted 24, got 0", ""] {
             let err = format!(
@@ -151,6 +150,10 @@ mod tests {
             );
             assert_eq!(parse_end(lsn, CHECKPOINT, &err), Some(Lsn(0x300_00A0)));
         }
+        let padded =
+            "error in WAL record at 0/03000028: invalid record length at 0/030000A0: expected at least 24, got 0";
+        assert_eq!(parse_end(lsn, CHECKPOINT, padded), Some(Lsn(0x300_00A0)));
+        assert_eq!(parse_end(lsn, CHECKPOINT, &padded.replace("0/03000028", "0/03000020")), None);
         assert_eq!(parse_end(lsn, CHECKPOINT, ""), None);
         assert_eq!(parse_end(lsn, SWITCH, "error in WAL record at 0/3000028: invalid record length at 0/1"), None);
         assert_eq!(parse_end(lsn, "", "x"), None);

@@ -1,4 +1,4 @@
-//! A look at disks, certificates, slots and settings, for `patronictl doctor`. Only when somebody asks, within a deadline.
+//! Checks disks, certificates, slots and settings for `patronictl doctor`. Runs only on request, with timeouts.
 
 use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse};
 use crate::config::Settings;
@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Connection and statement.
+/// Covers connecting and the statements.
 const SQL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A disk that takes longer hangs.
+/// A disk that takes longer is considered hung.
 const FILES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parameters that are compared with each other and with the cluster's settings.
@@ -71,7 +71,7 @@ struct Slot {
     wal_status: Option<String>,
 }
 
-/// Looks at everything. Never fails: what could not be seen is named.
+/// Runs all checks. Never fails: checks that could not be made are listed in `missing`.
 pub async fn look(
     instance: &Instance,
     control: &ControlFile,
@@ -80,7 +80,7 @@ pub async fn look(
 ) -> ServerCheckup {
     let mut found = ServerCheckup::default();
     let asked = tokio::time::timeout(SQL_TIMEOUT, ask(instance, &mut found)).await;
-    let late = || SqlError::new(Stage::TimedOut, format!("no answer within {} s", SQL_TIMEOUT.as_secs()));
+    let late = || SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
     if let Err(error) = asked.unwrap_or_else(|_| Err(late())) {
         found.missing.push(format!("slots, WAL and parameters: {error}"));
     }
@@ -93,7 +93,7 @@ pub async fn look(
             found.settings.insert("data_checksums".to_owned(), on(control.checksums).to_owned());
             found.settings.entry("wal_log_hints".to_owned()).or_insert_with(|| on(control.wal_log_hints).to_owned());
         }
-        Ok(None) | Err(_) => found.missing.push("control data: they cannot be read".to_owned()),
+        Ok(None) | Err(_) => found.missing.push("control data: the control file cannot be read".to_owned()),
     }
     let places = Places::of(instance, &found.settings);
     match files(places, Arc::clone(looking)).await {
@@ -120,8 +120,8 @@ async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlEr
     }
     let rows = session.query(LOOK_10).await?;
     let garbled = |reason: String| SqlError::new(Stage::Statement, reason);
-    let text = rows.first().and_then(|row| row.text(0)).ok_or_else(|| garbled("no answer".to_owned()))?;
-    let look: Look = serde_json::from_str(text).map_err(|e| garbled(format!("unreadable answer: {e}")))?;
+    let text = rows.first().and_then(|row| row.text(0)).ok_or_else(|| garbled("empty result".to_owned()))?;
+    let look: Look = serde_json::from_str(text).map_err(|e| garbled(format!("invalid result: {e}")))?;
     found.slots = look.slots.unwrap_or_default().into_iter().map(slot).collect();
     (found.wal_bytes, found.max_wal_size) = (look.wal_bytes, look.max_wal_size);
     found.archiver_fails_at = look.archiver_fails_at;
@@ -135,7 +135,7 @@ fn slot(row: SlotRow) -> SlotUse {
     SlotUse { name: slot_name, kind: slot_type, active, held, wal_status, doubt: None }
 }
 
-/// Files and directories to look at.
+/// The files and directories to check.
 struct Places {
     data: PathBuf,
     wal: PathBuf,
@@ -155,7 +155,7 @@ impl Places {
     }
 }
 
-/// The agent's own certificates and those of authorities that it trusts.
+/// The agent's own certificates and the CA certificates that it trusts.
 fn configured(settings: &Settings) -> Vec<(String, PathBuf)> {
     let (cert, cacert) = settings.store.certificates();
     let of_store = |key: &str| format!("{}.{key}", settings.store.name());
@@ -170,7 +170,7 @@ fn configured(settings: &Settings) -> Vec<(String, PathBuf)> {
     ];
     let mut out: Vec<(String, PathBuf)> = Vec::new();
     for (name, file) in files {
-        // ctl's are often those of restapi.
+        // `ctl` often uses the same files as `restapi`.
         if let Some(file) = file.as_ref().filter(|file| out.iter().all(|(_, known)| known != *file)) {
             out.push((name.to_owned(), file.clone()));
         }
@@ -180,10 +180,10 @@ fn configured(settings: &Settings) -> Vec<(String, PathBuf)> {
 
 type Seen = (Vec<Disk>, Vec<CertificateFile>, Vec<String>);
 
-/// Looks at files in a thread of its own, since a disk may hang. While one does no second thread is started.
+/// Checks the files on another thread, since a disk may hang. No second thread is started while one is blocked.
 async fn files(places: Places, busy: Arc<AtomicBool>) -> Result<Seen, String> {
     if busy.swap(true, Ordering::SeqCst) {
-        return Err("an earlier look at the disk has not ended".to_owned());
+        return Err("an earlier disk check has not finished".to_owned());
     }
     let look = tokio::task::spawn_blocking(move || {
         let seen = look_at(&places);
@@ -193,7 +193,7 @@ async fn files(places: Places, busy: Arc<AtomicBool>) -> Result<Seen, String> {
     match tokio::time::timeout(FILES_TIMEOUT, look).await {
         Ok(Ok(seen)) => Ok(seen),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("the disk does not answer within {} s", FILES_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("the disk did not respond within {} s", FILES_TIMEOUT.as_secs())),
     }
 }
 
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_disk_that_hangs_is_looked_at_once() {
+    async fn a_hung_disk_gets_no_second_check() {
         let dir = tempfile::tempdir().unwrap();
         let places = || Places {
             data: dir.path().to_owned(),
@@ -257,7 +257,7 @@ mod tests {
         assert!(missing.is_empty() && disks.len() == 1 && disks[0].total >= disks[0].free && disks[0].total > 0);
         assert!(certificates[0].error.as_ref().is_some_and(|e| e.contains("none.pem")), "{certificates:?}");
         busy.store(true, Ordering::SeqCst);
-        assert!(files(places(), Arc::clone(&busy)).await.unwrap_err().contains("has not ended"));
+        assert!(files(places(), Arc::clone(&busy)).await.unwrap_err().contains("has not finished"));
         let gone = Places { wal: dir.path().join("no"), data: dir.path().join("no"), certificates: Vec::new() };
         assert_eq!(look_at(&gone).2.len(), 1);
     }

@@ -1,4 +1,4 @@
-//! What the running server tells of itself.
+//! Queries for the state of the running server.
 
 pub(super) mod checkup;
 pub mod status;

@@ -1,8 +1,8 @@
-//! The one query a cycle asks the running server, for all versions.
+//! The status query that runs once per cycle, for all versions.
 
 use super::sync_wait_probe::{self, InForce, Replay, SyncWaitProbe};
 use super::timeline_start::TimelineStartProbe;
-use crate::cluster::{NodeStatus, ReplicationConnection, WalReceiver};
+use crate::cluster::{NodeStatus, ReplicationConnection, WalFlush, WalReceiver};
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::connection::session::{Row, Session};
@@ -13,14 +13,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use tracing::debug;
 
-/// What the columns of the query are, in order. The text is put together by [`query_text`] from the parts below,
-/// where `{wal}` is wal or xlog and `{lsn}` is lsn or location (before 10), and `{flush}` is `_flush` from 9.6.
-/// `pg_is_in_recovery()` is asked once, in a subquery: a promotion in the middle of the query cannot mix the roles.
+/// The first columns of the query. [`query_text`] assembles it from the parts below, where `{wal}` is wal or xlog and
+/// `{lsn}` is lsn or location (before 10), and `{flush}` is `_flush` since 9.6. `pg_is_in_recovery()` is called once,
+/// in a subquery, so that a promotion during the query cannot mix the roles.
 const HEAD: &str = "SELECT s.standby, \
     CASE WHEN s.standby THEN NULL ELSE pg_catalog.substr(\
         pg_catalog.pg_{wal}file_name(pg_catalog.pg_current_{wal}_{lsn}()), 1, 8) END, \
     CASE WHEN s.standby THEN NULL ELSE pg_catalog.pg_current_{wal}{flush}_{lsn}()::text END, \
-    CASE WHEN s.standby THEN pg_catalog.pg_last_{wal}_replay_{lsn}()::text END, \
+    pg_catalog.pg_last_{wal}_replay_{lsn}()::text, \
     CASE WHEN s.standby THEN pg_catalog.pg_last_{wal}_receive_{lsn}()::text END, \
     CASE WHEN s.standby THEN pg_catalog.pg_is_{wal}_replay_paused() ELSE false END, \
     pg_catalog.pg_last_xact_replay_timestamp()::text, \
@@ -33,7 +33,7 @@ const HEAD: &str = "SELECT s.standby, \
         FROM pg_catalog.pg_stat_get_wal_senders() w, pg_catalog.pg_stat_get_activity(w.pid) a) r)::text, \
     pg_catalog.current_setting('synchronous_standby_names'), pg_catalog.current_setting('synchronous_commit')";
 
-/// 9.5 and later: the slot of a WAL sender, in the place of `{slot}`.
+/// 9.5 and later: the slot of a WAL sender. Replaces `{slot}`.
 const SLOT_95: &str = ", (SELECT slot_name FROM pg_catalog.pg_replication_slots \
     WHERE active_pid = w.pid ORDER BY slot_name LIMIT 1) AS slot_name";
 /// 9.6 and later: control data and the WAL receiver.
@@ -43,44 +43,50 @@ const RECEIVER_96: &str = ", c.timeline_id, wr.status, wr.received_tli, wr.slot_
 const RESTORE_12: &str = ", pg_catalog.current_setting('restore_command')";
 /// 13 and later: what the receiver wrote and has not flushed yet.
 const WRITTEN_13: &str = ", wr.written_lsn::text";
-/// From this version on there are slots: the last column.
+/// 10 and later, third from the end: null if all WAL is flushed, else whether a process waits for WAL I/O. At a page
+/// boundary the insert position is ahead by the page header alone.
+const UNFLUSHED_10: &str = ", CASE WHEN s.standby THEN NULL WHEN (SELECT i > f AND NOT (i - f <= 40 AND f % 1024 = 0) \
+        FROM (SELECT pg_catalog.pg_current_wal_insert_lsn() - '0/0' AS i, \
+            pg_catalog.pg_current_wal_flush_lsn() - '0/0' AS f OFFSET 0) p) \
+    THEN EXISTS (SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) a WHERE pg_catalog.lower(a.wait_event) IN \
+        ('walwrite', 'walsync', 'walinitwrite', 'walinitsync', 'walwritelock', 'walbufmapping', 'walbufmappinglock')) END";
+/// The first version with replication slots, which are the last column.
 const SLOTS_SINCE: u32 = 90_400;
-/// Before them: when the server last read its configuration.
+/// The second-to-last column: when the server last loaded its configuration.
 const LOADED: &str = ", pg_catalog.pg_conf_load_time()::text, ";
 
 const FROM_93: &str = " FROM (SELECT pg_catalog.pg_is_in_recovery() AS standby) s";
-/// 9.6 and later. The receiver's function always gives one row.
+/// 9.6 and later. The WAL receiver function always returns one row.
 const FROM_96: &str = ", pg_catalog.pg_control_checkpoint() c, pg_catalog.pg_stat_get_wal_receiver() wr";
 
-/// Asks the running server for its status.
+/// Queries the status of the running server.
 pub struct StatusQuery {
     connection: Rc<LocalConnection>,
-    /// Where the slots go that are read with it, for the pass that follows in a cycle.
+    /// Receives the slots that are read with the status, for the slot pass later in the cycle.
     slots: Rc<RecentSlots>,
-    /// What the server's own words do not tell.
+    /// Detects what the status query cannot show.
     probe: SyncWaitProbe,
     timeline_start: TimelineStartProbe,
     configuration_loaded: RefCell<Option<String>>,
-    /// The query for the version that was asked last.
+    /// The cached query text and its version.
     text: RefCell<Option<(PgVersion, Rc<str>)>>,
 }
 
 impl StatusQuery {
-    /// Nothing has been asked yet.
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, slots: Rc<RecentSlots>) -> Self {
         let (probe, timeline_start, configuration_loaded, text) = Default::default();
         Self { connection, slots, probe, timeline_start, configuration_loaded, text }
     }
 
-    /// When the server read its configuration last, as it told with the status.
+    /// When the server last loaded its configuration, as of the last status query.
     #[must_use]
     pub fn configuration_loaded(&self) -> Option<String> {
         self.configuration_loaded.borrow().clone()
     }
 
-    /// The status of the own server. A second try is made when the connection turns out to be broken; a server that takes no
-    /// connection, or cancelled the statement by `statement_timeout` (57014), would only say the same again.
+    /// The status of the local server. Retries once if the connection is broken. A refused connection or a
+    /// `statement_timeout` (57014) would only fail again, so it is not retried.
     pub async fn status(&self) -> Result<NodeStatus, PgError> {
         let mut tries = 0;
         loop {
@@ -102,26 +108,26 @@ impl StatusQuery {
         result
     }
 
-    /// The status by this session, with what its own words leave open.
+    /// The status, completed by the additional probes.
     async fn status_on(&self, session: &Rc<Session>) -> Result<NodeStatus, SqlError> {
         let clock = self.connection.instance().clock();
         let mut status = self.words_of(session).await?;
         match sync_wait_probe::list_in_force(&self.probe, clock, session, &status).await? {
             InForce::Yes => {}
-            // What was written until now may not have been waited for: positions count from here.
+            // Earlier commits may not have waited for a standby, so read the positions again.
             InForce::SinceNow => status = self.words_of(session).await?,
             InForce::NotYet => status.waits_for_nobody_yet = true,
         }
         match sync_wait_probe::replay(&self.probe, clock, session, &status).await? {
             Replay::Ended => {}
-            // It may have gone on since the positions were read.
+            // Replay may have advanced since the positions were read.
             Replay::EndedNow => {
                 let waits_for_nobody_yet = status.waits_for_nobody_yet;
                 status = NodeStatus { waits_for_nobody_yet, ..self.words_of(session).await? };
             }
             Replay::GoesOn => status.replays_own_wal = true,
         }
-        // It is read after the positions, so it is no older than they are.
+        // Read after the positions, so that it is not older than they are.
         if session.version().at_least(100_000) {
             status.timeline_start = self.timeline_start.look(session, &status).await?;
         }
@@ -134,12 +140,12 @@ impl StatusQuery {
         Rc::clone(&kept.get_or_insert_with(|| (version, query_text(version).into())).1)
     }
 
-    /// The answer to the query.
+    /// Runs the status query.
     async fn words_of(&self, session: &Rc<Session>) -> Result<NodeStatus, SqlError> {
         let version = session.version();
         let at = self.connection.instance().clock().mono();
         let rows = session.query(&self.text(version)).await?;
-        let row = rows.first().ok_or_else(|| SqlError::new(Stage::Statement, "the status query gave no row"))?;
+        let row = rows.first().ok_or_else(|| SqlError::new(Stage::Statement, "the status query returned no row"))?;
         let status = read(row, version)?;
         if version.at_least(SLOTS_SINCE) {
             let slots = list::read(row.from_end(0))?;
@@ -162,6 +168,9 @@ fn query_text(version: PgVersion) -> String {
     if version.at_least(130_000) {
         text += WRITTEN_13;
     }
+    if version.at_least(100_000) {
+        text += UNFLUSHED_10;
+    }
     if version.at_least(SLOTS_SINCE) {
         text += LOADED;
         text += &list::all_slots(version);
@@ -176,7 +185,7 @@ fn query_text(version: PgVersion) -> String {
 }
 
 fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
-    let garbled = |what: &str| SqlError::new(Stage::Statement, format!("the status query gave an unreadable {what}"));
+    let garbled = |what: &str| SqlError::new(Stage::Statement, format!("the status query returned an invalid {what}"));
     let in_recovery = row.flag(0);
     let timeline = match row.text(1) {
         None => Timeline(0),
@@ -193,7 +202,8 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         in_recovery,
         timeline,
         write_lsn: write_lsn.unwrap_or_default(),
-        replay_lsn: row.parse(3),
+        replay_lsn: row.parse(3).filter(|_| in_recovery),
+        promoted_at: row.parse(3).filter(|_| !in_recovery),
         receive_lsn,
         replay_paused: row.flag(5),
         control_timeline: if version.at_least(90_600) { row.parse(11).map(Timeline) } else { None },
@@ -207,10 +217,16 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         waits_for_nobody_yet: false,
         replays_own_wal: false,
         timeline_start: None,
+        wal_flush: match row.from_end(2).filter(|_| version.at_least(100_000)) {
+            None => WalFlush::Done,
+            Some("t") => WalFlush::Awaited,
+            Some(_) => WalFlush::Pending,
+        },
+        stalled_senders: Vec::new(),
     })
 }
 
-/// Columns 12 to 16. The received timeline means nothing before the sender has reported a position.
+/// Columns 12 to 16. The received timeline is meaningless until the sender has reported a position.
 fn receiver(row: &Row) -> Option<WalReceiver> {
     let latest_end_lsn: Option<Lsn> = row.parse(16);
     let timeline = row.parse(13).filter(|_| latest_end_lsn.is_some()).map_or(Timeline(0), Timeline);
@@ -260,8 +276,9 @@ fn replication(json: Option<&str>) -> Result<Vec<ReplicationConnection>, SqlErro
     Ok(connections.collect())
 }
 
-/// A `timestamptz` of PostgreSQL's ISO style (`2026-11-20 09:18:06.5+00`) as Patroni's REST API and member key show it
-/// (`2026-11-20 09:18:06.500000+00:00`): six digits or none, minutes in the offset. What looks otherwise is kept.
+/// Converts an ISO-style `timestamptz` (`2026-11-20 09:18:06.5+00`) to the form in Patroni's REST API and member key
+/// (`2026-11-20 09:18:06.500000+00:00`): six fractional digits or none, and minutes in the offset. Other input is
+/// returned unchanged.
 fn python_timestamp(text: &str) -> String {
     let Some(sign) = text.get(11..).and_then(|time| time.find(['+', '-'])).map(|i| i + 11) else {
         return text.to_owned();
@@ -281,7 +298,6 @@ fn python_timestamp(text: &str) -> String {
 mod tests {
     use super::*;
 
-    // rows: PG-40
     #[test]
     fn names_follow_the_version() {
         let text = query_text(PgVersion(90_300));

@@ -1,4 +1,4 @@
-//! What a server does not tell by its settings and positions, and its processes give away by what they wait for.
+//! Uses wait events to detect states that a server's settings and positions do not show.
 
 use crate::clock::Clock;
 use crate::cluster::NodeStatus;
@@ -8,33 +8,33 @@ use crate::types::{Lsn, Mono, PgVersion};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-/// Background processes are in `pg_stat_activity` from this version on.
+/// The first version that shows background processes in `pg_stat_activity`.
 const PROCESSES_SINCE: PgVersion = PgVersion(100_000);
-/// The pauses of a checkpoint are in it from this version on.
+/// The first version with a wait event for the pauses in a checkpoint.
 const PAUSES_SINCE: u32 = 150_000;
-/// What a server before that version has counted it tells within half a second.
+/// Allows for statistics on older versions, which are reported within half a second.
 const COUNTED: Duration = Duration::from_secs(2);
-/// After one process of the server has taken new settings in, the others get this.
+/// Time for all server processes to load new settings after one has done so.
 const SPREAD: Duration = Duration::from_millis(100);
-/// Longer than an attempt to fetch a segment from an archive takes.
+/// Longer than an attempt to fetch a segment from an archive should take.
 const STANDSTILL: Duration = Duration::from_secs(120);
 
-/// What is known of it, so that it is asked for only where it is in doubt.
+/// Remembers results, so that the server is queried only when in doubt.
 #[derive(Default)]
 pub(crate) struct SyncWaitProbe {
-    /// Commits wait for `synchronous_standby_names` since it was seen to be empty last.
+    /// Commits have been confirmed to wait for `synchronous_standby_names` since it was last seen empty.
     in_force: Cell<bool>,
-    /// When the list was first seen not to be empty.
+    /// When the list was first seen non-empty.
     listed_since: Cell<Option<Mono>>,
-    /// Pages written by checkpoints some time after that.
+    /// The number of buffers written by checkpoints, sampled some time after `listed_since`.
     written: Cell<Option<u64>>,
-    /// The standby that has replayed all that lay on its disk.
+    /// The standby start that has replayed all of its local WAL.
     replayed: RefCell<Option<Replayed>>,
-    /// How far a standby that replays is, and since when.
+    /// The replay position of a standby that is still replaying, and when it last changed.
     replaying: Cell<Option<(Lsn, Mono)>>,
 }
 
-/// One start of a standby. Its postmaster may start it anew, and then it has received nothing again.
+/// Identifies one start of a standby. A postmaster can restart its children, which resets the received position.
 struct Replayed {
     postmaster_start_time: Option<String>,
     has_received: bool,
@@ -44,14 +44,14 @@ struct Replayed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InForce {
     Yes,
-    /// It was in doubt until now.
+    /// Confirmed by this check.
     SinceNow,
     NotYet,
 }
 
-/// That commits wait at all is a switch in shared memory, which the checkpointer alone sets. It reads new settings when it is
-/// idle and in the pauses of a checkpoint that is on schedule, so not in the immediate one after a promotion, whereas every
-/// session shows the list at once.
+/// Whether commits wait at all depends on a flag in shared memory that only the checkpointer sets. Sessions show a new
+/// list immediately, but the checkpointer loads settings only when it is idle or pauses in a checkpoint that is on
+/// schedule. It does not pause in the immediate checkpoint after a promotion.
 pub(crate) async fn list_in_force(
     probe: &SyncWaitProbe,
     clock: &Clock,
@@ -78,8 +78,8 @@ pub(crate) async fn list_in_force(
     Ok(InForce::SinceNow)
 }
 
-/// Whether the checkpointer waits where it has read the settings before, or a commit waits for standbys. Taken for granted
-/// where the server does not show it.
+/// Whether the checkpointer is in a wait that follows loading the settings, or a commit is waiting for standbys.
+/// Assumed to be true if the server does not show this.
 async fn has_read_settings(session: &Session) -> Result<bool, SqlError> {
     const QUESTION: &str = "SELECT pg_catalog.current_setting('track_activities') = 'off' \
         OR NOT pg_catalog.bool_or(coalesce(backend_type = 'checkpointer', false)) \
@@ -92,8 +92,8 @@ async fn has_read_settings(session: &Session) -> Result<bool, SqlError> {
     Ok(session.query(QUESTION).await?.first().is_none_or(|row| row.flag(0)))
 }
 
-/// The same by what a checkpoint has written, where its pauses do not show: in each the checkpointer reads the settings, and
-/// then counts.
+/// The equivalent check for versions without a wait event for checkpoint pauses. In each pause the checkpointer loads
+/// the settings and then reports its statistics, so a higher count proves a pause.
 async fn has_paused(probe: &SyncWaitProbe, session: &Session, listed_for: Duration) -> Result<bool, SqlError> {
     const QUESTION: &str = "SELECT pg_catalog.pg_stat_get_bgwriter_buf_written_checkpoints()";
     if session.version().at_least(PAUSES_SINCE) || listed_for < COUNTED {
@@ -105,17 +105,17 @@ async fn has_paused(probe: &SyncWaitProbe, session: &Session, listed_for: Durati
     Ok(before.zip(written).is_some_and(|(before, now)| now > before))
 }
 
-/// Whether a standby that was started has still WAL of its own to replay.
+/// Whether a standby still has local WAL to replay after a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Replay {
     Ended,
-    /// That was not known until now.
+    /// Confirmed by this check.
     EndedNow,
     GoesOn,
 }
 
-/// A standby answers queries long before it has replayed what lies on its disk, and until it has received something new its
-/// positions are those of the replay.
+/// A standby accepts queries long before it has replayed its local WAL. Until it receives new WAL, it reports only its
+/// replay position.
 pub(crate) async fn replay(
     probe: &SyncWaitProbe,
     clock: &Clock,
@@ -150,11 +150,11 @@ async fn replays(
     }
     let rows = session.query(QUESTION).await?;
     let Some(place) = rows.first().and_then(|row| row.text(0)) else { return Ok(false) };
-    // It looks for more elsewhere only when there is no more on its disk.
+    // These waits occur only after the local WAL is exhausted.
     if ["RecoveryWalStream", "RecoveryWalAll", "RecoveryRetrieveRetryInterval"].contains(&place) {
         return Ok(false);
     }
-    // One that asks a slow archive again and again never waits there.
+    // A standby that keeps retrying a slow archive never shows those waits.
     let (now, at) = (clock.mono(), status.replay_lsn.unwrap_or_default());
     let since = probe.replaying.get().filter(|(before, _)| *before == at).map_or(now, |(_, since)| since);
     probe.replaying.set(Some((at, since)));

@@ -16,7 +16,7 @@ const TIMELINES_WITH_SEGMENTS: &str = "SELECT DISTINCT pg_catalog.left(name, 8) 
     FROM pg_catalog.pg_ls_dir('pg_wal') name WHERE name ~ '^[0-9A-F]{24}$' ORDER BY 1 DESC LIMIT 8";
 const SIZES: &str = "pg_catalog.current_setting('wal_block_size'), \
     pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size'))::text";
-/// Room for the history of some 20,000 timelines.
+/// Large enough for the history of about 20,000 timelines.
 const FILE_BYTES: u64 = 1 << 20;
 
 /// Finds the start of the timeline, once for each timeline of a server that streams or is the primary.
@@ -30,12 +30,12 @@ pub(super) struct TimelineStartProbe {
 struct Reading {
     postmaster_start_time: Option<String>,
     position: Lsn,
-    /// The timeline for which the result cannot change any more.
+    /// The timeline for which the result is final.
     final_for: Option<Timeline>,
     start: Option<TimelineStart>,
 }
 
-/// The server's timeline, as far as its files tell.
+/// The server's timeline according to its files.
 #[derive(Default)]
 struct Found {
     start: Option<TimelineStart>,
@@ -58,7 +58,7 @@ impl TimelineStartProbe {
             known = last.start;
         }
         let found = match read(session, current, status.position(), known).await {
-            // A file that cannot be read must not cost the server its status. After a timeout (57014) it is asked again.
+            // An unreadable file must not fail the status query. A timeout (57014) is retried instead.
             Err(error) if error.stage == Stage::Statement && !error.is("57014") => {
                 if !self.failing.replace(true) {
                     warn!("Can not read the first WAL record of the timeline: {error}");
@@ -100,7 +100,7 @@ async fn read(
         let history = file_part(&format!("pg_wal/{}", history::file_name(timeline)), 0, FILE_BYTES);
         let stored = file_part(identity::FILE, 0, FILE_BYTES);
         let rows = session.query(&format!("SELECT {history}, {stored}, {SIZES}")).await?;
-        let garbled = || SqlError::new(Stage::Statement, "the server gave no size of its WAL pages and segments");
+        let garbled = || SqlError::new(Stage::Statement, "the server did not report its WAL page and segment sizes");
         let row = rows.first().ok_or_else(garbled)?;
         let Some(parent) = history::parse(&String::from_utf8_lossy(&from_hex(row.text(0)))).pop() else { continue };
         if position <= parent.lsn {

@@ -1,4 +1,4 @@
-//! Citus: its extension in a new cluster, and `pg_dist_node` (CIT-04, CIT-05).
+//! Citus: creates the extension in a new cluster and maintains `pg_dist_node`.
 
 use super::NodeTable;
 use crate::cluster::{NodeAddress, NodeRow, NodeStep};
@@ -14,16 +14,16 @@ use async_trait::async_trait;
 use indexmap::IndexMap;
 use std::time::Duration;
 
-/// A statement that waits for nobody. A commit may wait for a synchronous standby.
+/// For statements that do not wait for locks. A commit may wait for a synchronous standby.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Making database and extension, on a busy disk.
+/// For creating the database and the extension on a busy disk.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
-/// What a node's other connections need to get in, as `pg_dist_authinfo` takes it.
+/// The connection options that `pg_dist_authinfo` needs for connections between nodes.
 const CREDENTIALS: [&str; 3] = ["password", "sslcert", "sslkey"];
 
-/// A standby that does not exist yet must not be waited for.
+/// Do not wait for a standby that does not exist yet.
 const LOCAL_COMMIT: &str = "SET synchronous_commit = 'local'";
-/// So that no password gets into the server's log.
+/// Keeps passwords out of the server log.
 const SILENCE: [&str; 3] =
     ["SET log_statement TO none", "SET log_min_duration_statement TO -1", "SET log_min_error_statement TO 'log'"];
 const ROWS: &str = "SELECT nodeid, groupid, nodename, nodeport, noderole = 'primary',
@@ -39,14 +39,14 @@ async fn open(instance: &Instance, database: &str) -> Result<Session, PgError> {
     .await?)
 }
 
-/// Makes database and extension, and tells Citus how nodes get into each other and where the coordinator is.
+/// Creates the database and the extension, and configures the credentials between nodes and the coordinator's address.
 pub(super) async fn bootstrap(instance: &Instance, citus: &Citus) -> Result<(), PgError> {
     let settings = instance.settings();
     let run = async |session: &Session, sql: &str| session.query_within(sql, BOOTSTRAP_TIMEOUT).await;
     if citus.database != settings.postgresql.database {
         let session = local::open(instance, &SessionOptions::unlimited()).await?;
         run(&session, LOCAL_COMMIT).await?;
-        // `post_bootstrap` may have made it.
+        // `post_bootstrap` may have created it.
         let find = format!("SELECT 1 FROM pg_catalog.pg_database WHERE datname = {}", literal(&citus.database));
         if run(&session, &find).await?.is_empty() {
             run(&session, &format!("CREATE DATABASE {}", identifier(&citus.database))).await?;
@@ -122,7 +122,7 @@ impl NodeTable for Nodes {
                 format!("SELECT pg_catalog.citus_remove_node({}, {})", literal(&from.host), from.port)
             }
         };
-        // Statements in the way are waited for, then cancelled.
+        // Blocking statements are cancelled after `cooldown`.
         Ok(self.session.query_within(&sql, cooldown + TIMEOUT).await.map(drop)?)
     }
 

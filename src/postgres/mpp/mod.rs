@@ -1,5 +1,5 @@
-//! Extensions that spread tables over groups of servers, "massively parallel processing" to Patroni. Citus is the only one; another
-//! one gets a file beside it.
+//! Extensions that distribute tables over groups of servers ("massively parallel processing" in Patroni). Citus is the
+//! only one.
 
 mod citus;
 
@@ -9,41 +9,40 @@ use crate::cluster::{NodeRow, NodeStep};
 use async_trait::async_trait;
 use std::time::Duration;
 
-/// The extension's table of nodes, over a session of its own: a transaction may stay open while clients are held up. Dropping it
-/// rolls the transaction back.
+/// The extension's node table. It has its own session, because a transaction may stay open while clients are blocked.
+/// Dropping it rolls the transaction back.
 #[async_trait(?Send)]
 pub trait NodeTable {
-    /// All rows, with the changes of an open transaction.
+    /// All rows, including the changes of an open transaction.
     async fn rows(&self) -> Result<Vec<NodeRow>, PgError>;
 
-    /// Begins a transaction. The server ends it when it has heard nothing for `limit`: an agent that hangs must not hold up clients.
+    /// Begins a transaction. The server aborts it after `limit` of inactivity, so that a hung agent does not block
+    /// clients.
     async fn begin(&self, limit: Duration) -> Result<(), PgError>;
 
-    /// Carries a step out. Statements in its way are cancelled after `cooldown`.
+    /// Executes a step. Statements that block it are cancelled after `cooldown`.
     async fn apply(&self, step: &NodeStep, cooldown: Duration) -> Result<(), PgError>;
 
-    /// Ends the transaction.
     async fn commit(&self) -> Result<(), PgError>;
 
-    /// Ends the transaction as if it had not been.
     async fn rollback(&self) -> Result<(), PgError>;
 }
 
-/// The table of nodes of the own server.
+/// The node table of the local server.
 ///
 /// # Errors
-/// The member belongs to no such cluster, or the server does not answer.
+/// No such extension is configured, or the server does not respond.
 pub async fn node_table(instance: &Instance) -> Result<Box<dyn NodeTable>, PgError> {
     match &instance.settings().citus {
         Some(citus) => Ok(Box::new(citus::Nodes::open(instance, &citus.database).await?)),
-        None => Err(PgError::Program("no extension with a table of nodes is configured".to_owned())),
+        None => Err(PgError::Program("no extension with a node table is configured".to_owned())),
     }
 }
 
-/// Makes a new cluster the group of a larger one, where that is configured.
+/// Sets up a new cluster as a group of a distributed cluster, if that is configured.
 ///
 /// # Errors
-/// The extension is not installed, or refuses.
+/// The extension is not installed, or a statement fails.
 pub async fn bootstrap(instance: &Instance) -> Result<(), PgError> {
     match &instance.settings().citus {
         Some(settings) => citus::bootstrap(instance, settings).await,

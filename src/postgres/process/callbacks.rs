@@ -1,4 +1,4 @@
-//! Callbacks (CB-01 to CB-05, CB-09): the user's scripts for what happened to the server.
+//! Callbacks: the user's scripts that run on server events.
 
 use super::process_tree::kill_tree;
 use super::program::{clean_environment, split};
@@ -12,27 +12,26 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tracing::{debug, error, warn};
 
-/// The two places where a callback can run: `on_reload` beside all others.
+/// `on_reload` has its own queue, so it can run concurrently with another callback.
 #[derive(Default)]
 pub struct Callbacks {
-    others: Place,
-    on_reload: Place,
+    others: CallQueue,
+    on_reload: CallQueue,
 }
 
-/// Runs one command at a time: the newest one. Commands that are still waiting when a newer one comes are not run.
+/// Runs one command at a time. A newer command replaces any that is still waiting.
 #[derive(Default)]
-struct Place {
+struct CallQueue {
     newest: RefCell<Option<watch::Sender<Call>>>,
 }
 
-/// A command that is to be run.
 #[derive(Clone)]
 struct Call {
     words: Vec<String>,
     umask: u32,
 }
 
-/// The name of an event as scripts get it.
+/// The event name that is passed to scripts.
 #[must_use]
 pub fn event_name(event: CallbackEvent) -> &'static str {
     match event {
@@ -44,7 +43,7 @@ pub fn event_name(event: CallbackEvent) -> &'static str {
     }
 }
 
-/// Starts the callback of this event, if there is one, and returns at once. Must be called within a runtime.
+/// Starts the callback for this event, if any, and returns immediately. Must be called within a runtime.
 pub fn call(instance: &Instance, callbacks: &Callbacks, event: CallbackEvent, role: Role) {
     let settings = instance.settings();
     let name = event_name(event);
@@ -62,13 +61,13 @@ pub fn call(instance: &Instance, callbacks: &Callbacks, event: CallbackEvent, ro
     }
 }
 
-impl Place {
+impl CallQueue {
     fn run(&self, call: Call) {
         let mut newest = self.newest.borrow_mut();
         let call = match &*newest {
             Some(sender) => match sender.send(call) {
                 Ok(()) => return,
-                // Its runner has ended (its runtime did): start another.
+                // The runner's runtime has shut down, so start another runner.
                 Err(watch::error::SendError(call)) => call,
             },
             None => call,
@@ -79,7 +78,8 @@ impl Place {
     }
 }
 
-/// Runs what comes, killing what still runs. When the sender is gone (the agent ends), the last one is left running.
+/// Runs each new command, killing the previous one. When the sender is dropped at agent exit, the last command is left
+/// running.
 async fn run_newest(mut calls: watch::Receiver<Call>) {
     loop {
         let call = calls.borrow_and_update().clone();
@@ -96,9 +96,9 @@ async fn run_newest(mut calls: watch::Receiver<Call>) {
 }
 
 enum Next {
-    /// Another command waits.
+    /// A newer command is waiting.
     Newer,
-    /// It ended by itself, or nobody will send another one.
+    /// The command exited, or the sender was dropped.
     Ended,
 }
 
@@ -106,7 +106,7 @@ async fn wait_or_replace(mut child: Child, calls: &mut watch::Receiver<Call>, wo
     tokio::select! {
         status = child.wait() => {
             match status {
-                Ok(status) if !status.success() => debug!("callback {words:?} ended with {status}"),
+                Ok(status) if !status.success() => debug!("callback {words:?} exited with {status}"),
                 Ok(_) => {}
                 Err(reason) => warn!("cannot wait for callback {words:?}: {reason}"),
             }
@@ -120,7 +120,7 @@ async fn wait_or_replace(mut child: Child, calls: &mut watch::Receiver<Call>, wo
         kill_tree(pid);
         warn!("Killed {words:?} because it was still running");
     }
-    // Only one at a time: what cannot be killed is waited for.
+    // Only one may run at a time, so wait even if it cannot be killed.
     if let Err(reason) = child.wait().await {
         warn!("cannot wait for callback {words:?}: {reason}");
     }
@@ -130,7 +130,7 @@ async fn wait_or_replace(mut child: Child, calls: &mut watch::Receiver<Call>, wo
 fn start(call: &Call) -> Option<Child> {
     let (program, arguments) = call.words.split_first()?;
     let mut command = Command::new(program);
-    // Its output goes where the agent's goes: a script may leave a process behind that writes on.
+    // Inherit the agent's output, because a script may leave a process behind that keeps writing.
     command.args(arguments).stdin(Stdio::null()).process_group(0);
     clean_environment(&mut command);
     start_with_umask(command.as_std_mut(), call.umask);
@@ -164,11 +164,10 @@ mod tests {
         panic!("{} does not appear", path.display());
     }
 
-    // rows: CB-03
     #[tokio::test]
     async fn a_new_callback_kills_the_running_one_and_runs_itself() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::default();
+        let place = CallQueue::default();
         place.run(script(
             dir.path(),
             "sleep 1000 & echo $! > DIR/pid.new; mv DIR/pid.new DIR/pid; wait; touch DIR/wrong",
@@ -177,7 +176,7 @@ mod tests {
         place.run(script(dir.path(), "touch DIR/second"));
         appears(&dir.path().join("second")).await;
         let child = std::fs::read_to_string(dir.path().join("pid")).unwrap();
-        // It was killed, and ends as soon as it gets its turn.
+        // The child was killed, and exits as soon as it is scheduled.
         let stat = format!("/proc/{}/stat", child.trim());
         while std::fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z")) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -185,7 +184,6 @@ mod tests {
         assert!(!dir.path().join("wrong").exists());
     }
 
-    // rows: CB-03
     #[tokio::test]
     async fn on_reload_runs_beside_the_others() {
         let dir = tempfile::tempdir().unwrap();
@@ -209,28 +207,25 @@ mod tests {
         appears(&dir.path().join("reload-done")).await;
     }
 
-    // rows: CB-09
     #[tokio::test]
     async fn one_that_cannot_be_executed_does_not_stop_the_next() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::default();
+        let place = CallQueue::default();
         place.run(Call { words: vec!["/nowhere/script".to_owned()], umask: 0o077 });
         tokio::task::yield_now().await;
         place.run(script(dir.path(), "touch DIR/second"));
         appears(&dir.path().join("second")).await;
     }
 
-    // rows: PG-38
     #[tokio::test]
     async fn what_a_callback_writes_is_closed_to_others() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::default();
+        let place = CallQueue::default();
         place.run(script(dir.path(), "umask > DIR/new; mv DIR/new DIR/mask"));
         appears(&dir.path().join("mask")).await;
         assert_eq!(std::fs::read_to_string(dir.path().join("mask")).unwrap().trim(), "0077");
     }
 
-    // rows: CB-02
     #[tokio::test]
     async fn scripts_get_event_role_and_scope() {
         let dir = tempfile::tempdir().unwrap();

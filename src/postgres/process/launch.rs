@@ -1,7 +1,8 @@
-//! Starting the postmaster (PG-02): detached, with the protected parameters on its command line.
+//! Starts the postmaster, detached, with the controlled parameters on its command line.
 
 use super::libpq_environment::{Heir, is_inherited};
 use super::postmaster;
+use super::start_log::StartLog;
 use crate::cluster::Postmaster;
 use crate::postgres::PgError;
 use crate::postgres::instance::Instance;
@@ -11,11 +12,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use tracing::{debug, info};
 
-/// Starts the server with this configuration file and these parameters; does not wait until it is ready. None may run.
+/// Starts the server without waiting for readiness. No server may be running.
 ///
 /// # Errors
-/// [`PgError::Program`] when it cannot be executed, or another agent or server has the data directory.
-pub async fn launch(instance: &Instance, config_file: &Path, parameters: &[String]) -> Result<Postmaster, PgError> {
+/// [`PgError::Program`] if it cannot be executed, or another agent or server holds the data directory.
+pub async fn launch(
+    instance: &Instance,
+    log: &StartLog,
+    config_file: &Path,
+    parameters: &[String],
+) -> Result<Postmaster, PgError> {
     let mut command = Command::new(instance.bin("postgres"));
     let data_dir = instance.data_dir();
     command.arg("-D").arg(&data_dir);
@@ -23,12 +29,13 @@ pub async fn launch(instance: &Instance, config_file: &Path, parameters: &[Strin
     command.args(parameters);
     set_environment(&mut command, instance);
     if let Some(pid) = postmaster::impostor(&data_dir) {
-        // The server would take the stale pid file for another server's. Removing the file is no way out: its creation
-        // by a server that starts just now could be missed.
+        // PostgreSQL would mistake the stale PID file for that of a running server. Removing the file instead would
+        // race with a server that is just starting.
         info!("Telling pg_ctl that it is safe to ignore postmaster.pid for process {pid}");
         command.env("PG_GRANDPARENT_PID", pid.to_string());
     }
-    command.stdin(instance.claim.for_server(&data_dir)?.map_or_else(Stdio::null, Stdio::from));
+    command.stdin(instance.claim.for_server(&data_dir).await?.map_or_else(Stdio::null, Stdio::from));
+    command.stderr(log.begin(&data_dir));
     let words: Vec<_> = command.get_args().map(|w| w.to_string_lossy()).collect();
     debug!("Starting postgres: {} {}", command.get_program().display(), words.join(" "));
     let spawned = tokio::task::spawn_blocking(move || spawn_detached(&mut command));
@@ -40,7 +47,7 @@ pub async fn launch(instance: &Instance, config_file: &Path, parameters: &[Strin
     Ok(found)
 }
 
-/// The agent's environment without what is the agent's alone.
+/// Passes on the agent's environment, without the agent's own variables.
 fn set_environment(command: &mut Command, instance: &Instance) {
     let has_password = instance.replication_user().password.is_some();
     let inherited = std::env::vars_os().filter(|(name, _)| is_inherited(name, Heir::Server, has_password));
@@ -50,7 +57,7 @@ fn set_environment(command: &mut Command, instance: &Instance) {
     }
 }
 
-/// Under which name a variable of the agent is handed on; `None`: it is not. Only the agent itself speaks to systemd.
+/// The name under which a variable is passed on, or `None` to drop it. Only the agent may notify systemd.
 fn kept(name: OsString) -> Option<OsString> {
     let text = name.to_string_lossy();
     if text == "NOTIFY_SOCKET" || text.starts_with("PATRONI_") || text.starts_with("KUBERNETES_") {
@@ -71,7 +78,6 @@ mod tests {
     use std::ffi::OsString;
     use std::sync::Arc;
 
-    // rows: PG-35
     #[test]
     fn the_kerberos_service_is_handed_on() {
         for name in [None, Some("pg".to_owned())] {

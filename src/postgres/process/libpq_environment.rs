@@ -1,31 +1,32 @@
-//! Variables by which libpq fills or overrides what a connection string says. The agent may have been started with them for
-//! other purposes (`patronictl query`, a backup tool); what it starts must connect where the configuration says.
+//! Environment variables with which libpq completes or overrides a connection string. The agent may have them for other
+//! purposes (`patronictl query`, a backup tool), but its child processes must connect as configured.
 
 use std::ffi::OsStr;
 use std::process::Command;
 
-/// Stronger than, or added to, what a connection string with host and password file says. Variables that protect a connection
-/// (`PGSSL...`, `PGREQUIREAUTH`, `PGCHANNELBINDING`, ...) stay.
+/// These override or extend a complete connection string. Variables that secure a connection (`PGSSL...`,
+/// `PGREQUIREAUTH`, `PGCHANNELBINDING`, ...) are kept.
 const MISLEADING: [&str; 5] = ["PGHOSTADDR", "PGSERVICE", "PGOPTIONS", "PGTARGETSESSIONATTRS", "PGLOADBALANCEHOSTS"];
 
-/// What a program of PostgreSQL takes where its connection string leaves something out.
+/// Defaults for values that a connection string omits.
 const DEFAULTS: [&str; 5] = ["PGHOST", "PGPORT", "PGUSER", "PGDATABASE", "PGAPPNAME"];
 
-/// Stronger than any password file.
+/// Takes precedence over any password file.
 const PASSWORD: &str = "PGPASSWORD";
 
-/// Who gets the agent's environment.
+/// The kind of process that inherits the agent's environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heir {
-    /// A program of PostgreSQL that is told everything.
+    /// A PostgreSQL binary that gets a complete connection string.
     Program,
-    /// The server: its WAL receiver is told everything, while scripts such as `archive_command` may rely on defaults.
+    /// The server. Its WAL receiver gets a complete connection string, but scripts such as `archive_command` may rely
+    /// on defaults.
     Server,
-    /// A script of the user's.
+    /// A user's script.
     Script,
 }
 
-/// Whether a variable of the agent is handed on. `has_password`: the configuration has one, which stands in a password file.
+/// Whether a variable is passed on. `has_password` means that a password is configured and is in a password file.
 #[must_use]
 pub fn is_inherited(name: &OsStr, heir: Heir, has_password: bool) -> bool {
     let Some(name) = name.to_str() else { return true };
@@ -37,7 +38,7 @@ pub fn is_inherited(name: &OsStr, heir: Heir, has_password: bool) -> bool {
     }
 }
 
-/// Takes away from a command what it must not inherit of the agent's environment.
+/// Removes the variables that a command must not inherit.
 pub fn clean(command: &mut Command, heir: Heir, has_password: bool) {
     for (name, _) in std::env::vars_os().filter(|(name, _)| !is_inherited(name, heir, has_password)) {
         command.env_remove(name);

@@ -1,5 +1,6 @@
-//! Processes: the postmaster, programs of PostgreSQL, scripts of the user.
+//! Processes: the postmaster, PostgreSQL binaries and user scripts.
 
+pub mod activity;
 pub mod callbacks;
 pub(super) mod launch;
 pub(super) mod libpq_environment;
@@ -7,3 +8,4 @@ pub mod postmaster;
 pub(super) mod process_tree;
 pub mod program;
 pub(super) mod progress;
+pub(super) mod start_log;

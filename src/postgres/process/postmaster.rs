@@ -1,4 +1,4 @@
-//! The postmaster as a process: finding it by its pid file, watching it, signalling it, killing it with all its children.
+//! Finds, watches, signals and kills the postmaster process.
 
 use crate::cluster::{Postmaster, StopMode};
 use crate::postgres::PgError;
@@ -10,29 +10,28 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// By how much a pid file's start time may differ from the process's, in seconds.
+/// How many seconds the start time in the PID file may differ from that of the process.
 const START_TOLERANCE: u64 = 3;
 
-/// What matters of `postmaster.pid`.
+/// The relevant fields of `postmaster.pid`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PidFile {
-    /// Process id.
     pub pid: i32,
-    /// `postgres --single` wrote it (its pid stands there as a negative number).
+    /// Written by `postgres --single`, which stores a negative PID.
     pub single_user: bool,
-    /// Start, seconds since the epoch by the wall clock of that time; `None` when the line is missing or garbage.
+    /// The wall-clock start time in seconds since the epoch; `None` if the line is missing or invalid.
     pub start: Option<u64>,
 }
 
 impl PidFile {
-    /// Reads the file of a data directory. `None`: there is none, or no pid in it.
+    /// `None` if the file is missing or has no PID.
     #[must_use]
     pub fn read(data_dir: &Path) -> Option<Self> {
         let text = std::fs::read(data_dir.join("postmaster.pid")).ok()?;
         Self::parse(&String::from_utf8_lossy(&text))
     }
 
-    /// Reads the text of the file. `None`: there is no pid in it.
+    /// `None` if the content has no PID.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
@@ -48,9 +47,8 @@ impl PidFile {
     }
 }
 
-/// The living server process of the data directory: the one that was launched or seen last, else the one that the pid
-/// file names, if it proves to be a postmaster of this directory (PG-03). A single-user server counts too: nothing else
-/// may be started beside it.
+/// The running postmaster of the data directory: the one launched or seen last, or else the one in the PID file if it
+/// is verified. A single-user server counts too, because nothing else may be started while it runs.
 #[must_use]
 pub fn find(instance: &Instance) -> Option<Postmaster> {
     let known = instance.postmaster.get();
@@ -69,8 +67,8 @@ pub fn find(instance: &Instance) -> Option<Postmaster> {
     found
 }
 
-/// The pid of a process that a stale pid file names and that is no postmaster of this directory, or one that has ended and
-/// was not reaped yet. A new postmaster must be told to ignore it.
+/// The PID in a stale PID file, if it now belongs to an unrelated process or a zombie. A new postmaster must be told to
+/// ignore it.
 #[must_use]
 pub fn impostor(data_dir: &Path) -> Option<i32> {
     let file = PidFile::read(data_dir)?;
@@ -78,8 +76,8 @@ pub fn impostor(data_dir: &Path) -> Option<i32> {
     if !process.ended && is_postmaster(data_dir, file, process) { None } else { Some(process.pid) }
 }
 
-/// A server process stands in its data directory: that is proof, whatever the wall clock did since its start. Where it
-/// cannot be seen, or the pid was taken by something else, the start time decides.
+/// A postgres process whose working directory is the data directory is the postmaster, even if the wall clock has
+/// changed since. Otherwise the start time decides.
 fn is_postmaster(data_dir: &Path, file: PidFile, process: ProcessStat) -> bool {
     let me = i32::try_from(std::process::id()).unwrap_or_default();
     let parent = sys::stat(me).map_or(0, |s| s.ppid);
@@ -104,7 +102,6 @@ fn is_postmaster(data_dir: &Path, file: PidFile, process: ProcessStat) -> bool {
     }
 }
 
-/// Whether this postmaster runs.
 #[must_use]
 pub fn is_alive(postmaster: Postmaster) -> bool {
     sys::stat(postmaster.pid).is_some_and(|s| s.start_ticks == postmaster.start_ticks && !s.ended)
@@ -115,7 +112,7 @@ fn hold(postmaster: Postmaster) -> Result<Option<Process>, PgError> {
         .map_err(|e| PgError::Program(format!("cannot watch process {}: {e}", postmaster.pid)))
 }
 
-/// Resolves when it has ended.
+/// Resolves when the postmaster has exited.
 pub async fn exited(postmaster: Postmaster) {
     match hold(postmaster) {
         Ok(Some(process)) => process.exited().await,
@@ -137,10 +134,10 @@ fn signal(postmaster: Postmaster, signal: Signal, what: &str) -> Result<(), PgEr
     Ok(())
 }
 
-/// Tells the server to stop. No error when it has ended already.
+/// Signals the server to stop. It is not an error if it has already exited.
 ///
 /// # Errors
-/// [`PgError::Program`] for a single-user server, or when the signal is refused.
+/// [`PgError::Program`] for a single-user server, or if the signal cannot be sent.
 pub fn signal_stop(instance: &Instance, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
     let file = PidFile::read(&instance.data_dir());
     if file.is_some_and(|f| f.single_user && f.pid == postmaster.pid) {
@@ -150,10 +147,10 @@ pub fn signal_stop(instance: &Instance, postmaster: Postmaster, mode: StopMode) 
     signal(postmaster, if mode == StopMode::Fast { Signal::INT } else { Signal::QUIT }, "stop")
 }
 
-/// Tells the server to read its files again.
+/// Signals the server to reload its configuration.
 ///
 /// # Errors
-/// [`PgError::Program`] when there is none, or the signal is refused.
+/// [`PgError::Program`] if it is not running or the signal cannot be sent.
 pub fn reload(instance: &Instance) -> Result<(), PgError> {
     match find(instance) {
         Some(postmaster) => signal(postmaster, Signal::HUP, "reload"),
@@ -161,7 +158,7 @@ pub fn reload(instance: &Instance) -> Result<(), PgError> {
     }
 }
 
-/// The name of the server's executable: the postmaster's own while it lives.
+/// The name of the server's executable, taken from the postmaster while it is running.
 fn executable(instance: &Instance, postmaster: Postmaster) -> String {
     let own = if is_alive(postmaster) { sys::executable_name(postmaster.pid) } else { None };
     let installed = || {
@@ -172,12 +169,12 @@ fn executable(instance: &Instance, postmaster: Postmaster) -> String {
     own.or_else(installed).unwrap_or_else(|| "postgres".to_owned())
 }
 
-/// SIGKILL to the postmaster and all processes of its server, until none is left. The postmaster is suspended first, so
-/// that it starts no new ones meanwhile.
+/// Sends SIGKILL to the postmaster and all other server processes until none is left. The postmaster is suspended
+/// first, so that it starts no new ones.
 ///
 /// # Errors
-/// [`PgError::TimedOut`] when some are left after `patience`.
-pub async fn kill_all(instance: &Instance, postmaster: Postmaster, patience: Duration) -> Result<(), PgError> {
+/// [`PgError::TimedOut`] if some remain after `time_limit`.
+pub async fn kill_all(instance: &Instance, postmaster: Postmaster, time_limit: Duration) -> Result<(), PgError> {
     let executable = executable(instance, postmaster);
     if let Err(error) = signal(postmaster, Signal::STOP, "suspend") {
         warn!("Failed to suspend postmaster: {error}");
@@ -194,29 +191,30 @@ pub async fn kill_all(instance: &Instance, postmaster: Postmaster, patience: Dur
         }
     };
     let pid = postmaster.pid;
-    let late = |_| PgError::TimedOut(format!("processes of the server (pid={pid}) are left after {patience:?}"));
-    tokio::time::timeout(patience, killing).await.map_err(late)
+    let late = |_| PgError::TimedOut(format!("server processes (pid={pid}) still run after {time_limit:?}"));
+    tokio::time::timeout(time_limit, killing).await.map_err(late)
 }
 
-/// How long what outlived its postmaster may take to go after SIGKILL.
+/// How long orphaned backends may take to exit after SIGKILL.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Before anything is done to a data directory whose server is down: this agent must have it, and nothing of a former server is left.
+/// Call this before modifying the data directory of a stopped server. It claims the directory and kills leftover
+/// backends.
 ///
 /// # Errors
-/// [`PgError::Program`] when another agent, or a server elsewhere, has the data directory; else as [`end_orphans`].
+/// [`PgError::Program`] if another agent, or a server elsewhere, holds the directory. Otherwise see [`end_orphans`].
 pub async fn ensure_unused(instance: &Instance) -> Result<(), PgError> {
     if find(instance).is_none() {
-        instance.claim.hold_place(&instance.data_dir())?;
+        instance.claim.hold_place(&instance.data_dir()).await?;
     }
     end_orphans(instance).await
 }
 
-/// SIGKILL to backends that outlived their postmaster. A busy one does not notice that it is alone: it would go on to
-/// commit, while others take over, and no server could be started beside it.
+/// Sends SIGKILL to backends that outlived their postmaster. A busy backend does not notice that the postmaster died.
+/// It could commit during a failover, and it prevents a new server from starting.
 ///
 /// # Errors
-/// [`PgError::TimedOut`] when some are left.
+/// [`PgError::TimedOut`] if some remain.
 pub async fn end_orphans(instance: &Instance) -> Result<(), PgError> {
     if find(instance).is_some() {
         return Ok(());
@@ -234,7 +232,7 @@ pub async fn end_orphans(instance: &Instance) -> Result<(), PgError> {
     let ending = async {
         loop {
             let orphans = left();
-            // Those of a new postmaster are none.
+            // The children of a new postmaster are not orphans.
             if orphans.is_empty() || find(instance).is_some() {
                 return;
             }
@@ -243,13 +241,13 @@ pub async fn end_orphans(instance: &Instance) -> Result<(), PgError> {
             kill(&orphans).await;
         }
     };
-    let late = |_| PgError::TimedOut(format!("processes without postmaster are left after {ORPHANS_TIMEOUT:?}"));
+    let late = |_| PgError::TimedOut(format!("orphaned backends are still running after {ORPHANS_TIMEOUT:?}"));
     tokio::time::timeout(ORPHANS_TIMEOUT, ending).await.map_err(late)
 }
 
-/// Kills processes and gives them a moment to go. What resists (in an uninterruptible wait, say) is found again by the
-/// caller, whose patience decides.
-async fn kill(processes: &[ProcessStat]) {
+/// Kills processes and waits briefly for them to exit. The caller retries until its timeout for any that remain, such
+/// as those in uninterruptible sleep.
+pub(crate) async fn kill(processes: &[ProcessStat]) {
     let mut held = Vec::with_capacity(processes.len());
     for process in processes {
         let opened = Process::open(process.pid, process.start_ticks);
@@ -268,12 +266,12 @@ async fn kill(processes: &[ProcessStat]) {
         () = tokio::time::sleep(Duration::from_millis(200)) => {}
     }
     if held.len() < processes.len() {
-        // Refused: trying again at once would be a busy loop.
+        // A signal failed. Retrying immediately would be a busy loop.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Titles of server processes that serve no client, from 9.3 to 18.
+/// Titles of server processes that are not client backends, from 9.3 to 19.
 static NO_CLIENT: LazyLock<Option<regex_lite::Regex>> = LazyLock::new(|| {
     regex_lite::Regex::new(
         "^postgres:( .*:)? ((archiver|startup|autovacuum launcher|autovacuum worker|checkpointer|logger|\
@@ -281,12 +279,13 @@ static NO_CLIENT: LazyLock<Option<regex_lite::Regex>> = LazyLock::new(|| {
          walwriter|background writer|logical replication launcher|logical replication worker for subscription|\
          logical replication tablesync worker for subscription|\
          logical replication parallel apply worker for subscription|\
-         logical replication apply worker for subscription|slotsync worker|walsummarizer|io worker|bgworker:)( |$)",
+         logical replication apply worker for subscription|slotsync worker|walsummarizer|io worker|syslogger|\
+         datachecksums launcher|datachecksums worker|bgworker:)( |$)",
     )
     .ok()
 });
 
-/// Whether no backend of a client is left. Own connections count as clients: a stopping server ends them too.
+/// Whether no client backend is left. The agent's own connections count too, since a stopping server terminates them.
 #[must_use]
 pub fn no_clients(instance: &Instance, postmaster: Postmaster) -> bool {
     let processes = if is_alive(postmaster) {
@@ -347,7 +346,7 @@ mod tests {
         std::fs::write(dir.join("postmaster.pid"), format!("{pid}\n{}\n{start}\n", dir.display())).unwrap();
     }
 
-    /// A process that is no child of this one (a child would never be taken for a postmaster).
+    /// A process that is not our child, because a child is never accepted as a postmaster.
     fn stranger(dir: &Path) -> ProcessStat {
         sys::detach::spawn_detached(Command::new("sleep").arg("60").current_dir(dir)).unwrap()
     }
@@ -373,7 +372,7 @@ mod tests {
         }
         assert_eq!(impostor(dir.path()), Some(i32::try_from(zombie.id()).unwrap()));
         zombie.wait().unwrap();
-        // Known by now: the file is not needed any more.
+        // The postmaster is cached, so the file is no longer needed.
         std::fs::remove_file(dir.path().join("postmaster.pid")).unwrap();
         assert_eq!(find(&instance), Some(found));
         signal_stop(&instance, found, StopMode::Fast).unwrap();
@@ -411,7 +410,7 @@ mod tests {
     #[tokio::test]
     async fn all_processes_of_the_server_are_killed() {
         let dir = tempfile::tempdir().unwrap();
-        // A copy named postgres stands for a backend that outlived its postmaster; its child for an archive_command.
+        // A shell named postgres simulates an orphaned backend, and its child simulates an archive_command.
         let program = dir.path().join("postgres");
         std::fs::copy("/bin/sh", &program).unwrap();
         std::os::unix::fs::chown(&program, None, None).unwrap();
@@ -435,7 +434,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(proptest::prelude::ProptestConfig::with_cases(128))]
 
-        // Signals go to this number: 0 and negative ones would be groups of processes.
+        // Signals are sent to this PID. Zero and negative numbers would address process groups.
         #[test]
         fn whatever_the_file_says_its_pid_is_one_process(text in ".{0,20}|-?[0-9]{1,12}(\n.{0,8}){0,3}\n-?[0-9]{0,22}") {
             if let Some(file) = PidFile::parse(&text) {

@@ -1,11 +1,11 @@
-//! A child process with everything it started: found through `/proc`, killed as a whole.
+//! Finds a child process's descendants through `/proc` and kills them together.
 
 use crate::sys::{self, ProcessStat};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use std::collections::HashSet;
 use tracing::debug;
 
-/// All living descendants of a process.
+/// All running descendants of a process.
 pub(crate) fn descendants(root: i32) -> Vec<ProcessStat> {
     sys::descendants_of(&HashSet::from([root]), &sys::process_stats())
 }
@@ -18,7 +18,7 @@ fn signal(pid: i32, signal: Signal) {
     }
 }
 
-/// A signal to every process of a group.
+/// Signals every process in a group.
 pub(crate) fn signal_group(leader: i32, which: Signal) {
     if let Some(target) = Pid::from_raw(leader)
         && let Err(error) = kill_process_group(target, which)
@@ -27,10 +27,10 @@ pub(crate) fn signal_group(leader: i32, which: Signal) {
     }
 }
 
-/// SIGKILL to a child that leads a process group, to that group, and to descendants that left it. The child must not
-/// have been waited for yet (or its pid could be somebody else's).
+/// Sends SIGKILL to a child that leads a process group, to that group, and to descendants that left it. The child must
+/// not have been reaped yet, or its PID could have been reused.
 pub(crate) fn kill_tree(leader: i32) {
-    // Stopped, it cannot start more while its descendants are listed.
+    // Suspend it, so that it cannot fork while its descendants are listed.
     signal(leader, Signal::STOP);
     let family = descendants(leader);
     signal_group(leader, Signal::KILL);
@@ -38,7 +38,7 @@ pub(crate) fn kill_tree(leader: i32) {
     kill_listed(&family);
 }
 
-/// SIGKILL to processes that were listed before, as far as they are still the same.
+/// Sends SIGKILL to previously listed processes, unless their PIDs were reused.
 pub(crate) fn kill_listed(family: &[ProcessStat]) {
     for member in family {
         if sys::stat(member.pid).is_some_and(|now| now.start_ticks == member.start_ticks) {
@@ -47,8 +47,7 @@ pub(crate) fn kill_listed(family: &[ProcessStat]) {
     }
 }
 
-/// Whether anything of a child's group or of its listed descendants is still there. The child itself must have been
-/// waited for.
+/// Whether any process of a child's group or of its listed descendants remains. The child must have been reaped.
 pub(crate) fn any_left(leader: i32, family: &[ProcessStat]) -> bool {
     let group = Pid::from_raw(leader).is_some_and(|group| test_kill_process_group(group).is_ok());
     let lives = |m: &ProcessStat| sys::stat(m.pid).is_some_and(|now| now.start_ticks == m.start_ticks && !now.ended);
@@ -79,11 +78,11 @@ mod tests {
         assert!(family.iter().any(has_left), "{family:?}");
         kill_tree(pid);
         child.wait().unwrap();
-        // Killed; perhaps not reaped yet by whoever inherited it.
+        // They were killed, but their new parent may not have reaped them yet.
         let lives = |p: &ProcessStat| sys::stat(p.pid).is_some_and(|now| !now.ended);
-        let mut patience = 100_000;
-        while family.iter().any(lives) && patience > 0 {
-            patience -= 1;
+        let mut time_limit = 100_000;
+        while family.iter().any(lives) && time_limit > 0 {
+            time_limit -= 1;
             std::thread::yield_now();
         }
         assert!(!family.iter().any(lives), "{family:?}");

@@ -1,5 +1,6 @@
-//! Programs and scripts that take long: run in a process group of their own, output into the log, cancellable (BOOT-21).
+//! Runs long, cancellable binaries and scripts in their own process group, and logs their output.
 
+use super::activity;
 use super::libpq_environment::{self, Heir};
 use super::process_tree::{any_left, descendants, kill_listed, kill_tree, signal_group};
 use super::progress::{ProgressBoard, ProgressReader};
@@ -10,7 +11,9 @@ use crate::postgres::{Cancel, PgError, files};
 use crate::sys::{ProcessStat, start_with_umask};
 use rustix::process::Signal;
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,17 +22,19 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 
-/// Between SIGTERM and SIGKILL when a program is cancelled.
+/// Time between SIGTERM and SIGKILL on cancellation.
 const TERM_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the end of killed processes that are not children of ours, looking this often.
+/// How long to wait for killed processes that are not our children.
 const REST_TIMEOUT: Duration = Duration::from_secs(2);
 const REST_POLL: Duration = Duration::from_millis(10);
-/// How long output is still read after the program ended: a process it left behind may hold the pipe for ever.
+/// How long output is still read after the exit. A leftover process may hold the pipe open forever.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Output beyond this is not kept (it is still read, so that the program does not stall).
+/// A program without a deadline is terminated after this long without progress. It exceeds pg_basebackup's wait for two
+/// spread checkpoints with a `checkpoint_timeout` of an hour.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
+/// Output beyond this is read but discarded, so that the command does not block.
 const LONGEST_OUTPUT: usize = 1024 * 1024;
 
-/// A program that is to be run.
 #[derive(Clone, Debug)]
 pub struct Program {
     words: Vec<OsString>,
@@ -37,23 +42,24 @@ pub struct Program {
     heir: Heir,
     umask: u32,
     deadline: Option<Duration>,
+    data_dir: Option<PathBuf>,
+    working_directory: Option<PathBuf>,
     keep_output: bool,
     progress: Option<(ProgressBoard, Work)>,
+    input: Option<Arc<File>>,
 }
 
-/// How a program ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Finished {
-    /// Exit code; a negative signal number when a signal ended it.
+    /// The exit code, or the negated signal number if it was killed by a signal.
     pub code: i32,
-    /// Standard output, when it was to be kept.
+    /// Standard output, with [`Program::keep_output`].
     pub stdout: String,
-    /// Standard error, when it was to be kept.
+    /// Standard error, with [`Program::keep_output`].
     pub stderr: String,
 }
 
 impl Finished {
-    /// It ended with exit code 0.
     #[must_use]
     pub fn success(&self) -> bool {
         self.code == 0
@@ -61,7 +67,7 @@ impl Finished {
 }
 
 impl Program {
-    /// A program by its path or by a name for PATH. Files that it makes are for their owner alone.
+    /// Takes a path, or a name to look up in PATH. The umask is 0077.
     #[must_use]
     pub fn new(program: impl Into<OsString>) -> Self {
         Self {
@@ -70,18 +76,32 @@ impl Program {
             heir: Heir::Script,
             umask: 0o077,
             deadline: None,
+            data_dir: None,
+            working_directory: None,
             keep_output: false,
             progress: None,
+            input: None,
         }
     }
 
-    /// One of PostgreSQL's programs, with the environment that the configuration asks for (PG-35).
+    /// A PostgreSQL binary, with the configured environment.
     #[must_use]
     pub fn of_server(instance: &Instance, name: &str) -> Self {
-        Self { heir: Heir::Program, ..Self::new(instance.bin(name)).for_server(instance) }
+        Self::of_version(instance, instance.bin(name))
     }
 
-    /// A user's command, split as Patroni does it. What cannot be split or is empty is an error.
+    /// The same for a binary of any version.
+    #[must_use]
+    pub fn of_version(instance: &Instance, program: PathBuf) -> Self {
+        Self { heir: Heir::Program, ..Self::new(program).for_server(instance) }
+    }
+
+    #[must_use]
+    pub fn in_directory(self, directory: PathBuf) -> Self {
+        Self { working_directory: Some(directory), ..self }
+    }
+
+    /// A user's command, split into words as in Patroni. An empty or invalid command is an error.
     pub fn command(instance: &Instance, command: &str) -> Result<Self, PgError> {
         let words = split(command)?;
         let mut words = words.into_iter().map(OsString::from);
@@ -89,7 +109,7 @@ impl Program {
         Ok(Self::new(program).for_server(instance).args(words))
     }
 
-    /// A command line for `sh -c`: for commands that PostgreSQL itself would hand to a shell.
+    /// A command line for `sh -c`, for commands that PostgreSQL would also run through a shell.
     #[must_use]
     pub fn shell(instance: &Instance, line: &str) -> Self {
         Self::new("/bin/sh").for_server(instance).args(["-c", line])
@@ -97,70 +117,74 @@ impl Program {
 
     fn for_server(mut self, instance: &Instance) -> Self {
         self.umask = files::program_umask(&instance.data_dir());
+        self.data_dir = Some(instance.data_dir());
         match instance.settings().postgresql.krbsrvname.as_deref() {
             Some(name) => self.env("PGKRBSRVNAME", name),
             None => self,
         }
     }
 
-    /// Adds an argument.
     #[must_use]
     pub fn arg(mut self, argument: impl Into<OsString>) -> Self {
         self.words.push(argument.into());
         self
     }
 
-    /// Adds arguments.
     #[must_use]
     pub fn args(mut self, arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Self {
         self.words.extend(arguments.into_iter().map(Into::into));
         self
     }
 
-    /// Sets an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Sets environment variables.
     #[must_use]
     pub fn envs(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
         self.environment.extend(variables);
         self
     }
 
-    /// After this long it is ended.
+    /// Sets a timeout, after which the command is terminated.
     #[must_use]
     pub fn within(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// Its output comes back in [`Finished`] instead of going to the log.
+    /// Sets standard input. The default is /dev/null.
+    #[must_use]
+    pub fn input(mut self, file: Option<File>) -> Self {
+        self.input = file.map(Arc::new);
+        self
+    }
+
+    /// Returns the output in [`Finished`] instead of logging it.
     #[must_use]
     pub fn keep_output(mut self) -> Self {
         self.keep_output = true;
         self
     }
 
-    /// Lines of its output that tell how far it is go to this board, and nowhere else.
+    /// Sends progress lines to this board instead of the log.
     #[must_use]
     pub fn tell_progress(mut self, board: &ProgressBoard, work: Work) -> Self {
         self.progress = Some((ProgressBoard::clone(board), work));
         self
     }
 
-    /// The words as they would be typed, for messages.
+    /// The command line, for messages.
     #[must_use]
     pub fn shown(&self) -> String {
         let words: Vec<_> = self.words.iter().map(|w| w.to_string_lossy()).collect();
         words.join(" ")
     }
 
-    /// Runs it to its end. Errors: it cannot be executed, it was cancelled, its deadline passed; a bad exit code is no
-    /// error here. When this future is dropped, the program is killed with all that it started.
+    /// Runs the command to completion. Fails if it cannot be executed, is cancelled or times out; a non-zero exit code
+    /// is not an error. Dropping the future kills the command and its descendants.
     pub async fn run(self, cancel: &Cancel) -> Result<Finished, PgError> {
         if *cancel.borrow() {
             return Err(PgError::Cancelled);
@@ -170,13 +194,18 @@ impl Program {
         let name = self.words.first().map(|w| base_name(w)).unwrap_or_default();
         let progress = self.progress.as_ref().map(|(board, work)| Arc::new(ProgressReader::new(board, *work)));
         let stdout = collect(running.child.stdout.take(), self.keep_output, name.clone(), None);
-        // Both programs that can tell use standard error.
+        // pg_basebackup and pg_rewind both report progress on standard error.
         let stderr =
             collect(running.child.stderr.take(), self.keep_output, name, progress.as_ref().map(Arc::downgrade));
+        let pid = running.pid;
         let deadline = async {
+            let data_dir = self.data_dir.clone();
             match self.deadline {
                 Some(length) => tokio::time::sleep(length).await,
-                None => std::future::pending().await,
+                None => {
+                    let measure = async move || activity::of_program(pid?, data_dir.clone()).await;
+                    activity::unchanged_for(IDLE_TIMEOUT, measure).await;
+                }
             }
         };
         let status = tokio::select! {
@@ -187,7 +216,7 @@ impl Program {
             }
             () = deadline => {
                 running.end(&self.shown()).await;
-                return Err(PgError::TimedOut(format!("{} took too long", self.shown())));
+                return Err(PgError::TimedOut(format!("{} timed out", self.shown())));
             }
         };
         running.pid = None;
@@ -200,7 +229,11 @@ impl Program {
         let mut words = self.words.iter();
         let program = words.next().ok_or_else(|| PgError::Program("the command is empty".to_owned()))?;
         let mut command = Command::new(program);
-        command.args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        let input = self.input.as_ref().and_then(|file| file.try_clone().ok()).map_or_else(Stdio::null, Stdio::from);
+        command.args(words).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        if let Some(directory) = &self.working_directory {
+            command.current_dir(directory);
+        }
         clean_environment(&mut command);
         let has_password = self.environment.iter().any(|(name, _)| name == "PGPASSFILE");
         libpq_environment::clean(command.as_std_mut(), self.heir, has_password);
@@ -215,12 +248,12 @@ pub fn split(command: &str) -> Result<Vec<String>, PgError> {
     words::split(command).ok_or_else(|| PgError::Program(format!("cannot split the command: {command}")))
 }
 
-/// An option from the configuration as an argument; a switch has no value.
+/// Formats a configured option as an argument. A flag has no value.
 pub(crate) fn option(name: &str, value: Option<&str>) -> String {
     value.map_or_else(|| format!("--{name}"), |value| format!("--{name}={value}"))
 }
 
-/// Configuration of this agent (with passwords, perhaps) is not for the programs that it starts.
+/// Removes the agent's configuration, which may contain passwords, from a command's environment.
 pub(crate) fn clean_environment(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PATRONI_") {
@@ -233,7 +266,7 @@ fn base_name(program: &OsStr) -> String {
     std::path::Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned()
 }
 
-/// Waits until the flag is raised; for ever when nobody can raise it any more.
+/// Waits until the flag is set. Never returns if the sender is dropped first.
 pub async fn raised(cancel: &Cancel) {
     let mut cancel = cancel.clone();
     if cancel.wait_for(|raised| *raised).await.is_err() {
@@ -241,7 +274,7 @@ pub async fn raised(cancel: &Cancel) {
     }
 }
 
-/// Waits this long. An error when it is cancelled before.
+/// Sleeps, or fails if cancelled first.
 pub async fn pause(length: Duration, cancel: &Cancel) -> Result<(), PgError> {
     tokio::select! {
         () = tokio::time::sleep(length) => Ok(()),
@@ -249,14 +282,14 @@ pub async fn pause(length: Duration, cancel: &Cancel) -> Result<(), PgError> {
     }
 }
 
-/// A child that is killed with its tree if it is dropped while it runs.
+/// A child whose process tree is killed if it is dropped while running.
 struct Running {
     child: Child,
     pid: Option<i32>,
 }
 
 impl Running {
-    /// SIGTERM to its group, SIGKILL to the whole tree when it has not ended after 10 s.
+    /// Sends SIGTERM to the group, then SIGKILL to the whole tree if the child has not exited after 10 s.
     async fn end(&mut self, shown: &str) {
         let Some(pid) = self.pid else { return };
         info!("Terminating {shown}");
@@ -276,15 +309,15 @@ impl Running {
                         self.pid = None;
                         kill_rest(pid, &family).await;
                     }
-                    Err(_) => warn!("{shown} does not end even by SIGKILL"),
+                    Err(_) => warn!("{shown} did not exit after SIGKILL"),
                 }
             }
         }
     }
 }
 
-/// Kills what a program left behind and waits for that to be gone: whoever cancelled may now remove the files that these
-/// processes were writing.
+/// Kills leftover processes and waits for them to exit, because the caller may next remove the files that they were
+/// writing.
 async fn kill_rest(leader: i32, family: &[ProcessStat]) {
     let mut waited = Duration::ZERO;
     while any_left(leader, family) && waited < REST_TIMEOUT {
@@ -338,7 +371,7 @@ fn collect(
     }))
 }
 
-/// Whether a line was only about progress, which has been noted as long as the program runs.
+/// Records a progress line while the command runs, and returns whether the line was one.
 fn is_progress(reader: Option<&Weak<ProgressReader>>, line: &[u8]) -> bool {
     let reader = reader.and_then(Weak::upgrade);
     reader.is_some_and(|reader| reader.take(&String::from_utf8_lossy(line)))
@@ -349,12 +382,12 @@ async fn finish(reader: Option<JoinHandle<String>>) -> String {
     match tokio::time::timeout(OUTPUT_TIMEOUT, &mut reader).await {
         Ok(Ok(text)) => text,
         Ok(Err(error)) => {
-            debug!("reader of a program's output: {error}");
+            debug!("the output reader failed: {error}");
             String::new()
         }
         Err(_) => {
-            // What it left running keeps writing to nobody, as it would after the agent's end.
-            debug!("output is still open after the program ended");
+            // Output of leftover processes is no longer collected.
+            debug!("the output pipe is still open after the command exited");
             String::new()
         }
     }

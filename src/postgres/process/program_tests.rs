@@ -17,7 +17,6 @@ async fn output_environment_and_exit_code_come_back() {
     assert!(matches!(error, PgError::Program(ref text) if text.contains("/nowhere/program")), "{error}");
 }
 
-// rows: PG-38
 #[tokio::test]
 async fn what_a_program_makes_is_as_closed_as_the_data_directory() {
     use std::os::unix::fs::PermissionsExt;
@@ -39,7 +38,7 @@ async fn lines_about_progress_go_to_the_board_and_nowhere_else() {
     let (_owner, cancel) = watch::channel(false);
     let board: ProgressBoard = Arc::new(watch::channel(None).0);
     let mut seen = board.subscribe();
-    // It goes on until the line was seen.
+    // The script keeps running until the line has been seen.
     let dir = tempfile::tempdir().unwrap();
     let read = dir.path().join("read");
     let script = format!(
@@ -56,16 +55,15 @@ async fn lines_about_progress_go_to_the_board_and_nowhere_else() {
     let (finished, progress) = tokio::join!(program.run(&cancel), watching);
     assert_eq!(finished.unwrap().stderr, "odd\n");
     assert_eq!(progress.map(|p| (p.work, p.bytes)), Some((Work::BaseBackup, 1024)));
-    assert!(board.borrow().is_none(), "it is wiped at the end");
+    assert!(board.borrow().is_none(), "it is cleared at the end");
 }
 
-// rows: BOOT-21
 #[tokio::test]
-async fn who_ignores_the_request_to_end_is_killed_with_the_whole_tree() {
+async fn a_command_that_ignores_sigterm_is_killed_with_its_tree() {
     let (owner, cancel) = watch::channel(false);
     let dir = tempfile::tempdir().unwrap();
     let pids = dir.path().join("pids");
-    // The grandchild has a session of its own: a signal to the group does not reach it.
+    // The grandchild has its own session, so a signal to the group does not reach it.
     let script =
         format!("trap '' TERM; setsid sh -c \"trap '' TERM; sleep 1000\" & echo $$ $! > {}; wait", pids.display());
     let canceller = async {
@@ -88,7 +86,6 @@ async fn who_ignores_the_request_to_end_is_killed_with_the_whole_tree() {
     }
 }
 
-// rows: BOOT-21
 #[tokio::test]
 async fn a_raised_flag_ends_the_program_and_its_children() {
     let (owner, cancel) = watch::channel(false);
@@ -102,7 +99,7 @@ async fn a_raised_flag_ends_the_program_and_its_children() {
         0,
     )
     .unwrap();
-    // The child opens the pipe, which releases the canceller; both end by SIGTERM to the group.
+    // The child opens the pipe, which unblocks the cancelling task. SIGTERM to the group stops both processes.
     let script = format!("sleep 1000 & echo $! > {}; wait", pipe.display());
     let run = sh(&script).run(&cancel);
     let canceller = async {
@@ -130,4 +127,40 @@ async fn a_deadline_ends_it_and_a_left_behind_process_does_not_hold_it() {
 fn commands_are_split_as_a_shell_does() {
     assert_eq!(split("/bin/x 'a b' c\\ d").unwrap(), ["/bin/x", "a b", "c d"]);
     assert!(split("/bin/x 'a").is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_program_without_io_times_out() {
+    let (_owner, cancel) = watch::channel(false);
+    let clock = crate::clock::Clock::tokio(crate::types::Wall::UNIX_EPOCH);
+    let began = clock.mono();
+    let result = Program::new("sleep").arg("30").run(&cancel).await;
+    assert!(matches!(result, Err(PgError::TimedOut(_))), "{result:?}");
+    assert!(clock.mono().since(began) >= IDLE_TIMEOUT);
+}
+
+#[tokio::test]
+async fn a_growing_data_directory_is_progress_of_an_idle_program() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
+    let pid = i32::try_from(child.id()).unwrap();
+    let measure = async || activity::of_program(pid, Some(directory.path().to_owned())).await;
+    activity::unchanged_for(Duration::from_millis(200), measure).await;
+    let before = measure().await.unwrap();
+    std::fs::create_dir_all(directory.path().join("base/5")).unwrap();
+    std::fs::write(directory.path().join("base/5/16384"), [0; 8192]).unwrap();
+    assert!(measure().await.unwrap() >= before + 8192);
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pre_promote_script_that_hangs_times_out() {
+    use crate::postgres::{PostgresControl, server::Server};
+    let (_owner, cancel) = watch::channel(false);
+    let directory = tempfile::tempdir().unwrap();
+    let mut settings = crate::postgres::test_settings::settings(directory.path());
+    settings.postgresql.pre_promote = Some("sleep 30".to_owned());
+    let result = Server::new(Arc::new(settings), crate::clock::Clock::system()).pre_promote(cancel).await;
+    assert!(matches!(result, Err(PgError::TimedOut(_))), "{result:?}");
 }

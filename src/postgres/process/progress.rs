@@ -1,13 +1,13 @@
-//! Reads how far pg_basebackup and pg_rewind are from what they print with `--progress`.
+//! Parses the `--progress` output of pg_basebackup and pg_rewind.
 
 use crate::cluster::{Progress, Work};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Where the present progress stands, for whoever wants to know; `None`: no such work runs.
+/// Publishes the current progress; `None` if no operation is running.
 pub type ProgressBoard = Arc<watch::Sender<Option<Progress>>>;
 
-/// The reader of one program's output. What it wrote on the board is wiped when it is dropped.
+/// Reads one command's output. Clears the board when it is dropped.
 #[derive(Debug)]
 pub struct ProgressReader {
     board: ProgressBoard,
@@ -15,14 +15,13 @@ pub struct ProgressReader {
 }
 
 impl ProgressReader {
-    /// Begins with nothing done.
     #[must_use]
     pub fn new(board: &ProgressBoard, work: Work) -> Self {
         board.send_replace(Some(Progress { work, bytes: 0, total_bytes: None }));
         Self { board: Arc::clone(board), work }
     }
 
-    /// Takes a line of output. Whether it told of progress, and of nothing else.
+    /// Processes a line of output. Returns whether it was a progress line.
     pub fn take(&self, line: &str) -> bool {
         let Some((bytes, total)) = parse(line) else { return false };
         self.board.send_replace(Some(Progress { work: self.work, bytes, total_bytes: Some(total) }));
@@ -36,7 +35,8 @@ impl Drop for ProgressReader {
     }
 }
 
-/// `12345/67890 kB (18%), 0/1 tablespace` or `12345/67890 kB (18%) copied`, in whatever language: bytes done and in all.
+/// Parses `12345/67890 kB (18%), 0/1 tablespace` or `12345/67890 kB (18%) copied`, in any locale. Returns (bytes done,
+/// total bytes).
 fn parse(line: &str) -> Option<(u64, u64)> {
     let (done, rest) = line.trim().split_once('/')?;
     let end = rest.find(|c: char| !c.is_ascii_digit())?;

@@ -1,4 +1,4 @@
-//! The user's archive and restore commands, run by the agent itself (REW-07, REW-08).
+//! Runs the user's archive and restore commands from the agent.
 
 use crate::postgres::configuration::guc;
 use crate::postgres::data_dir::controldata::ControlFile;
@@ -11,10 +11,10 @@ use tracing::{error, info};
 
 /// The label in pg_controldata's output.
 const LAST_SEGMENT: &str = "Latest checkpoint's REDO WAL file";
-/// What the archive gets to take one segment outside of the server's own archiver.
+/// Timeout for archiving one segment outside the server's archiver.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// `archive_command`, when archiving is on by the server's files.
+/// `archive_command`, if archiving is enabled in the configuration files.
 pub async fn archive_command(instance: &Instance) -> Option<String> {
     let get = async |name| match guc::offline(instance, name).await {
         Ok(value) => value,
@@ -28,8 +28,8 @@ pub async fn archive_command(instance: &Instance) -> Option<String> {
     if on { get("archive_command").await.filter(|command| !command.is_empty()) } else { None }
 }
 
-/// Archives the segment in which the shutdown checkpoint of the stopped server begins. Its own archiver leaves the last
-/// segment out, since more could be written to it.
+/// Archives the segment in which the stopped server's shutdown checkpoint starts. The server's archiver skips the last
+/// segment because it is incomplete.
 pub async fn archive_checkpoint(instance: &Instance, control: &ControlFile, cancel: &Cancel) -> Result<(), PgError> {
     let Some(command) = archive_command(instance).await else {
         info!("Not archiving latest checkpoint WAL file. Archiving is not configured.");
@@ -49,8 +49,8 @@ pub async fn archive_checkpoint(instance: &Instance, control: &ControlFile, canc
     Err(PgError::Program("Failed to archive WAL file with the shutdown checkpoint".to_owned()))
 }
 
-/// Archives the segments that are marked ready. The new primary may have recycled them on its side, and a standby made
-/// of this server will never archive them: without this they could be lost. A failure is only logged.
+/// Archives the segments that are marked ready, which could otherwise be lost: the new primary may have recycled them,
+/// and this server will not archive them as a standby. A failure is only logged.
 pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), PgError> {
     let Some(command) = archive_command(instance).await else { return Ok(()) };
     let wal_dir = instance.wal_dir();
@@ -70,8 +70,8 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         }
         let line = expand(&command, &wal_dir, &segment);
         info!("Trying to archive {segment}: {line}");
-        // PostgreSQL runs archive_command through a shell, in the data directory: it may be relative to that.
-        match Program::shell(instance, &in_data_dir(instance, &line)).run(cancel).await {
+        // PostgreSQL runs archive_command through a shell in the data directory, so it may use relative paths.
+        match Program::shell(instance, &in_data_dir(instance, &line)).within(SEGMENT_TIMEOUT).run(cancel).await {
             Ok(finished) if finished.success() => {
                 let done = status_dir.join(format!("{segment}.done"));
                 if let Err(reason) = std::fs::rename(&marker, &done) {
@@ -118,7 +118,7 @@ fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b))
 }
 
-/// Fetches a missing segment with `restore_command`. Whether it worked.
+/// Fetches a missing segment with `restore_command`. Returns whether that succeeded.
 pub async fn restore_segment(
     instance: &Instance,
     command: &str,
@@ -131,13 +131,14 @@ pub async fn restore_segment(
         return Ok(false);
     }
     // PostgreSQL runs restore_command through a shell, in the data directory, like archive_command.
-    Ok(Program::shell(instance, &in_data_dir(instance, &line)).run(cancel).await?.success())
+    Ok(Program::shell(instance, &in_data_dir(instance, &line)).within(SEGMENT_TIMEOUT).run(cancel).await?.success())
 }
 
-/// Replaces `%p`, `%f`, `%r` and `%%` as PostgreSQL does. `%r` (the oldest segment still needed) is not known here: the
-/// first of all segments keeps everything.
+/// Replaces `%p`, `%f`, `%r` and `%%` as PostgreSQL does. The oldest segment still needed (`%r`) is unknown here, so
+/// the very first segment is used, which keeps everything.
 fn expand(command: &str, wal_dir: &Path, segment: &str) -> String {
-    expand_path(command, &wal_dir.join(segment), segment)
+    // Relative, so that spaces in the path of the data directory do not reach the shell.
+    expand_path(command, &Path::new(wal_dir.file_name().unwrap_or_default()).join(segment), segment)
 }
 
 fn expand_path(command: &str, path: &Path, name: &str) -> String {
@@ -160,7 +161,7 @@ fn expand_path(command: &str, path: &Path, name: &str) -> String {
     line
 }
 
-/// The name of the segment whose absence pg_rewind complains about.
+/// The segment that pg_rewind reports as missing.
 #[must_use]
 pub fn missing_segment(output: &str, wal_dir_name: &str) -> Option<String> {
     output.lines().find_map(|line| {
@@ -179,7 +180,7 @@ mod tests {
     fn placeholders_are_replaced_as_postgresql_does() {
         let dir = Path::new("/data/pg_wal");
         for (command, line) in [
-            ("cp %p /arch/%f", "cp /data/pg_wal/SEG /arch/SEG"),
+            ("cp %p /arch/%f", "cp pg_wal/SEG /arch/SEG"),
             ("x %r %% %x %", "x 000000010000000000000001 % %x %"),
             ("%%p", "%p"),
         ] {
@@ -196,7 +197,7 @@ mod tests {
         let settings = std::sync::Arc::new(crate::postgres::test_settings::settings(&data));
         let instance = Instance::new(settings, crate::clock::Clock::system());
         let (_owner, cancel) = tokio::sync::watch::channel(false);
-        let command = "F=../%f.old; test -f $F && cat < $F | cat > pg_wal/%f";
+        let command = "F=../%f.old; test -f $F && cat < $F | cat > %p";
         assert!(restore_segment(&instance, command, "SEG", &cancel).await.unwrap());
         assert_eq!(std::fs::read_to_string(data.join("pg_wal/SEG")).unwrap(), "wal");
         assert!(!restore_segment(&instance, command, "OTHER", &cancel).await.unwrap());

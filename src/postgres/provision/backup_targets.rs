@@ -1,5 +1,5 @@
-//! Folders outside the data directory that pg_basebackup fills: that of the WAL, and those of tablespaces. When the data
-//! directory was lost without them they are full, and the program refuses to fill them again.
+//! Directories outside the data directory that pg_basebackup fills: the WAL directory and tablespaces. If only the data
+//! directory was lost, they are not empty, and pg_basebackup refuses to use them.
 
 use crate::cluster::Upstream;
 use crate::postgres::connection::options::SessionOptions;
@@ -19,24 +19,23 @@ use tracing::{error, warn};
 const TABLESPACES: &str = "SELECT pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace";
 /// 9.6 and later.
 const SYSTEM_ID: &str = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()";
-/// 9.5 and later; the rewind user may call this function. In how many of its folders the server sees a file.
+/// 9.5 and later; the rewind user may call this function. Counts the server's WAL and tablespace directories that
+/// contain a given file.
 const SEES: &str = "SELECT count(*) FROM (SELECT 'pg_tblspc/' || oid AS place FROM pg_catalog.pg_tablespace \
     UNION ALL VALUES ('pg_wal'), ('pg_xlog')) folders \
     WHERE (pg_catalog.pg_stat_file(place || '/' || {name}, true)).size IS NOT NULL";
-/// Where the first page of a segment has the system identifier.
+/// The offset of the system identifier in a segment's first page.
 const SYSTEM_ID_AT: usize = 24;
 
-/// An option of pg_basebackup with its value.
+/// The options of pg_basebackup with their values.
 type Options = [(String, Option<String>)];
 
-/// Makes room in the folders: there is no data directory any more to which their content could belong. What may be somebody
-/// else's stays, and the log says why; pg_basebackup refuses it then.
+/// Clears the directories, whose data directory no longer exists. Contents that may belong to another server are kept
+/// and the reason is logged; pg_basebackup then fails.
 pub(crate) async fn make_room(instance: &Instance, source: &Upstream) {
     if let Err(reason) = look_and_clear(instance, source).await {
         let name = &source.name;
-        warn!(
-            "What a lost data directory has left of WAL and tablespaces stays, since {name} cannot be asked: {reason}"
-        );
+        warn!("Keeping any leftover WAL and tablespace directories, because {name} cannot be queried: {reason}");
     }
 }
 
@@ -61,14 +60,14 @@ async fn look_and_clear(instance: &Instance, source: &Upstream) -> Result<(), Sq
             tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string()).flatten()
         };
         if let Err(reason) = cleared {
-            error!("{} is not empty, and it is left alone: {reason}", folder.display());
+            error!("{} is not empty and was not cleared: {reason}", folder.display());
         }
     }
     Ok(())
 }
 
-/// Whether the source, on this machine perhaps, has its own WAL or a tablespace in a folder: it is asked for a file that is put
-/// there for a moment. A folder that admits no file cannot be cleared either.
+/// Whether the source, which may be on this host, uses a directory for its WAL or a tablespace. A temporary file is
+/// created there and the source is queried for it. A directory that is not writable cannot be cleared either.
 async fn sees(session: &Session, folder: &Path) -> Result<bool, SqlError> {
     let name: String = std::iter::repeat_with(fastrand::alphanumeric).take(16).collect();
     let name = format!(".patroni-{name}");
@@ -89,17 +88,17 @@ fn wal_folder(options: &Options) -> Option<PathBuf> {
     option.1.as_ref().map(PathBuf::from)
 }
 
-/// Where tablespaces of the source will lie here: mapped, or at the same place.
+/// The local directories for the source's tablespaces: mapped, or at the same path.
 fn tablespace_folders(options: &Options, locations: &[&str]) -> Vec<PathBuf> {
     let mapped = options.iter().filter(|(name, _)| name == "tablespace-mapping");
     let mapped: Vec<(String, String)> = mapped.filter_map(|(_, value)| mapping(value.as_deref()?)).collect();
     let same = locations.iter().copied().filter(|place| !mapped.iter().any(|(old, _)| old == place));
     let folders = mapped.iter().map(|(_, new)| new.as_str()).chain(same).map(PathBuf::from);
-    // Some lie within the data directory (`allow_in_place_tablespaces`).
+    // Some are inside the data directory (`allow_in_place_tablespaces`).
     folders.filter(|folder| folder.is_absolute()).collect()
 }
 
-/// OLDDIR=NEWDIR; an equals sign in a name has a backslash before it.
+/// Parses OLDDIR=NEWDIR. An equals sign in a name is escaped with a backslash.
 fn mapping(value: &str) -> Option<(String, String)> {
     let mut splits = value.match_indices('=').map(|(at, _)| value.split_at(at));
     let (old, new) = splits.find(|(old, _)| !old.ends_with('\\'))?;
@@ -107,7 +106,7 @@ fn mapping(value: &str) -> Option<(String, String)> {
     Some((plain(old), plain(new.strip_prefix('=')?)))
 }
 
-/// Data directories of running servers, and those that lie beside ours: a folder that one of them uses is not ours.
+/// The data directories of running servers and those next to ours. A directory that one of them uses is not ours.
 fn other_data_directories(own: &Path) -> Vec<PathBuf> {
     let running =
         process_stats().into_iter().filter(|p| !p.ended).map(|p| PathBuf::from(format!("/proc/{}/cwd", p.pid)));
@@ -126,7 +125,7 @@ fn refuse_used(folder: &Path, others: &[PathBuf]) -> Result<(), String> {
     }
 }
 
-/// The WAL may be all that is left of changes that nobody else has: it is moved aside where that is possible.
+/// The WAL may be the only copy of some changes, so it is moved aside if possible.
 fn clear_wal(folder: &Path, system_id: Option<u64>, others: &[PathBuf]) -> Result<(), String> {
     let failed = |e: std::io::Error| e.to_string();
     let folder = fs::canonicalize(folder).map_err(failed)?;
@@ -136,7 +135,7 @@ fn clear_wal(folder: &Path, system_id: Option<u64>, others: &[PathBuf]) -> Resul
         let entry = entry.map_err(failed)?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !is_of_wal(&name) {
-            return Err(format!("{name} does not belong to WAL"));
+            return Err(format!("{name} is not a WAL file"));
         }
         if is_segment(&name) && segment_owner(&entry.path()).map_err(failed)?.is_some_and(|owner| owner != system_id) {
             return Err(format!("{name} belongs to another cluster"));
@@ -144,7 +143,7 @@ fn clear_wal(folder: &Path, system_id: Option<u64>, others: &[PathBuf]) -> Resul
     }
     match directory::set_aside(&folder) {
         Ok(place) => {
-            warn!("The WAL of a lost data directory was in {}: it is in {} now", folder.display(), place.display());
+            warn!("Moved the WAL of a lost data directory from {} to {}", folder.display(), place.display());
             fs::DirBuilder::new().mode(0o700).create(&folder).map_err(failed)
         }
         Err(reason) => {
@@ -168,7 +167,7 @@ fn clear_tablespace(folder: &Path, others: &[PathBuf]) -> Result<(), String> {
     directory::empty(&folder).map_err(failed)
 }
 
-/// Whether PostgreSQL gives such names in the directory of its WAL.
+/// Whether PostgreSQL uses such a name in its WAL directory.
 fn is_of_wal(name: &str) -> bool {
     let directories = ["archive_status", "summaries", directory::LOST_AND_FOUND];
     let (stem, ending) = name.split_once('.').unwrap_or((name, ""));
@@ -183,7 +182,7 @@ fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// The system identifier in a segment; `None`: nothing was written to it yet.
+/// The system identifier in a segment; `None` if nothing has been written to it.
 fn segment_owner(segment: &Path) -> std::io::Result<Option<u64>> {
     let mut header = [0; SYSTEM_ID_AT + 8];
     match File::open(segment)?.read_exact(&mut header) {
@@ -236,7 +235,7 @@ mod tests {
         let refusal = |system_id, others: &[PathBuf]| clear_wal(&wal, system_id, others).unwrap_err();
         assert!(refusal(None, &[]).contains("not known"));
         assert!(refusal(Some(6), &[]).contains("another cluster"));
-        // A server that is stopped, beside ours.
+        // A stopped server next to ours.
         let neighbour = place.join("neighbour");
         fs::create_dir(&neighbour).unwrap();
         fs::write(neighbour.join("PG_VERSION"), "15").unwrap();

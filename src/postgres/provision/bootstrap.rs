@@ -1,4 +1,4 @@
-//! A new cluster: initdb or a custom method, then users and the `post_bootstrap` script (BOOT-02 to BOOT-12).
+//! Bootstraps a new cluster: initdb or a custom method, then users and the `post_bootstrap` script.
 
 use super::create_replica::{after_creation, flag, python_text};
 use super::users;
@@ -6,7 +6,7 @@ use crate::postgres::configuration::backups::{restore_backups, save_backups};
 use crate::postgres::configuration::state::{Configuration, CustomBootstrap};
 use crate::postgres::configuration::{config_files, config_writer, hba};
 use crate::postgres::connection::{conninfo, local, pgpass};
-use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::{directory, unfinished};
 use crate::postgres::instance::Instance;
 use crate::postgres::mpp;
 use crate::postgres::process::postmaster;
@@ -24,7 +24,7 @@ const REFUSED: [&str; 5] = ["pgdata", "nosync", "pwfile", "sync-only", "version"
 const RESERVED: [&str; 6] =
     ["command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"];
 
-/// Runs initdb with the configured options (BOOT-02), then adds `bootstrap.pg_hba` and saves the configuration files.
+/// Runs initdb with the configured options, then appends `bootstrap.pg_hba` and backs up the configuration files.
 pub async fn initdb(instance: &Instance, cancel: &Cancel) -> Result<(), PgError> {
     directory::restore_target(&instance.data_dir())?;
     let settings = instance.settings();
@@ -39,7 +39,7 @@ pub async fn initdb(instance: &Instance, cancel: &Cancel) -> Result<(), PgError>
     if let Some(file) = &password_file {
         program = program.arg(format!("--pwfile={}", file.0.display()));
     }
-    let finished = program.arg(instance.data_dir()).run(cancel).await?;
+    let finished = program.arg(instance.data_dir()).input(unfinished::mark(instance)).run(cancel).await?;
     drop(password_file);
     if !finished.success() {
         return Err(PgError::Program(format!("initdb exited with code={}", finished.code)));
@@ -57,7 +57,7 @@ fn arguments(options: &[(String, Option<String>)]) -> Result<Vec<String>, PgErro
     options.iter().map(argument).collect()
 }
 
-/// A file with a password, readable by its owner alone, removed when it goes out of use.
+/// A temporary password file with mode 0600, removed on drop.
 struct PasswordFile(PathBuf);
 
 impl PasswordFile {
@@ -89,7 +89,7 @@ async fn finish_files(instance: &Instance) -> Result<(), PgError> {
     Ok(())
 }
 
-/// Runs the custom bootstrap method (BOOT-08, BOOT-09). Returns how the server is to be started.
+/// Runs the custom bootstrap method. Returns how to start the server.
 pub async fn custom_bootstrap(configuration: &Configuration, cancel: &Cancel) -> Result<StartAs, PgError> {
     let settings = configuration.instance.settings();
     let method = settings.bootstrap.as_ref().and_then(|b| b.method.as_ref());
@@ -120,6 +120,8 @@ async fn run_method(
     let own = options.iter().filter(|(name, _)| !RESERVED.contains(&name.as_str()));
     arguments.extend(own.map(|(name, value)| format!("--{name}={}", python_text(value))));
     directory::restore_target(&configuration.instance.data_dir())?;
+    // The script may outlive the agent and complete its restore, so its directory is never discarded.
+    unfinished::unmark(&configuration.instance);
     info!("Running custom bootstrap script: {command}");
     let finished = Program::command(&configuration.instance, command)?.args(arguments).run(cancel).await?;
     if !finished.success() {
@@ -143,8 +145,8 @@ async fn run_method(
     Ok(start)
 }
 
-/// Users and rights, with the user's script in between: it runs when the superuser can log in (BOOT-04, BOOT-06). Returns
-/// whether the server must be restarted to have its final configuration.
+/// Sets the superuser's password, runs the user's script, then creates the other users. Returns whether the final
+/// configuration needs a restart.
 pub async fn post_bootstrap(configuration: &Configuration, cancel: &Cancel) -> Result<bool, PgError> {
     users::set_superuser(&configuration.instance).await?;
     run_script(&configuration.instance, cancel).await?;
@@ -161,13 +163,14 @@ pub async fn post_bootstrap(configuration: &Configuration, cancel: &Cancel) -> R
     } else {
         mpp::bootstrap(&configuration.instance).await?;
     }
-    // Sessions from before may have been let in without the password.
+    // Earlier sessions may have been authenticated without the password.
     configuration.connection.close().await;
+    unfinished::unmark(&configuration.instance);
     Ok(restart)
 }
 
-/// Takes back the access without password that a custom bootstrap opened, and what was left of its recovery (BOOT-10).
-/// Returns whether that takes a restart: `hba_file` leads elsewhere, or the recovery had to have other limits.
+/// Removes the passwordless access and the recovery settings of a custom bootstrap. Returns whether that needs a
+/// restart, because `hba_file` points elsewhere or recovery used other limits.
 async fn end_custom_bootstrap(configuration: &Configuration) -> Result<bool, PgError> {
     configuration.custom_bootstrap.set(CustomBootstrap::default());
     let elsewhere = !hba::own_files(&configuration.instance).contains(&"pg_hba.conf");
@@ -216,7 +219,6 @@ async fn run_script(instance: &Instance, cancel: &Cancel) -> Result<(), PgError>
 mod tests {
     use super::*;
 
-    // rows: BOOT-02
     #[test]
     fn initdb_options_become_arguments() {
         let options = |pairs: &[(&str, Option<&str>)]| -> Vec<(String, Option<String>)> {

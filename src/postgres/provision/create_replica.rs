@@ -1,35 +1,38 @@
-//! Making a copy of another member: methods in order, pg_basebackup among them (BOOT-13 to BOOT-18, BOOT-21).
+//! Clones another member by trying the replica creation methods in order, including pg_basebackup.
 
 use super::backup_targets;
 use crate::cluster::{DataDir, Upstream, Work};
 use crate::config::settings::CustomMethod;
 use crate::postgres::configuration::backups::restore_backups;
+use crate::postgres::connection::replication::ReplicationSession;
 use crate::postgres::connection::replication::member_connection;
 use crate::postgres::connection::{conninfo, pgpass};
-use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::{directory, unfinished};
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::{self, Program, pause};
 use crate::postgres::process::progress::ProgressBoard;
+use crate::postgres::programs;
 use crate::postgres::{Cancel, PgError};
 use crate::types::PgVersion;
 use serde_json::{Map, Value};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// How often pg_basebackup is tried, and how long to wait between tries.
+/// The number of pg_basebackup attempts.
 const TRIES: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Where to copy from: connection string without password, environment with the password file.
+/// The server to copy from: a connection string without the password, and an environment with the password file.
 struct Source<'a> {
     upstream: Option<&'a Upstream>,
     connstring: String,
     environment: Vec<(String, String)>,
 }
 
-/// Fills the data directory from `source` by the configured methods in order, or by pg_basebackup alone. Whatever a
-/// failed method leaves is removed, unless it has `keep_data`. Afterwards the saved configuration files are in place.
+/// Fills the data directory from `source` with the configured methods in order, or with pg_basebackup only. The
+/// leftovers of a failed method are removed, unless it has `keep_data`. The saved configuration files are then
+/// restored.
 pub async fn create_replica(
     instance: &Instance,
     progress: &ProgressBoard,
@@ -39,6 +42,7 @@ pub async fn create_replica(
 ) -> Result<(), PgError> {
     directory::refuse_while_running(instance)?;
     directory::restore_target(&instance.data_dir())?;
+    unfinished::unmark(instance);
     instance.copying_to.set(directory::file_system(&instance.data_dir()));
     let settings = instance.settings();
     let mut methods = settings.postgresql.create_replica_methods.clone();
@@ -80,7 +84,7 @@ async fn describe<'a>(instance: &Instance, source: &'a Upstream) -> Result<Sourc
     Ok(Source { upstream: Some(source), connstring, environment: environment.into_iter().collect() })
 }
 
-/// The version of the programs: the data directory is empty or to be replaced.
+/// The version of the binaries, since the data directory is empty or about to be replaced.
 async fn server_version(instance: &Instance) -> PgVersion {
     match instance.program_version().await {
         Some(version) => version,
@@ -92,7 +96,7 @@ fn is_empty(instance: &Instance) -> bool {
     directory::look(&instance.data_dir()) == DataDir::Empty
 }
 
-/// Removes what is in the data directory.
+/// Removes the contents of the data directory.
 async fn wipe(instance: &Instance) -> Result<(), PgError> {
     if is_empty(instance) {
         return Ok(());
@@ -106,19 +110,22 @@ async fn basebackup(
     place: &Source<'_>,
     cancel: &Cancel,
 ) -> Result<bool, PgError> {
-    let options = basebackup_arguments(&instance.settings().postgresql.basebackup, server_version(instance).await);
     for attempt in 1..=TRIES {
         wipe(instance).await?;
         if let Some(source) = place.upstream {
+            select_programs(instance, source).await;
             backup_targets::make_room(instance, source).await;
         }
+        let options = basebackup_arguments(&instance.settings().postgresql.basebackup, server_version(instance).await);
         let program = Program::of_server(instance, "pg_basebackup")
             .arg(format!("--pgdata={}", instance.data_dir().display()))
             .args(["-X", "stream"])
-            .arg(format!("--dbname={}", place.connstring))
+            .arg(format!("--dbname={} {}", place.connstring, conninfo::KEEPALIVES))
             .args(&options)
             .envs(place.environment.clone());
-        match told(program, instance, progress).run(cancel).await {
+        let end = told(program, instance, progress).input(unfinished::mark(instance)).run(cancel).await;
+        unfinished::unmark(instance);
+        match end {
             Ok(finished) if finished.success() => return Ok(true),
             Ok(finished) => {
                 error!("Error when fetching backup: pg_basebackup exited with code={}", finished.code);
@@ -137,19 +144,31 @@ async fn basebackup(
     Ok(false)
 }
 
-/// The program is to say how far it is, unless the user does not want the size to be estimated for that.
+/// The source may have been upgraded since `bin_dir` was set. If it does not respond, `pg_basebackup` reports that.
+async fn select_programs(instance: &Instance, source: &Upstream) {
+    let mut conn = member_connection(instance, source, &instance.replication_user());
+    conn.shift_remove("dbname");
+    if let Ok(mut session) = ReplicationSession::open(&conn).await
+        && let Ok(Some(version)) = session.version().await
+    {
+        programs::select(instance, version.number()).await;
+    }
+}
+
+/// Enables progress reporting, unless the user has disabled the size estimate.
 fn told(program: Program, instance: &Instance, progress: &ProgressBoard) -> Program {
     let unwanted = instance.settings().postgresql.basebackup.iter().any(|(name, _)| name == "no-estimate-size");
     if unwanted { program } else { program.arg("--progress").tell_progress(progress, Work::BaseBackup) }
 }
 
-/// Half a copy is of no use to anybody.
+/// A partial copy is useless, so it is removed.
 async fn cancelled(instance: &Instance) -> Result<bool, PgError> {
     wipe(instance).await?;
     Err(PgError::Cancelled)
 }
 
-/// Options of pg_basebackup as its arguments. Compression must be the server's (15+): the copy is to be a directory.
+/// Converts the options to pg_basebackup arguments. Only server-side compression (15+) is allowed, because the result
+/// must be a plain directory.
 fn basebackup_arguments(options: &[(String, Option<String>)], version: PgVersion) -> Vec<String> {
     let mut arguments = Vec::new();
     for (name, value) in options {
@@ -208,7 +227,7 @@ async fn custom_method(
     if was_cancelled { Err(PgError::Cancelled) } else { Ok(false) }
 }
 
-/// `--key=value` for every key of the section and for the given ones; with `no_params` only for own keys.
+/// `--key=value` for each key of the section and for `given`. With `no_params`, only for the user's own keys.
 fn method_arguments(options: &Map<String, Value>, given: &[(&str, &str)]) -> Vec<String> {
     let mut all: Map<String, Value> = options.clone();
     all.shift_remove("command");
@@ -224,7 +243,7 @@ fn method_arguments(options: &Map<String, Value>, given: &[(&str, &str)]) -> Vec
     all.iter().map(|(name, value)| format!("--{name}={}", python_text(value))).collect()
 }
 
-/// A value as scripts written for Patroni get it: Python's text of it.
+/// Formats a value as Python does, which scripts written for Patroni expect.
 pub(crate) fn python_text(value: &Value) -> String {
     match value {
         Value::Null => "None".to_owned(),
@@ -235,7 +254,7 @@ pub(crate) fn python_text(value: &Value) -> String {
     }
 }
 
-/// Whether an option is there and counts as true.
+/// Whether an option is present and truthy.
 pub(crate) fn flag(options: &Map<String, Value>, name: &str) -> bool {
     match options.get(name) {
         None | Some(Value::Null) => false,
@@ -247,8 +266,8 @@ pub(crate) fn flag(options: &Map<String, Value>, name: &str) -> bool {
     }
 }
 
-/// Brings back the configuration files as they were saved on the source, and makes sure that no trigger file promotes
-/// the copy as soon as it is started (BOOT-18).
+/// Restores the configuration files that were saved on the source, and removes any trigger file that would promote the
+/// new replica at startup.
 pub(crate) async fn after_creation(instance: &Instance) -> Result<(), PgError> {
     restore_backups(instance).await?;
     let settings = instance.settings();

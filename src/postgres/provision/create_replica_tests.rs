@@ -1,4 +1,4 @@
-//! Methods of making a replica, with scripts in the place of programs.
+//! Replica creation methods, with scripts instead of the binaries.
 
 use super::*;
 use serde_json::json;
@@ -7,7 +7,6 @@ fn map(value: Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap()
 }
 
-// rows: BOOT-17
 #[test]
 fn basebackup_gets_its_options_and_compression_only_from_the_server() {
     let options = |pairs: &[(&str, Option<&str>)]| -> Vec<(String, Option<String>)> {
@@ -21,7 +20,6 @@ fn basebackup_gets_its_options_and_compression_only_from_the_server() {
     assert!(basebackup_arguments(&client_side, PgVersion(150_000)).is_empty());
 }
 
-// rows: BOOT-16
 #[test]
 fn custom_methods_get_their_keys_and_ours() {
     let given = [("scope", "batman"), ("connstring", "host=a")];
@@ -58,7 +56,7 @@ fn upstream() -> Upstream {
     }
 }
 
-/// A server with these creation methods; `basebackup` is a program that fails.
+/// A server with these creation methods and a pg_basebackup that fails.
 fn server_with_methods(dir: &std::path::Path, methods: &[(&str, Value)]) -> Instance {
     let program = dir.join("pg_basebackup");
     write_script(&program, "echo basebackup >> ${1#--pgdata=}.calls; exit 1");
@@ -77,7 +75,7 @@ fn write_script(path: &std::path::Path, text: &str) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// A method that notes its name and what it finds, and leaves a file.
+/// A method that records its name and the directory contents, and leaves a file.
 fn method(dir: &std::path::Path, name: &str, code: u8) -> String {
     let path = dir.join(name);
     let data = dir.join("data");
@@ -100,7 +98,6 @@ fn never() -> (tokio::sync::watch::Sender<bool>, Cancel) {
     tokio::sync::watch::channel(false)
 }
 
-// rows: BOOT-15, BOOT-16
 #[tokio::test]
 async fn methods_are_tried_in_order_until_one_succeeds() {
     let dir = tempfile::tempdir().unwrap();
@@ -119,8 +116,8 @@ async fn methods_are_tried_in_order_until_one_succeeds() {
     let (_owner, cancel) = never();
     let source = upstream();
     create_replica(&instance, &board(), Some(&source), false, &cancel).await.unwrap();
-    // Each finds an empty directory but the one that keeps what is there; what a failed one left is removed unless
-    // it keeps its data.
+    // Each method finds an empty directory, unless it has `keep_data`. The leftovers of a failed method are removed,
+    // unless it has `keep_data`.
     assert_eq!(calls(place), ["one", "two", "three"]);
     assert!(place.join("data/three").exists() && !place.join("data/two").exists());
     let args = |name: &str| std::fs::read_to_string(place.join(format!("{name}.args"))).unwrap();
@@ -132,7 +129,6 @@ async fn methods_are_tried_in_order_until_one_succeeds() {
     assert!(args("three").starts_with(&format!("a b --level=x {ours}")), "{}", args("three"));
 }
 
-// rows: BOOT-16
 #[tokio::test]
 async fn a_method_may_keep_what_is_there_and_what_it_left() {
     let dir = tempfile::tempdir().unwrap();
@@ -148,7 +144,6 @@ async fn a_method_may_keep_what_is_there_and_what_it_left() {
     assert!(place.join("data/old").exists());
 }
 
-// rows: BOOT-14
 #[tokio::test]
 async fn without_a_leader_only_methods_that_need_none_run() {
     let dir = tempfile::tempdir().unwrap();
@@ -171,7 +166,6 @@ async fn without_a_leader_only_methods_that_need_none_run() {
     assert!(error.contains("without a leader"), "{error}");
 }
 
-// rows: BOOT-15, BOOT-17
 #[tokio::test]
 async fn basebackup_is_tried_twice_and_is_the_default_and_the_choice_from_a_leader() {
     let dir = tempfile::tempdir().unwrap();
@@ -190,7 +184,6 @@ async fn basebackup_is_tried_twice_and_is_the_default_and_the_choice_from_a_lead
     }
 }
 
-// rows: BOOT-18
 #[tokio::test]
 async fn after_a_copy_the_saved_files_are_back_and_nothing_promotes_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -212,7 +205,6 @@ async fn after_a_copy_the_saved_files_are_back_and_nothing_promotes_it() {
     assert!(!data.join("promote").exists());
 }
 
-// rows: BOOT-21
 #[tokio::test]
 async fn a_cancelled_copy_ends_at_once_and_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();

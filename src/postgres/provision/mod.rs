@@ -1,4 +1,4 @@
-//! How a data directory comes into being, and how it is made to fit its leader: bootstrap, copies, rewind.
+//! Creates a data directory or makes it able to follow its leader: bootstrap, cloning and rewind.
 
 pub mod archive;
 pub(super) mod backup_targets;

@@ -1,4 +1,4 @@
-//! pg_rewind: its preconditions, its call, and what its end means (REW-04 to REW-09).
+//! pg_rewind: its preconditions, its invocation and its result.
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
 use super::rewind_marker;
@@ -9,6 +9,7 @@ use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::{aim_at_primary, is_primary, member_connection};
 use crate::postgres::connection::session::{IN_RECOVERY, Session, checkpoint_by};
+use crate::postgres::connection::session_defaults;
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::connection::{conninfo, pgpass};
 use crate::postgres::data_dir::controldata::ControlFile;
@@ -21,8 +22,8 @@ use std::io::ErrorKind;
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// 10 and later: whether control data has the timeline that is being written, that is, whether a checkpoint was
-/// completed after the promotion. Before that pg_rewind would take the leader for still being on its old timeline.
+/// 10 and later: whether control data has the current timeline, which means that a checkpoint completed after the
+/// promotion. Until then, pg_rewind would see the leader on its old timeline.
 const CHECKPOINT_RUN_10: &str = "SELECT NOT pg_catalog.pg_is_in_recovery() AND ('x' || pg_catalog.substr(\
     pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
     FROM pg_catalog.pg_control_checkpoint()";
@@ -31,14 +32,14 @@ const CHECKPOINT_RUN_96: &str = "SELECT NOT pg_catalog.pg_is_in_recovery() AND (
     pg_catalog.pg_xlogfile_name(pg_catalog.pg_current_xlog_location()), 1, 8))::bit(32)::int = timeline_id \
     FROM pg_catalog.pg_control_checkpoint()";
 
-/// A checkpoint on a leader may have much to write.
+/// A checkpoint on the leader may have a lot to write.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
-/// Settings of pg_rewind's sessions: with `default_transaction_read_only` a leader would count as one that takes no writes.
+/// Settings for pg_rewind's sessions. With `default_transaction_read_only`, the leader would look read-only.
 const SESSION: &str = "-c statement_timeout=0 -c default_transaction_read_only=off";
 /// `pg_rewind --help`.
 const HELP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether pg_rewind can be executed (REW-01). `None`: it has no end, or no process could be started.
+/// Whether pg_rewind can be executed. `None` if it timed out or no process could be started.
 pub async fn works(instance: &Instance) -> Option<bool> {
     let mut command = tokio::process::Command::new(instance.bin("pg_rewind"));
     command.arg("--help");
@@ -51,7 +52,7 @@ pub async fn works(instance: &Instance) -> Option<bool> {
     }
 }
 
-/// Archives what is ready, makes sure that the leader is fit, and runs pg_rewind. The server must be stopped.
+/// Archives ready WAL segments, checks that the leader is ready, and runs pg_rewind. The server must be stopped.
 pub async fn run(
     instance: &Instance,
     control: &ControlFile,
@@ -77,14 +78,14 @@ pub async fn run(
             return RewindEnd::Done;
         }
         Ok(false) => "pg_rewind failed".to_owned(),
-        // Ended in the middle, the next run has to begin again; it must not be taken for a server fit to start.
+        // An interrupted run must be repeated, and the server must not be started in between.
         Err(PgError::Cancelled) => return RewindEnd::TryAgain("cancelled".to_owned()),
         Err(error) => error.to_string(),
     };
     classify(control, leader, &conn, end).await
 }
 
-/// A failure is final unless the leader is to blame and the control file is in order still.
+/// A failure is final, unless the leader became unavailable and the control file is still intact.
 async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, reason: String) -> RewindEnd {
     let healthy = match is_primary(conn).await {
         Ok(primary) => primary,
@@ -105,8 +106,8 @@ async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, rea
     }
 }
 
-/// Whether the leader accepts writes and its control data is on its timeline (REW-04, REW-05). Members of the cluster
-/// run a checkpoint after promotion by themselves and are waited for; elsewhere it is up to us, as superuser.
+/// Whether the leader accepts writes and its control data has its current timeline. A member of this cluster runs its
+/// own checkpoint after promotion, so we wait for it. On any other server, we run it as the superuser.
 async fn leader_is_fit(instance: &Instance, leader: &Upstream, conn: &Conninfo) -> Result<(), String> {
     let refuse = |reason: &str| {
         warn!("Can not use {} for rewind: {reason}", leader.name);
@@ -137,7 +138,7 @@ async fn leader_is_fit(instance: &Instance, leader: &Upstream, conn: &Conninfo) 
     }
 }
 
-/// `None`: the server is too old to tell (before 9.6). A server in recovery counts as one that has not.
+/// `None` before 9.6, where this cannot be queried. `Some(false)` for a server in recovery.
 async fn checkpoint_was_run(conn: &Conninfo) -> Result<Option<bool>, SqlError> {
     let session = Session::open(conn, &SessionOptions::short("")).await?;
     let sql = match session.version() {
@@ -145,7 +146,7 @@ async fn checkpoint_was_run(conn: &Conninfo) -> Result<Option<bool>, SqlError> {
         version if version.at_least(90_600) => CHECKPOINT_RUN_96,
         _ => return Ok(None),
     };
-    // In recovery the functions for the write position are errors, so this comes first.
+    // Check this first, because the write position functions fail during recovery.
     let in_recovery = session.query(IN_RECOVERY).await?.first().is_none_or(|row| row.flag(0));
     if in_recovery {
         info!("Leader is still in_recovery and therefore can't be used for rewind");
@@ -155,7 +156,7 @@ async fn checkpoint_was_run(conn: &Conninfo) -> Result<Option<bool>, SqlError> {
     Ok(Some(rows.first().is_some_and(|row| row.flag(0))))
 }
 
-/// Runs it until it ends well, or badly for another reason than a WAL segment that can be fetched.
+/// Runs pg_rewind, and repeats it after fetching each WAL segment that it reports as missing.
 async fn pg_rewind(
     instance: &Instance,
     progress: &ProgressBoard,
@@ -166,7 +167,7 @@ async fn pg_rewind(
     let restore = restore_command(instance).await;
     let config_file = postgresql_conf(instance);
     let separate_config = config_file != instance.data_dir().join("postgresql.conf");
-    // Until 15 pg_rewind looks for postgresql.conf in the data directory alone.
+    // Before 15, pg_rewind looks for postgresql.conf only in the data directory.
     let restores_itself =
         restore.is_in_files && (version.at_least(150_000) || (version.at_least(130_000) && !separate_config));
     let mut source = conn.clone();
@@ -182,11 +183,16 @@ async fn pg_rewind(
             program = program.arg(format!("--config-file={}", config_file.display()));
         }
     }
-    program = program.arg("-D").arg(instance.data_dir()).arg("--source-server").arg(dsn);
+    program = program
+        .arg("-D")
+        .arg(instance.data_dir())
+        .arg("--source-server")
+        .arg(format!("{dsn} {}", conninfo::KEEPALIVES));
     let options = &instance.settings().postgresql.rewind_options;
     program = program.arg("--progress").tell_progress(progress, Work::Rewind);
     program = program.args(options.iter().map(|(name, value)| program::option(name, value.as_deref())));
-    program = program.env("LANG", "C").env("LC_ALL", "C").env("PGOPTIONS", SESSION);
+    let session = format!("{SESSION}{}", session_defaults::startup_options(version));
+    program = program.env("LANG", "C").env("LC_ALL", "C").env("PGOPTIONS", &session);
     if let Some(file) = passfile {
         program = program.env("PGPASSFILE", &file.to_string_lossy());
     }
@@ -198,7 +204,7 @@ async fn pg_rewind(
         }
         let Some(command) = restore.command.as_deref().filter(|_| !restores_itself) else { return Ok(false) };
         let Some(segment) = missing(instance, &finished) else { return Ok(false) };
-        // The same one again: restore_command says that it works, and does not.
+        // If the same segment is missing again, restore_command reported success without fetching it.
         if fetched.as_ref() == Some(&segment) || !restore_segment(instance, command, &segment, cancel).await? {
             info!("Failed to fetch WAL segment {segment} required for pg_rewind");
             return Ok(false);
@@ -217,12 +223,14 @@ async fn run_marked(instance: &Instance, program: Program, cancel: &Cancel) -> R
         result => result?,
     };
     log(&finished);
+    // pg_rewind copies this directory from a source that has it, but without its contents.
+    std::fs::remove_dir(instance.data_dir().join(crate::postgres::data_dir::directory::UPGRADE_DIRECTORY)).ok();
     // With `--progress` this is printed just before the first change.
     let has_changed = [&finished.stdout, &finished.stderr].iter().any(|output| output.contains("need to copy"));
     if if has_changed { finished.success() } else { !was_marked } {
         rewind_marker::remove(instance)?;
     } else {
-        // pg_rewind removes the files that the source does not have.
+        // pg_rewind has removed the marker if that is a regular file.
         rewind_marker::create(instance)?;
         warn!(
             "pg_rewind was interrupted: PostgreSQL stays stopped until the data directory is rewound or copied again"
@@ -243,14 +251,15 @@ fn missing(instance: &Instance, finished: &Finished) -> Option<String> {
     missing_segment(&finished.stderr, name).or_else(|| missing_segment(&finished.stdout, name))
 }
 
-/// Where missing WAL can be fetched.
+/// How missing WAL can be fetched.
 pub(crate) struct Restore {
     pub command: Option<String>,
-    /// The server's files have it, where pg_rewind reads it by itself.
+    /// The command is in the configuration files, where pg_rewind can read it.
     is_in_files: bool,
 }
 
-/// By the server's files from 12 on. Those of a primary need not have it: then, and before, it is that of the configuration.
+/// Reads `restore_command` from the configuration files (12+). Falls back to the agent's settings on older versions, or
+/// if the files lack it, as those of a primary may.
 pub(crate) async fn restore_command(instance: &Instance) -> Restore {
     if instance.any_version().await.at_least(120_000) {
         match guc::offline(instance, "restore_command").await {
@@ -264,7 +273,7 @@ pub(crate) async fn restore_command(instance: &Instance) -> Restore {
     Restore { command, is_in_files: false }
 }
 
-/// Before 11 pg_rewind copies the leader's slots along: they would hold WAL back here for ever (REW-09).
+/// Before 11, pg_rewind also copies the leader's slots, which would retain WAL here forever.
 fn clean_slot_directories(instance: &Instance) {
     if instance.major_version().is_none_or(|v| v.at_least(110_000)) {
         return;

@@ -1,8 +1,9 @@
-//! A file that marks a data directory while pg_rewind changes it. pg_rewind truncates files before it copies them, so a
-//! directory that it has left halfway must not be started.
+//! A file that marks a data directory while pg_rewind changes it. pg_rewind truncates files before it copies them, so
+//! no server may start on a directory after an interrupted run.
 
 use crate::postgres::instance::Instance;
 use crate::postgres::{PgError, files};
+use rustix::fs::{CWD, FileType, Mode};
 use std::io::ErrorKind;
 
 const FILE: &str = "patroni.rewinding";
@@ -12,13 +13,21 @@ pub fn exists(instance: &Instance) -> bool {
     instance.has_file(FILE)
 }
 
-/// Sets the marker.
+/// The marker is a FIFO if the file system has them. pg_rewind ignores those, but removes every regular file that the
+/// source does not have before it has finished.
 pub fn create(instance: &Instance) -> Result<(), PgError> {
     let data_dir = instance.data_dir();
-    files::write(&data_dir.join(FILE), b"", files::data_file_mode(&data_dir))
+    let (path, temporary) = (data_dir.join(FILE), data_dir.join(format!("{FILE}.new")));
+    let mode = files::data_file_mode(&data_dir);
+    files::remove(&temporary)?;
+    let fifo = || {
+        rustix::fs::mknodat(CWD, &temporary, FileType::Fifo, Mode::from_raw_mode(mode), 0)?;
+        std::fs::rename(&temporary, &path)?;
+        std::fs::File::open(&data_dir)?.sync_all()
+    };
+    fifo().or_else(|_| files::write(&path, b"", mode))
 }
 
-/// Removes the marker.
 pub fn remove(instance: &Instance) -> Result<(), PgError> {
     let path = instance.data_dir().join(FILE);
     match std::fs::remove_file(&path) {

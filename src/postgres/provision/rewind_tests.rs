@@ -1,4 +1,4 @@
-//! pg_rewind, archive and restore commands, and the single-user server, with programs that write down how they are called.
+//! pg_rewind, archive and restore commands, and single-user mode, with scripts that record how they are called.
 
 use super::*;
 use crate::config::Settings;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const SEGMENT: &str = "000000010000000000000003";
 
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
     configuration: Configuration,
     cancel: tokio::sync::watch::Receiver<bool>,
@@ -21,7 +21,7 @@ struct Place {
 }
 
 /// A stopped server of this major version, with its configuration elsewhere if `apart`.
-fn place(version: &str, apart: bool, change: impl FnOnce(&mut Settings)) -> Place {
+fn place(version: &str, apart: bool, change: impl FnOnce(&mut Settings)) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let wal = if version == "9.6" { "pg_xlog" } else { "pg_wal" };
@@ -36,15 +36,15 @@ fn place(version: &str, apart: bool, change: impl FnOnce(&mut Settings)) -> Plac
     }
     change(&mut settings);
     let (owner, cancel) = tokio::sync::watch::channel(false);
-    Place { configuration: configuration(settings), dir, cancel, _owner: owner }
+    Fixture { configuration: configuration(settings), dir, cancel, _owner: owner }
 }
 
-impl Place {
+impl Fixture {
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// A program that notes its arguments and the variables of its environment that matter, and goes on with `rest`.
+    /// A script that records its arguments and the relevant environment variables, then runs `rest`.
     fn program(&self, name: &str, rest: &str) {
         let file = self.path("bin").join(name);
         let calls = self.path("calls");
@@ -53,7 +53,7 @@ impl Place {
         fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// What `postgres -C` says.
+    /// Sets the output of `postgres -C`.
     fn parameters(&self, parameters: &[(&str, &str)]) {
         let cases = parameters.iter().map(|(name, value)| format!("*' -C {name} '*) echo '{value}';;\n"));
         let cases: String = cases.collect();
@@ -86,7 +86,6 @@ impl Place {
     }
 }
 
-// rows: REW-01
 #[tokio::test]
 async fn pg_rewind_works_when_it_can_be_run() {
     let place = place("15", false, |_| ());
@@ -98,7 +97,6 @@ async fn pg_rewind_works_when_it_can_be_run() {
     assert!(place.calls("pg_rewind")[0].starts_with("--help "));
 }
 
-// rows: REW-04, REW-08
 #[tokio::test]
 async fn the_call_of_pg_rewind_follows_the_version() {
     for (version, apart, command, wanted) in [
@@ -116,20 +114,20 @@ async fn the_call_of_pg_rewind_follows_the_version() {
         let wanted = wanted.replace("{etc}", &place.path("etc").display().to_string());
         let [call] = &place.calls("pg_rewind")[..] else { panic!("{version}") };
         assert!(call.starts_with(&format!("{wanted} {} --source-server ", place.path("data").display())), "{call}");
+        assert!(call.contains(" keepalives_idle=30 "), "{call}");
         assert!(call.contains(" --progress "), "{call}");
         assert!(call.contains("target_session_attrs=read-write") && !call.contains("secret"), "{call}");
-        assert!(
-            call.ends_with("LC_ALL=C PGOPTIONS=-c statement_timeout=0 -c default_transaction_read_only=off"),
-            "{call}"
-        );
+        let session = "LC_ALL=C PGOPTIONS=-c statement_timeout=0 -c default_transaction_read_only=off \
+            -c default_transaction_isolation=read\\ committed -c idle_in_transaction_session_timeout=0 -c jit=off";
+        let idle = if version == "12" { "" } else { " -c idle_session_timeout=0" };
+        assert!(call.ends_with(&format!("{session}{idle}")), "{call}");
     }
 }
 
-// rows: REW-08
 #[tokio::test]
 async fn a_missing_segment_is_fetched_and_pg_rewind_repeated() {
-    let there = |place: &Place| place.configuration.instance.wal_dir().join(SEGMENT).display().to_string();
-    let complaining = |place: &Place, channel: &str| {
+    let there = |place: &Fixture| place.configuration.instance.wal_dir().join(SEGMENT).display().to_string();
+    let complaining = |place: &Fixture, channel: &str| {
         let segment = there(place);
         let complaint = format!("echo 'could not open file \"{segment}\": No such file or directory' {channel}");
         place.program("pg_rewind", &format!("test -e {segment} || {{ {complaint}; exit 1; }}"));
@@ -144,7 +142,7 @@ async fn a_missing_segment_is_fetched_and_pg_rewind_repeated() {
         assert_eq!(place.rewind().await, Ok(true));
         assert_eq!(place.calls("pg_rewind").len(), 2);
     }
-    // Nothing to fetch it with, or it does not come: once is enough.
+    // pg_rewind is not repeated forever if there is no restore_command or the segment is not fetched.
     for command in ["", "false", "true"] {
         let place = place("12", false, |_| ());
         place.parameters(&[("restore_command", command)]);
@@ -160,7 +158,6 @@ async fn a_missing_segment_is_fetched_and_pg_rewind_repeated() {
     assert_eq!(place.rewind().await, Ok(true));
 }
 
-// rows: REW-06
 #[tokio::test]
 async fn the_rewind_user_is_used_from_11_on() {
     let user = PgUser { username: Some("rewinder".to_owned()), password: Some(Secret::new("x")), ..PgUser::default() };
@@ -171,7 +168,6 @@ async fn the_rewind_user_is_used_from_11_on() {
     assert_eq!(place("15", false, |_| ()).configuration.instance.rewind_user().username.as_deref(), Some("postgres"));
 }
 
-// rows: REW-07
 #[tokio::test]
 async fn ready_segments_are_archived_before_anything_is_thrown_away() {
     for (mode, archives) in [("on", true), ("always", true), ("off", false)] {
@@ -198,7 +194,7 @@ async fn ready_segments_are_archived_before_anything_is_thrown_away() {
             "{mode}"
         );
     }
-    // A command that fails leaves the marker, and is no reason to stop.
+    // A failed command leaves the marker and does not stop the rewind.
     let place = place("15", false, |_| ());
     place.parameters(&[("archive_mode", "on"), ("archive_command", "false")]);
     place.ready(SEGMENT);
@@ -206,7 +202,6 @@ async fn ready_segments_are_archived_before_anything_is_thrown_away() {
     assert_eq!(place.marked(), [format!("{SEGMENT}.ready")]);
 }
 
-// rows: REW-09
 #[test]
 fn slots_that_pg_rewind_copied_are_removed_before_11() {
     for (version, left) in [("10", 0), ("11", 1)] {
@@ -217,7 +212,6 @@ fn slots_that_pg_rewind_copied_are_removed_before_11() {
     }
 }
 
-// rows: REW-07, REW-16
 #[tokio::test]
 async fn the_single_user_server_has_the_last_options_and_archives_nothing() {
     let place = place("15", false, |_| ());
@@ -237,7 +231,7 @@ async fn the_single_user_server_has_the_last_options_and_archives_nothing() {
     assert!(place.path("archive").join(SEGMENT).exists(), "archived before");
     assert!(place.marked().is_empty(), "nothing is left to archive under the old timeline");
     assert!(!place.path("data/standby.signal").exists(), "it is no standby while it recovers");
-    // An end that is not clean is an error.
+    // An unclean exit is an error.
     place.program("postgres", "exit 1");
     assert!(single_user::crash_recovery(&place.configuration, &place.cancel).await.is_err());
 }

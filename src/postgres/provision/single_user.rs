@@ -1,4 +1,4 @@
-//! Crash recovery in single-user mode: the way to a cleanly shut down server without ever accepting a client (REW-16).
+//! Crash recovery in single-user mode, which shuts the server down cleanly without accepting any client.
 
 use super::archive::archive_ready;
 use crate::postgres::configuration::config_writer;
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tracing::{error, info, warn};
 
-/// Recovers the server and shuts it down cleanly. It must not run. WAL that is ready is archived first; during the
-/// recovery archiving is blocked, since nothing may be archived under the old timeline that the leader does not have.
+/// Recovers the stopped server and shuts it down cleanly. Ready WAL is archived first. Archiving is blocked during
+/// recovery, because WAL that the leader does not have must not be archived under the old timeline.
 pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> Result<(), PgError> {
     let instance = &*configuration.instance;
     postmaster::ensure_unused(instance).await?;
@@ -25,7 +25,7 @@ pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> R
     for (name, value) in options {
         program = program.arg("-c").arg(format!("{name}={value}"));
     }
-    // It reads commands from its standard input, which is empty, and wants a database to connect to.
+    // It reads commands from standard input, which is empty, and needs a database name.
     let finished = program.arg("template1").keep_output().run(cancel).await?;
     if finished.success() {
         return Ok(());
@@ -47,7 +47,7 @@ fn postmaster_options(data_dir: &Path) -> BTreeMap<String, String> {
     }
 }
 
-/// The file holds the program and each argument in double quotes, with nothing escaped in them.
+/// The file contains the binary's path and each argument in double quotes, without escaping.
 fn parse_options(text: &str) -> BTreeMap<String, String> {
     let option = |piece: &str| {
         let (name, value) = piece.strip_prefix("--")?.split_once('=')?;
@@ -56,7 +56,7 @@ fn parse_options(text: &str) -> BTreeMap<String, String> {
     text.split("\" \"").filter_map(option).collect()
 }
 
-/// Old markers would make the archiver wait for segments that nobody may archive any more.
+/// Old markers would make the archiver wait for segments that must no longer be archived.
 fn clean_archive_status(dir: &Path) {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,

@@ -1,4 +1,4 @@
-//! The database users of a new cluster (BOOT-04).
+//! The database users of a new cluster.
 
 use crate::config::settings::PgUser;
 use crate::postgres::PgError;
@@ -10,8 +10,8 @@ use crate::postgres::instance::Instance;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// All versions. `{who}` is the name as a literal, `{name}` as an identifier. A new cluster may wait for synchronous
-/// standbys that do not exist yet, hence the local commit.
+/// All versions. `{who}` is the name as a literal, `{name}` as an identifier. The commit is local, because a new
+/// cluster may wait for synchronous standbys that do not exist yet.
 const CREATE_OR_ALTER: &str = "DO $patroni$
 BEGIN
     SET local synchronous_commit = 'local';
@@ -23,14 +23,14 @@ BEGIN
     END IF;
 END;$patroni$";
 
-/// 11 and later (before, only a superuser may call these functions).
+/// 11 and later. Before that, only a superuser may call these functions.
 const GRANT: &str = "DO $patroni$
 BEGIN
     SET local synchronous_commit = 'local';
     GRANT EXECUTE ON function pg_catalog.{function} TO {name};
 END;$patroni$";
 
-/// What pg_rewind and the copy of logical slots call.
+/// The functions needed by pg_rewind and for copying logical slots.
 const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_ls_dir(text, boolean, boolean)",
     "pg_stat_file(text, boolean)",
@@ -38,7 +38,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// So that no password gets into a log or a statistics view, whatever is configured.
+/// Keeps passwords out of logs and statistics views, whatever is configured.
 const SILENCE: [&str; 5] = [
     "SET log_statement TO none",
     "SET log_min_duration_statement TO -1",
@@ -47,10 +47,10 @@ const SILENCE: [&str; 5] = [
     "SET pgaudit.log TO none",
 ];
 
-/// Creating roles is quick; this is for a busy disk.
+/// Creating roles is quick, but the disk may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sets the superuser's password, when name and password are configured.
+/// Sets the superuser's password, if both name and password are configured.
 pub async fn set_superuser(instance: &Instance) -> Result<(), PgError> {
     let user = instance.superuser();
     if user.username.is_none() || user.password.is_none() {
@@ -61,7 +61,7 @@ pub async fn set_superuser(instance: &Instance) -> Result<(), PgError> {
     Ok(())
 }
 
-/// Creates the replication user, and the rewind user with its rights.
+/// Creates the replication user, and the rewind user with its privileges.
 pub async fn create_others(instance: &Instance) -> Result<(), PgError> {
     let session = silent_session(instance).await?;
     create_or_update(&session, &instance.replication_user(), &["REPLICATION"]).await?;
@@ -81,7 +81,7 @@ pub async fn create_others(instance: &Instance) -> Result<(), PgError> {
 async fn silent_session(instance: &Instance) -> Result<Session, SqlError> {
     let session = local::open(instance, &SessionOptions::unlimited()).await?;
     for sql in SILENCE {
-        // A setting that this server refuses (an extension's, say) is no reason to leave the cluster without users.
+        // A rejected setting, such as an extension's, must not prevent the users from being created.
         if let Err(error) = session.query(sql).await {
             warn!("{sql}: {error}");
         }
@@ -103,7 +103,7 @@ fn statement(name: &str, user: &PgUser, rights: &[&str]) -> String {
     if let Some(password) = user.password.as_ref().filter(|p| !p.reveal().is_empty()) {
         options.push(format!("PASSWORD {}", literal(password.reveal())));
     }
-    // The user's texts come last, so that nothing within them is taken for a placeholder.
+    // Substitute in one pass, so that user-supplied strings are never scanned for placeholders.
     let parts = CREATE_OR_ALTER.split('{').map(|part| match part.split_once('}') {
         Some(("who", rest)) => literal(name) + rest,
         Some(("name", rest)) => identifier(name) + rest,

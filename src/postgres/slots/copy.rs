@@ -1,5 +1,4 @@
-//! Copies of logical slots: read from the primary, written into the data directory of a stopped standby (SLOT-15,
-//! SLOT-16).
+//! Copies logical slots from the primary into the data directory of a stopped standby.
 
 use crate::cluster::{SlotCopy, SlotKind, Upstream, WantedSlot};
 use crate::postgres::PgError;
@@ -20,7 +19,7 @@ const READ: &str = "SELECT slot_name, slot_type, datname, plugin, \
     FROM pg_catalog.pg_get_replication_slots() JOIN pg_catalog.pg_database ON datoid = oid \
     WHERE{failover} NOT pg_catalog.pg_is_in_recovery() AND restart_lsn IS NOT NULL AND slot_name IN ({names})";
 
-/// Reads those of the wanted slots that the leader has in the same shape. A leader that cannot be asked has none.
+/// Reads the wanted slots that have the same definition on the leader. Returns none if the leader cannot be queried.
 pub async fn read(instance: &Instance, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy> {
     match read_from(instance, leader, wanted).await {
         Ok(copies) => copies,
@@ -64,10 +63,10 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     bytes.filter(|bytes| !bytes.is_empty())
 }
 
-/// Writes the slots into the data directory. The server must be stopped. Each is whole or not there.
+/// Writes each slot atomically into the data directory. The server must be stopped.
 ///
 /// # Errors
-/// [`PgError::File`], naming the file.
+/// [`PgError::File`] with the file name.
 pub fn write(instance: &Instance, copies: &[SlotCopy]) -> Result<(), PgError> {
     let data_dir = instance.data_dir();
     let slots = data_dir.join("pg_replslot");
@@ -83,7 +82,7 @@ fn write_slot(data_dir: &Path, slots: &Path, copy: &SlotCopy) -> Result<(), PgEr
     let mode = files::data_file_mode(data_dir);
     remove_directory(&temporary)?;
     fs::create_dir(&temporary).map_err(failed("create", &temporary))?;
-    // Whoever may read a file there may enter its directory.
+    // Add the execute bit for each class that has read access.
     let enter = (mode & 0o444) >> 2 | 0o100;
     fs::set_permissions(&temporary, Permissions::from_mode(mode | enter)).map_err(failed("chmod", &temporary))?;
     files::write(&temporary.join("state"), &copy.state, mode)?;
@@ -113,7 +112,6 @@ fn failed(what: &'static str, path: &Path) -> impl Fn(std::io::Error) -> PgError
 mod tests {
     use super::*;
 
-    // rows: SLOT-15
     #[test]
     fn a_copy_takes_the_place_of_what_was_there() {
         let data_dir = tempfile::tempdir().unwrap();

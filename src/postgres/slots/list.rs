@@ -1,4 +1,4 @@
-//! The replication slots of the own server as it lists them.
+//! Lists the replication slots of the local server.
 
 use super::step::Slot;
 use crate::cluster::WantedSlot;
@@ -9,17 +9,17 @@ use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-/// 9.4 and later: all slots in one value, for the status query and by itself. Temporary slots (10+) belong to their
-/// sessions, failover slots (17+) to PostgreSQL's own synchronisation: both are left alone (SLOT-12).
+/// 9.4 and later: all slots as one value, for the status query or a separate one. Temporary slots (10+) belong to their
+/// sessions and are excluded.
 const LOAD: &str = "(SELECT pg_catalog.array_to_json(pg_catalog.array_agg(pg_catalog.row_to_json(r))) FROM (\
     SELECT slot_name AS name, slot_type AS kind, restart_lsn::text, active, xmin::text, plugin, database, \
-    {wal_status} AS wal_status, {catalog} FROM pg_catalog.pg_replication_slots{where}) r)::text";
+    {wal_status} AS wal_status, {catalog}{failover} FROM pg_catalog.pg_replication_slots{where}) r)::text";
 /// 11 and later.
 pub(crate) const ADVANCE: &str = "SELECT pg_catalog.pg_replication_slot_advance({name}, '{lsn}')";
-/// A list of slots that came with the status is as good as a new one for this long: within a cycle.
+/// How long a slot list from the status query may be reused, which is within the same cycle.
 const FRESH: Duration = Duration::from_secs(1);
 
-/// Slots as the status query saw them. A pass uses them once: they were read a moment before it.
+/// The slots from the last status query. The following slot pass uses them once.
 #[derive(Default)]
 pub struct RecentSlots(Cell<Option<Seen>>);
 
@@ -30,46 +30,44 @@ struct Seen {
 }
 
 impl RecentSlots {
-    /// They were read by this session then.
+    /// Stores the slots that this session read at this time.
     pub(crate) fn remember(&self, session: &Rc<Session>, at: Mono, slots: Vec<Slot>) {
         self.0.set(Some(Seen { session: Rc::downgrade(session), at, slots }));
     }
 
-    /// Those that this session has just read.
+    /// The stored slots, if this session has just read them.
     pub(crate) fn take(&self, session: &Rc<Session>, now: Mono) -> Option<Vec<Slot>> {
         let seen = self.0.take()?;
         let holds = now.since(seen.at) < FRESH && Weak::ptr_eq(&seen.session, &Rc::downgrade(session));
         holds.then_some(seen.slots)
     }
 
-    /// They have changed since.
+    /// Discards the stored slots after a change.
     pub fn forget(&self) {
         self.0.set(None);
     }
 }
 
-/// Asks for them.
+/// Queries the slots.
 pub(crate) async fn load(session: &Session) -> Result<Vec<Slot>, SqlError> {
     let rows = session.query(&format!("SELECT {}", all_slots(session.version()))).await?;
     read(rows.first().and_then(|row| row.text(0)))
 }
 
-/// The expression for all slots; they are read from its value by [`read`].
+/// The SQL expression for all slots. [`read`] parses its value.
 pub(crate) fn all_slots(version: PgVersion) -> String {
-    let filter = if version.at_least(170_000) {
-        " WHERE NOT temporary AND NOT failover"
-    } else if version.at_least(100_000) {
-        " WHERE NOT temporary"
-    } else {
-        ""
-    };
+    let filter = if version.at_least(100_000) { " WHERE NOT temporary" } else { "" };
+    let failover = if version.at_least(170_000) { ", failover, synced" } else { "" };
     let wal_status = if version.at_least(130_000) { "wal_status" } else { "NULL::text" };
     let catalog = if version.at_least(100_000) {
         "catalog_xmin::text, confirmed_flush_lsn::text AS confirmed_flush"
     } else {
         "NULL::text AS catalog_xmin, NULL::text AS confirmed_flush"
     };
-    LOAD.replace("{wal_status}", wal_status).replace("{catalog}", catalog).replace("{where}", filter)
+    LOAD.replace("{wal_status}", wal_status)
+        .replace("{catalog}", catalog)
+        .replace("{failover}", failover)
+        .replace("{where}", filter)
 }
 
 #[derive(serde::Deserialize)]
@@ -84,9 +82,13 @@ struct SlotJson {
     wal_status: Option<String>,
     catalog_xmin: Option<String>,
     confirmed_flush: Option<String>,
+    #[serde(default)]
+    failover: bool,
+    #[serde(default)]
+    synced: bool,
 }
 
-/// The slots in the value of [`all_slots`].
+/// Parses the value of [`all_slots`].
 pub(crate) fn read(json: Option<&str>) -> Result<Vec<Slot>, SqlError> {
     let Some(json) = json else { return Ok(Vec::new()) };
     let slots: Vec<SlotJson> = serde_json::from_str(json)
@@ -100,11 +102,13 @@ pub(crate) fn read(json: Option<&str>) -> Result<Vec<Slot>, SqlError> {
         lost: s.wal_status.as_deref() == Some("lost"),
         catalog_xmin: s.catalog_xmin.and_then(|xmin| xmin.parse().ok()),
         confirmed_flush: s.confirmed_flush.and_then(|lsn| lsn.parse().ok()),
+        failover: s.failover,
+        synced: s.synced,
     };
     Ok(slots.into_iter().map(slot).collect())
 }
 
-/// Whether the slot is there as it is wanted.
+/// The slot with the wanted name and kind, if it exists.
 pub(crate) fn is_there<'a>(slots: &'a [Slot], wanted: &WantedSlot) -> Option<&'a Slot> {
     slots.iter().find(|slot| slot.name == wanted.name && slot.kind() == wanted.kind)
 }
@@ -114,12 +118,15 @@ mod tests {
     use super::*;
     use crate::types::Lsn;
 
-    // rows: SLOT-12
     #[test]
-    fn slots_of_others_are_not_loaded() {
+    fn slots_of_others_are_told_apart() {
         for (version, temporary, failover) in [(96_000, false, false), (150_000, true, false), (170_000, true, true)] {
             let sql = all_slots(PgVersion(version));
-            assert_eq!((sql.contains("NOT temporary"), sql.contains("NOT failover")), (temporary, failover), "{sql}");
+            assert_eq!(
+                (sql.contains("NOT temporary"), sql.contains("failover, synced")),
+                (temporary, failover),
+                "{sql}"
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! Permanent logical slots (SLOT-15 to SLOT-18): created on a primary; on a standby advanced, and proven safe to use.
+//! Permanent logical slots. A primary creates them; a standby advances them and proves that they are safe to use.
 
 use super::list::{ADVANCE, is_there};
 use super::step::{Slot, logical_target};
@@ -19,7 +19,7 @@ use tracing::{error, info, warn};
 /// 9.4 and later; runs in the slot's database.
 const CREATE: &str = "SELECT pg_catalog.pg_create_logical_replication_slot({name}, {plugin}) WHERE NOT EXISTS \
     (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical' AND slot_name = {name})";
-/// All versions. Another start is another server: what was proven holds no more.
+/// All versions. A restart invalidates earlier proofs.
 const STARTED: &str = "SELECT pg_catalog.pg_postmaster_start_time()::text";
 /// 10 and later.
 const ON_LEADER: &str = "SELECT slot_name, ({value})::text FROM pg_catalog.pg_get_replication_slots() \
@@ -28,29 +28,29 @@ const CATALOG_XMIN: &str = "catalog_xmin";
 const RESTART: &str = "pg_catalog.pg_wal_lsn_diff(restart_lsn, '0/0')";
 /// All versions.
 const FEEDBACK: &str = "SELECT pg_catalog.current_setting('hot_standby_feedback')::boolean";
-/// Decoding what lies between two positions takes its time; nothing waits for it.
+/// Decoding the WAL between two positions can be slow. Nothing waits for it.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// What is remembered between passes.
+/// State kept between passes.
 #[derive(Debug, Default)]
 pub(crate) struct LogicalMemory {
     started: Option<String>,
     /// Logical slots as last loaded.
     slots: Vec<Slot>,
-    /// Slots that are not proven, with the catalog_xmin that the leader's had when my feedback began to hold.
+    /// Unproven slots, each with the catalog_xmin of the leader's slot when this standby's feedback took effect.
     unproven: BTreeMap<String, Option<u64>>,
-    /// Slots whose WAL is all here.
+    /// Slots whose WAL is complete on this server.
     complete: BTreeSet<String>,
-    /// Slots whose WAL is not all here, and why.
+    /// Slots with missing WAL, and the reason.
     incomplete: BTreeMap<String, String>,
-    /// Slots that cannot be used any more, by the position from which they need WAL. A copy takes a restart: it is made when the
-    /// leader's slot has moved past that.
+    /// Unusable slots, each with the position from which it needs WAL. Copying needs a restart, so it is done only
+    /// after the leader's slot has moved past that position.
     spent: BTreeMap<String, Lsn>,
-    /// Of these, the ones for which it has.
+    /// Unusable slots for which the leader's slot has moved past that position.
     to_copy: BTreeSet<String>,
 }
 
-/// Creates what is missing, one connection for each database. Returns whether anything was tried.
+/// Creates missing slots, with one connection per database. Returns whether anything was attempted.
 pub(crate) async fn create_missing(instance: &Instance, plan: &SlotPlan, slots: &[Slot]) -> bool {
     let mut databases: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for wanted in plan.logical().filter(|wanted| slots.iter().all(|slot| slot.name != wanted.name)) {
@@ -82,7 +82,7 @@ async fn open(instance: &Instance, database: &str, options: &SessionOptions) -> 
     Session::open(&conn, &options.clone().untracked()).await
 }
 
-/// On a standby: which slots must be copied, and which are not proven yet.
+/// On a standby, returns the slots that must be copied and those that are not proven yet.
 pub(crate) async fn look(
     memory: &RefCell<LogicalMemory>,
     session: &Session,
@@ -111,7 +111,7 @@ impl LogicalMemory {
         self.spent.retain(|name, _| plan.wanted(name).is_some());
         self.slots = plan.logical().filter_map(|wanted| is_there(slots, wanted)).cloned().collect();
         let failed = std::mem::take(&mut self.to_copy);
-        // One of the same name that is something else could not be dropped: it is in the way.
+        // A different slot of the same name, which could not be dropped, blocks the copy.
         let missing = |wanted: &&WantedSlot| slots.iter().all(|slot| slot.name != wanted.name);
         let spent = |wanted: &&WantedSlot| self.spent.contains_key(&wanted.name);
         let copied = |wanted: &&WantedSlot| {
@@ -121,7 +121,14 @@ impl LogicalMemory {
         (copy, self.unproven.keys().cloned().collect())
     }
 
-    /// What can be advanced, by database.
+    /// The copies on this standby whose position the leader does not publish.
+    pub(super) fn unpublished(&self, plan: &SlotPlan) -> Vec<String> {
+        let copies =
+            plan.logical().filter(|wanted| wanted.lsn.is_none()).filter_map(|wanted| is_there(&self.slots, wanted));
+        copies.map(|slot| slot.name.clone()).collect()
+    }
+
+    /// The slots that can be advanced, by database.
     fn advances(&self, plan: &SlotPlan) -> BTreeMap<String, Vec<(String, Lsn)>> {
         let mut databases: BTreeMap<String, Vec<(String, Lsn)>> = BTreeMap::new();
         for wanted in plan.logical() {
@@ -136,8 +143,9 @@ impl LogicalMemory {
         databases
     }
 
-    /// The leader's feedback slot holds `feedback`, its logical slots `theirs`: those whose rows are held since before
-    /// they were copied, and that need nothing older than what the feedback holds, are safe from now on if their WAL is here.
+    /// Marks slots as safe and returns their names. `feedback` is the catalog_xmin of this standby's physical slot on
+    /// the leader, and `theirs` those of the leader's logical slots. A slot is safe if its WAL is complete, and
+    /// `feedback` is between the leader's value as first noted and the local slot's own catalog_xmin.
     fn prove(&mut self, feedback: u64, theirs: &BTreeMap<String, Option<u64>>) -> Vec<String> {
         for (name, noted) in &mut self.unproven {
             *noted = noted.or_else(|| theirs.get(name).copied().flatten());
@@ -152,7 +160,7 @@ impl LogicalMemory {
         proven
     }
 
-    /// Slots whose WAL was not looked for since the server's start, or was not all there, and where it begins.
+    /// Slots whose WAL is incomplete or has not been checked since the server started, with their `restart_lsn`.
     fn unsure(&self) -> Vec<(String, Lsn)> {
         let unsure = self.slots.iter().filter(|slot| !self.complete.contains(&slot.name));
         unsure.filter_map(|slot| Some((slot.name.clone(), slot.restart_lsn?))).collect()
@@ -178,7 +186,7 @@ impl LogicalMemory {
         }
     }
 
-    /// A slot was invalidated, or its WAL is gone.
+    /// Records that a slot was invalidated or lost its WAL.
     pub(crate) fn spend(&mut self, slot: &Slot) {
         self.complete.remove(&slot.name);
         self.unproven.insert(slot.name.clone(), None);
@@ -187,15 +195,15 @@ impl LogicalMemory {
         }
     }
 
-    /// Why a slot may be unsafe to use after a failover to this server; `None`: it is safe, or not ours.
+    /// Why a slot may be unsafe to use after a failover to this server. `None` if it is safe or not managed.
     pub(crate) fn doubt(&self, name: &str) -> Option<String> {
         self.unproven.get(name)?;
-        let unproven = || "it is not proven yet that all rows are here that it needs";
+        let unproven = || "it is not proven yet that this standby has all the catalog rows that the slot needs";
         Some(self.incomplete.get(name).cloned().unwrap_or_else(|| unproven().to_owned()))
     }
 }
 
-/// The part of a pass that may take long: advances the logical slots of a standby and looks whether they are proven.
+/// The slow part of a pass: advances a standby's logical slots and tries to prove them.
 pub(crate) async fn advance(connection: &LocalConnection, memory: &RefCell<LogicalMemory>, plan: &SlotPlan) {
     let instance = connection.instance();
     if plan.primary {
@@ -223,8 +231,8 @@ pub(crate) async fn advance(connection: &LocalConnection, memory: &RefCell<Logic
     }
 }
 
-/// Has those slots copied anew that cannot be used any more, if the leader's has moved on since: another copy of the same
-/// would be as useless, and each takes a restart.
+/// Schedules a new copy of each unusable slot once the leader's slot has advanced. An identical copy would be unusable
+/// too, and each copy needs a restart.
 async fn look_for_better(instance: &Instance, memory: &RefCell<LogicalMemory>, proof: &SlotProof) {
     let spent = memory.borrow().spent.clone();
     if spent.is_empty() {
@@ -255,7 +263,7 @@ async fn advance_in(
         let sql = ADVANCE.replace("{lsn}", &lsn.to_string()).replace("{name}", &literal(name));
         let Err(reason) = session.query_within(&sql, ADVANCE_TIMEOUT).await else { continue };
         error!("Failed to advance logical replication slot '{name}': {reason}");
-        // The WAL is gone, or the slot was invalidated.
+        // The WAL was removed, or the slot was invalidated.
         if reason.is("58P01") || reason.is("55000") {
             let mut memory = memory.borrow_mut();
             let slot = memory.slots.iter().find(|slot| slot.name == *name).cloned();
@@ -287,7 +295,8 @@ async fn prove(connection: &LocalConnection, memory: &RefCell<LogicalMemory>, pr
     }
 }
 
-async fn slots_on_leader(
+/// Evaluates the numeric expression `value` for each of these slots on the leader.
+pub(super) async fn slots_on_leader(
     instance: &Instance,
     proof: &SlotProof,
     value: &str,
@@ -303,7 +312,7 @@ async fn slots_on_leader(
     Ok(rows.iter().filter_map(slot).collect())
 }
 
-/// No feedback reaches the leader: this standby does not stream, or somebody turned it off.
+/// No feedback reaches the leader: this standby is not streaming, or `hot_standby_feedback` was turned off.
 async fn check_feedback(connection: &LocalConnection) {
     let setting = async { connection.heartbeat().await?.query(FEEDBACK).await };
     match setting.await {

@@ -1,4 +1,4 @@
-//! What a standby remembers of its logical slots.
+//! A standby's state for its logical slots.
 
 use super::*;
 
@@ -25,23 +25,21 @@ fn start(moment: &str) -> Option<String> {
     Some(moment.to_owned())
 }
 
-// rows: SLOT-16, SLOT-17
 #[test]
 fn missing_slots_with_a_position_are_copied() {
     let mut memory = LogicalMemory::default();
     let plan = plan(&[wanted("a", Some(1)), wanted("b", None), wanted("c", Some(1))]);
     let (copy, _) = memory.take_in(start("1"), &plan, &[slot("c", 1, 1)]);
     assert_eq!(copy, ["a"]);
-    // what cannot be advanced any more, once
+    // A slot that can no longer be advanced is copied once.
     memory.to_copy.insert("c".to_owned());
     assert_eq!(memory.take_in(start("1"), &plan, &[slot("c", 1, 1)]).0, ["a", "c"]);
     assert_eq!(memory.take_in(start("1"), &plan, &[slot("c", 1, 1)]).0, ["a"]);
-    // another of this name is in the way
+    // Another slot of this name blocks the copy.
     let other = Slot { logical: None, ..slot("a", 1, 1) };
     assert!(memory.take_in(start("1"), &plan, &[other, slot("c", 1, 1)]).0.is_empty());
 }
 
-// rows: SLOT-18
 #[test]
 fn every_start_of_the_server_makes_its_slots_unproven() {
     let mut memory = LogicalMemory::default();
@@ -49,15 +47,15 @@ fn every_start_of_the_server_makes_its_slots_unproven() {
     assert_eq!(memory.take_in(start("1"), &plan, &[slot("a", 1, 20)]).1, ["a"]);
     let theirs = |xmin: u64| BTreeMap::from([("a".to_owned(), Some(xmin))]);
     memory.looked_for_wal("a", Lsn(1), Ok(()));
-    // the feedback holds less than what the leader's slot held when it was noted
+    // The feedback is older than the noted value of the leader's slot.
     assert!(memory.prove(9, &theirs(10)).is_empty());
-    // the feedback is newer than what my slot needs
+    // The feedback is newer than what the local slot needs.
     assert!(memory.prove(21, &theirs(19)).is_empty());
-    // the noted position counts, not the one of now
+    // The noted value is used, not the current one.
     assert_eq!(memory.prove(15, &theirs(30)), ["a"]);
     assert!(memory.take_in(start("1"), &plan, &[slot("a", 1, 20)]).1.is_empty());
     assert_eq!(memory.take_in(start("2"), &plan, &[slot("a", 1, 20)]).1, ["a"]);
-    // the leader does not have it
+    // The leader does not have the slot.
     assert!(memory.prove(15, &BTreeMap::new()).is_empty());
     assert!(memory.take_in(start("2"), &plan, &[]).1.is_empty());
 }
@@ -72,7 +70,7 @@ fn slots_are_advanced_one_connection_a_database() {
     let plan = plan(&[wanted("a", Some(200)), wanted("b", Some(100)), other]);
     let in_e = Slot { logical: Some(("e".to_owned(), "p".to_owned())), ..slot("c", 100, 1) };
     memory.take_in(start("1"), &plan, &[slot("a", 100, 1), slot("b", 100, 1), in_e]);
-    assert!(memory.advances(&plan).is_empty(), "their WAL may not be here");
+    assert!(memory.advances(&plan).is_empty(), "their WAL may be missing");
     ["a", "b", "c"].into_iter().for_each(|name| memory.looked_for_wal(name, Lsn(1), Ok(())));
     let expected = BTreeMap::from([
         ("d".to_owned(), vec![("a".to_owned(), Lsn(200))]),
@@ -81,7 +79,6 @@ fn slots_are_advanced_one_connection_a_database() {
     assert_eq!(memory.advances(&plan), expected);
 }
 
-// rows: SLOT-17, SLOT-18
 #[test]
 fn a_slot_without_its_wal_is_not_safe_and_is_copied_again_only_when_that_helps() {
     let mut memory = LogicalMemory::default();
@@ -98,12 +95,12 @@ fn a_slot_without_its_wal_is_not_safe_and_is_copied_again_only_when_that_helps()
     assert!(memory.unsure().is_empty());
     assert_eq!(memory.prove(15, &theirs), ["a"]);
     assert_eq!(memory.doubt("a"), None);
-    // It cannot be used any more: neither while it is there nor when it was dropped does that alone bring another copy.
+    // An unusable slot is not copied again just for that reason, whether it still exists or was dropped.
     memory.spend(&there[0]);
     assert_eq!(memory.spent, BTreeMap::from([("a".to_owned(), Lsn(50))]));
     assert!(memory.take_in(start("1"), &plan, &there).0.is_empty());
     assert!(memory.take_in(start("1"), &plan, &[]).0.is_empty());
-    // The leader's has moved on.
+    // The leader's slot has advanced.
     memory.spent.clear();
     memory.to_copy.insert("a".to_owned());
     assert_eq!(memory.take_in(start("1"), &plan, &[]).0, ["a"]);

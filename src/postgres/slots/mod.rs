@@ -1,6 +1,7 @@
-//! Replication slots of the own server.
+//! Replication slots of the local server.
 
 pub mod copy;
+mod failover;
 pub mod list;
 pub(super) mod logical;
 pub mod reconcile;

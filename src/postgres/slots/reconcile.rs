@@ -1,6 +1,6 @@
-//! A pass over the replication slots of the own server (SLOT-01 to SLOT-15). Whatever fails is logged and does not stop
-//! the rest.
+//! One reconciliation pass over the local server's replication slots. A failed step is logged and the pass continues.
 
+use super::failover;
 use super::list::{ADVANCE, RecentSlots, load};
 use super::logical::{self, LogicalMemory};
 use super::step::{self, Reason, Slot, Step};
@@ -16,45 +16,68 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use tracing::{error, info, warn};
 
-/// 9.4 and later: drops the slot unless it is active, in one step; tells whether it was active and whether it is gone.
+/// 9.4 and later: drops the slot in one statement unless it is active. Returns whether it was active and whether it was
+/// dropped.
 const DROP: &str = "WITH slots AS (SELECT slot_name, active FROM pg_catalog.pg_replication_slots \
     WHERE slot_name = {name}), \
     dropped AS (SELECT pg_catalog.pg_drop_replication_slot(slot_name), true AS dropped FROM slots WHERE not active) \
     SELECT active, COALESCE(dropped, false) FROM slots FULL OUTER JOIN dropped ON true";
-/// 9.4 and later; `{reserve}` is `, true` from 9.6: WAL is kept from now on, not from the first connection.
+/// 9.4 and later. `{reserve}` is `, true` since 9.6, which reserves WAL immediately instead of at the first connection.
 const CREATE: &str = "SELECT pg_catalog.pg_create_physical_replication_slot({name}{reserve}) WHERE NOT EXISTS \
     (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_type = 'physical' AND slot_name = {name})";
 
-/// What is known of the slots of the own server from one pass to the next.
+/// The state of the local server's slots, kept between passes.
 pub struct Slots {
     connection: Rc<LocalConnection>,
     recent: Rc<RecentSlots>,
-    /// What a standby knows of its logical slots.
     logical: RefCell<LogicalMemory>,
-    /// Slots that are not, or no more, in the plan.
+    /// Slots that are not, or no longer, in the plan.
     unplanned: RefCell<UnplannedSlots>,
 }
 
 impl Slots {
-    /// Nothing is known yet. `recent`: those that come with the status.
+    /// `recent` provides the slots read by the status query.
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, recent: Rc<RecentSlots>) -> Self {
         Self { connection, recent, logical: RefCell::default(), unplanned: RefCell::default() }
     }
 
-    /// Why a slot may be unsafe to use after a failover to this server; `None`: it is safe, or not ours.
+    /// Why a slot may be unsafe to use after a failover to this server. `None` if it is safe or not managed.
     #[must_use]
     pub fn doubt(&self, name: &str) -> Option<String> {
         self.logical.borrow().doubt(name)
     }
 
-    /// The part of a pass that may take long: it advances the logical slots of a standby.
+    /// The slow part of a pass: advances a standby's logical slots.
     pub async fn advance(&self, plan: &SlotPlan) {
         logical::advance(&self.connection, &self.logical, plan).await;
+        if let Err(error) = self.drop_superseded_copies(plan).await {
+            error!("Failed to check failover slots on the primary: {error}");
+        }
+    }
+
+    /// Drops this standby's copies of permanent slots that have become failover slots on the primary. The leader publishes no
+    /// position for those.
+    async fn drop_superseded_copies(&self, plan: &SlotPlan) -> Result<(), SqlError> {
+        let unpublished = self.logical.borrow().unpublished(plan);
+        let Some(proof) = plan.proof.as_ref().filter(|_| plan.follows_primary && !unpublished.is_empty()) else {
+            return Ok(());
+        };
+        let session = self.connection.heartbeat().await?;
+        if !failover::synchronizes(&session).await? {
+            return Ok(());
+        }
+        let theirs = logical::slots_on_leader(self.connection.instance(), proof, "failover::int", &unpublished).await?;
+        for (name, _) in theirs.iter().filter(|(_, failover)| **failover == Some(1)) {
+            info!("Trying to drop logical replication slot '{name}', which is a failover slot on the primary");
+            drop_slot(&session, name).await?;
+            self.recent.forget();
+        }
+        Ok(())
     }
 }
 
-/// Makes the slots as planned. Servers before 9.4 have none.
+/// Makes the slots match the plan. Servers before 9.4 have no slots.
 pub async fn sync_slots(known: &Slots, plan: &SlotPlan) -> Result<SlotReport, PgError> {
     let session = known.connection.heartbeat().await?;
     let result = sync_on(known, &session, plan).await;
@@ -68,11 +91,17 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
         return Ok(SlotReport::default());
     }
     let instance = known.connection.instance();
-    let mut slots = match known.recent.take(session, instance.clock().mono()) {
+    let slots = match known.recent.take(session, instance.clock().mono()) {
         Some(slots) => slots,
         None => load(session).await?,
     };
+    let (failover_slots, mut slots): (Vec<Slot>, Vec<Slot>) = slots.into_iter().partition(|slot| slot.failover);
+    let plan = &*failover::leave_out(plan, &failover_slots);
     let mut changed = drop_incorrect(known, session, plan, &mut slots).await?;
+    for Slot { name, .. } in failover::outdated(session, plan, &failover_slots).await? {
+        info!("Trying to drop logical replication slot '{name}' with failover=true and synced=false");
+        changed |= drop_slot(session, name).await?;
+    }
     for wanted in plan.slots.iter().filter(|wanted| !wanted.is_logical()) {
         let present = slots.iter().find(|slot| slot.name == wanted.name);
         match step::physical(present, wanted, plan.drop_xmin, version) {
@@ -92,7 +121,7 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
         changed |= logical::create_missing(instance, plan, &slots).await;
     }
     if changed {
-        // Also what a status query saw in the middle of it.
+        // Also discard any list that a status query read during this pass.
         known.recent.forget();
         slots = load(session).await?;
     }
@@ -102,7 +131,7 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
     Ok(SlotReport { slots: slots.into_iter().filter(there).map(report).collect(), copy, unproven })
 }
 
-/// Drops what is not wanted, has lost its WAL, or is something else than it should be. What is gone leaves `slots`.
+/// Drops slots that are unwanted, have lost their WAL, or have the wrong definition, and removes them from `slots`.
 async fn drop_incorrect(
     known: &Slots,
     session: &Session,
@@ -163,7 +192,7 @@ fn announce(reason: Reason, present: Option<&Slot>, name: &str) {
     }
 }
 
-/// A refused statement is logged; a broken connection ends the work.
+/// A rejected statement is logged; a broken connection aborts the pass.
 fn tolerate<T>(result: Result<T, SqlError>, what: &str) -> Result<Option<T>, SqlError> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -175,7 +204,7 @@ fn tolerate<T>(result: Result<T, SqlError>, what: &str) -> Result<Option<T>, Sql
     }
 }
 
-/// Whether the slot is gone.
+/// Returns whether the slot was dropped.
 async fn drop_slot(session: &Session, name: &str) -> Result<bool, SqlError> {
     let failure = format!("Failed to drop replication slot '{name}'");
     let Some(rows) = tolerate(session.query(&DROP.replace("{name}", &literal(name))).await, &failure)? else {

@@ -1,14 +1,14 @@
-//! What is to be done with one replication slot: decisions without a connection.
+//! Decides what to do with one replication slot, without a connection.
 
 use crate::cluster::{SlotKind, WantedSlot};
 use crate::types::{Lsn, PgVersion};
 use serde_json::Value;
 
-/// A slot as the server has it.
+/// A slot as the server reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub name: String,
-    /// Database and plugin of a logical one.
+    /// The database and plugin of a logical slot.
     pub logical: Option<(String, String)>,
     pub restart_lsn: Option<Lsn>,
     pub confirmed_flush: Option<Lsn>,
@@ -16,6 +16,10 @@ pub(crate) struct Slot {
     pub xmin: Option<String>,
     pub catalog_xmin: Option<u64>,
     pub lost: bool,
+    /// PostgreSQL synchronizes it to standbys (17 and later).
+    pub failover: bool,
+    /// It was created by that synchronization.
+    pub synced: bool,
 }
 
 impl Slot {
@@ -26,18 +30,18 @@ impl Slot {
         }
     }
 
-    /// What is published of it.
+    /// The position that is published.
     pub fn position(&self) -> Option<Lsn> {
         if self.logical.is_some() { self.confirmed_flush } else { self.restart_lsn }
     }
 }
 
-/// What is to be done with a wanted physical slot.
+/// The action for a wanted physical slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Keep,
     Create,
-    /// Drop and create anew, for this reason.
+    /// Drop and recreate the slot.
     Replace(Reason),
     Advance(Lsn),
 }
@@ -48,8 +52,8 @@ pub(crate) enum Reason {
     NoRestartLsn,
 }
 
-/// Whether a matcher of `ignore_slots` fits (SLOT-21): every field that it gives must. `name` counts even when it is
-/// empty, as in Patroni.
+/// Whether an entry of `ignore_slots` matches in every field that it sets. As in Patroni, `name` is compared even if it
+/// is empty.
 pub(crate) fn is_ignored(slot: &Slot, ignore: &[Value]) -> bool {
     ignore.iter().any(|matcher| matches(matcher, slot))
 }
@@ -69,14 +73,14 @@ fn matches(matcher: &Value, slot: &Slot) -> bool {
         && fits("database", database)
 }
 
-/// A slot of the same name that is something else is in the way: it could not be dropped.
+/// A logical slot of the same name is kept: it could not be dropped.
 pub(crate) fn physical(present: Option<&Slot>, wanted: &WantedSlot, drop_xmin: bool, version: PgVersion) -> Step {
     let Some(slot) = present else { return Step::Create };
     if slot.active || slot.logical.is_some() || !version.at_least(110_000) {
         return Step::Keep;
     }
     match (&slot.xmin, slot.restart_lsn) {
-        // Nobody is expected to use it here, so nothing would ever move its xmin, and vacuum would stand still.
+        // The slot is not expected to be used here, so its xmin would never advance and would hold back vacuum.
         (Some(_), _) if drop_xmin && wanted.expected_active == Some(false) => Step::Replace(Reason::Xmin),
         (Some(_), _) => Step::Keep,
         _ if wanted.expected_active == Some(true) => Step::Keep,
@@ -85,7 +89,7 @@ pub(crate) fn physical(present: Option<&Slot>, wanted: &WantedSlot, drop_xmin: b
     }
 }
 
-/// How far a standby moves a logical slot: not past what it has replayed, where the slot would find nothing.
+/// The position to advance a standby's logical slot to. It never exceeds the replay position.
 pub(crate) fn logical_target(slot: &Slot, wanted: &WantedSlot, replay: Option<Lsn>) -> Option<Lsn> {
     let target = wanted.lsn?.min(replay?);
     slot.confirmed_flush.filter(|from| *from < target).map(|_| target)
@@ -108,7 +112,6 @@ mod tests {
         Some(("d".to_owned(), "p".to_owned()))
     }
 
-    // rows: PAUSE-06, SLOT-06, SLOT-07, SLOT-08
     #[test]
     fn a_wanted_slot_is_created_advanced_or_replaced() {
         let xmin = |s: &mut Slot| s.xmin = Some("7".to_owned());
@@ -126,7 +129,7 @@ mod tests {
             (Some(slot(xmin)), Some(200), idle, V15, Step::Replace(Reason::Xmin)),
             (Some(slot(xmin)), None, idle, V15, Step::Replace(Reason::Xmin)),
             (Some(slot(xmin)), Some(200), used, V15, Step::Keep),
-            // of a member that is away: it may come back to this node
+            // The slot of an absent member, which may return to this node.
             (Some(slot(xmin)), None, None, V15, Step::Keep),
             (Some(slot(no_lsn)), None, idle, V15, Step::Replace(Reason::NoRestartLsn)),
             (Some(slot(no_lsn)), None, used, V15, Step::Keep),
@@ -135,7 +138,7 @@ mod tests {
         ] {
             let wanted = WantedSlot { expected_active, ..WantedSlot::physical("a", lsn.map(Lsn)) };
             assert_eq!(physical(present.as_ref(), &wanted, true, version), expected, "{present:?} {wanted:?}");
-            // while nobody leads an xmin is left
+            // Without a leader, a slot with an xmin is kept.
             let unled = physical(present.as_ref(), &wanted, false, version);
             let kept = expected == Step::Replace(Reason::Xmin);
             assert_eq!(unled, if kept { Step::Keep } else { expected }, "{present:?} {wanted:?}");
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_are_slots_that_fit_every_field_of_a_matcher() {
+    fn slots_that_match_every_field_of_a_matcher_are_ignored() {
         let logical = slot(|s| s.logical = logical());
         for (matcher, physical, of_logical) in [
             (json!({"name": "a"}), true, true),

@@ -1,30 +1,33 @@
-//! Slots that no plan wants: which of them may be dropped, and which are left to their owners (SLOT-10).
+//! Decides which slots outside the plan may be dropped.
 //!
-//! An idle slot is no proof of a slot that nobody needs: its reader may be on its way. So only those go that this agent has kept
-//! itself until now, and those that lay idle when the server was first looked at, as in Patroni.
+//! An inactive slot may still be needed, because its consumer may be about to connect. So the agent drops only slots
+//! that it managed itself and, as in Patroni, slots that were inactive when it first checked the server.
 
 use super::step::{Slot, is_ignored};
 use crate::cluster::{Postmaster, SlotPlan};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
-/// What is remembered between passes.
+/// A subscriber of version 19 or later retains dead rows with this slot (`retain_dead_tuples`).
+const CONFLICT_DETECTION: &str = "pg_conflict_detection";
+
+/// State kept between passes.
 #[derive(Debug, Default)]
 pub(crate) struct UnplannedSlots {
-    /// There was a look at slots.
+    /// The slots have been checked at least once.
     looked: bool,
-    /// The server that was looked at last, as far as it is known.
+    /// The server that was last checked, if known.
     server: Option<Postmaster>,
-    /// Slots that the last plan wanted, or an earlier one, and that are there still.
+    /// Existing slots that the last or an earlier plan wanted.
     planned: BTreeSet<String>,
-    /// Slots that no plan wanted and nobody used when this server was first looked at. One that is used later is none.
+    /// Slots that were unplanned and inactive at the first check of this server, and have not been used since.
     leftovers: BTreeSet<String>,
-    /// Slots of others that the log has named.
+    /// Unmanaged slots that have been logged.
     named: BTreeSet<String>,
 }
 
 impl UnplannedSlots {
-    /// Takes in the slots of a pass. Returns those that may be dropped, and why.
+    /// Records the slots of a pass. Returns those that may be dropped, with the reason.
     pub fn disposable(
         &mut self,
         server: Option<Postmaster>,
@@ -35,7 +38,7 @@ impl UnplannedSlots {
         for names in [&mut self.planned, &mut self.leftovers, &mut self.named] {
             names.retain(there);
         }
-        // Also those that this pass is about to make.
+        // Includes the slots that this pass is about to create.
         self.planned.extend(plan.slots.iter().map(|slot| slot.name.clone()));
         let another = self.server.zip(server).is_some_and(|(last, now)| last != now);
         let first_look = !std::mem::replace(&mut self.looked, true) || another;
@@ -49,17 +52,18 @@ impl UnplannedSlots {
             } else if first_look {
                 self.leftovers.insert(name.clone());
             }
-            if wanted || is_of_table_synchronization(name) || moves_shards(slot) || is_ignored(slot, &plan.ignore) {
+            let is_internal = name == CONFLICT_DETECTION || is_of_table_synchronization(name);
+            if wanted || is_internal || moves_shards(slot) || is_ignored(slot, &plan.ignore) {
                 continue;
             }
             if self.planned.contains(name) {
-                disposable.insert(name.clone(), "its member is gone, or it was taken out of the configuration");
+                disposable.insert(name.clone(), "its member has left, or it was removed from the configuration");
             } else if self.leftovers.contains(name) {
-                disposable.insert(name.clone(), "it was there when the server was first looked at, and nobody used it");
+                disposable.insert(name.clone(), "it has been inactive since the agent first checked the server");
             } else if self.named.insert(name.clone()) {
                 warn!(
-                    "Replication slot '{name}' is not managed by Patroni. It is left alone while this server runs, and \
-                     dropped after the next start if nobody uses it then, unless 'slots' or 'ignore_slots' names it"
+                    "Replication slot '{name}' is not managed by Patroni. It is kept while this server runs, and \
+                     dropped after the next start if it is inactive then, unless 'slots' or 'ignore_slots' names it"
                 );
             }
         }
@@ -67,8 +71,8 @@ impl UnplannedSlots {
     }
 }
 
-/// PostgreSQL's own slots for the first copy of a table to a subscriber: `pg_<subscription>_sync_<table>_<system>` (14 and
-/// later). They lie idle while the table is copied, and the subscriber drops them.
+/// PostgreSQL's slots for a subscriber's initial table copy: `pg_<subscription>_sync_<table>_<system>` (14 and later).
+/// They are inactive during the copy, and the subscriber drops them.
 fn is_of_table_synchronization(name: &str) -> bool {
     let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     match name.split('_').collect::<Vec<_>>().as_slice() {
@@ -77,7 +81,7 @@ fn is_of_table_synchronization(name: &str) -> bool {
     }
 }
 
-/// The slots by which Citus moves and splits shards: `citus_shard_<move|split>_slot_<numbers>`. It drops them itself.
+/// The slots that Citus uses to move and split shards: `citus_shard_<move|split>_slot_<numbers>`. Citus drops them.
 fn moves_shards(slot: &Slot) -> bool {
     let Some((_, plugin)) = &slot.logical else { return false };
     let numbers = match plugin.as_str() {
@@ -103,7 +107,7 @@ mod tests {
         SlotPlan { slots, ignore: vec![json!({"name": "theirs"})], ..SlotPlan::default() }
     }
 
-    /// Slots by name; one in use ends in `+`.
+    /// Slots by name. A trailing `+` marks an active slot.
     fn slots(names: &[&str]) -> Vec<Slot> {
         let slot = |name: &&str| Slot {
             name: name.trim_end_matches('+').to_owned(),
@@ -113,31 +117,29 @@ mod tests {
         names.iter().map(slot).collect()
     }
 
-    // rows: SLOT-10, SLOT-21
     #[test]
-    fn a_slot_of_somebody_else_is_dropped_after_a_start_alone() {
+    fn an_unmanaged_slot_is_dropped_only_after_a_start() {
         let mut memory = UnplannedSlots::default();
         let mut pass = |server, wanted: &[&str], there: &[&str]| -> String {
             let names: Vec<String> = memory.disposable(server, &plan(wanted), &slots(there)).into_keys().collect();
             names.join(" ")
         };
-        // The first look: what lies idle goes, also in a later pass, until somebody uses it.
+        // Slots that are inactive at the first check stay disposable until they are used.
         assert_eq!(pass(SERVER, &["a"], &["a", "old", "older", "used+", "theirs"]), "old older");
         assert_eq!(pass(SERVER, &["a"], &["a", "old", "older+", "used", "theirs"]), "old");
         assert_eq!(pass(SERVER, &["a"], &["a", "older", "used", "theirs"]), "");
-        // Later ones stay, whether they are used or not, and also while the server cannot be told from others.
+        // Slots that appear later are kept, active or not, even while the postmaster is unknown.
         assert_eq!(pass(SERVER, &["a"], &["a", "new", "old", "busy+"]), "");
         assert_eq!(pass(None, &["a"], &["a", "new", "old", "busy"]), "");
         assert_eq!(pass(SERVER, &["a"], &["a", "new", "old", "busy"]), "");
-        // What was planned goes as soon as it is not any more, whoever uses it.
+        // A slot that leaves the plan is disposable immediately, even if it is active.
         assert_eq!(pass(SERVER, &["b"], &["a+", "new"]), "a");
         assert_eq!(pass(SERVER, &[], &["a", "b", "new"]), "a b");
         assert_eq!(pass(SERVER, &[], &["new"]), "");
-        assert_eq!(pass(SERVER, &[], &["a", "new"]), "", "made anew by somebody else");
+        assert_eq!(pass(SERVER, &[], &["a", "new"]), "", "recreated externally");
         assert_eq!(pass(RESTARTED, &[], &["a", "new+"]), "a");
     }
 
-    // rows: CIT-10, QUIRK-06
     #[test]
     fn slots_that_move_shards_are_never_dropped() {
         for (name, plugin, theirs) in [
@@ -157,9 +159,9 @@ mod tests {
         }
     }
 
-    // rows: SLOT-10
     #[test]
     fn slots_of_table_synchronization_are_never_dropped() {
+        assert!(UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots(&[CONFLICT_DETECTION])).is_empty());
         for (name, theirs) in [
             ("pg_16394_sync_16385_7720344863714080685", true),
             ("pg_16394_sync_16385_", false),

@@ -1,5 +1,5 @@
-//! WAL that a logical slot of a standby needs from before the standby was made (SLOT-18). The leader keeps it for its own slot;
-//! without it the slot's reader finds nothing after a failover.
+//! Fetches WAL that a standby's logical slot needs from before the standby was created. The leader retains it for its
+//! own slot. Without it, the slot's consumer cannot resume after a failover.
 
 use crate::cluster::Upstream;
 use crate::postgres::connection::options::SessionOptions;
@@ -20,37 +20,37 @@ use tracing::info;
 /// 11 and later, on the primary; the rewind user may call these functions.
 const LIST: &str = "SELECT name FROM pg_catalog.pg_ls_dir('pg_wal', true, false) AS name \
     WHERE NOT pg_catalog.pg_is_in_recovery()";
-/// The server breaks the lines of base64.
+/// The server inserts line breaks into base64.
 const READ: &str = "SELECT pg_catalog.translate(pg_catalog.encode(\
     pg_catalog.pg_read_binary_file({file}, {offset}, {length}, true), 'base64'), E'\\n', '')";
-/// What is read at once, well within the time that a statement may take.
+/// Bytes per read, small enough for the statement timeout.
 const CHUNK: usize = 1 << 19;
-/// Segments for one pass over the slots; the next goes on.
+/// Maximum number of segments per slot pass. The next pass continues.
 const MOST_SEGMENTS: usize = 64;
-/// PostgreSQL removes files of such names when it starts.
+/// PostgreSQL removes files with such names at startup.
 const TEMPORARY: &str = "xlogtemp.patroni";
-/// Where a segment says at which position it begins.
+/// The offset of the start position in a segment's header.
 const POSITION_AT: usize = 8;
 
-/// Why the WAL is not here.
+/// Why the WAL is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lack {
-    /// It may come still.
+    /// It may still be fetched.
     Waits(String),
     /// The leader does not have it either.
     Gone(String),
 }
 
-/// Makes sure that all WAL from one position to another is in this server's directory; what is missing comes from the leader.
+/// Ensures that all WAL between two positions is in the local WAL directory, fetching missing segments from the leader.
 pub(crate) async fn complete(instance: &Instance, leader: Option<&Upstream>, from: Lsn, to: Lsn) -> Result<(), Lack> {
-    let waits = |reason: String| Lack::Waits(format!("WAL from {from} on is not here: {reason}"));
+    let waits = |reason: String| Lack::Waits(format!("WAL from {from} onward is missing: {reason}"));
     let wal = instance.wal_dir();
     let (missing, size) = missing(&wal, from, to).map_err(|e| waits(format!("{}: {e}", wal.display())))?;
     let Some(first) = missing.first() else { return Ok(()) };
-    let leader = leader.ok_or_else(|| waits("there is no leader to get it from".to_owned()))?;
+    let leader = leader.ok_or_else(|| waits("there is no leader to fetch it from".to_owned()))?;
     let room = room(&wal).map_err(|e| waits(format!("{}: {e}", wal.display())))?;
     if (missing.len() as u64).saturating_mul(size) > room / 2 {
-        return Err(waits(format!("its {} segments would take more than half of the room on the disk", missing.len())));
+        return Err(waits(format!("its {} segments would take more than half of the free disk space", missing.len())));
     }
     let mut conn = member_connection(instance, leader, &instance.rewind_user());
     aim_at_primary(&mut conn);
@@ -58,17 +58,17 @@ pub(crate) async fn complete(instance: &Instance, leader: Option<&Upstream>, fro
     let rows = session.query(LIST).await.map_err(|e| waits(e.to_string()))?;
     let there = by_number(rows.iter().filter_map(|row| row.text(0)), size);
     if there.is_empty() {
-        return Err(waits(format!("{} is no primary", leader.name)));
+        return Err(waits(format!("{} is not a primary", leader.name)));
     }
     if !there.contains_key(first) {
-        return Err(Lack::Gone(format!("WAL from {from} on is not here, and {} has removed it", leader.name)));
+        return Err(Lack::Gone(format!("WAL from {from} onward is missing, and {} has removed it", leader.name)));
     }
-    info!("Fetching WAL that a logical slot needs from {}: {} segments from {from} on", leader.name, missing.len());
+    info!("Fetching WAL that a logical slot needs from {}: {} segments starting at {from}", leader.name, missing.len());
     let running = postmaster::find(instance);
     for number in missing.iter().take(MOST_SEGMENTS) {
         for name in there.get(number).into_iter().flatten() {
             if running.is_none() || postmaster::find(instance) != running {
-                return Err(waits("the server was stopped meanwhile".to_owned()));
+                return Err(waits("the server was stopped during the fetch".to_owned()));
             }
             fetch(instance, &session, name, *number, size).await.map_err(waits)?;
         }
@@ -76,14 +76,14 @@ pub(crate) async fn complete(instance: &Instance, leader: Option<&Upstream>, fro
     if missing.len() > MOST_SEGMENTS { Err(waits("it is being fetched".to_owned())) } else { Ok(()) }
 }
 
-/// Bytes that are free for this user.
+/// Bytes available to this user.
 fn room(directory: &Path) -> std::io::Result<u64> {
     let disk = rustix::fs::statvfs(directory)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Numbers of the segments between two positions that are not in the directory, and the size of a segment. The segment of `to`,
-/// where replay stands, is left to the WAL receiver: a copy would replace the file that it writes to.
+/// The numbers of the missing segments between two positions, and the segment size. The segment of `to`, the replay
+/// position, is excluded, because a copy would replace the file that the WAL receiver is writing.
 fn missing(wal: &Path, from: Lsn, to: Lsn) -> std::io::Result<(Vec<u64>, u64)> {
     let names: Vec<String> = fs::read_dir(wal)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -98,7 +98,7 @@ fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// Segments by their number, which all timelines share.
+/// Groups segment files by number, across timelines.
 fn by_number<'a>(names: impl Iterator<Item = &'a str>, size: u64) -> BTreeMap<u64, Vec<String>> {
     let mut found: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for name in names.filter(|name| is_segment(name)) {
@@ -110,7 +110,7 @@ fn by_number<'a>(names: impl Iterator<Item = &'a str>, size: u64) -> BTreeMap<u6
     found
 }
 
-/// Copies one segment. It is whole or not there.
+/// Copies one segment atomically.
 async fn fetch(instance: &Instance, session: &Session, name: &str, number: u64, size: u64) -> Result<(), String> {
     let wal = instance.wal_dir();
     let temporary = wal.join(TEMPORARY);
@@ -128,7 +128,7 @@ async fn fetch(instance: &Instance, session: &Session, name: &str, number: u64, 
             return Err(format!("{name} ends at {offset}"));
         }
         if offset == 0 && written.position != Some(Lsn(number * size)) {
-            return Err(format!("{name} is used for other WAL by now"));
+            return Err(format!("{name} has been recycled"));
         }
         (file, offset) = (written.file, offset + written.length as u64);
     }
@@ -142,11 +142,11 @@ fn position(segment: &[u8]) -> Option<Lsn> {
     Some(Lsn(u64::from_ne_bytes(bytes.try_into().ok()?)))
 }
 
-/// What came of a write.
+/// The result of writing a chunk.
 struct Written {
     file: File,
     length: usize,
-    /// Where the segment begins, if this was its beginning.
+    /// The segment's start position, if this was its first chunk.
     position: Option<Lsn>,
 }
 
@@ -159,7 +159,8 @@ async fn write(mut file: File, text: String) -> std::io::Result<Written> {
     tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?
 }
 
-/// It was archived by the leader: its mark keeps this server from doing it again after a promotion.
+/// Marks the segment as archived, because the leader has archived it. This server must not do so again after a
+/// promotion.
 fn install(file: &File, temporary: &Path, wal: &Path, place: &PathBuf, mode: u32) -> std::io::Result<()> {
     if place.try_exists()? {
         return fs::remove_file(temporary);
@@ -187,7 +188,7 @@ mod tests {
         };
         assert!(missing(wal.path(), Lsn(0), Lsn(SIZE)).is_err(), "no segment at all");
         file("00000002.history", 5);
-        // 4096 segments of 1 MB to each 4 GB; the number is the same on all timelines.
+        // 4096 segments of 1 MB per 4 GB. The number is the same on all timelines.
         for name in ["000000010000000000000FFE", "000000020000000100000000", "000000010000000100000000"] {
             file(name, SIZE);
         }
@@ -196,7 +197,7 @@ mod tests {
         assert_eq!(missing(4096, 4096).0, [0; 0]);
         assert_eq!(missing(4097, 4096).0, [0; 0], "a slot that is ahead needs nothing yet");
         let at_boundary = super::missing(wal.path(), Lsn(4096 * SIZE), Lsn(4097 * SIZE)).unwrap();
-        assert_eq!(at_boundary.0, [0; 0], "the WAL receiver is about to make that segment");
+        assert_eq!(at_boundary.0, [0; 0], "the WAL receiver is about to create that segment");
     }
 
     #[test]

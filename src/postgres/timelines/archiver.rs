@@ -1,7 +1,7 @@
-//! Archiving of placeholders. Recovery to the `latest` timeline stops at the first number without a history file.
+//! Archives placeholders, because recovery to the `latest` timeline stops at the first number without a history file.
 //!
-//! The server's archiver is not used. If the archive has the real file of that number, a correct `archive_command` fails
-//! every time, and no WAL would be archived any more.
+//! The server's archiver is not used. If the archive has the real file of that number, a correct `archive_command`
+//! fails every time, which would block all WAL archiving.
 
 use super::placeholders::{marker, remove_if_present};
 use crate::cluster::NodeStatus;
@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// After this many failed attempts the operator is warned. The next start or promotion begins again.
+/// After this many failed attempts, a warning is logged. The next start or promotion resets the count.
 const MAX_FAILURES: u32 = 10;
 /// The delay after a failed attempt doubles from the first value to the second.
 const FIRST_DELAY: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one attempt waits for the server to archive the real history file, and how often it checks.
 const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(10);
 const ARCHIVER_POLL: Duration = Duration::from_millis(200);
-/// Where `restore_command` puts a file that is only tested for, in the WAL directory.
+/// The file in the WAL directory that `restore_command` writes to when only testing whether a file is archived.
 const FETCHED: &str = "RECOVERYHISTORY.patroni";
 
 /// Archives the placeholders below the server's timeline, once for each start and timeline.
@@ -78,7 +78,7 @@ impl PlaceholderArchiver {
         self.due(instance).is_some() && self.running.try_lock().is_ok()
     }
 
-    /// What is due, and how often it has failed.
+    /// The pending work and its number of failures.
     fn due(&self, instance: &Instance) -> Option<(Subject, u32)> {
         let subject = Subject::of(instance.last_status().as_ref()?)?;
         match self.progress.borrow().as_ref().filter(|(of, _)| *of == subject).map(|(_, progress)| *progress) {
@@ -183,7 +183,7 @@ fn take_over(wal_dir: &Path, timeline: Timeline) -> io::Result<Vec<(Timeline, bo
     below.map(state).collect()
 }
 
-/// Waits until the server has archived the history file of `timeline`. `Some`: the attempt ends here.
+/// Waits until the server has archived the history file of `timeline`. `Some` ends the attempt.
 async fn wait_for_archiver(wal_dir: &Path, timeline: Timeline) -> Result<Option<Attempt>, PgError> {
     let has = async |status| on_disk(wal_dir, move |wal_dir| marker(wal_dir, timeline, status).try_exists()).await;
     let archived = async {

@@ -1,4 +1,4 @@
-//! When placeholders and the identity file are written and removed. The work runs in order, on another thread.
+//! Writes and removes placeholders and the identity file. The work runs in order on another thread.
 
 use super::first_record::Layout;
 use super::identity::{self, Stored};
@@ -43,7 +43,7 @@ enum Written {
 }
 
 impl TimelineFiles {
-    /// Touches nothing.
+    /// Does no I/O.
     pub fn new(instance: Rc<Instance>, control: Rc<ControlFile>) -> Self {
         Self { instance, control, written: Arc::default(), attempted: Cell::default() }
     }
@@ -72,7 +72,7 @@ impl TimelineFiles {
         }
     }
 
-    /// Stores the identity that the running server reported. Returns at once.
+    /// Stores the identity that the running server reported. Returns immediately.
     pub fn store_identity(&self, start: TimelineStart) {
         let Ok(mut written) = Arc::clone(&self.written).try_lock_owned() else { return };
         let now = self.instance.clock().mono();
@@ -115,7 +115,7 @@ impl TimelineFiles {
             if data_dir.is_dir() {
                 placeholders::remove_if_present(&data_dir.join(identity::FILE))?;
             }
-            // Unreadable WAL is no reason to keep the data.
+            // Unreadable WAL must not prevent the data from being replaced.
             Ok(layout.and_then(|layout| identity::in_wal(wal_dir, &layout, Timeline(1)).ok().flatten()))
         };
         self.run(work).await.map_err(|reason| PgError::File(format!("could not remove {}: {reason}", identity::FILE)))

@@ -8,13 +8,13 @@ pub const WANTED_BYTES: u64 = 96;
 /// `SizeOfXLogShortPHD` and `SizeOfXLogLongPHD`.
 const PAGE_HEADER: u64 = 24;
 const SEGMENT_HEADER: u64 = 40;
-/// Places in a WAL record. The timelines are at the same place in `xl_end_of_recovery` and in `CheckPoint`.
+/// Offsets in a WAL record. The timelines are at the same offset in `xl_end_of_recovery` and in `CheckPoint`.
 const AT_INFO: usize = 16;
 const AT_RESOURCE_MANAGER: usize = 17;
 const AT_CRC: usize = 20;
 const AT_TIMELINE: usize = 34;
 const AT_PARENT: usize = 38;
-/// Kinds of records of the resource manager XLOG.
+/// Record types of the XLOG resource manager.
 const CHECKPOINT_SHUTDOWN: u8 = 0x00;
 const FPW_CHANGE: u8 = 0x80;
 const END_OF_RECOVERY: u8 = 0x90;
@@ -26,12 +26,13 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// `None` if the sizes cannot be those of a server.
+    /// `None` if the sizes are invalid.
     pub fn new(page: u64, segment: u64) -> Option<Self> {
         (page > WANTED_BYTES && segment >= page).then_some(Self { page, segment })
     }
 
-    /// File, offset and length of the bytes from this position on: those on its page, and the rest on the next.
+    /// The file, offset and length of the bytes at this position, in two parts: those on its page and the rest on the
+    /// next.
     pub fn parts(&self, timeline: Timeline, from: Lsn) -> [(String, u64, u64); 2] {
         let first = self.behind_header(from.0);
         let length = WANTED_BYTES.min(self.page - first % self.page);
@@ -51,7 +52,8 @@ impl Layout {
     }
 }
 
-/// The record must name both timelines: what a standby has not received yet may be left from a recycled segment.
+/// The record must name both timelines, because bytes that a standby has not received yet may be left from a recycled
+/// segment.
 pub fn crc_of_promotion(bytes: &[u8], timeline: Timeline, parent: Timeline) -> Option<u32> {
     let number = |record: &[u8], at: usize| record.get(at..)?.first_chunk().copied().map(u32::from_ne_bytes);
     let kind = |record: &[u8]| (*record.get(AT_RESOURCE_MANAGER)? == 0).then_some(record.get(AT_INFO)? & 0xF0);

@@ -1,7 +1,7 @@
-//! The file in the data directory that keeps the identity of its timeline. These functions block.
+//! The file in the data directory that stores the identity of its timeline. These functions block.
 //!
-//! The WAL record does not last: its segment is recycled, or overwritten by streaming from another timeline of the same
-//! number. pg_basebackup and pg_rewind copy the file together with the data that it describes.
+//! The WAL record is not permanent: its segment is recycled, or overwritten by streaming from another timeline of the
+//! same number. pg_basebackup and pg_rewind copy the file together with the data that it describes.
 
 use super::first_record::{Layout, crc_of_promotion};
 use crate::cluster::TimelineStart;
@@ -14,7 +14,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The name of the file.
 pub const FILE: &str = "patroni.timeline";
 
 /// The content of the file.
@@ -32,13 +31,12 @@ impl From<TimelineStart> for Stored {
 }
 
 impl Stored {
-    /// Unreadable content counts as no file.
+    /// Invalid content is treated as a missing file.
     pub fn parse(content: &[u8]) -> Option<Self> {
         serde_json::from_slice(content).ok()
     }
 }
 
-/// Reads the file.
 pub fn read(data_dir: &Path) -> io::Result<Option<Stored>> {
     match fs::read(data_dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -46,7 +44,7 @@ pub fn read(data_dir: &Path) -> io::Result<Option<Stored>> {
     }
 }
 
-/// Writes the file, unless it is about this timeline or a later one already.
+/// Writes the file, unless it already has this timeline or a later one.
 pub fn advance(data_dir: &Path, stored: Stored) -> io::Result<()> {
     if read(data_dir)?.is_some_and(|old| old.timeline >= stored.timeline) {
         return Ok(());

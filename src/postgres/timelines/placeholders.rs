@@ -11,7 +11,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tracing::{error, info};
 
-/// More numbers than this are not skipped.
+/// The maximum number of timelines to skip.
 const MAX_GAP: u32 = 1000;
 
 /// Creates the missing history files between `current` and `wanted` and returns their numbers. Failures are logged.

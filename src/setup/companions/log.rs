@@ -1,4 +1,4 @@
-//! Log lines in the form that Python's programs give them: `2026-01-02 03:04:05,678 INFO: text`.
+//! Log lines in Python's format: `2026-01-02 03:04:05,678 INFO: text`.
 
 use crate::clock::Clock;
 use crate::logging::{Level, asctime};
@@ -18,7 +18,7 @@ impl Log {
         Self { clock: Clock::system(), file: None }
     }
 
-    /// Lines are added to the file, if one is given. The error is a sentence for the user.
+    /// Appends to the file, if one is given. The error is a message for the user.
     pub fn to(file: Option<&Path>) -> Result<Self, String> {
         let open = |path: &Path| {
             let opened = File::options().append(true).create(true).open(path);
@@ -45,7 +45,7 @@ impl Log {
             Some(file) => (&*file).write_all(line.as_bytes()),
             None => std::io::stderr().lock().write_all(line.as_bytes()),
         };
-        // There is no other place to say it, and the work is worth more than its log.
+        // A logging failure cannot be reported and must not stop the operation.
         drop(written);
     }
 }

@@ -1,5 +1,5 @@
-//! Programs that agents call, under the names that Python's package gives them: `patroni_aws`, `patroni_barman` and
-//! `patroni_wale_restore`. Each also runs as `patroni aws` and so on.
+//! Programs that the agent calls, under Patroni's names: `patroni_aws`, `patroni_barman` and `patroni_wale_restore`.
+//! Each also runs as `patroni aws` and so on.
 
 mod aws;
 mod barman;
@@ -11,19 +11,19 @@ use std::path::Path;
 
 type Program = fn(Vec<OsString>) -> u8;
 
-/// What a link to this program has before the name.
+/// The prefix of the symbolic links to this binary.
 const PREFIX: &str = "patroni_";
 
 const PROGRAMS: [(&str, Program); 3] = [("aws", aws::main), ("barman", barman::main), ("wale_restore", wale::main)];
 
-/// Runs the program that the command line asks for, by the name of a link or by the first argument; its exit code.
-/// `None`: it asks for none of them.
+/// Runs the program selected by the link name or the first argument, and returns its exit code. `None`: no program was
+/// selected.
 pub fn run(words: impl Iterator<Item = OsString>) -> Option<u8> {
     let (program, words) = choose(words)?;
     Some(program(words))
 }
 
-/// The program, and its arguments behind the name that it has in messages.
+/// Returns the program and its arguments, starting with the name to use in messages.
 fn choose(mut words: impl Iterator<Item = OsString>) -> Option<(Program, Vec<OsString>)> {
     let called = words.next()?;
     let linked = Path::new(&called).file_name().and_then(|name| name.to_str()?.strip_prefix(PREFIX)).and_then(named);
@@ -42,19 +42,19 @@ fn named(name: &str) -> Option<(&'static str, Program)> {
     PROGRAMS.into_iter().find(|(known, _)| *known == name)
 }
 
-/// Runs a future to its end. The error is a sentence for the user.
+/// Runs a future to completion. The error is a message for the user.
 fn block_on<T>(future: impl Future<Output = T>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("The program cannot be run: {error}"))?;
     let result = runtime.block_on(future);
-    // A name service that hangs is not waited for.
+    // Do not wait for a hanging name lookup.
     runtime.shutdown_background();
     Ok(result)
 }
 
-/// Prints why the arguments are refused, or the help that was asked for; the exit code.
+/// Prints the usage error or the requested help, and returns the exit code.
 fn refuse(error: &clap::Error) -> u8 {
-    // Nobody may read it any more.
+    // The output may be closed.
     drop(error.print());
     u8::try_from(error.exit_code()).unwrap_or(u8::MAX)
 }

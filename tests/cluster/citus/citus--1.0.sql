@@ -1,5 +1,5 @@
--- Signatures and errors are those of Citus 13. It changes no other node's table, and has no shards: citus_run_on_group() takes the place
--- of a statement on a distributed table.
+-- Signatures and errors match Citus 13. The stand-in changes no tables on other nodes and has no shards.
+-- citus_run_on_group() replaces a statement on a distributed table.
 SET LOCAL allow_system_table_mods = on;
 
 CREATE TYPE pg_catalog.noderole AS ENUM ('primary', 'secondary', 'unavailable');
@@ -56,7 +56,7 @@ BEGIN
     END IF;
 END $$;
 
--- As with Citus, a statement holds the node against a change of its address, and waits for one that is under way.
+-- As in Citus, a statement blocks a change of the node's address and waits for one in progress.
 CREATE FUNCTION pg_catalog.citus_run_on_group(which int, statement text, password text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     node pg_dist_node;

@@ -1,4 +1,4 @@
-//! PostgreSQL with Citus: as it is installed where the extension is there, else a copy with a stand-in beside it.
+//! PostgreSQL with Citus: the installed extension if there is one, otherwise a copy of PostgreSQL with a stand-in.
 
 use crate::harness::pg_bin;
 use std::os::unix::fs::symlink;
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 pub struct Installation {
     /// `bin_dir`
     pub bin: PathBuf,
-    /// It is Citus itself.
+    /// `false` for the stand-in.
     pub is_real: bool,
 }
 
 impl Installation {
-    /// Looks for Citus; `PATRONI_TEST_CITUS=stand-in` asks for the other one.
+    /// `PATRONI_TEST_CITUS=stand-in` selects the stand-in even if Citus is installed.
     pub fn find(dir: &Path) -> Self {
         let bin = pg_bin();
         let version = bin.parent().and_then(Path::file_name).unwrap().to_owned();
@@ -21,7 +21,7 @@ impl Installation {
         if wants_real && share.join("extension/citus.control").exists() {
             return Self { bin, is_real: true };
         }
-        // PostgreSQL looks for the rest of its files by the place of its programs, which must be no links for that.
+        // PostgreSQL locates its files relative to its binaries, so these must be copies, not links.
         let root = dir.join("postgresql/usr");
         let own = root.join("lib/postgresql").join(&version);
         let own_share = root.join("share/postgresql").join(&version);
@@ -45,7 +45,7 @@ impl Installation {
     }
 }
 
-/// Links to all in a folder, but for what is there already and for Citus.
+/// Links every entry of a directory, except existing entries and Citus.
 fn link_all(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(from).unwrap().flatten() {
         let target = to.join(entry.file_name());

@@ -1,4 +1,4 @@
-//! A coordinator and workers of Citus, each group a cluster of its own.
+//! A Citus coordinator and workers. Each group is a separate cluster.
 
 mod installation;
 
@@ -21,7 +21,7 @@ impl Groups {
         Self::start_with(test, members, &[], None)
     }
 
-    /// Those in `python` run this program.
+    /// The members in `python` run `program`.
     fn start_with(test: &str, members: &[usize], python: &[usize], program: Option<PathBuf>) -> Option<Self> {
         if std::env::var("PATRONI_TEST_DCS").is_ok_and(|store| store == "kubernetes") {
             eprintln!("skipped: these pods belong to no group");
@@ -50,7 +50,7 @@ impl Groups {
         self.cluster.nodes.iter().position(|node| node.name == name && node.is_writable())
     }
 
-    /// `pg_dist_node` as the coordinator's leader has it: "group role member", sorted.
+    /// `pg_dist_node` on the coordinator's leader, as sorted "group role member" rows.
     fn table(&self) -> Vec<String> {
         let sql = "SELECT groupid, noderole, nodeport FROM pg_catalog.pg_dist_node";
         let rows = self.leader(0).and_then(|leader| self.cluster.nodes[leader].sql(sql).ok()).unwrap_or_default();
@@ -76,7 +76,7 @@ impl Groups {
         });
     }
 
-    /// Whether so many transactions hold up clients.
+    /// Whether this number of transactions is blocking clients.
     fn holds_up(&self, number: &str) -> bool {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE state = 'idle in transaction' AND application_name = 'Patroni citus'";
         self.cluster.nodes[0].sql(sql).as_deref() == Ok(number)
@@ -92,7 +92,7 @@ impl Groups {
         });
     }
 
-    /// A table on the worker, used by way of the coordinator.
+    /// Creates a table on the worker that is accessed through the coordinator.
     fn make_table(&self) {
         let run = |group, sql| self.cluster.nodes[self.leader(group).unwrap()].sql(sql).unwrap();
         if self.is_real {
@@ -110,7 +110,7 @@ impl Groups {
         self.cluster.nodes[coordinator].sql(if self.is_real { &insert } else { &by_group })
     }
 
-    /// Writes by way of the coordinator while something happens. Returns how many rows there were, and the longest wait.
+    /// Writes through the coordinator while `act` runs. Returns the number of rows and the longest wait.
     fn write_during(&self, act: impl FnOnce()) -> (usize, Duration) {
         let (coordinator, is_over) = (self.leader(0).unwrap(), AtomicBool::new(false));
         std::thread::scope(|scope| {
@@ -131,7 +131,6 @@ impl Groups {
     }
 }
 
-// rows: CIT-01, CIT-02, CIT-04, CIT-05, CIT-06, CIT-07
 #[test]
 fn clients_do_not_notice_the_switchover_of_a_worker() {
     let Some(groups) = Groups::start("citus", &[0, 1, 0, 1]) else { return };
@@ -144,7 +143,7 @@ fn clients_do_not_notice_the_switchover_of_a_worker() {
         assert_eq!(restart.code, 200, "{}", restart.body);
     });
     eprintln!("{rows} rows, the longest wait took {longest:?}");
-    // The next leader of the coordinator goes on with the table.
+    // The coordinator's next leader keeps maintaining the table.
     groups.switch_over(0, 2);
     groups.wait_table(30, &["0 primary 2", "0 secondary 0", "1 primary 3", "1 secondary 1"]);
     let found = if groups.is_real { 2 } else { 3 };
@@ -156,7 +155,7 @@ fn clients_do_not_notice_the_switchover_of_a_worker() {
     assert!(mode.contains("\"synchronous_mode\":\"quorum\""), "{mode}");
 }
 
-/// Python's members tell ours of their changes, and are told of ours.
+/// Python and Rust members notify each other of their changes.
 fn mixed(test: &str, python: &[usize]) {
     let Some(bin) = python_bin() else { return };
     let Some(groups) = Groups::start_with(test, &[0, 1, 1], python, Some(bin.join("patroni"))) else { return };
@@ -172,7 +171,7 @@ fn mixed(test: &str, python: &[usize]) {
 }
 
 #[test]
-fn a_coordinator_in_python_is_told() {
+fn a_python_coordinator_is_notified() {
     mixed("citus-python-0", &[0]);
 }
 
@@ -181,12 +180,11 @@ fn a_worker_in_python_is_heard() {
     mixed("citus-python-1", &[1]);
 }
 
-// rows: CIT-08
 #[test]
 fn clients_are_let_go_when_the_agent_of_the_coordinator_hangs() {
     let Some(mut groups) = Groups::start("citus-hang", &[0, 1]) else { return };
     groups.wait_table(40, &["0 primary 0", "1 primary 1"]);
-    // Nothing else stops the server of an agent that hangs in pause.
+    // In maintenance mode nothing stops the server of a frozen agent.
     let pause = groups.cluster.nodes[0].send("PATCH", "/config", &json!({"pause": true}));
     assert_eq!(pause.code, 200, "{}", pause.body);
     let is_paused = |groups: &Groups| groups.cluster.nodes[0].get("/patroni").body.contains("\"pause\": true");
@@ -199,7 +197,6 @@ fn clients_are_let_go_when_the_agent_of_the_coordinator_hangs() {
     groups.wait_table(20, &["0 primary 0", "1 primary 1"]);
 }
 
-// rows: CIT-12
 #[test]
 fn events_come_by_either_path() {
     let Some(groups) = Groups::start("citus-paths", &[0]) else { return };
@@ -214,7 +211,6 @@ fn events_come_by_either_path() {
     }
 }
 
-// rows: CIT-08
 #[test]
 fn clients_are_let_go_when_no_primary_comes_back() {
     let Some(mut groups) = Groups::start("citus-deadline", &[0, 1]) else { return };
@@ -226,7 +222,7 @@ fn clients_are_let_go_when_no_primary_comes_back() {
     let log = groups.cluster.nodes[0].log();
     assert!(log.contains("Rolling back transaction: group 1"), "{log}");
     assert!(begun.elapsed() >= Duration::from_secs(15), "{:?}", begun.elapsed());
-    // What was there before is there again.
+    // The previous rows are restored.
     groups.wait_table(10, &["0 primary 0", "1 primary 1"]);
 }
 
@@ -237,7 +233,7 @@ fn the_page_shows_all_groups() {
     browser.open(&super::ui::page(&groups.cluster.nodes[0]));
     browser.see(".group[data-key='0']", "Coordinator");
     browser.see(".group[data-key='1'] .member.leader", "postgres-1");
-    browser.see("#events", "postgres-1 makes a new cluster");
+    browser.see("#events", "postgres-1 is bootstrapping a new cluster");
     browser.see("#session", "Read-only");
     browser.check_layout("citus", "dark");
 }

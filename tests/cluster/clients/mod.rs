@@ -1,6 +1,6 @@
 //! Clients through the agent's proxy and through PgBouncer.
 
-mod pgbouncer;
+pub mod pgbouncer;
 mod proxy;
 
 use super::harness::process::{self, Program};
@@ -9,8 +9,8 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// One of PostgreSQL's client programs, as the superuser.
-fn client(program: &str, port: u16, database: &str) -> Command {
+/// Runs a PostgreSQL client as the superuser.
+pub fn client(program: &str, port: u16, database: &str) -> Command {
     let mut command = as_postgres(pg_bin().join(program).to_str().unwrap());
     command.current_dir("/").env("PGPORT", port.to_string()).env("PGDATABASE", database);
     command.envs([
@@ -39,7 +39,7 @@ fn reached(cluster: &Cluster, port: u16, database: &str) -> Result<usize, String
     cluster.nodes.iter().position(|node| node.pg_port.to_string() == answer).ok_or(answer)
 }
 
-/// A client that runs beside the test.
+/// A client that runs in the background.
 struct Background {
     program: Program,
     log: PathBuf,
@@ -51,7 +51,7 @@ impl Background {
         Self { program: Program::start(command, &log), log }
     }
 
-    /// A query that does not end by itself, and the pid of its backend.
+    /// Starts a query that runs until cancelled. Also returns the PID of its backend.
     fn sleeper(cluster: &Cluster, port: u16, database: &str) -> (Self, u32) {
         let sql = format!("SELECT pg_sleep(600), {}", fastrand::u32(..));
         let (sleeper, mut pid) = (Self::start(cluster, psql(port, database, &sql)), None);
@@ -71,7 +71,7 @@ impl Background {
     }
 }
 
-/// Changes a member's file and has it read.
+/// Changes a member's configuration file and reloads it.
 fn reload(node: &Node, change: &Value) {
     let mut config = serde_json::from_str(&std::fs::read_to_string(&node.config_file).unwrap()).unwrap();
     patroni::config::patch(&mut config, change.as_object().unwrap());
@@ -79,19 +79,19 @@ fn reload(node: &Node, change: &Value) {
     node.agent.signal("HUP");
 }
 
-/// Waits until a member's series with this text among its labels has the value.
+/// Waits until a member's series whose labels contain `label` has the value.
 fn wait_metric(cluster: &Cluster, node: usize, name: &str, label: &str, value: u32) {
     let (start, end) = (format!("patroni_{name}{{"), format!(" {value}"));
     let fits = |line: &str| line.starts_with(&start) && line.contains(label) && line.ends_with(&end);
     cluster.wait(&format!("{name} {label}{end}"), 20, || cluster.nodes[node].get("/metrics").body.lines().any(fits));
 }
 
-/// Takes a primary away as a lost host would: this backend keeps its connection open and says nothing.
+/// Simulates the loss of the primary's host: the backend keeps its connection open and sends nothing.
 fn lose_host(cluster: &mut Cluster, node: usize, backend: u32) {
     process::kill("STOP", backend);
     process::kill("STOP", cluster.nodes[node].postmaster().unwrap());
     cluster.nodes[node].kill_agent();
-    // That spares the wait for the lease's end.
+    // Avoids waiting for the lease to expire.
     if cluster.store.etcd_port() != 0 {
         cluster.store.delete(&format!("/service/{}/leader", cluster.scope));
     }

@@ -1,13 +1,41 @@
-//! A PgBouncer beside each member.
+//! A PgBouncer on each member.
 
 use super::{Background, client, psql, query, reached, reload, wait_metric};
 use crate::harness::process::{self, Program, free_ports, give_to_postgres};
 use crate::harness::{Cluster, NodeOptions, as_postgres};
 use serde_json::json;
 
-const PROGRAM: &str = "/usr/sbin/pgbouncer";
-/// A name that the console takes only in quotes. The second member serves it by the fallback database.
+pub const PROGRAM: &str = "/usr/sbin/pgbouncer";
+/// A name that must be quoted on the admin console. The second member serves it through the fallback database.
 const DB: &str = "My-App";
+
+/// Starts the PgBouncer of member `n`. Also returns the `pgbouncer` section for it.
+pub fn pooler(
+    cluster: &Cluster,
+    n: usize,
+    port: u16,
+    (pause_timeout, resume_timeout): (u32, u32),
+) -> (Program, serde_json::Value) {
+    let dir = cluster.dir.join(format!("pgbouncer-{n}"));
+    let ini = format!(
+        "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\npool_mode = transaction\n\
+             auth_type = md5\nauth_file = users\nadmin_users = postgres\nserver_login_retry = 1\nso_reuseport = 1\n\
+             %include databases\n"
+    );
+    std::fs::create_dir(&dir).unwrap();
+    for (name, text) in [("ini", ini.as_str()), ("users", "\"postgres\" \"super\"\n"), ("databases", "")] {
+        std::fs::write(dir.join(name), text).unwrap();
+    }
+    give_to_postgres(&dir);
+    let mut command = as_postgres(PROGRAM);
+    command.arg("ini").current_dir(&dir);
+    let program = Program::start(command, &dir.join("log"));
+    let databases =
+        if n == 1 { json!({"*": "dbname=postgres"}) } else { json!({DB: "dbname=postgres", "postgres": ""}) };
+    let section = json!({"port": port, "username": "postgres", "password": "super", "databases": databases,
+            "databases_file": dir.join("databases"), "pause_timeout": pause_timeout, "resume_timeout": resume_timeout});
+    (program, section)
+}
 
 fn start(test: &str, count: usize, pause_timeout: u32) -> Option<(Cluster, Vec<u16>, Vec<Program>)> {
     if !std::path::Path::new(PROGRAM).exists() {
@@ -17,23 +45,8 @@ fn start(test: &str, count: usize, pause_timeout: u32) -> Option<(Cluster, Vec<u
     let mut cluster = Cluster::new(test)?;
     let (ports, mut poolers) = (free_ports(count), Vec::new());
     for (n, port) in ports.iter().enumerate() {
-        let dir = cluster.dir.join(format!("pgbouncer-{n}"));
-        let ini = format!(
-            "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\npool_mode = transaction\n\
-             auth_type = md5\nauth_file = users\nadmin_users = postgres\nserver_login_retry = 1\n%include databases\n"
-        );
-        std::fs::create_dir(&dir).unwrap();
-        for (name, text) in [("ini", ini.as_str()), ("users", "\"postgres\" \"super\"\n"), ("databases", "")] {
-            std::fs::write(dir.join(name), text).unwrap();
-        }
-        give_to_postgres(&dir);
-        let mut command = as_postgres(PROGRAM);
-        command.arg("ini").current_dir(&dir);
-        poolers.push(Program::start(command, &dir.join("log")));
-        let databases =
-            if n == 1 { json!({"*": "dbname=postgres"}) } else { json!({DB: "dbname=postgres", "postgres": ""}) };
-        let section = json!({"port": port, "username": "postgres", "password": "super", "databases": databases,
-            "databases_file": dir.join("databases"), "pause_timeout": pause_timeout, "resume_timeout": 90});
+        let (program, section) = pooler(&cluster, n, *port, (pause_timeout, 90));
+        poolers.push(program);
         let login = json!({"authentication": {"username": "u", "password": "p"}});
         // The test itself calls only the first two.
         let restapi = if n == 2 { login.clone() } else { json!({}) };
@@ -56,7 +69,7 @@ fn no_transaction_fails_at_a_planned_stop() {
     cluster.nodes[0].sql("CREATE TABLE t (port int)").unwrap();
     let script = cluster.dir.join("script");
     std::fs::write(&script, "BEGIN;\nINSERT INTO t VALUES (:port);\n\\sleep 20 ms\nCOMMIT;\n").unwrap();
-    // One client each: pgbench ends with the first error.
+    // One client each, because pgbench exits on the first error.
     let load = |port: &u16| {
         let mut command = client("pgbench", *port, DB);
         command.args(["-n", "-T", "900", "-D", &format!("port={port}"), "-f"]).arg(&script);
@@ -80,7 +93,11 @@ fn no_transaction_fails_at_a_planned_stop() {
     assert_eq!(cluster.nodes[1].send("POST", "/restart", &json!({})).code, 200);
     all_write(&cluster, &mut loads);
     cluster.wait_streaming(2, 60);
-    // The agent that ends waits only some seconds for the next primary, so its own clients may fail on a busy machine.
+    crate::operations::succeeds(&cluster, &["restart", "batman", "--rolling", "--force"]);
+    let leader = all_write(&cluster, &mut loads);
+    cluster.switch_over(leader, 1);
+    cluster.wait_streaming(2, 60);
+    // A stopping agent waits only a few seconds for the next primary, so its own clients may fail on a busy machine.
     loads.remove(1);
     assert_eq!(cluster.nodes[1].stop(), 0);
     assert_ne!(all_write(&cluster, &mut loads), 1);
@@ -131,4 +148,52 @@ fn pools_leave_a_lost_primary() {
     sleeper.ends_with(&cluster, "connection to server was lost");
     wait_reaching(&cluster, &ports[1..], 1);
     assert!(cluster.nodes[1].log().contains("closing the connections of My-App"), "{}", cluster.logs());
+}
+
+#[test]
+fn all_processes_of_a_port_follow_and_are_resumed_without_their_agent() {
+    let Some((mut cluster, ports, mut poolers)) = start("pools-shared", 2, 3) else { return };
+    let (dir, port) = (cluster.dir.join("pgbouncer-0"), free_ports(1)[0]);
+    cluster.wait("the warning", 20, || cluster.nodes[0].log().contains("PgBouncer has so_reuseport"));
+    let sockets = ["one", "two"].map(|name| {
+        let ini = std::fs::read_to_string(dir.join("ini")).unwrap().replace(&ports[0].to_string(), &port.to_string());
+        let socket = dir.join(name);
+        std::fs::create_dir(&socket).unwrap();
+        give_to_postgres(&socket);
+        let ini = ini.replace("unix_socket_dir =", &format!("unix_socket_dir = {}", socket.display()));
+        std::fs::write(socket.join("ini"), ini).unwrap();
+        let mut command = as_postgres(PROGRAM);
+        command.arg(socket.join("ini")).current_dir(&dir);
+        poolers.push(Program::start(command, &socket.join("log")));
+        socket
+    });
+    reload(&cluster.nodes[0], &json!({"pgbouncer": {"host": sockets, "port": port, "databases": {"added": ""}}}));
+    let all_say = |database: &str, sql: &str, text: &str| {
+        sockets.iter().all(|socket| {
+            let mut command = psql(port, database, sql);
+            command.env("PGHOST", socket).arg("-x");
+            process::run(command).1.contains(text)
+        })
+    };
+    cluster.wait("the new databases", 20, || all_say("pgbouncer", "SHOW DATABASES", "added"));
+    cluster.switch_over(0, 1);
+    let on_new_primary = format!("port|{}", cluster.nodes[1].pg_port);
+    cluster.wait("both processes to follow", 30, || all_say(DB, "SHOW port", &on_new_primary));
+    let has_resumer = |cluster: &Cluster| {
+        let is_resumer =
+            |pid: &u32| std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"pg-pool-resumer\n");
+        process::processes_below(&cluster.dir).iter().any(is_resumer)
+    };
+    cluster.wait("no resumer", 20, || !has_resumer(&cluster));
+
+    // There is no leader after the leader stops, and the other agent dies with its pools paused.
+    cluster.wait_streaming(1, 60);
+    reload(&cluster.nodes[0], &json!({"pgbouncer": {"resume_timeout": 5}, "tags": {"nofailover": true}}));
+    cluster.wait("the reload", 20, || cluster.nodes[0].get("/patroni").json()["tags"]["nofailover"] == true);
+    cluster.nodes[1].agent.signal("TERM");
+    cluster.wait("both processes to pause", 30, || all_say("pgbouncer", "SHOW DATABASES", "paused|1"));
+    cluster.nodes[0].kill_agent();
+    assert!(has_resumer(&cluster));
+    cluster.wait("the resumer", 40, || cluster.nodes[0].log().contains("resumed PgBouncer, because"));
+    assert!(all_say("pgbouncer", "RESUME added", "is not paused"));
 }

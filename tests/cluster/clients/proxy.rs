@@ -1,4 +1,4 @@
-//! The agent's own endpoint.
+//! The agent's built-in proxy.
 
 use super::{Background, lose_host, psql, query, reached, reload, wait_metric};
 use crate::harness::process::free_ports;
@@ -35,7 +35,8 @@ fn both_ports_follow_the_cluster() {
     assert_eq!(query(primary[1], DB, "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"), "t");
     assert_eq!(query(primary[1], DB, "SELECT repeat('x', 5000000)").len(), 5_000_000);
 
-    // The next connection goes to the other replica, and so would a cancel request that is taken for one.
+    // The next connection goes to the other replica, and so would a cancel request that was treated as a new
+    // connection.
     wait_metric(&cluster, 0, "proxy_servers", "replica", 2);
     let (sleeper, backend) = Background::sleeper(&cluster, replica[0], DB);
     assert_eq!(query(replica[0], DB, &format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {backend}")), "0");
@@ -45,7 +46,7 @@ fn both_ports_follow_the_cluster() {
     wait_metric(&cluster, 0, "proxy_servers", "replica", 1);
     assert_eq!([(); 2].map(|()| reached(&cluster, replica[0], DB)), [Ok(2), Ok(2)]);
 
-    // Nobody may take over at first, so that a new connection has to wait.
+    // No member may take over at first, so a new connection has to wait.
     for node in &cluster.nodes[1..] {
         reload(node, &json!({"tags": {"nofailover": true}}));
         cluster.wait("the tag", 20, || node.get("/patroni").json()["tags"]["nofailover"] == true);
@@ -92,7 +93,7 @@ fn reloads_and_limits() {
     assert!(has_thread());
     assert!(query(ports[1], DB, "").contains("no replica within proxy.wait_timeout"));
 
-    // A port that is taken changes nothing, and a move keeps the sessions.
+    // Moving to a port in use changes nothing, and a successful move keeps the sessions.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken_address = taken.local_addr().unwrap().to_string();
     reload(node, &json!({"proxy": {"replica_listen": taken_address, "fallback_to_primary": true, "wait_timeout": 60}}));

@@ -36,12 +36,12 @@ pub fn start(dir: &Path) -> Program {
     Program::start(command, &dir.join("consul.log"))
 }
 
-/// All keys that begin so; `None`: no answer.
+/// All keys with this prefix, or `None` if there is no response.
 pub fn read(port: u16, prefix: &str) -> Option<BTreeMap<String, String>> {
     read_at(([127, 0, 0, 1], port).into(), prefix, Duration::from_secs(30))
 }
 
-/// The same of any server.
+/// Like [`read`], for any server.
 pub fn read_at(server: SocketAddr, prefix: &str, timeout: Duration) -> Option<BTreeMap<String, String>> {
     let reply = request_at(server, "GET", &format!("/v1/kv{prefix}?recurse=true&consistent=true"), None, timeout)?;
     if reply.code == 404 {
@@ -54,7 +54,7 @@ pub fn read_at(server: SocketAddr, prefix: &str, timeout: Duration) -> Option<BT
     (reply.code == 200).then(|| reply.json().as_array().into_iter().flatten().filter_map(pair).collect())
 }
 
-/// Deletes all keys that begin so.
+/// Deletes all keys with this prefix.
 pub fn delete(port: u16, prefix: &str) {
     assert_eq!(request(port, "DELETE", &format!("/v1/kv{prefix}?recurse=true"), None).unwrap().code, 200);
 }

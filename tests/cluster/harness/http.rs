@@ -1,11 +1,10 @@
-//! As much of HTTP as the tests need: one request, one answer, one connection.
+//! A minimal HTTP client with one request per connection.
 
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// An answer.
 #[derive(Debug)]
 pub struct Reply {
     pub code: u16,
@@ -13,29 +12,29 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// The body as JSON; null when it is none.
+    /// The body as JSON, or null if it is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or(Value::Null)
     }
 }
 
-/// Sends a request to a local port. `None` when there is no (whole) answer in time.
+/// Sends a request to a local port. `None` if no complete response arrives in time.
 pub fn request(port: u16, method: &str, path: &str, body: Option<&Value>) -> Option<Reply> {
-    // More than a busy machine takes; a switchover answers when it is over.
-    let patience = Duration::from_secs(if method == "GET" { 30 } else { 60 });
-    request_at(SocketAddr::from(([127, 0, 0, 1], port)), method, path, body, patience)
+    // Generous for a busy machine. A switchover responds only when it is complete.
+    let time_limit = Duration::from_secs(if method == "GET" { 30 } else { 60 });
+    request_at(SocketAddr::from(([127, 0, 0, 1], port)), method, path, body, time_limit)
 }
 
-/// The same to any address. `patience`: for each piece of the answer.
+/// Like [`request`], for any address. `time_limit` applies to each read.
 pub fn request_at(
     address: SocketAddr,
     method: &str,
     path: &str,
     body: Option<&Value>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Option<Reply> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
-    stream.set_read_timeout(Some(patience)).ok()?;
+    stream.set_read_timeout(Some(time_limit)).ok()?;
     let body = body.map(Value::to_string).unwrap_or_default();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",

@@ -1,4 +1,4 @@
-//! A cluster for one test: started, asked, broken, and taken down with everything that it started.
+//! A cluster for one test. Dropping it stops every process that it started.
 
 mod http;
 mod node;
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use store::{is_consul, is_zookeeper};
 
-/// A directory, a store, and members.
+/// A directory, a DCS and members.
 pub struct Cluster {
     pub dir: PathBuf,
     pub scope: String,
@@ -28,7 +28,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// As [`Cluster::new`], for what is about etcd: skipped where the embedded store is tested.
+    /// Like [`Cluster::new`], for etcd-specific tests. Skipped on the embedded store.
     pub fn on_etcd(test: &str) -> Option<Self> {
         if is_embedded() || is_consul() || is_zookeeper() {
             eprintln!("skipped: {test} is about etcd");
@@ -37,7 +37,7 @@ impl Cluster {
         Self::new(test)
     }
 
-    /// A store and no member yet. `None` (with a message) where a program is missing.
+    /// Starts a DCS without members. Prints a message and returns `None` if a program is missing.
     pub fn new(test: &str) -> Option<Self> {
         if let Some(program) = missing(&[store::programs(), &["psql"]].concat()) {
             process::without(program);
@@ -54,7 +54,7 @@ impl Cluster {
             env!("CARGO_BIN_EXE_patroni-guard"),
             env!("CARGO_BIN_EXE_patroni_raft_controller"),
         ] {
-            // A copy, because the checkout may lie where the user postgres must not look.
+            // Copied, because the user postgres may have no access to the checkout.
             std::fs::copy(from, dir.join("bin").join(std::path::Path::new(from).file_name().unwrap())).unwrap();
         }
         process::give_to_postgres(&dir);
@@ -64,7 +64,7 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// The same with `count` members, named `postgres-0` and so on, all streaming.
+    /// Starts a cluster of `count` streaming members, named `postgres-0` and so on.
     pub fn with_members(test: &str, count: usize) -> Option<Self> {
         let mut cluster = Self::new(test)?;
         for n in 0..count {
@@ -78,7 +78,7 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// Waits until each agent has seen its server run: others ask them before a switchover.
+    /// Waits until every agent reports its server as running, which a switchover checks.
     pub fn wait_running(&self) {
         let runs = |node: &Node| node.get("/patroni").json()["state"] == "running";
         self.wait("all agents to see their servers run", 30, || self.nodes.iter().all(runs));
@@ -98,23 +98,22 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    /// Stops the store from answering: connections hang, as if its hosts were gone.
+    /// Freezes the DCS. Connections hang as if its hosts were lost.
     pub fn freeze_store(&self) {
         self.store.signal("STOP");
     }
 
-    /// Lets it answer again.
     pub fn thaw_store(&self) {
         self.store.signal("CONT");
     }
 
-    /// kill -9 of the store.
+    /// Kills the DCS with SIGKILL.
     pub fn kill_store(&mut self) {
         self.store.signal("KILL");
         wait_for("the store to be gone", 5, || self.store.ended());
     }
 
-    /// The value of any key; `None` when the store does not answer, empty text when there is no key.
+    /// The value of any key: `None` if the DCS does not respond, an empty string if the key is missing.
     pub fn value(&self, key: &str) -> Option<String> {
         Some(self.store.read(key)?.remove(key).unwrap_or_default())
     }
@@ -140,7 +139,7 @@ impl Cluster {
         found.unwrap()
     }
 
-    /// Waits until a member other than `old` leads.
+    /// Waits until a member other than `old` is the leader.
     pub fn wait_other_leader(&self, old: usize, seconds: u64) -> usize {
         let mut found = None;
         self.wait("another leader", seconds, || {
@@ -161,7 +160,7 @@ impl Cluster {
         });
     }
 
-    /// Waits for a condition; fails the test, with the ends of all logs, when it does not come.
+    /// Waits for a condition. On timeout, fails the test and prints the tails of all logs.
     pub fn wait(&self, what: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
         let end = deadline(seconds);
         while !condition() {
@@ -170,7 +169,8 @@ impl Cluster {
         }
     }
 
-    /// The same; returns how long after `since` it was last seen not to hold. Pauses of the test itself do not count.
+    /// Like [`Self::wait`]. Returns the time from `since` to the last check that failed, so that stalls of the test
+    /// itself are not counted.
     pub fn wait_since(
         &self,
         since: Instant,
@@ -190,7 +190,6 @@ impl Cluster {
         last - since
     }
 
-    /// Has one member hand over to another.
     pub fn switch_over(&self, from: usize, to: usize) {
         self.switch_over_by(to, || {
             let from = self.leader().unwrap_or(from);
@@ -200,8 +199,8 @@ impl Cluster {
         });
     }
 
-    /// The same by a request of the test's own, which returns code and text. It is made again where it is refused: the
-    /// candidate has only two seconds to answer for itself.
+    /// Switches over with a custom request that returns status and body. A refused request is retried, because the
+    /// candidate has only two seconds to respond.
     pub fn switch_over_by(&self, to: usize, mut ask: impl FnMut() -> (u16, String)) {
         let success = (200, format!("Successfully switched over to \"{}\"", self.nodes[to].name));
         self.wait("the switchover", 60, || {
@@ -210,15 +209,15 @@ impl Cluster {
                 return true;
             }
             eprintln!("no switchover yet: {answer:?}");
-            // Another one may have been quicker.
+            // Another member may have won the race.
             assert!([200, 412, 503].contains(&answer.0), "{answer:?}\n{}", self.logs());
-            // One that took too long to be told of may have come about all the same.
+            // A switchover may succeed even though its request timed out.
             self.leader() == Some(to)
         });
     }
 
-    /// The same by patronictl. The arguments name the old leader, so that nothing is handed back; `is_over`: the new
-    /// one leads.
+    /// Switches over with patronictl. The arguments name the old leader, so that a retry cannot switch back. `is_over`
+    /// reports whether the new leader is in place.
     pub fn switch_over_by_ctl(&self, arguments: &[&str], is_over: impl Fn() -> bool) {
         let mut refused = false;
         self.wait("the switchover by patronictl", 60, || {
@@ -232,7 +231,8 @@ impl Cluster {
         });
     }
 
-    /// Pauses the cluster and waits until each agent has heard of it: patronictl waits for little more than a cycle.
+    /// Pauses the cluster and waits until every agent has seen it. patronictl itself waits for little more than one
+    /// cycle.
     pub fn pause(&self) {
         let (code, text) = self.ctl(&["pause", &self.scope, "--wait"]);
         assert_eq!(code, 0, "{text}\n{}", self.logs());
@@ -243,12 +243,12 @@ impl Cluster {
         }
     }
 
-    /// How many members accept writes right now.
+    /// The members that currently accept writes.
     pub fn writable(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|i| self.nodes[*i].is_writable()).collect()
     }
 
-    /// Runs our patronictl; returns exit code and what it printed on both outputs.
+    /// Runs our patronictl. Returns the exit code and the combined output.
     pub fn ctl(&self, arguments: &[&str]) -> (i32, String) {
         let program = self.dir.join("bin/patronictl");
         let mut command = as_postgres(program.to_str().unwrap());
@@ -256,7 +256,7 @@ impl Cluster {
         process::run(command)
     }
 
-    /// The ends of all logs.
+    /// The tails of all logs.
     pub fn logs(&self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
@@ -275,7 +275,7 @@ impl Drop for Cluster {
         self.store.signal("CONT");
         self.store.signal("KILL");
         kill_everything_below(&self.dir);
-        let broken = |node: &Node| node.log().contains("breaks a promise of the rules");
+        let broken = |node: &Node| node.log().contains("violates an invariant");
         assert!(std::thread::panicking() || !self.nodes.iter().any(broken), "{}", self.logs());
         self.keep |= std::env::var_os("PATRONI_TEST_KEEP").is_some();
         if self.keep {
@@ -286,7 +286,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Runs a shell command as the user who runs PostgreSQL; exit code and both outputs.
+/// Runs a shell command as the PostgreSQL user. Returns the exit code and the combined output.
 pub fn shell(dir: &std::path::Path, text: &str) -> (i32, String) {
     let mut command = as_postgres("sh");
     command.arg("-c").arg(text).current_dir(dir);

@@ -8,15 +8,14 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// What a member is started with.
 #[derive(Clone)]
 pub struct NodeOptions {
     pub number: usize,
-    /// Laid over the configuration that every member has, in order (nested; null deletes).
+    /// Patches that are merged into the common configuration in order. Null deletes a key.
     pub config: Vec<Value>,
-    /// The program, when it is not ours.
+    /// Another agent binary, such as Python Patroni.
     pub program: Option<PathBuf>,
-    /// Variables of the agent.
+    /// Environment variables of the agent.
     pub env: Vec<(String, String)>,
 }
 
@@ -25,20 +24,18 @@ impl NodeOptions {
         Self { number, config: Vec::new(), program: None, env: Vec::new() }
     }
 
-    /// Sets a variable for the agent.
     pub fn with_env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Lays something over the configuration.
+    /// Adds a patch to the configuration.
     pub fn with(mut self, config: Value) -> Self {
         self.config.push(config);
         self
     }
 }
 
-/// A member.
 pub struct Node {
     pub name: String,
     pub pg_port: u16,
@@ -53,7 +50,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Writes the configuration; nothing runs yet but a placeholder.
+    /// Writes the configuration. Only a placeholder process runs until [`Self::start`].
     pub fn new(cluster: &Cluster, options: NodeOptions) -> Self {
         let name = format!("postgres-{}", options.number);
         let ports = free_ports(2);
@@ -114,7 +111,6 @@ impl Node {
         }
     }
 
-    /// Starts the agent (again).
     pub fn start(&mut self) {
         let mut command = as_postgres(self.program.to_str().unwrap());
         command.arg(&self.config_file).current_dir(&self.dir).envs(self.env.iter().cloned());
@@ -122,7 +118,7 @@ impl Node {
         give_to_postgres(&self.log_file);
     }
 
-    /// Starts the agent where it sees no process but its own, as user postgres and PID 1.
+    /// Starts the agent as PID 1 of a new PID namespace, as the user postgres.
     pub fn start_in_container(&mut self) {
         let mut container = as_postgres("unshare");
         container.uid(0).gid(0).current_dir(&self.dir).envs(self.env.iter().cloned());
@@ -133,7 +129,7 @@ impl Node {
         give_to_postgres(&self.log_file);
     }
 
-    /// Stops the agent as an operator does, and PostgreSQL with it. Returns the exit code.
+    /// Stops the agent cleanly, and PostgreSQL with it. Returns the exit code.
     pub fn stop(&mut self) -> i32 {
         self.agent.signal("TERM");
         let mut code = None;
@@ -145,25 +141,24 @@ impl Node {
         code.unwrap()
     }
 
-    /// kill -9 of the agent; PostgreSQL runs on.
+    /// Kills the agent with SIGKILL. PostgreSQL keeps running.
     pub fn kill_agent(&mut self) {
         self.agent.signal("KILL");
         wait_for("the killed agent to be gone", 5, || self.agent.ended().is_some());
     }
 
-    /// The postmaster's pid.
     pub fn postmaster(&self) -> Option<u32> {
         let text = std::fs::read_to_string(self.data_dir.join("postmaster.pid")).ok()?;
         let pid = text.lines().next()?.trim().parse().ok()?;
         std::path::Path::new(&format!("/proc/{pid}")).exists().then_some(pid)
     }
 
-    /// kill -9 of the postmaster.
+    /// Kills the postmaster with SIGKILL.
     pub fn kill_postmaster(&self) {
         process::kill("KILL", self.postmaster().expect("a postmaster"));
     }
 
-    /// Runs SQL as superuser over TCP; the rows as text, or the error.
+    /// Runs SQL as the superuser over TCP. Returns the rows or the error.
     pub fn sql(&self, sql: &str) -> Result<String, String> {
         let mut command = as_postgres("psql");
         command
@@ -194,7 +189,7 @@ impl Node {
         self.sql("SELECT pg_is_in_recovery()").is_ok_and(|r| r == "f")
     }
 
-    /// GET; code 0 when there is no answer.
+    /// The status code is 0 if there is no response.
     pub fn get(&self, path: &str) -> Reply {
         request(self.api_port, "GET", path, None).unwrap_or(Reply { code: 0, body: String::new() })
     }
@@ -210,7 +205,7 @@ impl Node {
     }
 }
 
-/// Lays `patch` over `base`: objects are merged, null deletes.
+/// Merges `patch` into `base`. Null deletes a key.
 fn merge(base: &mut Value, patch: &Value) {
     match (base, patch) {
         (Value::Object(base), Value::Object(patch)) => {

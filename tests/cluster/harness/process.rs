@@ -1,11 +1,11 @@
-//! Programs: found, started as the right user, ended for good.
+//! Finding programs, starting them as the right user, and killing them.
 
 #[path = "../../common/ports.rs"]
 mod ports;
 #[path = "../../common/signal.rs"]
 mod signal;
 #[path = "../../common/skip.rs"]
-mod skip;
+pub mod skip;
 
 pub use ports::free_ports;
 pub use signal::kill;
@@ -16,20 +16,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A program of the test.
+/// A child process of the test.
 pub struct Program {
     child: Child,
 }
 
 impl Program {
-    /// Starts it with both outputs appended to a file.
+    /// Starts the process with stdout and stderr appended to a file.
     pub fn start(mut command: Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
         let program = format!("{command:?}");
         let child = loop {
             match command.spawn() {
-                // Another thread forked while the program was copied, and has not executed its own yet.
+                // Another thread forked while the binary was being copied and has not called exec yet.
                 Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -39,17 +39,16 @@ impl Program {
         Self { child }
     }
 
-    /// Its process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends a signal by name; nothing happens when it has ended.
+    /// Sends a signal by name. Does nothing if the process has exited.
     pub fn signal(&self, name: &str) {
         kill(name, self.child.id());
     }
 
-    /// The exit code when it has ended (-1: by a signal).
+    /// The exit code if the process has exited, or -1 if a signal killed it.
     pub fn ended(&mut self) -> Option<i32> {
         self.child.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
     }
@@ -63,7 +62,7 @@ impl Drop for Program {
     }
 }
 
-/// Runs a program to its end; exit code and both outputs.
+/// Runs a program to completion. Returns the exit code and the combined output.
 pub fn run(mut command: Command) -> (i32, String) {
     let program = format!("{command:?}");
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|e| panic!("{program}: {e}"));
@@ -82,7 +81,7 @@ fn postgres_ids() -> Option<(u32, u32)> {
     Some((fields.next().unwrap(), fields.next().unwrap()))
 }
 
-/// A command that runs as the user who may run PostgreSQL.
+/// A command that runs as the PostgreSQL user.
 pub fn as_postgres(program: &str) -> Command {
     let mut command = Command::new(program);
     if let Some((uid, gid)) = postgres_ids() {
@@ -99,26 +98,26 @@ pub fn as_postgres(program: &str) -> Command {
 
 static KUBECONFIG: std::sync::Mutex<Option<PathBuf>> = std::sync::Mutex::new(None);
 
-/// Programs that are started from now on find Kubernetes by this file.
+/// Sets the kubeconfig of all programs started from now on.
 pub fn use_kubeconfig(file: &Path) {
     *KUBECONFIG.lock().unwrap() = Some(file.to_owned());
 }
 
-/// Whether a program can be started where it sees no process but its own; says so when not.
+/// Whether PID namespaces can be created. Prints a message if not.
 pub fn can_make_containers() -> bool {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: only root makes containers");
+        eprintln!("skipped: PID namespaces require root");
         return false;
     }
     let made = Command::new("unshare").args(["--pid", "--ipc", "--fork", "--mount-proc", "true"]).status();
     let can = made.is_ok_and(|status| status.success());
     if !can {
-        eprintln!("skipped: no right to make a container within this one");
+        eprintln!("skipped: PID namespaces are not permitted here");
     }
     can
 }
 
-/// Makes a tree the property of the user who runs PostgreSQL.
+/// Makes the PostgreSQL user the owner of a directory tree.
 pub fn give_to_postgres(dir: &Path) {
     if let Some((uid, gid)) = postgres_ids() {
         let status = Command::new("chown").arg("-R").arg(format!("{uid}:{gid}")).arg(dir).status().unwrap();
@@ -126,7 +125,7 @@ pub fn give_to_postgres(dir: &Path) {
     }
 }
 
-/// The newest PostgreSQL's programs.
+/// The binary directory of the newest PostgreSQL.
 pub fn pg_bin() -> PathBuf {
     let mut found: Vec<(u32, PathBuf)> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -147,12 +146,12 @@ pub fn missing<'a>(programs: &[&'a str]) -> Option<&'a str> {
     programs.iter().find(|name| !there(name)).copied()
 }
 
-/// The end of a wait. Tests name what is enough on a machine of their own; a busy one gets more.
+/// Tests specify timeouts for an idle machine. The deadline adds a margin for a busy one.
 pub fn deadline(seconds: u64) -> Instant {
     Instant::now() + 3 * Duration::from_secs(seconds)
 }
 
-/// Ends every process that works in, or was started from, a directory: servers outlive their agents.
+/// Kills every process whose working directory or binary is under `dir`. Servers outlive their agents.
 pub fn kill_everything_below(dir: &Path) {
     for _ in 0..50 {
         let found = processes_below(dir);
@@ -164,7 +163,7 @@ pub fn kill_everything_below(dir: &Path) {
     }
 }
 
-/// Living processes that work in, or were started from, a directory.
+/// Live processes whose working directory or binary is under `dir`.
 pub fn processes_below(dir: &Path) -> Vec<u32> {
     let pattern = format!("{}*", dir.display());
     let look = |mut find: Command| {
@@ -173,7 +172,7 @@ pub fn processes_below(dir: &Path) -> Vec<u32> {
         let text = String::from_utf8_lossy(&output.unwrap().stdout).into_owned();
         text.lines().filter_map(|path| path.split('/').nth(2)?.parse().ok()).collect::<Vec<u32>>()
     };
-    // In a container root does not see where other users' processes are.
+    // In a container, root cannot read these links for processes of other users.
     let mut found = look(as_postgres("find"));
     if rustix::process::geteuid().is_root() {
         found.extend(look(Command::new("find")));

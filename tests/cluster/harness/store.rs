@@ -1,6 +1,8 @@
-//! The store of a test's members: an etcd, with `PATRONI_TEST_DCS=etcd` by its API of version 2, with `consul` a Consul, with `zookeeper` a ZooKeeper, with `kubernetes` an
-//! API server as the store sees one, or with `raft` the embedded one. Of that there are three nodes without PostgreSQL, which are a majority
-//! beside up to two agents, and each agent brings one more.
+//! The DCS of a test cluster. The default is etcd v3. `PATRONI_TEST_DCS` selects `etcd` (API v2), `consul`,
+//! `zookeeper`, `kubernetes` (a mock API server) or `raft` (the embedded store).
+//!
+//! The embedded store has three nodes without PostgreSQL, and each agent adds one. The three are a majority with up to
+//! two agents.
 
 use super::http::request;
 use super::process::{Program, as_postgres, free_ports, give_to_postgres, missing, use_kubeconfig, without};
@@ -9,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use patroni::clock::Clock;
 use patroni::config::settings::Secret;
-use patroni::dcs::failover::Patience;
+use patroni::dcs::failover::Retries;
 use patroni::dcs::raft::protocol::{Action, Answer, Command, Request};
 use patroni::dcs::raft::{Client, Security, Wire};
 use patroni::dcs::raft::{RaftPace, RaftSettings};
@@ -36,7 +38,7 @@ pub fn is_embedded() -> bool {
     }
 }
 
-/// Whether they run on etcd's API of version 2.
+/// Whether the tests run on etcd's API v2.
 pub fn is_version_2() -> bool {
     std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("etcd")
 }
@@ -49,7 +51,7 @@ pub fn is_zookeeper() -> bool {
     std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("zookeeper")
 }
 
-/// What has to be installed for it; ZooKeeper's library, too.
+/// The programs that the DCS needs, including ZooKeeper's library.
 pub fn programs() -> &'static [&'static str] {
     match () {
         () if is_embedded() => &[],
@@ -60,51 +62,52 @@ pub fn programs() -> &'static [&'static str] {
     }
 }
 
-/// The programs that keep it.
+/// The processes of the DCS.
 pub struct Store {
     dir: PathBuf,
     programs: Vec<Program>,
-    place: Place,
-    /// An etcd is asked by its API of version 2.
+    place: Endpoint,
+    /// Use etcd's API v2.
     version_2: bool,
 }
 
-enum Place {
-    /// Its port.
+enum Endpoint {
+    /// The port.
     Consul(u16),
     /// Ports for clients and for peers.
     Etcd(u16, u16),
     /// Addresses of the nodes.
     Raft(Vec<String>),
     Kubernetes(KubeApi),
-    /// Its port.
+    /// The port.
     ZooKeeper(u16),
 }
 
 impl Store {
-    /// Starts a new one. `dir` holds the programs in `bin`.
+    /// Starts a new DCS. The binaries are in `dir/bin`.
     pub fn start(dir: &Path) -> Self {
         let place = if is_embedded() {
-            Place::Raft(free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect())
+            Endpoint::Raft(free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect())
         } else if std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("kubernetes") {
             let (api, file) = (KubeApi::start(free_ports(1)[0]), dir.join("kubeconfig"));
             api.write_kubeconfig(&file);
             use_kubeconfig(&file);
-            Place::Kubernetes(api)
+            Endpoint::Kubernetes(api)
         } else if is_consul() {
-            Place::Consul(consul::prepare(dir))
+            Endpoint::Consul(consul::prepare(dir))
         } else if is_zookeeper() {
-            Place::ZooKeeper(zookeeper::prepare(dir))
+            Endpoint::ZooKeeper(zookeeper::prepare(dir))
         } else {
             let ports = free_ports(2);
-            Place::Etcd(ports[0], ports[1])
+            Endpoint::Etcd(ports[0], ports[1])
         };
         let mut store = Self { dir: dir.to_owned(), programs: Vec::new(), place, version_2: is_version_2() };
         store.start_again();
         store
     }
 
-    /// Starts an etcd for `etcd3`, whichever store is tested. `None` (with a message) where there is none.
+    /// Starts an etcd for `etcd3`, regardless of the DCS under test. Prints a message and returns `None` if etcd is
+    /// missing.
     pub fn start_etcd3(dir: &Path) -> Option<Self> {
         if let Some(program) = missing(&["etcd"]) {
             without(program);
@@ -112,96 +115,98 @@ impl Store {
         }
         let ports = free_ports(2);
         let programs = vec![start_etcd(dir, ports[0], ports[1])];
-        Some(Self { dir: dir.to_owned(), programs, place: Place::Etcd(ports[0], ports[1]), version_2: false })
+        Some(Self { dir: dir.to_owned(), programs, place: Endpoint::Etcd(ports[0], ports[1]), version_2: false })
     }
 
-    /// Starts it on the data that it has left.
+    /// Starts the DCS again on its existing data.
     pub fn start_again(&mut self) {
         self.programs = match &self.place {
-            Place::Consul(_) => vec![consul::start(&self.dir)],
-            Place::ZooKeeper(_) => vec![zookeeper::start(&self.dir)],
-            Place::Etcd(client, peer) => vec![start_etcd(&self.dir, *client, *peer)],
-            Place::Raft(nodes) => nodes.iter().map(|node| start_node(&self.dir, node, nodes)).collect(),
-            Place::Kubernetes(_) => Vec::new(),
+            Endpoint::Consul(_) => vec![consul::start(&self.dir)],
+            Endpoint::ZooKeeper(_) => vec![zookeeper::start(&self.dir)],
+            Endpoint::Etcd(client, peer) => vec![start_etcd(&self.dir, *client, *peer)],
+            Endpoint::Raft(nodes) => nodes.iter().map(|node| start_node(&self.dir, node, nodes)).collect(),
+            Endpoint::Kubernetes(_) => Vec::new(),
         };
     }
 
-    /// Sends a signal to all its programs.
+    /// Sends a signal to all processes of the DCS.
     pub fn signal(&self, name: &str) {
-        if let Place::Kubernetes(api) = &self.place {
+        if let Endpoint::Kubernetes(api) = &self.place {
             api.freeze(name == "STOP");
         }
         self.programs.iter().for_each(|program| program.signal(name));
     }
 
-    /// Whether all its programs have ended.
+    /// Whether all processes of the DCS have exited.
     pub fn ended(&mut self) -> bool {
         self.programs.iter_mut().all(|program| program.ended().is_some())
     }
 
-    /// etcd's port for clients; 0: there is none.
+    /// etcd's client port, or 0 for another DCS.
     pub fn etcd_port(&self) -> u16 {
         match self.place {
-            Place::Etcd(client, _) => client,
-            Place::Consul(_) | Place::Raft(_) | Place::Kubernetes(_) | Place::ZooKeeper(_) => 0,
+            Endpoint::Etcd(client, _) => client,
+            Endpoint::Consul(_) | Endpoint::Raft(_) | Endpoint::Kubernetes(_) | Endpoint::ZooKeeper(_) => 0,
         }
     }
 
-    /// What the API of Kubernetes was asked since the last call, by method and resource; empty with another store.
+    /// Kubernetes API requests since the last call, by method and resource. Empty for another DCS.
     pub fn api_requests(&self) -> BTreeMap<String, u64> {
-        if let Place::Kubernetes(api) = &self.place { api.requests() } else { BTreeMap::new() }
+        if let Endpoint::Kubernetes(api) = &self.place { api.requests() } else { BTreeMap::new() }
     }
 
-    /// A member's section of its configuration.
+    /// The DCS section of a member's configuration.
     pub fn section(&self, scope: &str, member: &str) -> (&'static str, Value) {
         match &self.place {
-            Place::Kubernetes(api) => {
+            Endpoint::Kubernetes(api) => {
                 api.make_pod(scope, member);
                 let labels = json!({"application": "patroni"});
                 ("kubernetes", json!({"labels": labels, "use_endpoints": true, "pod_ip": "10.0.0.1"}))
             }
-            Place::Consul(port) => ("consul", json!({"host": format!("127.0.0.1:{port}")})),
-            Place::ZooKeeper(port) => ("zookeeper", json!({"hosts": [format!("127.0.0.1:{port}")]})),
-            Place::Etcd(client, _) => {
+            Endpoint::Consul(port) => ("consul", json!({"host": format!("127.0.0.1:{port}")})),
+            Endpoint::ZooKeeper(port) => ("zookeeper", json!({"hosts": [format!("127.0.0.1:{port}")]})),
+            Endpoint::Etcd(client, _) => {
                 let section = if self.version_2 { "etcd" } else { "etcd3" };
                 (section, json!({"host": format!("127.0.0.1:{client}")}))
             }
-            Place::Raft(nodes) => {
+            Endpoint::Raft(nodes) => {
                 let own = format!("127.0.0.1:{}", free_ports(1)[0]);
                 ("raft", json!({"self_addr": own, "partner_addrs": nodes, "data_dir": self.dir.join("raft")}))
             }
         }
     }
 
-    /// All keys that begin so; `None`: no answer.
+    /// All keys with this prefix, or `None` if there is no response.
     pub fn read(&self, prefix: &str) -> Option<BTreeMap<String, String>> {
         match &self.place {
-            Place::Consul(port) => consul::read(*port, prefix),
-            Place::ZooKeeper(port) => zookeeper::read(*port, prefix),
-            Place::Etcd(client, _) if self.version_2 => read_version_2(*client, prefix),
-            Place::Etcd(client, _) => read_etcd(*client, prefix),
-            Place::Raft(nodes) => read_embedded(&guest(nodes.clone(), None), prefix, TIMEOUT),
-            Place::Kubernetes(api) => Some(api.keys().into_iter().filter(|(key, _)| key.starts_with(prefix)).collect()),
+            Endpoint::Consul(port) => consul::read(*port, prefix),
+            Endpoint::ZooKeeper(port) => zookeeper::read(*port, prefix),
+            Endpoint::Etcd(client, _) if self.version_2 => read_version_2(*client, prefix),
+            Endpoint::Etcd(client, _) => read_etcd(*client, prefix),
+            Endpoint::Raft(nodes) => read_embedded(&guest(nodes.clone(), None), prefix, TIMEOUT),
+            Endpoint::Kubernetes(api) => {
+                Some(api.keys().into_iter().filter(|(key, _)| key.starts_with(prefix)).collect())
+            }
         }
     }
 
-    /// Deletes all keys that begin so.
+    /// Deletes all keys with this prefix.
     pub fn delete(&self, prefix: &str) {
         match &self.place {
-            Place::Kubernetes(_) => panic!("a test that deletes keys is not for Kubernetes"),
-            Place::Consul(port) => consul::delete(*port, prefix),
-            Place::ZooKeeper(port) => zookeeper::delete(*port, prefix),
-            Place::Etcd(client, _) if self.version_2 => {
+            Endpoint::Kubernetes(_) => panic!("a test that deletes keys is not for Kubernetes"),
+            Endpoint::Consul(port) => consul::delete(*port, prefix),
+            Endpoint::ZooKeeper(port) => zookeeper::delete(*port, prefix),
+            Endpoint::Etcd(client, _) if self.version_2 => {
                 // The root itself cannot be deleted.
                 let prefix = if prefix == "/" { "/service" } else { prefix.trim_end_matches('/') };
                 let reply = request(*client, "DELETE", &format!("/v2/keys{prefix}?recursive=true"), None);
                 assert_eq!(reply.unwrap().code, 200);
             }
-            Place::Etcd(client, _) => {
+            Endpoint::Etcd(client, _) => {
                 let reply = request(*client, "POST", "/v3/kv/deleterange", Some(&etcd_range(prefix)));
                 assert_eq!(reply.unwrap().code, 200);
             }
-            Place::Raft(nodes) => {
+            Endpoint::Raft(nodes) => {
                 let action = Action::DeletePrefix { prefix: prefix.to_owned() };
                 let change = Command { id: 1, writer: 0, session: None, action };
                 let answer = ask(&guest(nodes.clone(), None), Request::Write(change), TIMEOUT);
@@ -215,7 +220,7 @@ fn start_etcd(dir: &Path, client: u16, peer: u16) -> Program {
     let mut command = as_postgres("etcd");
     command
         .current_dir(dir)
-        // The disk has other things to do.
+        // Reduces the load on the disk.
         .args(["--unsafe-no-fsync", "--name", "test", "--log-level", "warn", "--data-dir"])
         .arg(dir.join("etcd"))
         .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
@@ -241,7 +246,7 @@ fn read_etcd(port: u16, prefix: &str) -> Option<BTreeMap<String, String>> {
         let bytes = BASE64.decode(value.as_str().unwrap_or_default()).unwrap();
         String::from_utf8(bytes).unwrap()
     };
-    // Without keys there is no list.
+    // The list is omitted if there are no keys.
     let pairs = reply["kvs"].as_array().cloned().unwrap_or_default();
     reply.get("header")?;
     Some(pairs.iter().map(|pair| (text(&pair["key"]), text(&pair["value"]))).collect())
@@ -271,7 +276,7 @@ fn start_node(dir: &Path, address: &str, all: &[String]) -> Program {
     Program::start(command, &dir.join(format!("{name}.log")))
 }
 
-/// The settings of somebody who keeps no node himself.
+/// Settings for a client that runs no node.
 pub fn guest(nodes: Vec<String>, password: Option<&str>) -> RaftSettings {
     RaftSettings {
         self_addr: None,
@@ -286,22 +291,22 @@ pub fn guest(nodes: Vec<String>, password: Option<&str>) -> RaftSettings {
     }
 }
 
-/// All keys of the embedded store that begin so; `None`: no answer in time.
-pub fn read_embedded(raft: &RaftSettings, prefix: &str, patience: Duration) -> Option<BTreeMap<String, String>> {
-    match ask(raft, Request::Read { prefix: prefix.to_owned() }, patience)? {
+/// All keys of the embedded store with this prefix, or `None` on timeout.
+pub fn read_embedded(raft: &RaftSettings, prefix: &str, time_limit: Duration) -> Option<BTreeMap<String, String>> {
+    match ask(raft, Request::Read { prefix: prefix.to_owned() }, time_limit)? {
         Answer::Items { items, .. } => Some(items.into_iter().map(|item| (item.key, item.value)).collect()),
         other => panic!("{other:?}"),
     }
 }
 
-/// Asks the nodes. `None`: no answer in time.
-fn ask(raft: &RaftSettings, request: Request, patience: Duration) -> Option<Answer> {
+/// Sends a request to the nodes. `None` on timeout.
+fn ask(raft: &RaftSettings, request: Request, time_limit: Duration) -> Option<Answer> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let clock = Clock::system();
         let wire = Arc::new(Wire::new(Arc::new(Security::new(raft).unwrap()), clock.clone()));
         Client::new(None, wire, raft.partner_addrs.clone(), 0, clock)
-            .ask(request, Patience::Budget, patience)
+            .ask(request, Retries::Budget, time_limit)
             .await
             .ok()
     })

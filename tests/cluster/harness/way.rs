@@ -1,10 +1,10 @@
-//! A way to etcd that can be cut for who goes it.
+//! A TCP proxy to etcd that can be cut.
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Connections to it end at a port of this machine, until it is cut.
+/// Forwards connections to a local port until it is cut.
 pub struct Way {
     pub port: u16,
     cut: Arc<AtomicBool>,
@@ -36,7 +36,7 @@ impl Way {
         Self { port, cut, open }
     }
 
-    /// From now on there is no connection and none comes about.
+    /// Closes all connections and refuses new ones.
     pub fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
         for stream in self.open.lock().unwrap().drain(..) {

@@ -26,7 +26,7 @@ pub fn start(dir: &Path) -> Program {
     Program::start(command, &dir.join("zookeeper.log"))
 }
 
-/// All keys that begin so; `None`: no answer.
+/// All keys with this prefix, or `None` if there is no response.
 pub fn read(port: u16, prefix: &str) -> Option<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     let folder = if prefix.ends_with('/') { prefix.trim_end_matches('/') } else { prefix };
@@ -34,19 +34,19 @@ pub fn read(port: u16, prefix: &str) -> Option<BTreeMap<String, String>> {
     Some(found)
 }
 
-/// The node and all below it, folders without a value left out.
+/// Collects the node and its descendants, except parent nodes without a value.
 fn collect(client: &mut Client, path: &str, found: &mut BTreeMap<String, String>) -> Result<()> {
     let value = if path.is_empty() { None } else { client.get(path)? };
     let names = client.children(if path.is_empty() { "/" } else { path })?;
     found.extend(value.filter(|value| !value.is_empty() || names.is_empty()).map(|value| (path.to_owned(), value)));
-    // Its own.
+    // Skip ZooKeeper's own nodes.
     names
         .iter()
         .filter(|name| *name != "zookeeper")
         .try_for_each(|name| collect(client, &format!("{path}/{name}"), found))
 }
 
-/// Deletes all keys that begin so.
+/// Deletes all keys with this prefix.
 pub fn delete(port: u16, prefix: &str) {
     fn below(client: &mut Client, path: &str) {
         for name in client.children(if path.is_empty() { "/" } else { path }).unwrap() {

@@ -10,7 +10,7 @@ pub fn page(node: &Node) -> String {
     format!("http://127.0.0.1:{}/ui", node.api_port)
 }
 
-/// Members with these settings and a login; the first one leads.
+/// Members with these settings and a login. The first is the leader.
 fn start(test: &str, members: &[Value]) -> Option<(Cluster, Browser)> {
     let browser = Browser::start()?;
     let mut cluster = Cluster::new(test)?;
@@ -40,26 +40,26 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     browser.see(".tiles", "Commits wait for postgres-1.");
     browser.see(".tiles", "postgres-1 would take over");
     browser.see(".tiles", "No acknowledged commit would be lost");
-    browser.see("[data-key=postgres-2]", "Cannot take over: the sync key does not name it");
+    browser.see("[data-key=postgres-2]", "Cannot take over: it is not in the sync key");
     browser.wait("document.querySelectorAll('.edges .synchronous').length === 1");
 
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT generate_series(1, 50000)").unwrap();
     browser.see("[data-key=postgres-2]", "MB · ");
-    browser.see(".findings", "Look for a slow network or disk");
+    browser.see(".findings", "Check for a slow network or disk");
     browser.see("#curves", " MB");
     browser.see("#curves", "Lowest lease");
     browser.check_layout("ui", "light");
 
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].kill_postmaster();
-    browser.see("#alerts", "postgres-0 stopped answering");
+    browser.see("#alerts", "postgres-0 stopped responding");
     browser.see(".member.leader", "postgres-1");
     browser.see(".member.down", "postgres-0");
     browser.see("#events", "postgres-1 is being promoted: ");
-    browser.see("#events", "postgres-1 leads the cluster");
+    browser.see("#events", "postgres-1 is the leader");
     browser.check_layout("ui", "dark");
 
-    // A colleague opens the link on the member that was killed, which has read its history back.
+    // Open the link on the member that was killed, which has reloaded its history.
     browser.press("#events [data-key$='postgres-1 is being promoted'] a");
     browser.see("#ranges", "Link to");
     let moment = browser.eval("location.hash");
@@ -67,13 +67,13 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     cluster.wait("the restarted agent", 40, || cluster.nodes[0].get("/ui").code == 200);
     browser.open(&format!("{}{}", page(&cluster.nodes[0]), moment.as_str().unwrap()));
     browser.see("#events [aria-current]", "postgres-1 is being promoted");
-    browser.see("#events", "postgres-0 makes a new cluster");
+    browser.see("#events", "postgres-0 is bootstrapping a new cluster");
 
     cluster.freeze_store();
-    browser.see("#alerts", "cannot read the store");
+    browser.see("#alerts", "cannot read the DCS");
     cluster.thaw_store();
     cluster.nodes.iter_mut().rev().for_each(Node::kill_agent);
-    browser.see("#alerts", "no longer answers");
+    browser.see("#alerts", "no longer responds");
     assert_eq!(browser.errors, [""; 0]);
 }
 
@@ -88,7 +88,7 @@ fn act(browser: &mut Browser, button: &str, sentence: &str, result: &str) {
 
 #[test]
 fn actions_need_the_login_and_names_stay_text() {
-    // Kubernetes takes the name of a member for that of its pod.
+    // On Kubernetes, the member name is the pod name.
     let on_kubernetes = std::env::var("PATRONI_TEST_DCS").is_ok_and(|store| store == "kubernetes");
     let name = if on_kubernetes { "postgres-1" } else { "<img src=x onerror=alert(1)>\"&'" };
     let marked = json!({"name": name, "tags": {"site": "</script><b>bold</b>"}});
@@ -97,7 +97,7 @@ fn actions_need_the_login_and_names_stay_text() {
     browser.open(&page(&cluster.nodes[0]));
     browser.see(".member", "Streaming from postgres-0");
     browser.see(".site", "</script><b>bold</b>");
-    browser.see("#events", &format!("{name} follows the leader"));
+    browser.see("#events", &format!("{name} is following the leader"));
     assert_eq!(browser.count("#groups button"), 0);
 
     // The page may have reloaded itself for the member that joined.
@@ -134,7 +134,7 @@ fn actions_need_the_login_and_names_stay_text() {
         (if text.contains("Successfully") { 200 } else { 503 }, text)
     });
     browser.see(".member.leader h3", name);
-    browser.see("#events", "postgres-0 steps down for another member");
+    browser.see("#events", "postgres-0 is handing over to another member");
     assert_eq!(browser.count("img, b"), 0);
     browser.check_layout("actions", "light");
 

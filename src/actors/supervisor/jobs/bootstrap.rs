@@ -1,4 +1,4 @@
-//! A new cluster: initdb or the custom method, then the first start.
+//! Bootstraps a new cluster: initdb or the custom method, then the first start.
 
 use super::JobContext;
 use super::launch::{Launch, launch};
@@ -7,7 +7,7 @@ use crate::ha::JobResult;
 use crate::postgres::{PgError, StartAs};
 use tracing::error;
 
-/// Makes the data directory and starts it. What a failed attempt leaves is moved aside by a job of its own.
+/// Creates the data directory and starts the server. After a failure, a separate job moves the directory aside.
 pub(super) async fn run(context: &JobContext) -> Result<JobResult, PgError> {
     let server = &context.server;
     server.set_bootstrapping(true);
@@ -32,7 +32,7 @@ pub(super) async fn run(context: &JobContext) -> Result<JobResult, PgError> {
         write_recovery: true,
         role: Some(if recovery { Role::Replica } else { Role::Primary }),
         state: if custom { PgState::BootstrapStarting } else { PgState::Starting },
-        patience: context.start_patience(None),
+        time_limit: context.start_timeout(None),
     };
     launch(context, plan).await
 }

@@ -1,4 +1,4 @@
-//! A copy of another member.
+//! Creates a replica from another member.
 
 use super::JobContext;
 use super::launch::{Launch, launch};
@@ -7,8 +7,8 @@ use crate::ha::{JobPhase, JobResult};
 use crate::postgres::{PgError, StartAs};
 use tracing::error;
 
-/// Copies into an empty data directory and starts as a standby. What a failed or cancelled copy left is removed. Data that
-/// has appeared since the rules saw none (a volume that was mounted late) is left alone.
+/// Copies into an empty data directory and starts a standby. A failed or cancelled copy is removed. Data that has
+/// appeared since the rules found the directory empty (a volume mounted late) is not touched.
 pub(super) async fn run(
     context: &JobContext,
     source: Option<&Upstream>,
@@ -16,13 +16,12 @@ pub(super) async fn run(
     basebackup_only: bool,
 ) -> Result<JobResult, PgError> {
     if let DataDir::Present(_) = context.server.look().await.data_dir {
-        return Err(PgError::Program("the data directory is not empty: it is not copied over".to_owned()));
+        return Err(PgError::Program("cannot create a replica: the data directory is not empty".to_owned()));
     }
     replace(context, source, upstream, basebackup_only).await
 }
 
-/// Copies, and starts as a standby. What is in the data directory is left to the methods: some bring it up to date, the
-/// others remove it.
+/// Copies and starts a standby. Existing data is left to the replica methods: some update it, the others remove it.
 pub(super) async fn replace(
     context: &JobContext,
     source: Option<&Upstream>,
@@ -32,7 +31,7 @@ pub(super) async fn replace(
     let server = &context.server;
     let facts = server.look().await;
     if server.postmaster().is_some() {
-        return Err(PgError::Program("a server runs in the data directory: it is not replaced".to_owned()));
+        return Err(PgError::Program("cannot replace the data directory: a server is running in it".to_owned()));
     }
     if let DataDir::Inaccessible(reason) = facts.data_dir {
         return Err(PgError::File(reason));
@@ -51,7 +50,10 @@ pub(super) async fn replace(
         if error != PgError::Cancelled {
             error!("failed to create a replica: {error}");
         }
-        context.clean_up_data().await;
+        // Otherwise the previous data is still intact.
+        if context.control().copy_has_begun() {
+            context.clean_up_data().await;
+        }
         return Err(error);
     }
     server.look().await;
@@ -60,7 +62,7 @@ pub(super) async fn replace(
         write_recovery: true,
         role: Some(Role::Replica),
         state: PgState::Starting,
-        patience: context.start_patience(None),
+        time_limit: context.start_timeout(None),
     };
     launch(context, plan).await
 }

@@ -1,4 +1,4 @@
-//! Copies of logical slots from the primary.
+//! Copies logical slots from the primary.
 
 use super::launch::launch;
 use super::restart::present;
@@ -10,7 +10,7 @@ use crate::ha::JobResult;
 use crate::postgres::{PgError, StartAs};
 use tracing::error;
 
-/// Reads the slots from the leader, and only if there are any stops the standby, writes them and starts it again.
+/// Reads the slots from the leader. If there are any, stops the standby, writes them and starts it again.
 pub(super) async fn run(context: &JobContext, leader: &Upstream, wanted: &[WantedSlot]) -> Result<JobResult, PgError> {
     let control = context.control();
     let reading = async { Ok(control.read_slots(leader, wanted).await) };
@@ -20,7 +20,7 @@ pub(super) async fn run(context: &JobContext, leader: &Upstream, wanted: &[Wante
     }
     let plan = present(context, None).await;
     if plan.start == StartAs::Primary {
-        return Err(PgError::Program("a primary is not stopped to copy logical slots".to_owned()));
+        return Err(PgError::Program("cannot copy logical slots: the server is a primary".to_owned()));
     }
     let stop = Shutdown {
         mode: StopMode::Fast,
@@ -31,7 +31,7 @@ pub(super) async fn run(context: &JobContext, leader: &Upstream, wanted: &[Wante
         within_restart: false,
     };
     shut_down(context, stop).await?;
-    // A slot that could not be written is tried again: the server starts all the same.
+    // The server starts even if a slot could not be written. The slot is retried later.
     if let Err(reason) = bounded(STEP_TIMEOUT, "writing logical slots", control.write_slots(&copies)).await {
         error!("could not write the logical slots: {reason}");
     }

@@ -1,4 +1,4 @@
-//! A data directory that must go: moved aside after a failed bootstrap, removed when the user's settings say so.
+//! Moves a data directory aside after a failed bootstrap, or removes it if the settings ask for that.
 
 use super::shutdown::{Shutdown, shut_down};
 use super::{JobContext, bounded};
@@ -8,7 +8,7 @@ use crate::postgres::PgError;
 use std::time::Duration;
 use tracing::info;
 
-/// Removing a large data directory takes its time.
+/// Removing a large data directory is slow.
 pub(super) const REMOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Stops the server and renames the data directory.
@@ -23,7 +23,7 @@ pub(super) async fn move_aside(context: &JobContext) -> Result<JobResult, PgErro
 pub(super) async fn remove(context: &JobContext) -> Result<JobResult, PgError> {
     context.server.look().await;
     if context.server.postmaster().is_some() {
-        return Err(PgError::Program("a server runs in the data directory: it is not removed".to_owned()));
+        return Err(PgError::Program("cannot remove the data directory: a server is running in it".to_owned()));
     }
     bounded(REMOVE_TIMEOUT, "removal of the data directory", context.control().remove_data()).await?;
     gone(context).await

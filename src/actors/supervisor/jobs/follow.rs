@@ -8,7 +8,7 @@ use crate::ha::JobResult;
 use crate::postgres::{PgError, StartAs};
 use std::time::Duration;
 
-/// Writes recovery settings and starts, or restarts a server that runs.
+/// Writes the recovery settings and starts the server, or restarts it if it is running.
 pub(super) async fn run(
     context: &JobContext,
     upstream: Option<Box<Upstream>>,
@@ -20,7 +20,7 @@ pub(super) async fn run(
         write_recovery: true,
         role: Some(role),
         state: PgState::Starting,
-        patience: context.start_patience(timeout),
+        time_limit: context.start_timeout(timeout),
     };
     context.server.look().await;
     if context.server.postmaster().is_some() { restart_with(context, plan).await } else { launch(context, plan).await }

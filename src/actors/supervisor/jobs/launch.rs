@@ -1,4 +1,4 @@
-//! Start of a postmaster and the wait until it is ready.
+//! Starts a postmaster and waits until it is ready.
 
 use super::{JobContext, STEP_TIMEOUT};
 use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
@@ -13,36 +13,35 @@ use tracing::{error, warn};
 /// The first pause between two probes; later ones grow to [`SLOWEST_PROBE`].
 const FIRST_PROBE: Duration = Duration::from_millis(10);
 const SLOWEST_PROBE: Duration = Duration::from_millis(250);
-/// Patience for the end of a postmaster whose start was cancelled.
+/// Maximum wait for a postmaster to exit after its start was cancelled.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How to start.
 pub(super) struct Launch {
-    /// With which recovery settings.
+    /// The recovery settings.
     pub start: StartAs,
-    /// Write the settings for the next start; otherwise only bring the files up to date.
+    /// Write the settings of `start`; otherwise only update the existing files.
     pub write_recovery: bool,
-    /// Role from now on; `None`: what the files say.
+    /// The new role; `None`: derived from the files.
     pub role: Option<Role>,
-    /// State while it starts.
+    /// The state published during the start.
     pub state: PgState,
-    /// How long to wait until it is ready.
-    pub patience: Duration,
+    /// Maximum wait until the server is ready.
+    pub time_limit: Duration,
 }
 
-/// pg_ctl waits for the end of the pid file, and looks for it ten times a second, before version 10 once. It would take the
-/// file of the next server for that of the one that it has stopped.
+/// `pg_ctl stop` polls for the removal of the pid file ten times a second (once a second before version 10). It would
+/// mistake the next server's file for that of the stopped one.
 const PG_CTL_LOOKS: Duration = Duration::from_millis(250);
 const OLD_PG_CTL_LOOKS: Duration = Duration::from_millis(1200);
 
 enum Wait {
     Ready,
     Exited,
-    Patience,
+    Retries,
     Cancelled,
 }
 
-/// Writes the files, starts the postmaster and waits. A server that lives and is not ready in time is left alone.
+/// Writes the files, starts the postmaster and waits. A server that is alive but not ready in time keeps running.
 pub(super) async fn launch(context: &JobContext, plan: Launch) -> Result<JobResult, PgError> {
     let server = &context.server;
     context.check_cancelled()?;
@@ -50,12 +49,12 @@ pub(super) async fn launch(context: &JobContext, plan: Launch) -> Result<JobResu
     if let Some(postmaster) = server.postmaster() {
         error!("Cannot start PostgreSQL because one is already running.");
         server.set_state(plan.state);
-        return wait(context, postmaster, plan.patience).await;
+        return wait(context, postmaster, plan.time_limit).await;
     }
     server.set_state(plan.state);
     server.clear_pending_restart();
     match spawn(context, &plan).await {
-        Ok(postmaster) => wait(context, postmaster, plan.patience).await,
+        Ok(postmaster) => wait(context, postmaster, plan.time_limit).await,
         Err(error) => {
             if error != PgError::Cancelled {
                 error!("could not start PostgreSQL: {error}");
@@ -67,9 +66,9 @@ pub(super) async fn launch(context: &JobContext, plan: Launch) -> Result<JobResu
     }
 }
 
-/// Whoever has stopped the server by hand sees that it is gone, or starts it again himself.
+/// Delays the start after a manual stop, so that `pg_ctl` sees the server exit or can restart it.
 ///
-/// A postmaster that was told to stop removes its pid file in every mode; one that was killed leaves it, and is not waited for.
+/// A postmaster that was told to stop removes its pid file in every mode. A killed one leaves it, and causes no delay.
 async fn show_the_end(context: &JobContext) -> Result<(), PgError> {
     let server = &context.server;
     let Some(ended) = server.ended_unasked().filter(|_| !context.control().has_pid_file()) else { return Ok(()) };
@@ -105,7 +104,8 @@ async fn spawn(context: &JobContext, plan: &Launch) -> Result<Postmaster, PgErro
     let global = &server.settings().global;
     let is_late = server.clock.mono().since(begun) >= global.ttl - lease::margin(global.ttl);
     if is_late && role == Role::Primary && server.may_call_back() && !global.pause {
-        // If the whole agent was stalled too, no cycle has cancelled this job, and another member can be the primary by now.
+        // If the whole agent was stalled too, no cycle has cancelled this job, and another member may be the primary by
+        // now.
         return Err(PgError::TimedOut("writing the configuration took longer than the leader lock lasts".to_owned()));
     }
     let postmaster = context.step("start of the postmaster", context.control().launch(&plan.start)).await?;
@@ -118,7 +118,7 @@ async fn role_by_files(context: &JobContext) -> Role {
     if context.server.look().await.recovery_files { Role::Replica } else { Role::Primary }
 }
 
-async fn wait(context: &JobContext, postmaster: Postmaster, patience: Duration) -> Result<JobResult, PgError> {
+async fn wait(context: &JobContext, postmaster: Postmaster, time_limit: Duration) -> Result<JobResult, PgError> {
     let server = &context.server;
     context.phase(JobPhase::WaitReady);
     let end = tokio::select! {
@@ -126,7 +126,7 @@ async fn wait(context: &JobContext, postmaster: Postmaster, patience: Duration) 
         () = context.control().exited(postmaster) => Wait::Exited,
         () = context.cancelled() => Wait::Cancelled,
         () = ready(context) => Wait::Ready,
-        () = tokio::time::sleep(patience) => Wait::Patience,
+        () = tokio::time::sleep(time_limit) => Wait::Retries,
     };
     match end {
         Wait::Ready => {
@@ -141,7 +141,7 @@ async fn wait(context: &JobContext, postmaster: Postmaster, patience: Duration) 
             server.set_state(PgState::StartFailed);
             Err(PgError::Program("postmaster is not running".to_owned()))
         }
-        Wait::Patience => {
+        Wait::Retries => {
             warn!("Timed out waiting for PostgreSQL to start");
             Ok(JobResult::StillStarting)
         }
@@ -166,7 +166,7 @@ async fn ready(context: &JobContext) {
     }
 }
 
-/// Ends a half-started server: it must not go on as something that nobody wants any more.
+/// Stops a half-started server, which must not continue in a role that is no longer wanted.
 async fn terminate(context: &JobContext, postmaster: Postmaster) {
     let server = &context.server;
     let control = context.control();

@@ -1,5 +1,5 @@
-//! Long work on the server, one file a kind. A job is a future beside the mailbox; it publishes its phase, obeys its
-//! flag where there is a way back, and cleans up after itself.
+//! Long-running operations on the server, one kind per file. A job runs in a separate task. It publishes its phase,
+//! honours its cancel flag in phases that can be cancelled, and cleans up after a failure.
 
 mod archive_checkpoint;
 mod bootstrap;
@@ -28,20 +28,19 @@ use std::rc::Rc;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// A step on files, or a signal.
+/// Timeout of a file operation or a signal.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// A CHECKPOINT that nobody limits.
+/// Default timeout of a CHECKPOINT.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(300);
-/// What a program gets to end after the flag was raised: SIGTERM, SIGKILL after 10 s, and cleaning up.
+/// Time for a child process to exit after cancellation: SIGTERM, SIGKILL after 10 s, and cleanup.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a job works with.
 struct JobContext {
     server: Rc<Server>,
     cancel: Cancel,
 }
 
-/// Starts a job beside the mailbox. `None` when one runs.
+/// Starts a job in a separate task. `None` if another job is running.
 pub(super) fn start(server: &Rc<Server>, job: Job) -> Option<JobId> {
     let (id, cancel) = server.begin_job(&job)?;
     debug!("job {} begins: {:?}", id.0, job.kind());
@@ -99,8 +98,8 @@ impl JobContext {
         &*self.server.control
     }
 
-    /// The patience of a start that names none.
-    fn start_patience(&self, timeout: Option<Duration>) -> Duration {
+    /// `timeout`, or `pg_ctl_timeout` by default.
+    fn start_timeout(&self, timeout: Option<Duration>) -> Duration {
         timeout.unwrap_or_else(|| self.server.settings().postgresql.pg_ctl_timeout)
     }
 
@@ -112,22 +111,22 @@ impl JobContext {
         if *self.cancel.borrow() { Err(PgError::Cancelled) } else { Ok(()) }
     }
 
-    /// Resolves when the flag is raised, else never.
+    /// Completes when the job is cancelled.
     async fn cancelled(&self) {
         let mut cancel = self.cancel.clone();
         if cancel.wait_for(|raised| *raised).await.is_err() {
-            // The owner of the flag is gone: nobody can raise it any more.
+            // The sender was dropped, so the job can no longer be cancelled.
             std::future::pending::<()>().await;
         }
     }
 
-    /// A short step that leaves things whole only when it runs to its end: the flag is looked at before it.
+    /// Runs a short step that must not be interrupted. Cancellation is checked only before it.
     async fn step<T>(&self, what: &str, step: impl Future<Output = Result<T, PgError>>) -> Result<T, PgError> {
         self.check_cancelled()?;
         bounded(STEP_TIMEOUT, what, step).await
     }
 
-    /// A program that looks at the flag itself; it is dropped when it does not end in time after the flag was raised.
+    /// Runs a step that handles cancellation itself. It is dropped if it does not end in time after cancellation.
     async fn program<T>(&self, what: &str, step: impl Future<Output = T>) -> Result<T, PgError> {
         self.check_cancelled()?;
         let overdue = async {
@@ -138,13 +137,13 @@ impl JobContext {
             biased;
             end = step => Ok(end),
             () = overdue => {
-                warn!("{what} was cancelled and has not ended within {} s", CANCEL_TIMEOUT.as_secs());
+                warn!("{what} was cancelled but did not exit within {} s", CANCEL_TIMEOUT.as_secs());
                 Err(PgError::Cancelled)
             }
         }
     }
 
-    /// Removes what a failed or cancelled copy left behind; a failure is only logged, since the job has failed already.
+    /// Removes a failed or cancelled copy. An error is only logged, because the job has already failed.
     async fn clean_up_data(&self) {
         let removed =
             bounded(data_dir::REMOVE_TIMEOUT, "removal of the data directory", self.control().remove_data()).await;

@@ -1,4 +1,4 @@
-//! What follows the first start of a new cluster.
+//! The steps after the first start of a new cluster.
 
 use super::launch::Launch;
 use super::restart::restart_with;
@@ -8,11 +8,12 @@ use crate::ha::JobResult;
 use crate::postgres::{PgError, StartAs};
 use tracing::warn;
 
-/// Users, `post_bootstrap` script, CHECKPOINT; a restart where a custom bootstrap needed other settings.
+/// Creates the users and runs the `post_bootstrap` script. Then runs a CHECKPOINT, or a restart if a custom bootstrap
+/// used temporary settings.
 pub(super) async fn run(context: &JobContext) -> Result<JobResult, PgError> {
     let step = context.control().post_bootstrap(context.cancel.clone());
     let restart = context.program("post_bootstrap", step).await??;
-    // What it was started with to recover must not come back with its next start.
+    // The recovery settings of the bootstrap must not be reused by the next start.
     context.server.set_started_as(None);
     if restart {
         let plan = Launch {
@@ -20,7 +21,7 @@ pub(super) async fn run(context: &JobContext) -> Result<JobResult, PgError> {
             write_recovery: false,
             role: Some(Role::Primary),
             state: PgState::Starting,
-            patience: context.start_patience(None),
+            time_limit: context.start_timeout(None),
         };
         if restart_with(context, plan).await? != JobResult::Done {
             return Err(PgError::TimedOut("the server is not ready after its restart".to_owned()));

@@ -8,11 +8,11 @@ use crate::types::Timeline;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How often control data is looked at while the server leaves recovery.
+/// Polling interval for the control data while the server leaves recovery.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Runs `pre_promote`, then promotes, and waits up to `wait` for "in production". When that does not come in time the
-/// role stays `promoted`: the server was told and will get there.
+/// Runs `pre_promote`, promotes, and waits up to `wait` for the state "in production". On timeout the role stays
+/// `promoted`, and the server completes the promotion later.
 pub(super) async fn run(
     context: &JobContext,
     wait: Duration,
@@ -34,7 +34,7 @@ pub(super) async fn run(
         return Err(PgError::Cancelled);
     }
     server.announce(WorkerChange::BeforePromote).await;
-    // No way back from here.
+    // The promotion cannot be cancelled from here on.
     context.phase(JobPhase::Promoting);
     super::bounded(super::STEP_TIMEOUT, "promote", context.control().promote(timeline)).await?;
     server.set_role(Role::Promoted);
@@ -42,12 +42,12 @@ pub(super) async fn run(
     tokio::select! {
         biased;
         () = context.control().exited(postmaster) => {
-            Err(PgError::Program("postmaster ended while it was promoted".to_owned()))
+            Err(PgError::Program("postmaster exited during the promotion".to_owned()))
         }
         produced = tokio::time::timeout(wait, in_production(context, postmaster)) => {
             match produced {
                 Ok(()) => server.set_role(Role::Primary),
-                Err(_) => warn!("the server is not in production {} s after it was promoted", wait.as_secs()),
+                Err(_) => warn!("the server is still in recovery {} s after the promotion began", wait.as_secs()),
             }
             Ok(JobResult::Done)
         }

@@ -1,4 +1,4 @@
-//! A new copy in place of the present data directory.
+//! Replaces the data directory with a new copy.
 
 use super::JobContext;
 use super::clone;
@@ -7,7 +7,7 @@ use crate::cluster::{StopMode, Upstream};
 use crate::ha::JobResult;
 use crate::postgres::PgError;
 
-/// Stops at once, then copies.
+/// Stops the server in immediate mode, then copies.
 pub(super) async fn run(
     context: &JobContext,
     source: Option<&Upstream>,

@@ -1,4 +1,4 @@
-//! Stop and start.
+//! Restarts the server.
 
 use super::JobContext;
 use super::launch::{Launch, launch};
@@ -15,7 +15,8 @@ pub(super) async fn run(context: &JobContext, timeout: Option<Duration>) -> Resu
     restart_with(context, plan).await
 }
 
-/// A start in the same role. A standby that was started by another process keeps the recovery settings of its files.
+/// The plan for a start in the same role. A standby started by another process keeps the recovery settings in its
+/// files.
 pub(super) async fn present(context: &JobContext, timeout: Option<Duration>) -> Launch {
     let server = &context.server;
     let standby = server.look().await.recovery_files;
@@ -27,23 +28,23 @@ pub(super) async fn present(context: &JobContext, timeout: Option<Duration>) -> 
         write_recovery,
         role: Some(server.role()),
         state: PgState::Starting,
-        patience: context.start_patience(timeout),
+        time_limit: context.start_timeout(timeout),
     }
 }
 
-/// Stops fast (after a CHECKPOINT on a primary, so that the gap is short) and starts by the plan.
+/// Does a fast stop and starts with `plan`. A primary runs a CHECKPOINT first, to shorten the downtime.
 pub(super) async fn restart_with(context: &JobContext, plan: Launch) -> Result<JobResult, PgError> {
     let server = &context.server;
     let checkpoint = plan.start == StartAs::Primary;
     let was_running = server.state() == PgState::Running;
     server.set_state(PgState::Restarting);
     let is_announced = checkpoint && was_running && server.may_call_back();
-    // A primary that comes back as a standby has lost the lock, and must not wait.
+    // A primary that restarts as a standby has lost the lock and must not wait.
     let pauses_pools = is_announced || was_running && server.role() == Role::StandbyLeader;
     let stop =
         Shutdown { mode: StopMode::Fast, checkpoint, timeout: None, is_announced, pauses_pools, within_restart: true };
     if let Err(error) = shut_down(context, stop).await {
-        // Cancelled before the signal: the server runs on as before.
+        // Cancelled before the signal, so the server is still running.
         if error == PgError::Cancelled && server.state() == PgState::Restarting {
             server.set_state(if was_running { PgState::Running } else { PgState::Starting });
         }

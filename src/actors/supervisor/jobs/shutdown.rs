@@ -1,46 +1,52 @@
-//! The stop of a server: CHECKPOINT, hook, signal, watch, and stronger means when its time is over.
+//! Stops a server: CHECKPOINT, `before_stop`, the signal, monitoring, and escalation after a timeout.
 
 use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT};
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
 use crate::cluster::{PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
-use crate::postgres::{PgError, ShutdownPoint};
+use crate::postgres::process::activity::unchanged_for;
+use crate::postgres::{LogicalSender, PgError, ShutdownPoint};
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-/// The first pause between two looks at a server that stops; later ones grow to [`SLOWEST_LOOK`].
+/// The first pause between two checks of a stopping server; later ones grow to [`SLOWEST_LOOK`].
 const FIRST_LOOK: Duration = Duration::from_millis(20);
 const SLOWEST_LOOK: Duration = Duration::from_millis(250);
-/// `before_stop` in a stop that is not urgent, and in one that is: then the lock may be lost already.
+/// Timeouts of `before_stop` for a fast stop and for an immediate one, when the lock may already be lost.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 const URGENT_HOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// An immediate stop that names no time gets this before SIGKILL.
+/// Default time between an immediate stop and SIGKILL.
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Listing the logical replication clients must not delay the stop for longer.
+const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time for a logical replication client to confirm its position, plus one second per MiB of backlog.
+const SENDER_GRACE: Duration = Duration::from_secs(5);
+const MAX_SENDER_GRACE: Duration = Duration::from_secs(240);
+/// A fast stop that makes no progress for this long becomes an immediate one.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How to stop.
 #[derive(Clone, Copy)]
 pub(super) struct Shutdown {
-    /// The signal.
     pub mode: StopMode,
-    /// CHECKPOINT first.
+    /// Run a CHECKPOINT first.
     pub checkpoint: bool,
-    /// After this stronger means are taken; `None`: a fast stop waits as long as it takes (or is cancelled).
+    /// The stop escalates after this time. `None`: a fast stop waits as long as it makes progress.
     pub timeout: Option<Duration>,
-    /// Others are told before: a primary hands over, or comes back.
+    /// Notify the Citus coordinator first. For the switchover or restart of a primary.
     pub is_announced: bool,
-    /// The pools of all members are paused before: a leader stops, and nothing is urgent.
+    /// Pause the pools of all members first. For a planned stop of the leader.
     pub pauses_pools: bool,
-    /// A part of a restart: the published state stays.
+    /// Part of a restart: the published state does not change.
     pub within_restart: bool,
 }
 
-/// Stops the server. Returns where its WAL ends when it was shut down cleanly as a primary.
-/// When the flag is raised after the signal, the server goes on stopping unwatched and `Cancelled` is returned.
+/// Stops the server. Returns the end of its WAL if it was a primary and shut down cleanly. If the job is cancelled
+/// after the signal, returns `Cancelled`, and the server continues to stop unmonitored.
 pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Option<ShutdownPoint>, PgError> {
     let server = &context.server;
-    // No look when there is a process to stop: the disk may be dead, and the stop urgent.
+    // Skip the inspection if the postmaster is known: the disk may have failed, and the stop may be urgent.
     if server.postmaster().is_none() {
         server.look().await;
     }
@@ -63,7 +69,7 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
         }
     }
     before_stop(context, plan.mode).await;
-    // After the checkpoint and the script, which may take long: clients wait from here on.
+    // Clients wait from here on, so this follows the checkpoint and the script, which may be slow.
     if plan.pauses_pools && was_running {
         pause_pools(context).await;
         if plan.within_restart {
@@ -77,7 +83,7 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
             server.set_state(if plan.within_restart { PgState::Restarting } else { PgState::Stopped });
             server.look().await;
         }
-        // The exit watch makes this `stopped` when it has come to its end.
+        // The exit watch sets the state to `stopped` when the postmaster exits.
         Err(PgError::Cancelled) => server.set_state(PgState::Stopping),
         Err(error) => {
             warn!("pg_ctl stop failed: {error}");
@@ -90,8 +96,8 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
 
 async fn checkpoint(context: &JobContext, limit: Option<Duration>) -> Result<(), PgError> {
     context.phase(JobPhase::Checkpoint);
-    let patience = limit.unwrap_or(CHECKPOINT_TIMEOUT);
-    let run = bounded(patience, "CHECKPOINT", context.control().checkpoint(patience));
+    let time_limit = limit.unwrap_or(CHECKPOINT_TIMEOUT);
+    let run = bounded(time_limit, "CHECKPOINT", context.control().checkpoint(time_limit));
     tokio::select! {
         biased;
         end = run => {
@@ -113,15 +119,15 @@ async fn pause_pools(context: &JobContext) {
 }
 
 async fn before_stop(context: &JobContext, mode: StopMode) {
-    let patience = match mode {
+    let time_limit = match mode {
         StopMode::Fast => HOOK_TIMEOUT,
         StopMode::Immediate => URGENT_HOOK_TIMEOUT,
     };
     tokio::select! {
         biased;
-        end = timeout(patience, context.control().before_stop()) => {
+        end = timeout(time_limit, context.control().before_stop()) => {
             if end.is_err() {
-                warn!("before_stop script has not ended within {} s", patience.as_secs());
+                warn!("before_stop script did not finish within {} s", time_limit.as_secs());
             }
         }
         () = context.cancelled() => info!("before_stop script cancelled"),
@@ -130,13 +136,16 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
+    let is_clean = plan.mode == StopMode::Fast && was_running;
+    let senders = if is_clean { logical_senders(context).await } else { Vec::new() };
     context.phase(JobPhase::Stopping);
     signal(context, postmaster, plan.mode).await?;
     let watched = async {
         tokio::select! {
             biased;
             () = context.control().exited(postmaster) => {}
-            () = watch(context, postmaster, plan.mode == StopMode::Fast && was_running) => {}
+            () = watch(context, postmaster, is_clean) => {}
+            () = end_senders(context, senders) => {}
         }
     };
     let limit = match plan.mode {
@@ -154,14 +163,15 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         () = watched => return Ok(()),
         () = context.cancelled() => return Err(PgError::Cancelled),
         () = over => {}
+        () = stalls(context, postmaster) => {}
     }
     warn!("Timeout during postmaster stop, aborting Postgres.");
     if plan.mode == StopMode::Fast {
         if let Err(error) = signal(context, postmaster, StopMode::Immediate).await {
             warn!("could not signal the postmaster: {error}");
         }
-        let patience = plan.timeout.unwrap_or(IMMEDIATE_TIMEOUT).max(IMMEDIATE_TIMEOUT);
-        if timeout(patience, context.control().exited(postmaster)).await.is_ok() {
+        let time_limit = plan.timeout.unwrap_or(IMMEDIATE_TIMEOUT).max(IMMEDIATE_TIMEOUT);
+        if timeout(time_limit, context.control().exited(postmaster)).await.is_ok() {
             return Ok(());
         }
     }
@@ -169,7 +179,14 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
     bounded(STEP_TIMEOUT, "SIGKILL", context.control().kill_all(postmaster, IMMEDIATE_TIMEOUT)).await
 }
 
-/// A signal fails when the process has just ended: that is what was wanted.
+async fn logical_senders(context: &JobContext) -> Vec<LogicalSender> {
+    bounded(SENDERS_TIMEOUT, "the query", context.control().logical_senders()).await.unwrap_or_else(|error| {
+        warn!("Could not list the logical replication clients, which can delay the shutdown: {error}");
+        Vec::new()
+    })
+}
+
+/// Ignores the error if the postmaster has just exited.
 async fn signal(context: &JobContext, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
     let sent = bounded(STEP_TIMEOUT, "signal to the postmaster", context.control().signal_stop(postmaster, mode)).await;
     match sent {
@@ -178,7 +195,7 @@ async fn signal(context: &JobContext, postmaster: Postmaster, mode: StopMode) ->
     }
 }
 
-/// Looks on while the server stops, for ever: who is still connected, and whether control data says "shut down" already.
+/// Polls a stopping server for remaining clients and for the state "shut down" in its control data. Never returns.
 async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
     let mut pause = FIRST_LOOK;
     let mut told = false;
@@ -195,6 +212,38 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
         }
         pause = (pause * 3 / 2).min(SLOWEST_LOOK);
     }
+}
+
+/// Disconnects each logical replication client after its grace period. Never returns.
+async fn end_senders(context: &JobContext, senders: Vec<LogicalSender>) {
+    let end = async |sender: &LogicalSender| {
+        let grace = (SENDER_GRACE + Duration::from_secs(sender.backlog >> 20)).min(MAX_SENDER_GRACE);
+        tokio::time::sleep(grace).await;
+        if context.control().end_sender(sender) {
+            let (slot, seconds) = (&sender.slot, grace.as_secs());
+            warn!("Disconnected the client of logical slot {slot}: it has delayed the shutdown for {seconds} s");
+        }
+        // If the client does not read, the sender blocks on its error message until it is signalled again.
+        loop {
+            tokio::time::sleep(SLOWEST_LOOK).await;
+            if !context.control().end_sender(sender) {
+                return;
+            }
+        }
+    };
+    futures_util::future::join_all(senders.iter().map(end)).await;
+    std::future::pending().await
+}
+
+/// Returns when the stop has made no progress for too long: first the checkpointer, and after the shutdown checkpoint the
+/// archiver and the WAL senders.
+async fn stalls(context: &JobContext, postmaster: Postmaster) {
+    let progress = async || match point(context).await {
+        None => context.control().checkpointer_writes(postmaster),
+        Some(_) => context.control().server_io(postmaster),
+    };
+    unchanged_for(STALL_TIMEOUT, progress).await;
+    warn!("The shutdown of PostgreSQL has made no progress for {} s", STALL_TIMEOUT.as_secs());
 }
 
 async fn point(context: &JobContext) -> Option<ShutdownPoint> {

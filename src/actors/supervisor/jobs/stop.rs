@@ -1,4 +1,4 @@
-//! Stop.
+//! The stop job.
 
 use super::JobContext;
 use super::shutdown::{Shutdown, shut_down};
@@ -6,7 +6,7 @@ use crate::cluster::Role;
 use crate::ha::JobResult;
 use crate::postgres::PgError;
 
-/// Stops the server; the role changes first, so that nothing takes a stopping primary for one.
+/// The role changes first, so that a stopping server is not mistaken for a working primary.
 pub(super) async fn run(context: &JobContext, plan: Shutdown, role: Option<Role>) -> Result<JobResult, PgError> {
     if let Some(role) = role {
         context.server.set_role(role);

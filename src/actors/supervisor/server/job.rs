@@ -1,4 +1,4 @@
-//! The one long job that may run.
+//! The state of the running job.
 
 use super::Server;
 use crate::actors::messages::Wake;
@@ -8,7 +8,7 @@ use std::rc::Rc;
 use tokio::sync::watch;
 
 impl Server {
-    /// Notes a new job. `None` when one runs; else its number and the flag that cancels it.
+    /// Registers a new job and returns its ID and cancel flag. `None` if another job is running.
     pub fn begin_job(&self, job: &Job) -> Option<(JobId, Cancel)> {
         let since = self.clock.mono();
         let mut inner = self.inner_mut();
@@ -24,7 +24,7 @@ impl Server {
         Some((id, cancel))
     }
 
-    /// Notes how a job ended, and wakes a cycle.
+    /// Records the job's result and wakes a cycle.
     pub fn end_job(self: &Rc<Self>, result: JobResult) {
         let at = self.clock.mono();
         {
@@ -40,7 +40,7 @@ impl Server {
         self.wake(Wake::Job);
     }
 
-    /// Moves the running job to another phase, and wakes a cycle when that is one a rule asks about.
+    /// Sets the phase of the running job, and wakes a cycle if it has changed.
     pub fn set_phase(&self, phase: JobPhase) {
         let changed = {
             let mut inner = self.inner_mut();
@@ -57,7 +57,7 @@ impl Server {
         }
     }
 
-    /// Raises the running job's flag, unless its phase has no way back. `None`: no job runs; `Some(false)`: too late.
+    /// Cancels the running job. `None`: no job is running; `Some(false)`: its phase cannot be cancelled.
     pub fn cancel_job(&self) -> Option<bool> {
         let mut inner = self.inner_mut();
         let report = inner.report.job.as_mut()?;
@@ -71,8 +71,7 @@ impl Server {
         Some(true)
     }
 
-    /// Gives up the running job where it stands, in a phase that has no way back: only for a server that is stopped at
-    /// once after that.
+    /// Drops the running job in a phase that cannot be cancelled. An immediate stop of the server must follow.
     pub fn abandon_job(&self) {
         if let Some(report) = self.inner_mut().report.job.as_mut() {
             report.cancelled = true;
@@ -80,7 +79,6 @@ impl Server {
         self.job_abandoned.notify_waiters();
     }
 
-    /// Whether the running job was told to cancel.
     pub fn job_is_cancelled(&self) -> bool {
         self.inner().report.job.as_ref().is_some_and(|j| j.cancelled)
     }

@@ -1,4 +1,4 @@
-//! What the supervisor knows of its server: shared between the actor and the job that runs, on one thread.
+//! The supervisor's knowledge of its server, shared on one thread between the actor and the running job.
 
 mod job;
 mod process;
@@ -7,6 +7,7 @@ use crate::actors::citus::AnnounceChange;
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::messages::{RoleSettingsChanged, ServerMoved, Wake};
 use crate::clock::Clock;
+use crate::cluster::operation::{TaskState, UpgradeTask};
 use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts, WorkerChange};
 use crate::config::{PgRole, Settings};
 use crate::ha::{JobKind, ServerReport};
@@ -22,34 +23,40 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 use tracing::debug;
 
-/// One look at the server must end within this; later ones wait for a look that hangs instead of starting more.
+/// Timeout of one inspection. Later requests wait for a hung inspection instead of starting another.
 pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same within a job, where nobody waits for the answer.
+/// The same within a job, where no cycle waits for the result.
 const JOB_LOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// One readiness probe.
+/// Timeout of one readiness probe.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// One short query.
+/// Timeout of one short query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The server and all that is known of it.
+/// The task of an upgrade that is running, or the last one.
+pub(super) struct CurrentTask {
+    pub task: UpgradeTask,
+    pub state: TaskState,
+    pub since: Mono,
+    pub cancel: tokio::sync::watch::Sender<bool>,
+}
+
 pub(super) struct Server {
-    /// The edge to PostgreSQL.
     pub control: Rc<dyn PostgresControl>,
-    /// The clock.
     pub clock: Clock,
     wake: Recipient<Wake>,
     watcher: RefCell<Option<Recipient<ServerMoved>>>,
-    /// Who brings the files up to date when another role has other settings.
+    /// Updates the files when a new role has different settings.
     applier: RefCell<Option<Recipient<RoleSettingsChanged>>>,
-    /// Who tells the coordinator of a Citus cluster that the primary changes.
+    /// Notifies the Citus coordinator of primary changes.
     announcer: RefCell<Option<Recipient<AnnounceChange>>>,
-    /// Who has the pools paused before a planned stop.
+    /// Pauses the pools before a planned stop.
     pub pools: RefCell<Option<Recipient<PauseAllPools>>>,
+    pub task: RefCell<Option<CurrentTask>>,
     inner: RefCell<Inner>,
     looking: Cell<bool>,
     looked: Notify,
     job_ended: Notify,
-    /// Tells the job that runs to end where it stands.
+    /// Aborts the running job immediately.
     pub job_abandoned: Notify,
     refreshes: Cell<u64>,
     checkpointing: Cell<bool>,
@@ -58,31 +65,31 @@ pub(super) struct Server {
 
 struct Inner {
     settings: Arc<Settings>,
-    /// The settings as the edge has them: those of a role.
+    /// The role-specific settings last passed to `control`.
     given: Arc<Settings>,
     report: ServerReport,
-    /// The postmaster that lives as far as we know: its exit is watched.
+    /// The postmaster that is believed to be alive. Its exit is watched.
     known: Option<Postmaster>,
-    /// Counts launches and exits: a look that ran across one is out of date.
+    /// Counts launches and exits. An inspection that overlaps one is stale.
     changes: u64,
     next_job: u64,
     cancel: Option<watch::Sender<bool>>,
-    /// When a postmaster ended that nobody here had told to.
+    /// When a postmaster exited that the agent had not stopped.
     left: Option<Mono>,
     /// When the server last read its configuration.
     loaded: Option<String>,
-    /// The server answered the last status query.
+    /// The last status query succeeded.
     answered: bool,
-    /// A look has come to its end.
+    /// At least one inspection has completed.
     looked_at: bool,
-    /// How the server was started, or told by reload to stream.
+    /// The recovery settings of the last start or reload.
     started_as: Option<StartAs>,
-    /// A cluster is being bootstrapped: no callbacks (CB-05).
+    /// A bootstrap is in progress, so callbacks are suppressed.
     bootstrapping: bool,
 }
 
 impl Server {
-    /// Nothing is known yet: the data directory counts as inaccessible until the first look.
+    /// The data directory counts as inaccessible until the first inspection.
     pub fn new(
         control: Rc<dyn PostgresControl>,
         clock: Clock,
@@ -92,13 +99,15 @@ impl Server {
         let at = clock.mono();
         let facts = ServerFacts {
             at,
-            data_dir: DataDir::Inaccessible("not looked at yet".to_owned()),
+            data_dir: DataDir::Inaccessible("not inspected yet".to_owned()),
             postmaster: None,
             control: None,
             recovery_files: false,
             backup_label: false,
             disk_full: false,
             newest_timeline: None,
+            start_failure: None,
+            unfinished: None,
         };
         let report = ServerReport {
             state: PgState::Stopped,
@@ -138,6 +147,7 @@ impl Server {
             applier: RefCell::new(None),
             announcer: RefCell::new(None),
             pools: RefCell::new(None),
+            task: RefCell::new(None),
             inner: RefCell::new(inner),
             looking: Cell::new(false),
             looked: Notify::new(),
@@ -157,32 +167,32 @@ impl Server {
         self.inner.borrow_mut()
     }
 
-    /// Tells the coordinator that something happened.
+    /// Wakes the coordinator.
     pub fn wake(&self, why: Wake) {
         self.wake.do_send(why);
     }
 
-    /// Who is told of every change of state, role and process.
+    /// Sets the recipient of state, role and process changes.
     pub fn watched_by(&self, watcher: Recipient<ServerMoved>) {
         *self.watcher.borrow_mut() = Some(watcher);
     }
 
-    /// Who is told that the settings of the role differ from those of the role before.
+    /// Sets the recipient that applies the settings of a new role.
     pub fn applied_by(&self, applier: Recipient<RoleSettingsChanged>) {
         *self.applier.borrow_mut() = Some(applier);
     }
 
-    /// Who tells others that the primary changes.
+    /// Sets the recipient that announces primary changes.
     pub fn announced_by(&self, announcer: Recipient<AnnounceChange>) {
         *self.announcer.borrow_mut() = Some(announcer);
     }
 
-    /// Tells others that the primary changes, and waits until they have heard or cannot be told.
+    /// Announces a primary change, and waits until it has been delivered or has failed.
     pub async fn announce(&self, change: WorkerChange) {
         let Some(announcer) = self.announcer.borrow().clone() else { return };
         let (done, heard) = oneshot::channel();
         announcer.do_send(AnnounceChange { change, done });
-        // An error means that the announcer has broken down: it is built anew, and the job goes on.
+        // An error means that the announcer has failed. It will be restarted, and the job continues.
         drop(heard.await);
     }
 
@@ -193,9 +203,9 @@ impl Server {
         }
     }
 
-    // --- what is known ---
+    // --- Reading the state ---
 
-    /// The report, with the jobs that ended since the last time.
+    /// The report, including the jobs that have ended since the last call.
     pub fn take_report(&self) -> ServerReport {
         let mut inner = self.inner_mut();
         let report = inner.report.clone();
@@ -203,17 +213,16 @@ impl Server {
         report
     }
 
-    /// The version, as far as it is known.
     pub fn version(&self) -> Option<PgVersion> {
         self.inner().report.version
     }
 
-    /// When the server ended without being told to by a job, if nobody has started it since.
+    /// When the server exited without a job stopping it, if it has not been started since.
     pub fn ended_unasked(&self) -> Option<Mono> {
         self.inner().left
     }
 
-    /// Whether anything is known of the server at all.
+    /// Whether at least one inspection has completed.
     pub fn was_looked_at(&self) -> bool {
         self.inner().looked_at
     }
@@ -228,34 +237,32 @@ impl Server {
         self.inner().report.role
     }
 
-    /// The newest facts.
     pub fn facts(&self) -> ServerFacts {
         self.inner().report.facts.clone()
     }
 
-    /// The postmaster that lives as far as we know.
+    /// The postmaster that is believed to be alive.
     pub fn postmaster(&self) -> Option<Postmaster> {
         self.inner().known
     }
 
-    /// The job that runs.
+    /// The running job.
     pub fn job(&self) -> Option<JobKind> {
         self.inner().report.job.as_ref().map(|j| j.job.kind())
     }
 
-    /// Settings in force, without what is special to a role.
+    /// The effective settings, without role-specific overrides.
     pub fn settings(&self) -> Arc<Settings> {
         Arc::clone(&self.inner().settings)
     }
 
-    /// Takes other settings.
     pub fn set_settings(&self, settings: Arc<Settings>) {
         self.inner_mut().settings = settings;
         self.configure_for(self.role());
     }
 
-    /// Gives the edge the settings of this role, for files that are written before the role is published. Whether that
-    /// makes a difference to PostgreSQL.
+    /// Passes this role's settings to `control`, for files that are written before the role is published. Returns
+    /// whether the PostgreSQL settings have changed.
     pub fn configure_for(&self, role: Role) -> bool {
         let (differs, given) = {
             let mut inner = self.inner_mut();
@@ -267,29 +274,27 @@ impl Server {
         differs
     }
 
-    /// How the server was last started or pointed, when that was done by this process.
+    /// The recovery settings of the last start or reload by this process.
     pub fn started_as(&self) -> Option<StartAs> {
         self.inner().started_as.clone()
     }
 
-    /// Remembers how the server is configured to start.
     pub fn set_started_as(&self, start: Option<StartAs>) {
         self.inner_mut().started_as = start;
     }
 
-    /// Whether callbacks are due (not while a cluster is bootstrapped).
+    /// Callbacks are suppressed during a bootstrap.
     pub fn may_call_back(&self) -> bool {
         !self.inner().bootstrapping
     }
 
-    /// Bootstrap begins or ends.
     pub fn set_bootstrapping(&self, bootstrapping: bool) {
         self.inner_mut().bootstrapping = bootstrapping;
     }
 
-    // --- what changes ---
+    // --- Changing the state ---
 
-    /// Publishes a state; the moment of entry moves only when it differs.
+    /// Publishes a state. `state_since` is updated only on a change.
     pub fn set_state(&self, state: PgState) {
         let now = self.clock.mono();
         {
@@ -318,14 +323,14 @@ impl Server {
         self.moved();
     }
 
-    /// The last readiness probe's answer.
+    /// Records the result of a readiness probe.
     pub fn set_readiness(&self, readiness: Readiness) {
         let now = self.clock.mono();
         let report = &mut self.inner_mut().report;
         (report.readiness, report.probed_at) = (readiness, Some(now));
     }
 
-    /// Whether anybody is connected still (while stopping).
+    /// Records whether all clients of a stopping server have disconnected.
     pub fn set_no_clients(&self, none: bool) {
         let before = std::mem::replace(&mut self.inner_mut().report.no_clients, none);
         if none && !before {
@@ -333,12 +338,11 @@ impl Server {
         }
     }
 
-    /// Whether pg_rewind can be executed is not known.
+    /// Resets to unknown whether pg_rewind can be executed.
     pub fn forget_pg_rewind(&self) {
         self.inner_mut().report.pg_rewind_works = None;
     }
 
-    /// Whether pg_rewind can be executed is known now.
     pub fn set_pg_rewind_works(&self, works: bool) {
         let before = self.inner_mut().report.pg_rewind_works.replace(works);
         if before != Some(works) {
@@ -346,8 +350,8 @@ impl Server {
         }
     }
 
-    /// Whether the last status query was answered. Then the server has told its version as well, and whether somebody had it
-    /// read its configuration again: a restart may be pending since, or no longer.
+    /// Records whether the last status query succeeded. A successful query also returns the version and the last
+    /// configuration load time. An external reload can change whether a restart is pending.
     pub fn set_answered(self: &Rc<Self>, answered: bool) {
         let told = self.control.told_version().filter(|_| answered);
         if let Some(loaded) = self.control.configuration_loaded().filter(|_| answered) {
@@ -384,13 +388,13 @@ impl Server {
         });
     }
 
-    /// Forgets why a restart was pending (a start is one).
+    /// Called at each start, which applies the pending settings.
     pub fn clear_pending_restart(&self) {
         self.refreshes.set(self.refreshes.get() + 1);
         self.inner_mut().report.pending_restart.clear();
     }
 
-    /// Asks, after `delay`, why a restart is pending (PG-22, PG-25). A newer question replaces an older one.
+    /// Queries after `delay` which settings need a restart. A newer query supersedes an older one.
     pub fn refresh_pending_restart(self: &Rc<Self>, delay: Duration) {
         let number = self.refreshes.get() + 1;
         self.refreshes.set(number);
@@ -405,7 +409,7 @@ impl Server {
         });
     }
 
-    /// A restart became pending, or is no longer: the member key should say so now.
+    /// Wakes a cycle on a change, so that the member key shows it promptly.
     fn set_pending_restart(&self, pending: PendingRestart) {
         let before = std::mem::replace(&mut self.inner_mut().report.pending_restart, pending);
         if before != self.inner().report.pending_restart {
@@ -414,18 +418,17 @@ impl Server {
         }
     }
 
-    /// Notes that the CHECKPOINT after a promotion runs; false when one does already.
+    /// Marks the CHECKPOINT after a promotion as running. Returns `false` if it already is.
     pub fn begin_checkpoint(&self) -> bool {
         !self.checkpointing.replace(true)
     }
 
-    /// It ended.
     pub fn end_checkpoint(&self) {
         self.checkpointing.set(false);
     }
 }
 
-/// The role whose settings a server of this role has; without data it has none.
+/// The role whose settings apply to a server in this role. `None` without a data directory.
 fn settings_role(role: Role) -> Option<PgRole> {
     match role {
         Role::Primary | Role::Promoted => Some(PgRole::Primary),
@@ -435,14 +438,14 @@ fn settings_role(role: Role) -> Option<PgRole> {
     }
 }
 
-/// Gives a step no more than `patience`.
+/// Runs a step with a timeout.
 pub(super) async fn bounded<T>(
-    patience: Duration,
+    time_limit: Duration,
     what: &str,
     step: impl Future<Output = Result<T, PgError>>,
 ) -> Result<T, PgError> {
-    match timeout(patience, step).await {
+    match timeout(time_limit, step).await {
         Ok(result) => result,
-        Err(_) => Err(PgError::TimedOut(format!("{what} has not ended within {} s", patience.as_secs_f32()))),
+        Err(_) => Err(PgError::TimedOut(format!("{what} did not finish within {} s", time_limit.as_secs_f32()))),
     }
 }

@@ -1,19 +1,22 @@
-//! The process: its birth, its end, and looks at it.
+//! Tracks the postmaster: its start, its exit, and inspections.
 
-use super::{JOB_LOOK_TIMEOUT, LOOK_TIMEOUT, PROBE_TIMEOUT, Server};
+use super::{JOB_LOOK_TIMEOUT, LOOK_TIMEOUT, PROBE_TIMEOUT, Server, bounded};
 use crate::actors::messages::Wake;
-use crate::cluster::{DataDir, PgState, Postmaster, Readiness, ServerFacts};
+use crate::cluster::{DataDir, PgState, Postmaster, Readiness, ServerFacts, StopMode};
 use crate::ha::JobKind;
+use crate::postgres::process::activity::unchanged_for;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::warn;
 
-/// A server that starts without a job at work is probed this often.
+/// Probe interval for a starting server that no job waits for.
 const WATCH_START_EVERY: Duration = Duration::from_millis(500);
+/// The startup process does no I/O of its own while it syncs the data directory or waits for a checkpoint.
+const STALLED_START_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 impl Server {
-    /// A postmaster lives: its exit is watched from now on.
+    /// Records a running postmaster and watches for its exit.
     pub fn set_postmaster(self: &Rc<Self>, postmaster: Postmaster) {
         {
             let mut inner = self.inner_mut();
@@ -26,7 +29,7 @@ impl Server {
             inner.changes += 1;
             inner.answered = false;
         }
-        // The fence has to know whom to stop before anything else can go wrong.
+        // The fence must learn the new postmaster before anything else can fail.
         self.moved();
         let server = Rc::clone(self);
         actix::spawn(async move {
@@ -35,7 +38,7 @@ impl Server {
         });
     }
 
-    /// The postmaster is gone. State follows unless a job that stops or starts it sees to that.
+    /// Records the postmaster's exit. Updates the state, unless a job that stops or starts the server does that.
     pub fn postmaster_exited(&self, postmaster: Postmaster) {
         let state = {
             let mut inner = self.inner_mut();
@@ -60,7 +63,7 @@ impl Server {
         self.wake(Wake::PostmasterExit);
     }
 
-    /// A server that ended before the news of the pause came was stopped by hand, not lost.
+    /// A server that exited just before the agent learned of maintenance mode was stopped manually and did not crash.
     pub fn excuse_crash(&self) {
         let paused = self.settings().global.pause;
         if paused && self.postmaster().is_none() && matches!(self.state(), PgState::Crashed | PgState::StartFailed) {
@@ -69,15 +72,15 @@ impl Server {
         }
     }
 
-    /// Looks, and takes over what was seen. When the look hangs (a dead disk) the last facts are returned.
+    /// Inspects the server and stores the result. If the inspection hangs (a failed disk), returns the last facts.
     pub async fn look(self: &Rc<Self>) -> ServerFacts {
         if timeout(JOB_LOOK_TIMEOUT, self.look_on()).await.is_err() {
-            warn!("the look at the server has not ended within {} s", JOB_LOOK_TIMEOUT.as_secs());
+            warn!("inspecting the server did not finish within {} s", JOB_LOOK_TIMEOUT.as_secs());
         }
         self.facts()
     }
 
-    /// A look that ran across a launch or an exit is repeated.
+    /// An inspection that overlaps a launch or an exit is repeated.
     async fn look_on(self: &Rc<Self>) {
         loop {
             let before = self.inner().changes;
@@ -88,7 +91,7 @@ impl Server {
         }
     }
 
-    /// Takes facts over. The exit watch, not a pid file that is not written yet, says that a known postmaster ended.
+    /// Stores the facts. Only the exit watch clears a known postmaster, because its pid file may not be written yet.
     fn accept(self: &Rc<Self>, mut facts: ServerFacts) {
         let found = facts.postmaster;
         {
@@ -113,8 +116,8 @@ impl Server {
         }
     }
 
-    /// Looks within [`LOOK_TIMEOUT`] and, when the server's state is in doubt, probes it. When the look hangs (a dead
-    /// disk), the last facts stay, with their old time stamp.
+    /// Inspects the server within [`LOOK_TIMEOUT`], and probes it if its state is in doubt. If the inspection hangs (a
+    /// failed disk), the last facts remain, with their old timestamp.
     pub async fn observe(self: &Rc<Self>) {
         let done = self.looked.notified();
         if !self.looking.replace(true) {
@@ -127,7 +130,7 @@ impl Server {
             });
         }
         if timeout(LOOK_TIMEOUT, done).await.is_err() {
-            warn!("the look at the server has not ended within {} s", LOOK_TIMEOUT.as_secs());
+            warn!("inspecting the server did not finish within {} s", LOOK_TIMEOUT.as_secs());
         }
     }
 
@@ -143,7 +146,7 @@ impl Server {
         }
     }
 
-    /// Probes readiness, and moves between `starting` and `running` by the answer when no job is at work.
+    /// Probes readiness. If no job is running, the result switches the state between `starting` and `running`.
     pub async fn probe(self: &Rc<Self>) -> Readiness {
         let readiness = timeout(PROBE_TIMEOUT, self.control.readiness()).await.unwrap_or(Readiness::NoResponse);
         if self.postmaster().is_none() {
@@ -166,24 +169,46 @@ impl Server {
         readiness
     }
 
-    /// While the server starts and no job waits for it, its readiness is watched, so that no cycle has to find it out.
+    /// Polls the readiness of a starting server that no job waits for, so that it is noticed before the next cycle.
     pub fn watch_start(self: &Rc<Self>) {
         if !self.starts_alone() || self.watching_start.replace(true) {
             return;
         }
         let server = Rc::clone(self);
         actix::spawn(async move {
-            while server.starts_alone() {
-                tokio::time::sleep(WATCH_START_EVERY).await;
-                if server.starts_alone() {
-                    server.probe().await;
-                    if server.state() == PgState::Running {
-                        server.wake(Wake::Job);
-                    }
-                }
+            tokio::select! {
+                biased;
+                () = server.await_start() => {}
+                () = server.end_stalled_starts() => {}
             }
             server.watching_start.set(false);
         });
+    }
+
+    async fn await_start(self: &Rc<Self>) {
+        while self.starts_alone() {
+            tokio::time::sleep(WATCH_START_EVERY).await;
+            if self.starts_alone() {
+                self.probe().await;
+                if self.state() == PgState::Running {
+                    self.wake(Wake::Job);
+                }
+            }
+        }
+    }
+
+    /// Stops a server whose recovery hangs, for example in `restore_command`. The rules start it again. Never returns.
+    async fn end_stalled_starts(&self) {
+        let managed = || self.postmaster().filter(|_| self.starts_alone() && !self.settings().global.pause);
+        loop {
+            unchanged_for(STALLED_START_TIMEOUT, async || self.control.startup_io(managed()?)).await;
+            let Some(postmaster) = managed() else { continue };
+            warn!("Stopping PostgreSQL: its start has made no progress for {} s", STALLED_START_TIMEOUT.as_secs());
+            let signal = self.control.signal_stop(postmaster, StopMode::Immediate);
+            if let Err(error) = bounded(PROBE_TIMEOUT, "immediate stop", signal).await {
+                warn!("could not stop the starting server: {error}");
+            }
+        }
     }
 
     fn starts_alone(&self) -> bool {
@@ -192,7 +217,7 @@ impl Server {
     }
 }
 
-/// The state of a server whose postmaster ended and nobody here stopped it (HA-42). In pause a stop by hand is no crash.
+/// The state after a postmaster exit that no job caused. In maintenance mode a manual stop is not a crash.
 fn state_after_exit(state: PgState, pause: bool) -> PgState {
     match state {
         PgState::Stopping => PgState::Stopped,

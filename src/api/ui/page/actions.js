@@ -2,7 +2,7 @@
 let authorization = null;
 let pendingAction = null;
 
-// Each request names the role that its sentence assumes, so that it is refused if the roles have changed meanwhile.
+// Each request names the role that its confirmation assumes, so that it is refused if the roles have changed.
 const ACTIONS = {
   switchover: (group, member) => ({
     label: 'Switch over', title: `Switch over to ${member.name}`,
@@ -18,7 +18,7 @@ const ACTIONS = {
   }),
   reinitialize: (group, member) => ({
     label: 'Reinitialize', title: `Reinitialize ${member.name}`,
-    text: `The data directory of ${member.name} will be deleted and copied anew. This cannot be undone. `
+    text: `The data directory of ${member.name} will be deleted and copied again. This cannot be undone. `
       + `Until the copy is complete it can neither serve reads nor take over.${effectOnWrites(member)}`,
     endpoint: 'reinitialize', member: member.name, body: {},
   }),
@@ -100,7 +100,7 @@ async function act() {
     report(response.ok ? 'ok' : 'critical', isSentence ? await response.text() : summary);
     if (response.status === 401) authorization = null;
   } catch {
-    report('warning', 'no answer. It may still be carried out: check the cluster before you try again.');
+    report('warning', 'no response. It may still be carried out: check the cluster before you try again.');
   }
 }
 

@@ -9,7 +9,8 @@ const leaderPositions = new Map();
 
 const groupName = group => (group.group ? `Worker group ${group.group}` : 'Coordinator');
 const tagText = value => (typeof value === 'string' ? value : JSON.stringify(value));
-const subject = finding => capital(finding.check) + (finding.member ? ` · ${finding.member}` : '');
+const subject = finding =>
+  (finding.check === 'store' ? 'DCS' : capital(finding.check)) + (finding.member ? ` · ${finding.member}` : '');
 
 // The age of the last replayed commit overstates the lag after an idle period.
 // The last time the leader was seen at the standby's position is a second upper bound.
@@ -41,7 +42,7 @@ function verdict(state) {
         `${subject(found)}: ${found.text}`]),
     ].filter(Boolean);
   });
-  if (state.store_failed) problems.unshift(['critical', 'The store does not answer', `As seen from ${state.name}.`]);
+  if (state.store_failed) problems.unshift(['critical', 'The DCS does not respond', `As seen from ${state.name}.`]);
   const members = count(state.groups.flatMap(group => group.members).length, 'member');
   const leaders = state.groups.map(group => group.leader).join(', ');
   return problems.find(([tone]) => tone === 'critical') ?? problems.find(([tone]) => tone === 'warning')
@@ -53,7 +54,7 @@ function tiles(group) {
     h('div.panel', {}, h('h2.muted', {}, label), iconed(tone, strong(title)), h('p', {}, text));
   const leader = group.members.find(member => member.name === group.leader);
   const decision = leader?.latest?.decision;
-  let about = group.leader ? 'It holds the leader key, but its agent does not answer.' : 'Nobody holds the leader key.';
+  let about = group.leader ? 'It holds the leader key, but its agent does not respond.' : 'No member holds the leader key.';
   if (leader?.reachable) about = decision ? `It ${decision.what}: ${decision.why}.` : 'It holds the leader key.';
   const isAutomatic = group.next && !group.paused, label = group.leader ? 'If the leader failed now' : 'Next leader';
   return h('div.tiles', {},
@@ -90,7 +91,7 @@ function memberCard(group, member, siteTag) {
   const tone = memberTone(group, member), leads = member.name === group.leader;
   const fact = (name, value) => value != null && h('div', {}, h('dt', {}, name), h('dd', {}, value));
   const from = member.sync_state && member.upstream && member.state === 'streaming' ? ` from ${member.upstream}` : '';
-  const silence = member.role === 'absent' ? 'Its member key is gone' : 'Its agent does not answer';
+  const silence = member.role === 'absent' ? 'Its member key is missing' : 'Its agent does not respond';
   const tags = Object.entries(member.tags).filter(([name]) => name !== siteTag);
   return h(`article.member.${leads ? 'leader' : ''}.${tone === 'critical' ? 'down' : ''}`, { 'data-key': member.name },
     h('header', {}, h('h3', {}, member.name), h('span.badge', {}, capital(member.role.replace('_', ' ')))),
@@ -111,7 +112,7 @@ function absentMembers(group) {
   return [...names].map(name => ({ name, role: 'absent', tags: {} }));
 }
 
-// The limit also ends a circle of replicatefrom tags.
+// The limit also breaks a cycle of replicatefrom tags.
 function depth(group, member, limit = MAX_DEPTH) {
   if (member.name === group.leader || !limit) return 0;
   const upstream = group.members.find(other => other.name === member.upstream);
@@ -169,6 +170,7 @@ function renderCluster(state) {
     const planned = group.scheduled_switchover;
     return h('div.group', { 'data-key': group.group },
       group.group !== null && h('h2', {}, groupName(group)),
+      group.operation && h('aside', {}, banner('unknown', `Operation: ${group.operation}.`)),
       planned && h('aside', {}, banner('unknown', `A switchover to ${planned.to ?? 'the best candidate'} is scheduled for ${planned.at}.`)),
       tiles(group), h('div.columns', {}, topology(group), findings(group)));
   }));

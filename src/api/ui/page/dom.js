@@ -50,7 +50,7 @@ const ICONS = {
   unknown: ['Note', `${CIRCLE}M8 7.5v3.5M8 5v.1`],
   role: ['Role change', 'M8 1.5 14.5 8 8 14.5 1.5 8z'],
   restart: ['Start or stop', 'M4 2.5 13 8l-9 5.5z'],
-  lease: ['Lost key or store', OCTAGON],
+  lease: ['Lost key or DCS', OCTAGON],
   refusal: ['Refusal or failure', TRIANGLE],
   other: ['Change', 'M8 6a2 2 0 1 0 0 4a2 2 0 1 0 0-4'],
 };

@@ -1,13 +1,13 @@
-// The time line: the histories of all members, merged.
+// The event list: the histories of all members, merged.
 
 const MINUTE = 60_000;
 const RANGES = [1, 5, 15, 60, 360, 1440].map(minutes => minutes * MINUTE);
 const SAMPLE_INTERVAL = 10_000;
 const MAX_HISTORY_REQUESTS = 3;
 const MAX_LISTED = 300;
-// Members read the same change of the store at most this far apart.
+// Members read the same DCS change at most this far apart.
 const SAME_OBSERVATION = 30_000;
-// What a member has sent stays here when it dies.
+// A member's history stays cached here after the member fails.
 const histories = new Map();
 let chosenRange = null;
 let scrolledTo = null;
@@ -37,12 +37,12 @@ async function loadHistory(entry) {
     const known = event => ({ ...event, group: entry.group, kind: Object.hasOwn(ICONS, event.kind) ? event.kind : 'other' });
     Object.assign(entry, { revision, events: events.map(known), samples: samples.map(sample => ({ ...sample, at: sample.at * 1000 })) });
   } catch {
-    // The next state asks again.
+    // Retried at the next refresh.
   }
   entry.loading = false;
 }
 
-// Oldest first. A change that several members saw in the store is listed once.
+// Oldest first. A change that several members saw in the DCS is listed once.
 function mergedEvents() {
   const all = [...histories.values()].flatMap(source => source.events.map(event => ({ ...event, source })));
   const seen = new Map();

@@ -16,16 +16,16 @@ const otherMembers = () => (state?.groups.find(group => group.group === state.gr
 function alerts() {
   const links = otherMembers().map(member => h('a', { href: `${member.origin}/ui${location.hash}` }, member.name));
   if (failure) {
-    return banner('critical', strong(`${state?.name ?? 'This member'} ${failure.busy ? 'has too many viewers' : 'no longer answers'}.`),
+    return banner('critical', strong(`${state?.name ?? 'This member'} ${failure.busy ? 'has too many viewers' : 'no longer responds'}.`),
       state && ` This is the cluster as of ${clock(state.time)}.`, links.length ? ' Trying other members:' : ' Trying again.', links);
   }
-  // Anybody can write a link, so its text is shown only if it names a member.
+  // A link is untrusted input, so its text is shown only if it names a member.
   const from = fragment().get('from');
   const isMember = [...histories.values()].some(entry => entry.name === from || entry.events.some(event => event.member === from));
   return [
-    from && banner('warning', `${isMember ? from : 'The previous member'} stopped answering. This is the page of ${state.name}.`,
+    from && banner('warning', `${isMember ? from : 'The previous member'} stopped responding. This is the page of ${state.name}.`,
       button('arrived', 'Dismiss')),
-    state.store_failed && banner('critical', `${state.name} cannot read the store. `,
+    state.store_failed && banner('critical', `${state.name} cannot read the DCS. `,
       state.store_seen && `The leader key and the list of members are as of ${clock(state.store_seen)}.`,
       links.length > 0 && ' Compare with:', links),
   ];

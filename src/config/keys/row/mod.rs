@@ -1,69 +1,64 @@
-//! What a row of the table says of a key.
+//! A row of the key table.
 
 pub(super) mod rule;
 
 use rule::{Check, Kind, Rule};
 
-/// One configuration key. [`key`] makes an optional one that a reload takes up; the methods say what differs.
+/// One configuration key. [`key`] creates an optional, reloadable key; the builder methods change that.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// Its name within its section.
+    /// The name within its section.
     pub name: &'static str,
     /// Older and alternative names.
     pub other_names: &'static [&'static str],
     /// Type and bounds.
     pub rule: Rule,
-    /// The values in words, where the rule does not say all.
+    /// Describes the values for the manual, if the rule is not enough.
     pub values: &'static str,
-    /// What holds without the key, as a user would write it.
+    /// The default, as YAML.
     pub default: Option<&'static str>,
-    /// The default in words, where it depends on other keys.
+    /// Describes a default that is not a constant.
     pub default_is: &'static str,
-    /// How the key's `PATRONI_*` variable is read. `None`: it has none.
+    /// How the key's `PATRONI_*` variable is parsed. `None`: the key has no variable.
     pub variable: Option<Form>,
-    /// What a change takes.
     pub change: Change,
-    /// Where it counts, if its section may stand in both layers.
     pub layer: Layer,
-    /// What Patroni's `--validate-config` makes of it.
     pub presence: Presence,
-    /// Whether it is obeyed.
     pub state: State,
-    /// A misspelt one is an error, because a protection would be missing.
+    /// A misspelling is an error, because it would disable a security setting. Not set if access fails without the key.
     pub protects: bool,
-    /// Members in Python read it too, so it is what YAML makes of it, also where it is a number.
+    /// An invalid value in or below this key is only a warning: Patroni starts with it, and security does not depend on
+    /// it.
+    pub lenient: bool,
+    /// Python Patroni members read this key too, so an unquoted number keeps the value that YAML gives it.
     pub shared: bool,
-    /// One line for people, in Markdown. Empty: the key is not in the manual's tables.
+    /// The description for the manual, in Markdown. Empty: the key is not listed.
     pub about: &'static str,
 }
 
-/// How the text of a variable is read.
+/// How the value of a variable is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// As it is.
+    /// Unchanged.
     Text,
-    /// A boolean in any spelling.
     Flag,
-    /// An integer.
     Integer,
-    /// Items with commas, or YAML.
+    /// Comma-separated items, or YAML.
     List,
-    /// Entries with commas, or YAML.
+    /// Comma-separated entries, or YAML.
     Dict,
-    /// A %-style text, or a list of fields.
+    /// A %-style format string, or a list of fields.
     LogFormat,
 }
 
-/// What is needed until a changed value counts.
+/// What a changed value needs to take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A reload.
     Reload,
     /// A restart of PostgreSQL.
     Server,
     /// A reload, and for some parameters a restart of PostgreSQL.
     ReloadOrServer,
-    /// A restart of the agent.
     Agent,
     /// The next use.
     Next,
@@ -71,42 +66,40 @@ pub enum Change {
     New,
 }
 
-/// Where a key of a section counts that is both local and dynamic.
+/// Which layer may set a key, in a section that exists in both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layer {
-    /// In both; the local value wins.
+    /// Both; the local value wins.
     Both,
-    /// In the local configuration alone.
+    /// Only the local configuration.
     Local,
-    /// In the dynamic configuration alone.
+    /// Only the dynamic configuration.
     Dynamic,
 }
 
-/// What Patroni's `--validate-config` makes of a key. Neighbours of the same group belong together.
+/// How Patroni's `--validate-config` treats a key. Adjacent `AnyOf` or `AtMostOne` rows form a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It does not look at it.
+    /// Not validated.
     Unchecked,
-    /// It checks the value that is there.
+    /// Validated if present.
     Optional,
-    /// The key must be there.
     Required,
-    /// One of the group must be there.
+    /// At least one key of the group is required.
     AnyOf,
-    /// Only one of the group may be there.
+    /// At most one key of the group is allowed.
     AtMostOne,
 }
 
-/// Whether a key is obeyed.
+/// Whether a key has an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It is.
     Obeyed,
-    /// There is nothing here that it could set.
+    /// Accepted for compatibility; this implementation has nothing to apply it to.
     NoEffect,
 }
 
-/// An optional key that Patroni's `--validate-config` does not look at.
+/// An optional key that Patroni's `--validate-config` does not validate.
 #[must_use]
 pub const fn key(name: &'static str, rule: Rule, about: &'static str) -> Key {
     Key {
@@ -122,13 +115,14 @@ pub const fn key(name: &'static str, rule: Rule, about: &'static str) -> Key {
         presence: Presence::Unchecked,
         state: State::Obeyed,
         protects: false,
+        lenient: false,
         shared: false,
         about,
     }
 }
 
 impl Key {
-    /// All its names.
+    /// The name and its aliases.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
         std::iter::once(self.name).chain(self.other_names.iter().copied())
     }
@@ -149,7 +143,7 @@ impl Key {
         Self { default_is, ..self }
     }
 
-    /// It has a variable, which is read as the rule suggests.
+    /// Gives the key a variable, parsed according to the key's rule.
     pub(super) const fn env(self) -> Self {
         let form = match self.rule {
             Rule::Is(Kind::Boolean) => Form::Flag,
@@ -200,6 +194,10 @@ impl Key {
 
     pub(super) const fn protects(self) -> Self {
         Self { protects: true, ..self }
+    }
+
+    pub(super) const fn lenient(self) -> Self {
+        Self { lenient: true, ..self }
     }
 
     pub(super) const fn shared(self) -> Self {

@@ -1,23 +1,18 @@
-//! What a value must be. `--validate-config` checks it with Patroni's words, the readers take the bounds from it.
+//! Constraints on values. `--validate-config` reports violations with Patroni's messages; the readers use the bounds.
 
 use super::Key;
 
 /// Python's types, as messages name them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A text.
     Text,
-    /// An integer.
     Integer,
-    /// A boolean.
     Boolean,
-    /// A list.
     List,
-    /// A mapping.
     Dictionary,
 }
 
-/// Checks that look at more than the type.
+/// Checks that go beyond the type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// `log.format`.
@@ -28,19 +23,17 @@ pub enum Check {
     Listen,
     /// Several hosts to listen on, with one port.
     ListenHosts,
-    /// A store's `host:port`.
+    /// A DCS `host:port`.
     Store,
-    /// A list of them.
+    /// A list of DCS addresses.
     StoreList,
-    /// A text of them, with commas.
+    /// A comma-separated string of DCS addresses.
     StoreWords,
-    /// An IPv4 address.
     Ipv4,
-    /// An IPv6 address.
     Ipv6,
     /// PostgreSQL's data directory.
     DataDir,
-    /// The name of one of PostgreSQL's programs.
+    /// The name of a PostgreSQL binary.
     Program,
     /// `watchdog.mode`.
     WatchdogMode,
@@ -48,53 +41,44 @@ pub enum Check {
     SynchronousMode,
 }
 
-/// How Patroni's `--validate-config` wants a number written.
+/// The number formats that Patroni's `--validate-config` accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spelling {
-    /// As an integer.
+    /// An integer.
     Integer,
-    /// As a text, too.
+    /// An integer or a string.
     Text,
-    /// As a text with a unit, too.
+    /// An integer or a string with an optional unit.
     Unit,
 }
 
-/// What a value must be.
 #[derive(Clone, Copy, Debug)]
 pub enum Rule {
-    /// A type.
     Is(Kind),
     /// An integer within bounds.
     Number {
-        /// The least.
         min: Option<i64>,
-        /// The greatest.
         max: Option<i64>,
-        /// The unit of a number without one.
+        /// The default unit.
         unit: Option<&'static str>,
-        /// What divides it.
         multiple_of: Option<i64>,
-        /// How it may be written.
         spelling: Spelling,
     },
-    /// A time in seconds, perhaps with a fraction.
+    /// Seconds, possibly fractional.
     Time,
-    /// One of a few words.
+    /// An enumeration.
     OneOf {
-        /// The words.
         words: &'static [&'static str],
-        /// Whether they must be written so.
         case_matters: bool,
     },
-    /// More than a type.
     Check(Check),
-    /// The directory with PostgreSQL's programs, which are looked for in `PATH` when it is not given.
+    /// The directory of the PostgreSQL binaries; `PATH` is searched if it is not set.
     Programs,
     /// A mapping with these keys.
     Section(&'static [Key]),
     /// A mapping with these keys and any others.
     Open(&'static [Key]),
-    /// A list that is not empty, with such items.
+    /// A non-empty list of such items.
     Each(&'static Rule),
     /// One of these.
     Either(&'static [Rule]),
@@ -105,14 +89,13 @@ pub(in crate::config::keys) const FLAG: Rule = Rule::Is(Kind::Boolean);
 pub(in crate::config::keys) const INTEGER: Rule = Rule::Is(Kind::Integer);
 pub(in crate::config::keys) const DICTIONARY: Rule = Rule::Is(Kind::Dictionary);
 pub(in crate::config::keys) const TEXTS: Rule = Rule::Each(&TEXT);
-/// A TCP port.
 pub(in crate::config::keys) const PORT: Rule =
     Rule::Number { min: None, max: Some(65_535), unit: None, multiple_of: None, spelling: Spelling::Integer };
 /// An address for other members.
 pub(in crate::config::keys) const CONNECT: Rule = Rule::Check(Check::ConnectAddress);
-/// A store's `host:port`.
+/// A DCS `host:port`.
 pub(in crate::config::keys) const STORE: Rule = Rule::Check(Check::Store);
-/// Several of them, as a list or as a text.
+/// DCS addresses, as a list or a comma-separated string.
 pub(in crate::config::keys) const STORES: Rule = Rule::Either(&[Rule::Check(Check::StoreWords), Rule::Each(&STORE)]);
 
 pub(in crate::config::keys) const fn at_least(min: i64) -> Rule {
@@ -123,17 +106,17 @@ pub(in crate::config::keys) const fn between(min: i64, max: i64) -> Rule {
     Rule::Number { min: Some(min), max: Some(max), unit: None, multiple_of: None, spelling: Spelling::Text }
 }
 
-/// At least so many seconds; the agent takes other units, too.
+/// At least `min` seconds. The agent also accepts other units.
 pub(in crate::config::keys) const fn seconds(min: i64) -> Rule {
     Rule::Number { min: Some(min), max: None, unit: Some("s"), multiple_of: None, spelling: Spelling::Text }
 }
 
-/// At least so many bytes; the agent takes other units, too.
+/// At least `min` bytes. The agent also accepts other units.
 pub(in crate::config::keys) const fn bytes(min: i64) -> Rule {
     Rule::Number { min: Some(min), max: None, unit: Some("B"), multiple_of: None, spelling: Spelling::Text }
 }
 
-/// The same, spelled otherwise.
+/// The same rule with another [`Spelling`].
 pub(in crate::config::keys) const fn spelled(rule: Rule, spelling: Spelling) -> Rule {
     match rule {
         Rule::Number { min, max, unit, multiple_of, .. } => Rule::Number { min, max, unit, multiple_of, spelling },
@@ -141,7 +124,7 @@ pub(in crate::config::keys) const fn spelled(rule: Rule, spelling: Spelling) -> 
     }
 }
 
-/// The same for a value that must be written as an integer.
+/// The same rule for a value that must be written as an integer.
 pub(in crate::config::keys) const fn strictly(rule: Rule) -> Rule {
     spelled(rule, Spelling::Integer)
 }
@@ -155,7 +138,7 @@ pub(in crate::config::keys) const fn any_case(words: &'static [&'static str]) ->
 }
 
 impl Kind {
-    /// As messages name it.
+    /// The name used in messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -169,7 +152,7 @@ impl Kind {
 }
 
 impl Check {
-    /// The type that is asked for before the check itself.
+    /// The type that is required before the check runs.
     #[must_use]
     pub fn kind(self) -> Option<Kind> {
         match self {
@@ -188,7 +171,7 @@ impl Check {
 }
 
 impl Rule {
-    /// The keys of a section; none for anything else.
+    /// The keys of a section; empty for other rules.
     #[must_use]
     pub fn rows(self) -> &'static [Key] {
         match self {
@@ -197,7 +180,7 @@ impl Rule {
         }
     }
 
-    /// What would do, in words; `None` when the message says it already.
+    /// Describes the valid values. `None` if the error message already does.
     #[must_use]
     pub fn wanted(self) -> Option<String> {
         match self {

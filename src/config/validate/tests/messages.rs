@@ -3,8 +3,7 @@
 use super::messages;
 use serde_json::json;
 
-/// One row each: change, messages. The texts are what Patroni 4.1.5 says.
-// rows: CFG-26, CFG-19
+/// Each row is a change and the messages that Patroni 4.1.5 prints for it.
 #[test]
 fn each_rule_has_its_message() {
     for (change, wanted) in [

@@ -1,4 +1,4 @@
-//! A machine for the checks, and the configuration that the tests change.
+//! A fake host for the checks, and the base configuration that the tests modify.
 
 mod messages;
 mod properties;
@@ -9,7 +9,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A machine on which `here` resolves, port 1 of all hosts but localhost accepts connections, and PostgreSQL 15 is in /pg and in PATH.
+/// On this host `here` resolves, port 1 is open on all hosts except localhost, and PostgreSQL 15 is in /pg and in PATH.
 #[derive(Default)]
 struct Machine {
     files: BTreeMap<&'static str, &'static str>,
@@ -77,7 +77,7 @@ fn of_text(text: &str, machine: &Machine) -> Report {
     report
 }
 
-/// The report of the good configuration with changes; a change of null removes.
+/// The report for the valid configuration with these changes; null removes a key.
 fn changed(change: &Value, machine: &Machine) -> Report {
     let mut tree = good().as_object().unwrap().clone();
     crate::config::patch(&mut tree, change.as_object().unwrap());

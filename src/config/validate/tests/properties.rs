@@ -1,4 +1,4 @@
-//! Whatever the configuration is, there is a report.
+//! Validation produces a report for any input.
 
 use super::*;
 use proptest::prelude::*;
@@ -21,7 +21,7 @@ fn values() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Keys of the table, so that values get somewhere, and others.
+/// Mostly known keys, so that the values reach the checks.
 fn keys() -> impl Strategy<Value = String> {
     prop_oneof![
         prop::sample::select(vec![
@@ -67,7 +67,7 @@ fn keys() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Validates the good configuration with these entries in the place of its own.
+/// Validates the valid configuration with these entries replaced.
 fn check_report(entries: Vec<(String, Value)>) {
     let mut tree = good().as_object().unwrap().clone();
     tree.extend(entries);

@@ -1,4 +1,4 @@
-//! Places, warnings, data directories, layers.
+//! Locations, warnings, data directories and layers.
 
 use super::*;
 
@@ -8,7 +8,6 @@ fn a_good_configuration_has_no_line() {
     assert_eq!((report.errors, report.warnings), (vec![], vec![]));
 }
 
-// rows: CFG-26, PG-32
 #[test]
 fn data_directories_are_looked_at() {
     let files = |list: &[(&'static str, &'static str)]| list.iter().copied().collect::<BTreeMap<_, _>>();
@@ -45,7 +44,7 @@ fn data_directories_are_looked_at() {
         (
             Machine { files: files(&[("/new/PG_VERSION", "x")]), folders: vec!["/new"] },
             "postgres",
-            Some("PG_VERSION says 'x', which is no version"),
+            Some("PG_VERSION contains 'x', which is not a valid version"),
         ),
     ] {
         let report = changed(&json!({"postgresql": {"bin_name": {"postgres": bin_name}}}), &machine);
@@ -56,34 +55,33 @@ fn data_directories_are_looked_at() {
 }
 
 #[test]
-fn places_and_hints_stand_beside_the_messages() {
+fn messages_include_locations_and_hints() {
     let text = "scope: s\nnamee: x\nrestapi: {listen: 5, connect_address: a:b}\netcd3:\n  host: here:1\n  user: x\n\
         log:\n  level: all\ntags:\n  nosync: true\n  sync_priority: 1\npostgresql:\n  pg_hba:\n  - 1\nscope: t\n";
     let report = of_text(text, &Machine::default());
     let wanted = [
-        "name  is not defined. (f, line 2, column 1; did you mean name by namee?)",
+        "name  is not defined. (f, line 2, column 1; did you mean name instead of namee?)",
         "log.level all didn't pass validation: Wrong value (f, line 8, column 3; one of DEBUG, INFO, WARN, WARNING, \
          ERROR, FATAL, CRITICAL)",
-        "restapi.listen 5 is not a string (f, line 3, column 11; in quotes it is one)",
+        "restapi.listen 5 is not a string (f, line 3, column 11; put it in quotes)",
         "restapi.connect_address a:b didn't pass validation: contains a wrong value (f, line 3, column 22)",
         "postgresql.listen  is not defined. (f, line 12, column 1)",
         "postgresql.connect_address  is not defined. (f, line 12, column 1)",
         "postgresql.authentication  is not defined. (f, line 12, column 1)",
         "postgresql.data_dir  is not defined. (f, line 12, column 1)",
-        "postgresql.pg_hba.0 1 is not a string (f, line 14, column 5; in quotes it is one)",
+        "postgresql.pg_hba.0 1 is not a string (f, line 14, column 5; put it in quotes)",
         "tags  Multiple of ('nosync', 'sync_priority') provided (f, line 11, column 3)",
     ];
     assert_eq!(report.errors, wanted);
     let wanted = [
-        "scope is given twice, and the last one counts (f, line 1, column 1; f, line 15, column 1)",
+        "scope is set twice; the last value is used (f, line 1, column 1; f, line 15, column 1)",
         "unknown key namee is ignored; did you mean name? (f, line 2, column 1)",
         "unknown key etcd3.user is ignored (f, line 6, column 3)",
     ];
     assert_eq!(report.warnings, wanted);
 }
 
-/// What stops Patroni's validator and is no fault of the file.
-// rows: CFG-28
+/// Patroni's validator fails on these, although the file is valid.
 #[test]
 fn unknown_keys_and_silent_stores_are_warned_of() {
     let change = json!({"own": 1, "etcd3": {"host": null, "hosts": ["here:1", "here:2", "nowhere:2"]},
@@ -112,7 +110,6 @@ fn what_the_agent_would_refuse_is_an_error_too() {
     assert!(report.warnings[0].contains("no effect"), "{:?}", report.warnings);
 }
 
-// rows: PG-29
 #[test]
 fn ports_in_use_may_be_ignored() {
     let mut tree = good();
@@ -133,7 +130,6 @@ fn ports_in_use_may_be_ignored() {
     assert_eq!(of(true), Vec::<String>::new());
 }
 
-// rows: CFG-01, CFG-02
 #[test]
 fn folders_and_variables_are_validated_as_the_agent_reads_them() {
     let folder = tempfile::tempdir().unwrap();
@@ -146,7 +142,7 @@ fn folders_and_variables_are_validated_as_the_agent_reads_them() {
         validate(Some(folder.path()), environment.clone(), &Machine::default(), false, crate::dcs::STORES).unwrap();
     let file = folder.path().join("b.yml");
     let wanted = [
-        format!("name 7 is not a string ({}, line 1, column 1; in quotes it is one)", file.display()),
+        format!("name 7 is not a string ({}, line 1, column 1; put it in quotes)", file.display()),
         "log.type xml didn't pass validation: Wrong value (environment variable PATRONI_LOG_TYPE; one of plain, json)"
             .to_owned(),
     ];
@@ -181,7 +177,7 @@ fn ipv4_addresses_are_those_of_the_c_library() {
     }
 }
 
-/// All keys of the table are known ones: what is checked is not called unknown.
+/// No key in the table is reported as unknown.
 #[test]
 fn keys_of_the_table_are_known() {
     let mut keys: Vec<Vec<&str>> = Vec::new();
@@ -191,5 +187,32 @@ fn keys_of_the_table_are_known() {
         let tree = path.iter().rev().fold(json!(1), |value, key| json!({ *key: value }));
         let unknown = known::unknown(tree.as_object().unwrap());
         assert_eq!(unknown, vec![], "{path:?}");
+    }
+}
+
+#[test]
+fn placeholders_are_named() {
+    let change = json!({"postgresql": {"authentication": {"superuser": {"password": "#FIXME"}}}});
+    let report = changed(&change, &Machine::default());
+    let warnings: Vec<&str> = report.warnings.iter().map(|line| message(line)).collect();
+    assert_eq!(warnings, ["postgresql.authentication.superuser.password is still #FIXME; fill it in"]);
+    assert!(report.errors.is_empty());
+}
+
+#[test]
+fn a_pg_hba_that_locks_the_agent_out_is_named() {
+    let remote = ["local all all peer", "host all all 10.0.0.0/24 md5", "host replication r 10.0.0.0/24 md5"];
+    for (postgresql, wanted) in [
+        (json!({"pg_hba": remote}), &["host all all", "host replication all"][..]),
+        (json!({"pg_hba": remote, "use_unix_socket": true}), &["host replication all"]),
+        (json!({"pg_hba": remote, "listen": "10.0.0.1:5432"}), &[]),
+        (json!({"pg_hba": ["host all all 0.0.0.0/0 md5", "#host replication r all md5"]}), &["host replication all"]),
+        (json!({"pg_hba": ["hostssl replication r ::1/128 md5"]}), &["host all all"]),
+        (json!({"pg_hba": ["host postgres,replication all samehost md5"]}), &[]),
+        (json!({"pg_hba": ["include more.conf"]}), &[]),
+    ] {
+        let warnings = changed(&json!({"postgresql": postgresql}), &Machine::default()).warnings;
+        let are_wanted = warnings.iter().zip(wanted).all(|(line, part)| line.contains(part));
+        assert!(are_wanted && warnings.len() == wanted.len(), "{postgresql}: {warnings:?}");
     }
 }

@@ -1,6 +1,5 @@
-//! What is different in the demotion of a cluster that became a standby cluster: the shutdown
-//! checkpoint goes to the archive, so that the remote side can replay it and nobody needs a rewind, and the leader stays
-//! the leader.
+//! The demotion of a primary whose cluster became a standby cluster. The shutdown checkpoint is archived, so that the
+//! remote cluster can replay it and no member needs a rewind. The leader keeps the lock.
 
 use super::{announce_stop, begin_wait, during_stop, follow, wait_or_follow};
 use crate::cluster::Status;
@@ -8,23 +7,21 @@ use crate::ha::cycle::{Cycle, Step, Stop};
 use crate::ha::memory::{Archiving, Demotion};
 use crate::ha::{Command, Job, JobResult, Outcome};
 
-/// What log lines call it.
+/// The name of this demotion in the log.
 pub(super) const ACTION: &str = "demoting to a standby cluster";
 
-/// Whether the segment of the shutdown checkpoint will have to be archived. Who could not be asked is taken for one that
-/// archives: the job finds out.
+/// Whether the segment with the shutdown checkpoint must be archived. If the query fails, archiving is assumed to be
+/// on, and the job checks it.
 pub(super) fn archiving(cycle: &mut Cycle<'_>) -> Result<Archiving, Stop> {
     let off = cycle.ask(Command::QueryArchiving)? == Outcome::Archiving(false);
     Ok(if off { Archiving::Off } else { Archiving::Due })
 }
 
-/// Whether the segment is on its way now.
 pub(super) fn is_archiving(cycle: &Cycle<'_>, demotion: &Demotion) -> bool {
     matches!(demotion.archiving, Archiving::Begun(id) if cycle.job == Some(id))
 }
 
-/// The server is down: archive, publish where WAL ends, and start behind the remote server with the lock that is held
-/// still.
+/// After the stop: archive, publish the end of WAL, and start as a standby of the remote server, keeping the lock.
 pub(super) fn after_stop(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Step {
     if !matches!(demotion.archiving, Archiving::Begun(_)) {
         announce_stop(cycle, demotion);

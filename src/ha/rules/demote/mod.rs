@@ -1,8 +1,9 @@
-//! Taking a primary out of service, over as many cycles as it takes and without sleeping:
-//! stop, release, wait for a new leader (2 s at most), start as standby.
+//! Demotes a primary over several cycles, without blocking: stop, release the lock, wait for a new leader (2 s at
+//! most), start as a standby.
 //!
-//! The lease is renewed until the key is released, so that nobody promotes while WAL is still being written. It stays
-//! on record in an offline demotion until the server is down: the fence's deadline must not come earlier.
+//! The lease is renewed until the lock is released, so that no member promotes while WAL is still being written. An
+//! offline demotion keeps the recorded lease until the server is down, so that the fence's deadline does not move
+//! earlier.
 
 mod cluster;
 
@@ -15,16 +16,16 @@ use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Level, Rule, upstrea
 use crate::types::{Lsn, lease};
 use std::time::Duration;
 
-/// How long others are given to take a released key before this member comes back.
+/// How long other members get to take the released lock before this server is started again.
 const PAUSE_AFTER_RELEASE: Duration = Duration::from_secs(2);
 
-/// How soon an immediate stop is asked for again when it was refused.
+/// How soon a refused immediate stop is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// A server that has not answered for so long will not end by a signal that it has to handle itself.
+/// The stop timeout for a hung server, which will not react to a signal that it has to handle.
 const SILENT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Begins a demotion. Where no server runs, it goes on to the release at once.
+/// Starts a demotion. If no server is running, the lock is released at once.
 pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode) -> Result<(), Stop> {
     cycle.info(format!("Demoting self ({})", mode.as_str()));
     cycle.memory.rewind.arm(cycle.facts.wants_repair);
@@ -44,7 +45,7 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode) -> Result<(), Stop>
     if cycle.facts.running || cycle.job.is_some() { stop_server(cycle) } else { after_stop(cycle).map(|_| ()) }
 }
 
-/// A demotion that is under way.
+/// Continues a demotion in progress.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.demotion.is_none() {
         return Ok(None);
@@ -53,7 +54,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     proceed(cycle).map(Some)
 }
 
-/// Whether the present job has, or may have made, a server that accepts writes.
+/// Whether the server accepts writes, or the current job may have made it a primary.
 pub(super) fn may_write(cycle: &Cycle<'_>) -> bool {
     let writes = cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery);
     let job = cycle.view.server.job.as_ref();
@@ -62,7 +63,7 @@ pub(super) fn may_write(cycle: &Cycle<'_>) -> bool {
     writes || promoting || !standby && matches!(cycle.role, Role::Primary | Role::Promoted)
 }
 
-/// Renews the lease as long as this demotion has the key to release. A lost lock turns it into an immediate stop.
+/// Renews the lease until this demotion releases the lock. Losing the lock escalates to an immediate stop.
 fn keep_lock(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
     let stopping = cycle.facts.running || cycle.job.is_some();
@@ -70,8 +71,8 @@ fn keep_lock(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         return Ok(());
     }
     let held = if cycle.facts.has_lock { cycle.renew()?.is_some() } else { false };
-    // In a standby cluster nobody else can become a primary by the lock: the stop may end in good order. It must do so
-    // before the fence's deadline.
+    // In a standby cluster the lock cannot make another member a primary, so the stop may finish cleanly. It must
+    // finish before the fence's deadline.
     let harmless = demotion.mode == DemoteMode::Cluster && cycle.in_standby_cluster();
     if !held && !cycle.facts.paused && !harmless {
         cycle.log(Level::Error, "failed to update leader lock");
@@ -113,7 +114,7 @@ pub(super) fn proceed(cycle: &mut Cycle<'_>) -> Step {
     after_stop(cycle)
 }
 
-/// A stop in which no session of a user is left has nothing more that could be written (WD-06).
+/// Once all client sessions have exited during a stop, nothing more can be written and the watchdog is not needed.
 pub(super) fn at_safe_point(cycle: &mut Cycle<'_>) {
     if cycle.view.server.no_clients {
         cycle.disable_watchdog();
@@ -125,7 +126,7 @@ fn during_stop(cycle: &Cycle<'_>) -> Rule {
     if renewed { Rule::LeaderDuringJob(cycle.action()) } else { Rule::JobInProgress(cycle.action()) }
 }
 
-/// From now on only an immediate stop will do.
+/// Switches to an immediate stop.
 fn escalate(cycle: &mut Cycle<'_>, mode: DemoteMode) {
     if let Some(demotion) = cycle.memory.demotion.as_mut() {
         let failed = demotion.stopped.take().is_some();
@@ -139,8 +140,8 @@ fn escalate(cycle: &mut Cycle<'_>, mode: DemoteMode) {
     }
 }
 
-/// Starts the stop. An immediate one takes the place of any job; where it was refused the job is cancelled and it is
-/// asked for again.
+/// Starts the stop job. An immediate stop replaces any running job. If the stop is refused, the job is cancelled and
+/// the stop is retried.
 fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
     if demotion.stop.is_some() && cycle.job == demotion.stop {
@@ -151,7 +152,9 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         mode: if immediate { StopMode::Immediate } else { StopMode::Fast },
         checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
-            true if gives_no_answer(cycle) => Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl)),
+            true if gives_no_answer(cycle) || cycle.memory.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) => {
+                Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl))
+            }
             true => Some(cycle.view.global.retry_timeout),
             false => stop_timeout(cycle),
         },
@@ -177,7 +180,7 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Neither the status query nor the probe of its port was answered.
+/// Whether neither the status query nor the port probe got a response.
 pub(super) fn gives_no_answer(cycle: &Cycle<'_>) -> bool {
     cycle.view.status.is_none() && cycle.view.server.readiness == Readiness::NoResponse
 }
@@ -186,19 +189,19 @@ fn failover_action(cycle: &Cycle<'_>) -> String {
     format!("{}: demote", candidates::request(cycle).map_or("failover", |request| request.action()))
 }
 
-/// `primary_stop_timeout` is obeyed in synchronous mode only (HA-39).
+/// `primary_stop_timeout` applies in synchronous mode only.
 pub(super) fn stop_timeout(cycle: &Cycle<'_>) -> Option<Duration> {
     cycle.view.global.primary_stop_timeout.filter(|_| sync::mode(cycle) != SynchronousMode::Off)
 }
 
-/// Control data says "shut down" while archiving goes on: the key is released as soon as a candidate has received
-/// the shutdown checkpoint (HA-29).
+/// The control file says "shut down" while archiving continues. Releases the lock as soon as a candidate has received
+/// the shutdown checkpoint.
 fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
     let Some((checkpoint, release)) = shut_down_point(cycle) else { return Ok(()) };
     let optime = match demotion.mode {
         DemoteMode::Graceful => release,
-        // The remote cluster has to come as far as the checkpoint.
+        // The remote cluster has to reach the checkpoint.
         DemoteMode::Cluster if demotion.archiving == Archiving::Off => checkpoint,
         _ => return Ok(()),
     };
@@ -214,7 +217,7 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Where WAL ends, when the postmaster lives on after its shutdown checkpoint: checkpoint and position to publish.
+/// The shutdown checkpoint and the position to publish, while the postmaster is still running after that checkpoint.
 pub(super) fn shut_down_point(cycle: &Cycle<'_>) -> Option<(Lsn, Lsn)> {
     let job = cycle.view.server.job.as_ref().filter(|j| j.job.kind() == JobKind::Stop)?;
     match job.phase {
@@ -231,7 +234,6 @@ fn give_up_key(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// The server is down.
 fn after_stop(cycle: &mut Cycle<'_>) -> Step {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Rule::AwaitingNewLeader) };
     cycle.disable_watchdog();
@@ -255,7 +257,7 @@ fn after_stop(cycle: &mut Cycle<'_>) -> Step {
     if demotion.mode.releases() { wait_or_follow(cycle) } else { follow(cycle) }
 }
 
-/// Gives others the time to take the released key.
+/// Gives other members time to take the released lock.
 fn begin_wait(cycle: &mut Cycle<'_>) {
     let until = cycle.view.now + PAUSE_AFTER_RELEASE;
     if let Some(now) = cycle.memory.demotion.as_mut() {
@@ -263,7 +265,7 @@ fn begin_wait(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// Scripts hear of a stop that went well.
+/// Runs `on_stop` after a successful stop.
 fn announce_stop(cycle: &mut Cycle<'_>, demotion: &Demotion) {
     if matches!(demotion.stopped, Some(JobResult::Stopped { .. } | JobResult::Done)) {
         cycle.callback(CallbackEvent::OnStop, demotion.role);
@@ -275,7 +277,7 @@ fn wait_or_follow(cycle: &mut Cycle<'_>) -> Step {
     let until = cycle.memory.demotion.as_ref().and_then(|d| d.wait_until).unwrap_or(cycle.view.now);
     let before = cycle.view.memory.demotion.as_ref();
     if cycle.facts.has_lock && before.is_some_and(|d| d.released && d.wait_until.is_some()) {
-        // The store did not answer, or did not do it.
+        // The release failed or was not confirmed.
         cycle.release(None)?;
     }
     let led = cycle.view.cluster.is_ok() && !cycle.facts.unlocked && !cycle.facts.has_lock;
@@ -286,7 +288,7 @@ fn wait_or_follow(cycle: &mut Cycle<'_>) -> Step {
     follow(cycle)
 }
 
-/// Starts as standby, or rewinds first.
+/// Starts the server as a standby, or rewinds it first.
 fn follow(cycle: &mut Cycle<'_>) -> Step {
     let offline = cycle.memory.demotion.as_ref().is_some_and(|d| d.mode == DemoteMode::Offline);
     let role_before = cycle.memory.demotion.as_ref().map_or(Role::Demoted, |d| d.role);

@@ -1,4 +1,4 @@
-//! What may happen to three nodes.
+//! Fault scenarios for three nodes.
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn a_lost_node_is_replaced_and_comes_back_as_a_replica() {
     assert_ne!(second_leader, "a");
     change(&world, "a", |n| {
         n.alive = true;
-        // What it had written and nobody received.
+        // WAL that it wrote and no standby received.
         n.lsn += 5_000_000;
         n.view.memory = crate::ha::Memory::default();
         n.view.server.role = Role::Demoted;
@@ -78,14 +78,14 @@ proptest::proptest! {
         failure_persistence: None, cases: super::super::properties::cases() / 20, ..Default::default()
     })]
 
-    /// Whatever happens in whatever order: once it is over the cluster heals, and never were there two leaders.
+    /// After any sequence of faults the cluster recovers, and there are never two leaders.
     #[test]
-    fn blows_in_any_order(blows in proptest::collection::vec((0usize..8, 0usize..3, 1u64..20), 1..10)) {
+    fn faults_in_any_order(blows in proptest::collection::vec((0usize..8, 0usize..3, 1u64..20), 1..10)) {
         beat(blows);
     }
 }
 
-/// The members that lag a timeline behind may not lead, and the former leader must not wait for them to.
+/// Members that are a timeline behind are ineligible, and the former leader must not wait for them.
 #[test]
 fn a_switchover_to_nobody_does_not_end_in_a_cluster_without_leader() {
     beat(vec![(2, 0, 14), (2, 1, 17), (5, 0, 1), (7, 0, 1)]);
@@ -107,7 +107,7 @@ fn beat(blows: Vec<(usize, usize, u64)>) {
                 let up = world.borrow().up;
                 world.borrow_mut().up = !up;
             }
-            // The agent begins anew beside its server.
+            // The agent restarts while its server keeps running.
             6 => change(&world, name, |n| n.view.memory = crate::ha::Memory::default()),
             _ => {
                 let leader = world.borrow().store.leader_name().map(|n| n.as_str().to_owned());

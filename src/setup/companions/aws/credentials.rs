@@ -1,4 +1,4 @@
-//! Who we are for AWS, by the order in which boto3 looks for it.
+//! Finds AWS credentials, in boto3's search order.
 
 use super::super::log::Log;
 use super::endpoint;
@@ -14,15 +14,15 @@ use hyper::{Request, Uri};
 use serde_json::Value;
 use std::time::Duration;
 
-/// For the service that knows the credentials of a container.
+/// For the container credentials endpoint.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Where a relative address of a container's credentials is, and the hosts that are believed without TLS.
+/// The base for a relative credentials URI, and the hosts that are trusted without TLS.
 const CONTAINER: &str = "http://169.254.170.2";
 const TRUSTED_HOSTS: [&str; 6] =
     ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]", "localhost", "127.0.0.1", "[::1]"];
 const ROLES: &str = "latest/meta-data/iam/security-credentials/";
 
-/// The first that are found. The error is a sentence that says what is missing.
+/// Returns the first credentials found. The error says what is missing.
 pub async fn find(
     variables: &Variables,
     client: &HttpClient,
@@ -48,8 +48,8 @@ pub async fn find(
     }
     if let Some((profile, key)) = profiles.iter().find_map(|profile| Some((profile, profile.elsewhere()?))) {
         return Err(format!(
-            "The profile {} in {} has {key}, which this program does not follow: give it aws_access_key_id and \
-             aws_secret_access_key, or choose another one by AWS_PROFILE",
+            "The profile {} in {} has {key}, which is not supported: give it aws_access_key_id and \
+             aws_secret_access_key, or select another profile with AWS_PROFILE",
             profile.name,
             profile.file.display()
         ));
@@ -81,7 +81,7 @@ fn of_profile(profiles: &[Profile], log: &Log) -> Result<Option<Credentials>, St
     Ok(None)
 }
 
-/// Kubernetes gives a pod a token for which AWS gives the credentials of a role.
+/// Exchanges a Kubernetes service account token for the credentials of a role.
 async fn by_web_identity(
     variables: &Variables,
     client: &HttpClient,
@@ -103,11 +103,11 @@ async fn by_web_identity(
     let answer = form::post(client, &url, &form::encode(&form), &[("content-type", form::TYPE)]).await;
     let answer = answer.map_err(|reason| format!("AssumeRoleWithWebIdentity: {reason}"))?;
     let text =
-        |name| xml::text(&answer, name).ok_or_else(|| format!("AssumeRoleWithWebIdentity: the answer lacks {name}"));
+        |name| xml::text(&answer, name).ok_or_else(|| format!("AssumeRoleWithWebIdentity: the response lacks {name}"));
     Ok(Credentials { id: text("AccessKeyId")?, secret: text("SecretAccessKey")?, token: Some(text("SessionToken")?) })
 }
 
-/// Where a container gets its credentials, if it has such a place. Only a host of our own, or one with TLS, is believed.
+/// The container credentials endpoint, if configured. It must be a trusted host or use TLS.
 fn container_url(variables: &Variables) -> Result<Option<String>, String> {
     if let Some(path) = variables.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
         return Ok(Some(format!("{CONTAINER}/{}", path.trim_start_matches('/'))));
@@ -117,7 +117,7 @@ fn container_url(variables: &Variables) -> Result<Option<String>, String> {
     if uri.scheme_str() == Some("https") || uri.host().is_some_and(|host| TRUSTED_HOSTS.contains(&host)) {
         return Ok(Some(url.to_owned()));
     }
-    Err(format!("AWS_CONTAINER_CREDENTIALS_FULL_URI {url}: it has to begin with https://, or be on this host"))
+    Err(format!("AWS_CONTAINER_CREDENTIALS_FULL_URI {url}: it must use https:// or refer to this host"))
 }
 
 async fn of_container(variables: &Variables, client: &HttpClient, url: &str) -> Result<Credentials, String> {
@@ -145,7 +145,7 @@ async fn of_instance(metadata: &mut Metadata<'_>, log: &Log) -> Result<Credentia
     let answer = metadata.get(&format!("{ROLES}{role}")).await?;
     let json: Value = serde_json::from_str(&answer).unwrap_or_default();
     let found = of_json(&json).ok_or_else(|| {
-        let reason = json.get("Message").and_then(Value::as_str).unwrap_or("the answer lacks them");
+        let reason = json.get("Message").and_then(Value::as_str).unwrap_or("the response lacks them");
         format!("the role {role} has no credentials: {reason}")
     })?;
     log.info(format_args!("Found credentials from IAM Role: {role}"));

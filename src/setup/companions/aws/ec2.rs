@@ -1,4 +1,4 @@
-//! Requests to the API of EC2.
+//! EC2 API requests.
 
 use super::endpoint;
 use super::form;
@@ -10,7 +10,7 @@ use crate::net::HttpClient;
 use hyper::Uri;
 
 const VERSION: &str = "2016-11-15";
-/// An instance has a few dozen volumes at most, and they come by the thousand.
+/// An instance has at most a few dozen volumes, and a page holds a thousand.
 const PAGES: usize = 10;
 
 /// The API in one region.
@@ -23,7 +23,7 @@ pub struct Ec2<'a> {
 }
 
 impl<'a> Ec2<'a> {
-    /// The error is a sentence: the configured address makes no sense.
+    /// Fails if the configured endpoint is invalid.
     pub fn new(
         client: &'a HttpClient,
         variables: &Variables,
@@ -32,11 +32,11 @@ impl<'a> Ec2<'a> {
     ) -> Result<Self, String> {
         let url = endpoint::url(variables, "ec2", region);
         let uri = url.parse::<Uri>().ok().filter(|uri| uri.authority().is_some());
-        let uri = uri.ok_or_else(|| format!("AWS_ENDPOINT_URL_EC2 or AWS_ENDPOINT_URL is no address: {url}"))?;
+        let uri = uri.ok_or_else(|| format!("AWS_ENDPOINT_URL_EC2 or AWS_ENDPOINT_URL is not a valid URL: {url}"))?;
         Ok(Self { client, url, uri, region, credentials })
     }
 
-    /// Sets tags of resources, over those of the same names.
+    /// Sets tags on resources, overwriting those with the same keys.
     pub async fn create_tags(&self, resources: &[String], tags: &[(&str, &str)]) -> Result<(), String> {
         let mut form: Vec<(String, &str)> = Vec::new();
         for (number, resource) in (1..).zip(resources) {

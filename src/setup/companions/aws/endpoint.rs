@@ -1,8 +1,8 @@
-//! Where AWS's services are.
+//! AWS service endpoints.
 
 use super::variables::Variables;
 
-/// What the names of hosts end with, by the beginning of the region; the last row is for all others.
+/// The domain suffix by region prefix. The last row is the default.
 const SUFFIXES: [(&str, &str); 7] = [
     ("cn-", "amazonaws.com.cn"),
     ("eusc-", "amazonaws.eu"),
@@ -13,7 +13,7 @@ const SUFFIXES: [(&str, &str); 7] = [
     ("", "amazonaws.com"),
 ];
 
-/// The URL of a service in a region: as the variables say, else as AWS names it.
+/// The URL of a service in a region, unless an environment variable overrides it.
 pub fn url(variables: &Variables, service: &str, region: &str) -> String {
     let own = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
     let are_ignored = variables.is_true("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");

@@ -1,4 +1,4 @@
-//! Requests in AWS's older manner: a form is sent, XML comes back.
+//! The AWS Query protocol: form-encoded requests and XML responses.
 
 use super::xml;
 use crate::net::HttpClient;
@@ -6,17 +6,15 @@ use http_body_util::Full;
 use hyper::Request;
 use std::time::Duration;
 
-/// The `content-type` of a form.
 pub const TYPE: &str = "application/x-www-form-urlencoded; charset=utf-8";
-/// For each request.
+/// Per request.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A form as the body of a request.
 pub fn encode(form: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish()
 }
 
-/// Sends a form; the answer in XML. A refusal is an error, with AWS's code and reason.
+/// Posts a form and returns the XML response. An error carries AWS's code and message.
 pub async fn post(client: &HttpClient, url: &str, form: &str, headers: &[(&str, &str)]) -> Result<String, String> {
     let mut request = Request::post(url);
     for (name, value) in headers {

@@ -1,4 +1,4 @@
-//! What an EC2 instance is told about itself, by the service at its own address.
+//! The EC2 instance metadata service.
 
 use super::variables::Variables;
 use crate::net::{HttpClient, HttpError, HttpResponse};
@@ -9,22 +9,20 @@ use std::time::Duration;
 
 const ADDRESS: &str = "http://169.254.169.254";
 const ADDRESS_IPV6: &str = "http://[fd00:ec2::254]";
-/// The service is on the instance's own host. Elsewhere nobody answers.
+/// Short, because the service is local on EC2 and does not respond elsewhere.
 const TIMEOUT: Duration = Duration::from_millis(2100);
-/// Seconds for which a token is asked.
+/// The requested token lifetime, in seconds.
 const TOKEN_LIFE: &str = "21600";
 
-/// The service.
 pub struct Metadata<'a> {
     client: &'a HttpClient,
-    /// `None`: it is not to be asked.
+    /// `None`: the service is disabled.
     base: Option<String>,
     is_token_needed: bool,
-    /// Asked for once; the inner one is `None` when the service knows no tokens.
+    /// Requested once. The inner `None` means that the service issued no token.
     token: Option<Option<String>>,
 }
 
-/// The instance that this is.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Instance {
     pub id: String,
@@ -45,14 +43,13 @@ impl<'a> Metadata<'a> {
         }
     }
 
-    /// Which instance this is. The error is for the log.
+    /// Identifies this instance. The error is a log message.
     pub async fn instance(&mut self) -> Result<Instance, String> {
         let document = self.get("latest/dynamic/instance-identity/document").await;
         let document = document.map_err(|reason| format!("cannot query AWS meta-data\n{reason}"))?;
         identity(&document).ok_or_else(|| "unable to fetch instance id and region from AWS meta-data".to_owned())
     }
 
-    /// What the service has at this path.
     pub async fn get(&mut self, path: &str) -> Result<String, String> {
         let token = match &self.token {
             Some(token) => token.clone(),
@@ -63,7 +60,7 @@ impl<'a> Metadata<'a> {
         let answer = answer.map_err(|error| error.to_string())?;
         if answer.status != 200 || answer.body.is_empty() {
             return Err(format!(
-                "the answer to GET /{path} has status {} and {} bytes",
+                "the response to GET /{path} has status {} and {} bytes",
                 answer.status,
                 answer.body.len()
             ));
@@ -71,14 +68,14 @@ impl<'a> Metadata<'a> {
         Ok(answer.text())
     }
 
-    /// A token for all later requests. Where none is given, also for lack of an answer, the service may do without.
+    /// Requests an IMDSv2 token. If that fails, later requests are sent without a token, unless IMDSv1 is disabled.
     async fn ask_token(&self) -> Result<Option<String>, String> {
         let life = ("x-aws-ec2-metadata-token-ttl-seconds", TOKEN_LIFE);
         match self.send(Method::PUT, "latest/api/token", Some(life)).await? {
             Ok(answer) if answer.status == 200 => Ok(Some(answer.text())),
             other if self.is_token_needed => Err(match other {
-                Ok(answer) => format!("no token is given: status {}", answer.status),
-                Err(error) => format!("no token is given: {error}"),
+                Ok(answer) => format!("the token request failed: status {}", answer.status),
+                Err(error) => format!("the token request failed: {error}"),
             }),
             _ => Ok(None),
         }
@@ -90,7 +87,7 @@ impl<'a> Metadata<'a> {
         path: &str,
         header: Option<(&str, &str)>,
     ) -> Result<Result<HttpResponse, HttpError>, String> {
-        let base = self.base.as_deref().ok_or("AWS_EC2_METADATA_DISABLED says that it is not to be asked")?;
+        let base = self.base.as_deref().ok_or("the metadata service is disabled by AWS_EC2_METADATA_DISABLED")?;
         let mut request = Request::builder().method(method).uri(format!("{base}/{path}"));
         if let Some((name, value)) = header {
             request = request.header(name, value);
@@ -100,7 +97,7 @@ impl<'a> Metadata<'a> {
     }
 }
 
-/// A region becomes part of a host's name, so it may only have what such names have.
+/// The region becomes part of a host name, so its characters are restricted.
 fn identity(document: &str) -> Option<Instance> {
     let document: Value = serde_json::from_str(document).ok()?;
     let text = |name: &str| Some(document.get(name)?.as_str()?.to_owned()).filter(|text| !text.is_empty());

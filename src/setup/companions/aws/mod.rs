@@ -1,4 +1,4 @@
-//! `patroni_aws`: tags the EC2 instance and its volumes with the role of their PostgreSQL.
+//! `patroni_aws`: tags the EC2 instance and its volumes with the member's role.
 
 mod credentials;
 mod ec2;
@@ -21,36 +21,37 @@ use std::ffi::OsString;
 use std::time::Duration;
 use variables::Variables;
 
-/// Wrong arguments, or nobody to log in as.
+/// The exit code for invalid arguments or missing credentials.
 const FAILED: u8 = 1;
 
-/// How long setting a kind of tags is tried.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// The first pause between two tries; each is twice the one before.
+/// How long each tagging step is retried.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// The first retry delay; it doubles with each attempt.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Tags this EC2 instance with the role of its PostgreSQL, and its volumes with role, cluster and instance: a callback for on_start, on_stop and on_role_change.
+/// Tag this EC2 instance with the member's role, and its volumes with role, cluster and instance. Use it as the
+/// on_start, on_stop and on_role_change callback.
 #[derive(Parser)]
 #[command(
     name = "patroni_aws",
-    after_help = "Exit codes: 0 also when this is no EC2 instance or the tags could not be set (the log tells), \
-    1 for wrong arguments and when there are no credentials.\n\n\
-    The instance needs the rights ec2:CreateTags and ec2:DescribeVolumes. Credentials come from AWS_ACCESS_KEY_ID and \
+    after_help = "Exit codes: 0 even if this is not an EC2 instance or tagging failed (see the log), \
+    1 for invalid arguments or missing credentials.\n\n\
+    The instance needs the permissions ec2:CreateTags and ec2:DescribeVolumes. Credentials come from AWS_ACCESS_KEY_ID and \
     AWS_SECRET_ACCESS_KEY, a web identity, the files credentials and config in ~/.aws, the container, or the instance's role."
 )]
 struct Arguments {
-    /// The event. The agent gives it
+    /// Callback event (passed by the agent)
     #[arg(value_parser = ["on_start", "on_stop", "on_role_change"])]
     action: String,
-    /// The role. The agent gives it
+    /// Member role (passed by the agent)
     role: String,
-    /// The cluster. The agent gives it
+    /// Cluster name (passed by the agent)
     #[arg(value_name = "NAME")]
     cluster: String,
 }
 
-/// The exit code.
+/// Returns the exit code.
 pub fn main(words: Vec<OsString>) -> u8 {
     let name = words.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let arguments = match Arguments::try_parse_from(words) {
@@ -73,7 +74,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
     )
 }
 
-/// The error is for the log.
+/// The error is a log message.
 async fn run(arguments: &Arguments, variables: &Variables, log: &Log) -> Result<(), String> {
     let ca_file = variables.get("AWS_CA_BUNDLE").map(Into::into);
     let client = HttpClient::new(HttpOptions { tls: ClientTls { ca_file, ..ClientTls::default() }, basic_auth: None });
@@ -110,10 +111,10 @@ async fn tag_volumes(ec2: &Ec2<'_>, instance: &Instance, arguments: &Arguments, 
     retry(log, tag).await
 }
 
-/// Tries until it works or the time is over. A reason is told when it is a new one.
+/// Retries until success or timeout. An error is logged only if it differs from the previous one.
 async fn retry(log: &Log, act: impl AsyncFn() -> Result<(), String>) -> bool {
     let clock = Clock::system();
-    let end = clock.mono() + PATIENCE;
+    let end = clock.mono() + TIMEOUT;
     let (mut pause, mut told) = (FIRST_PAUSE, String::new());
     loop {
         let Err(reason) = act().await else { return true };

@@ -1,10 +1,10 @@
-//! Profiles in the files that AWS's programs share: `credentials` and `config`.
+//! Profiles in the shared AWS files `credentials` and `config`.
 
 use super::variables::Variables;
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-/// Keys of a profile by which its credentials have to be fetched from somewhere else, which this program does not do.
+/// Profile keys for external credential sources, which are not supported.
 const ELSEWHERE: [&str; 5] = ["role_arn", "sso_session", "sso_start_url", "credential_process", "login_session"];
 
 /// A profile's keys in one of the files.
@@ -15,7 +15,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// The profile that the variables choose, in each of the files that has it.
+    /// The selected profile, once for each file that contains it.
     pub fn chosen(variables: &Variables) -> Vec<Self> {
         let name = variables.get("AWS_PROFILE").or_else(|| variables.get("AWS_DEFAULT_PROFILE")).unwrap_or("default");
         let home = variables.get("HOME").map(PathBuf::from).or_else(std::env::home_dir);
@@ -40,13 +40,13 @@ impl Profile {
         self.keys.get(key).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// The key that sends us elsewhere, if there is one.
+    /// The first key that refers to an unsupported credential source.
     pub fn elsewhere(&self) -> Option<&'static str> {
         ELSEWHERE.into_iter().find(|key| self.get(key).is_some())
     }
 }
 
-/// The keys of a section. What is indented belongs to the key above, and to none of ours.
+/// The keys of a section. Indented lines are sub-keys and are skipped.
 fn section(text: &str, title: &str) -> Option<HashMap<String, String>> {
     let mut found = None;
     let mut is_inside = false;

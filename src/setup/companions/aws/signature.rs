@@ -1,4 +1,4 @@
-//! Signature version 4: how AWS knows who sends a request, and that nobody has changed it.
+//! AWS Signature Version 4.
 
 use crate::types::Wall;
 use openssl::error::ErrorStack;
@@ -13,11 +13,10 @@ use std::fmt::Write as _;
 pub struct Credentials {
     pub id: String,
     pub secret: String,
-    /// Of temporary credentials.
+    /// Set for temporary credentials.
     pub token: Option<String>,
 }
 
-/// Where a request goes.
 pub struct Scope<'a> {
     pub region: &'a str,
     pub service: &'a str,
@@ -27,17 +26,17 @@ pub struct Scope<'a> {
 pub struct Message<'a> {
     pub method: &'a str,
     pub path: &'a str,
-    /// Names in lower case, in the order of the alphabet.
+    /// Names in lower case, sorted.
     pub headers: &'a [(&'a str, &'a str)],
     pub body: &'a [u8],
 }
 
-/// The moment in AWS's form: `20260102T030405Z`.
+/// A timestamp in AWS's format: `20260102T030405Z`.
 pub fn stamp(time: Wall) -> String {
     time.strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
-/// The header field `Authorization` for a request of the moment `stamp`, which is among its headers as `x-amz-date`.
+/// The `Authorization` header. `stamp` must equal the request's `x-amz-date` header.
 pub fn authorization(
     message: &Message<'_>,
     scope: &Scope<'_>,
@@ -72,7 +71,7 @@ fn hmac(key: &[u8], text: &str) -> Result<Vec<u8>, ErrorStack> {
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a text cannot fail.
+        // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     })
@@ -87,7 +86,6 @@ mod tests {
     }
 
     /// Requests of the test suite that AWS publishes for this signature.
-    // rows: EXT-01
     #[test]
     fn signatures_are_those_of_the_published_suite() {
         let credentials = Credentials {
@@ -118,8 +116,7 @@ mod tests {
         }
     }
 
-    /// What boto3 signed of the same request, with a session token.
-    // rows: EXT-01
+    /// The expected signature comes from boto3, for the same request with a session token.
     #[test]
     fn a_request_to_ec2_is_signed_as_by_boto3() {
         let credentials = Credentials { id: "AKIA".to_owned(), secret: "SEC".to_owned(), token: Some("TT".to_owned()) };
@@ -140,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_have_no_separators() {
+    fn timestamps_have_no_separators() {
         assert_eq!(stamp("2026-01-02T03:04:05.678Z".parse().unwrap()), "20260102T030405Z");
     }
 }

@@ -3,7 +3,7 @@
 use crate::config::environment::text_variables;
 use std::collections::HashMap;
 
-/// Names with their values; an empty value is as good as none.
+/// An empty value counts as unset.
 pub struct Variables(HashMap<String, String>);
 
 impl Variables {

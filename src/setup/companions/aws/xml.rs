@@ -1,6 +1,6 @@
-//! As much XML as AWS's answers need: texts of elements without children.
+//! Minimal XML parsing for AWS responses: the text of leaf elements.
 
-/// The texts of all elements of this name, in order, each once.
+/// The distinct contents of all elements with this name, in order.
 pub fn texts(xml: &str, name: &str) -> Vec<String> {
     let (open, close) = (format!("<{name}>"), format!("</{name}>"));
     let mut found = Vec::new();
@@ -15,7 +15,7 @@ pub fn texts(xml: &str, name: &str) -> Vec<String> {
     found
 }
 
-/// The text of the first element of this name, if it has any.
+/// The content of the first element with this name, unless it is empty.
 pub fn text(xml: &str, name: &str) -> Option<String> {
     texts(xml, name).into_iter().next().filter(|text| !text.is_empty())
 }

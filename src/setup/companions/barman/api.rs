@@ -8,14 +8,14 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use std::time::Duration;
 
-/// For each request. The API only starts what it is asked for.
+/// Per request. The API only starts operations and does not wait for them.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How much of an answer that makes no sense is shown.
+/// How many characters of an unexpected response are logged.
 const SHOWN: usize = 300;
-/// All that may stand in one segment of a path.
+/// The characters to escape in a path segment.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The API, and how patient we are with it.
+/// The API client with its retry policy.
 pub struct Api<'a> {
     client: HttpClient,
     url: &'a str,
@@ -24,7 +24,6 @@ pub struct Api<'a> {
     log: &'a Log,
 }
 
-/// How far an operation is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     InProgress,
@@ -32,11 +31,11 @@ pub enum Status {
     Failed,
 }
 
-/// Why a try brought nothing.
+/// Why an attempt failed.
 enum Failure {
-    /// Whether it makes sense to ask again; and why there is no answer.
+    /// No response. `again`: a retry is safe and may help.
     NoAnswer { again: bool, reason: String },
-    /// The answer lacks this.
+    /// The response lacks a field.
     Odd { lacks: String, answer: String },
 }
 
@@ -46,7 +45,7 @@ impl<'a> Api<'a> {
         Self { client, url, wait, tries, log }
     }
 
-    /// Whether the API says that it is well. The error is how Python shows its exception.
+    /// Checks the API's status. The error is formatted like Patroni's exception.
     pub async fn check(&self) -> Result<(), String> {
         let not_ok = |reason: String| {
             let text = format!("pg-backup-api is currently not up and running at {}: {reason}", self.url);
@@ -63,7 +62,7 @@ impl<'a> Api<'a> {
         }
     }
 
-    /// Orders an operation; its ID.
+    /// Starts an operation and returns its ID.
     pub async fn create(&self, server: &str, method: &str, body: &Value) -> Result<String, String> {
         let path = format!("servers/{}/operations", segment(server));
         let order = async || {
@@ -74,7 +73,6 @@ impl<'a> Api<'a> {
         self.retry(method, order).await.map_err(|reason| format!("RetriesExceeded({})", python::repr(&reason.into())))
     }
 
-    /// How far it is.
     pub async fn status(&self, server: &str, id: &str) -> Result<Status, String> {
         let path = format!("servers/{}/operations/{}", segment(server), segment(id));
         let look = async || {
@@ -98,14 +96,14 @@ impl<'a> Api<'a> {
             again: match error {
                 HttpError::Url { .. } | HttpError::Tls(_) => false,
                 HttpError::Connect { .. } | HttpError::Handshake { .. } => true,
-                // What may have been begun is not begun a second time.
+                // The operation may have started, and must not start twice.
                 HttpError::Exchange { .. } | HttpError::Timeout { .. } | HttpError::TooLarge(_) => !is_order,
             },
             reason: format!("Failed to perform a {method} request to {url}: {error}"),
         })
     }
 
-    /// Tries until there is a usable answer, as often as the user allows. The error is a sentence.
+    /// Retries until a response is usable or the attempts are exhausted. The error is a log message.
     async fn retry<T>(&self, method: &str, ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T, String> {
         let method = format!("PgBackupApi.{method}");
         for number in 1..=self.tries {
@@ -115,7 +113,7 @@ impl<'a> Api<'a> {
                 Err(Failure::NoAnswer { reason, .. }) => format!("RetriesExceeded({})", python::repr(&reason.into())),
                 Err(Failure::Odd { lacks, answer }) => {
                     if number == self.tries {
-                        self.log.warning(format_args!("pg-backup-api has answered {answer}"));
+                        self.log.warning(format_args!("pg-backup-api responded with {answer}"));
                     }
                     format!("KeyError({})", python::repr(&lacks.into()))
                 }
@@ -134,7 +132,7 @@ fn odd(lacks: &str, answer: &HttpResponse) -> Failure {
     Failure::Odd { lacks: lacks.to_owned(), answer: excerpt(answer) }
 }
 
-/// Status and beginning of an answer, in one line.
+/// The status and the start of a response, on one line.
 fn excerpt(answer: &HttpResponse) -> String {
     let text: String = answer.text().chars().take(SHOWN).map(|c| if c.is_control() { ' ' } else { c }).collect();
     format!("{}: {}", answer.status, text.trim())
@@ -144,7 +142,7 @@ fn segment(text: &str) -> String {
     utf8_percent_encode(text, SEGMENT).to_string()
 }
 
-/// The path beside the last part of the base's own path, as links in web pages are resolved.
+/// Resolves `path` as a relative URL: it replaces the last segment of `base`.
 fn join(base: &str, path: &str) -> String {
     let start = base.find("://").map_or(0, |at| at + 3);
     let folder = base[start..].rfind('/').map_or(base, |at| &base[..start + at]);
@@ -156,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_stand_beside_the_last_part_of_the_url() {
+    fn paths_replace_the_last_segment_of_the_url() {
         for (base, wanted) in [
             ("http://h:7480", "http://h:7480/status"),
             ("http://h:7480/", "http://h:7480/status"),
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_names_in_a_url() {
+    fn names_are_escaped_in_a_url() {
         assert_eq!(segment("main-1_a.b"), "main-1_a.b");
         assert_eq!(segment("a b/../c?d#e"), "a%20b%2F..%2Fc%3Fd%23e");
     }

@@ -1,9 +1,8 @@
-//! Agents pass `--scope`, `--role` and `--connstring` to every method, and whatever else its section has.
+//! Drops unknown arguments. The agent passes `--scope`, `--role`, `--connstring` and all keys of a method's section.
 
 use std::ffi::OsString;
 
-/// The words of a command line without options that the program does not know, and without what follows the last argument that it
-/// knows. `definition` has to be built.
+/// Removes unknown options and surplus positional arguments. `definition` must already be built.
 pub fn only(definition: &clap::Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = words.into_iter();
     let mut kept: Vec<OsString> = words.next().into_iter().collect();
@@ -32,7 +31,7 @@ pub fn only(definition: &clap::Command, words: impl IntoIterator<Item = OsString
     kept
 }
 
-/// Whether the option has a value; `None`: there is none whose name begins so.
+/// Whether the option takes a value; `None` if no option starts with `name`.
 fn takes_value(command: &clap::Command, name: &str) -> Option<bool> {
     let names = |arg: &clap::Arg| {
         let aliases = arg.get_all_aliases().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `patroni_barman`: has Barman restore a backup or change a server's configuration, through pg-backup-api.
+//! `patroni_barman`: restores a backup or switches a Barman server's configuration through pg-backup-api.
 
 mod api;
 mod known;
@@ -17,36 +17,36 @@ use std::time::Duration;
 
 /// No command was given.
 const NO_COMMAND: u8 = 255;
-/// pg-backup-api does not answer, or not that it is well.
+/// pg-backup-api is unreachable or unhealthy.
 const API_NOT_OK: u8 = 254;
-/// The command line cannot be obeyed.
+/// Invalid arguments.
 const USAGE: u8 = 2;
 
-/// The pause between two looks at a change of the configuration.
+/// The polling interval for a configuration switch.
 const SWITCH_WAIT: Duration = Duration::from_secs(5);
 
-/// Has a remote Barman restore a backup or change its configuration, through the pg-backup-api at the given URL.
+/// Restore a backup or switch a server's configuration on a remote Barman host, through pg-backup-api.
 #[derive(Parser)]
 #[command(name = "patroni_barman", infer_long_args = true, args_override_self = true, disable_help_subcommand = true)]
-#[command(after_help = "Exit codes: 254 when pg-backup-api does not answer that it is well, 255 without a command; \
-    for those of a command see its own --help. Options that are not known are passed over, since agents add some.")]
+#[command(after_help = "Exit codes: 254 if pg-backup-api is unreachable or unhealthy, 255 without a command; \
+    each command's --help lists its own. Unknown options are ignored, because the agent adds some.")]
 struct Arguments {
-    /// URL of the pg-backup-api, as http://localhost:7480
+    /// Base address of pg-backup-api, such as http://localhost:7480
     #[arg(long, value_name = "URL")]
     api_url: String,
-    /// Certificate to show to the API, if it asks for one
+    /// Client certificate for TLS connections to the API
     #[arg(long, value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// Key of the certificate, if it is not in the same file
+    /// Private key of the client certificate, if it is in a separate file
     #[arg(long, value_name = "FILE", requires = "cert_file")]
     key_file: Option<PathBuf>,
-    /// Seconds between a failed request and the next one
+    /// Delay before a failed request is retried
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     retry_wait: u32,
-    /// How often a request is made at most, when there is no answer or one that makes no sense
+    /// Maximum attempts per request when the response is missing or invalid
     #[arg(long, value_name = "NUMBER", default_value_t = 5)]
     max_retries: u32,
-    /// File for the log, which otherwise goes to standard error
+    /// Append the log to this file instead of standard error
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
     #[command(subcommand)]
@@ -59,62 +59,62 @@ enum Command {
     ConfigSwitch(ConfigSwitch),
 }
 
-/// Restore a backup to this host: a method for bootstrap and for new replicas
+/// Restore a backup to this host; use it as a bootstrap or replica creation method
 #[derive(Args)]
 #[command(infer_long_args = true, args_override_self = true)]
 #[command(
-    after_help = "Exit codes: 0 when the backup is restored, 1 when that has failed, 2 when pg-backup-api could not be asked."
+    after_help = "Exit codes: 0 if the backup was restored, 1 if the restore failed, 2 if a request to pg-backup-api failed."
 )]
 struct Recover {
-    /// Barman's name of the server whose backup is restored
+    /// Barman server that holds the backup
     #[arg(long, value_name = "NAME")]
     barman_server: String,
-    /// The backup: an ID, or any other name that `barman recover` takes
+    /// Backup to restore: an ID or any alias that `barman recover` accepts
     #[arg(long, value_name = "ID", default_value = "latest")]
     backup_id: String,
-    /// How Barman reaches this host: the --remote-ssh-command of `barman recover`
+    /// SSH command with which Barman logs in to this host
     #[arg(long, value_name = "COMMAND", allow_hyphen_values = true)]
     ssh_command: String,
-    /// Where the backup goes. The agent gives it
+    /// Destination directory (passed by the agent)
     #[arg(long, visible_alias = "datadir", value_name = "DIR")]
     data_directory: String,
-    /// Seconds between two looks at the recovery; more for one that takes long
+    /// Polling interval while the restore runs; increase it for large backups
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     loop_wait: u32,
 }
 
-/// Change the configuration of a server in Barman: a callback for on_role_change
+/// Switch a Barman server's configuration model; use it as the on_role_change callback
 #[derive(Args)]
 #[command(infer_long_args = true, args_override_self = true)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(false))]
 #[command(
-    after_help = "Exit codes: 0 when the configuration is changed, 1 when this role asks for no change, 2 when the change has \
-    failed, 3 when pg-backup-api could not be asked, 4 when not exactly one of --barman-model and --reset says something."
+    after_help = "Exit codes: 0 if the configuration was switched, 1 if this role needs no switch, 2 if the switch \
+    failed, 3 if a request to pg-backup-api failed, 4 if --barman-model is empty."
 )]
 struct ConfigSwitch {
-    /// The event. The agent gives it
+    /// Callback event (passed by the agent)
     #[arg(value_parser = ["on_role_change"])]
     action: String,
-    /// This member's new role. The agent gives it
+    /// New role of this member (passed by the agent)
     #[arg(value_parser = ["primary", "promoted", "standby_leader", "replica", "demoted"])]
     role: String,
-    /// The cluster. The agent gives it
+    /// Cluster name (passed by the agent)
     cluster: String,
-    /// Barman's name of the server whose configuration is changed
+    /// Barman server to reconfigure
     #[arg(long, value_name = "NAME")]
     barman_server: String,
-    /// The model that is applied to it
+    /// Configuration model to activate
     #[arg(long, value_name = "NAME", group = "change")]
     barman_model: Option<String>,
-    /// Take back the model that is applied, if there is one
+    /// Deactivate the current model, if any
     #[arg(long, group = "change")]
     reset: bool,
-    /// Which new role asks for the change: `promoted` stands for primary, `demoted` for replica
+    /// Role change that triggers the switch: `promoted` (to primary), `demoted` (to replica) or `always`
     #[arg(long, value_name = "WHEN", value_parser = ["promoted", "demoted", "always"])]
     switch_when: String,
 }
 
-/// The exit code.
+/// Returns the exit code.
 pub fn main(words: Vec<OsString>) -> u8 {
     let mut definition = Arguments::command();
     definition.build();
@@ -132,7 +132,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
         }
     };
     let Some(command) = &arguments.command else {
-        // Nobody may read it any more.
+        // The output may be closed.
         drop(definition.print_help());
         return NO_COMMAND;
     };

@@ -1,33 +1,30 @@
-//! An operation that Barman carries out, from its order to its end.
+//! Runs one Barman operation to completion.
 
 use super::super::log::Log;
 use super::api::{Api, Status};
 use serde_json::Value;
 use std::time::Duration;
 
-/// What Barman is to do.
 pub struct Operation {
-    /// In the log.
+    /// The name used in the log.
     pub name: &'static str,
-    /// Python's name of the request, in the log.
+    /// Patroni's method name for the request, used in the log.
     pub method: &'static str,
-    /// What the API is sent.
+    /// The request body.
     pub body: Value,
-    /// The pause between two looks.
+    /// The polling interval.
     pub wait: Duration,
 }
 
-/// How it ended.
 pub enum End {
     Done,
     Failed,
-    /// The API was not reached, or gave no usable answer.
+    /// The API was unreachable or its response was invalid.
     NotAsked,
 }
 
 impl Operation {
-    /// Orders it, and waits until Barman has ended it, however long that takes: the agent ends this program when it does not
-    /// want to wait any longer.
+    /// Starts the operation and waits without a timeout. The agent terminates this program to cancel the wait.
     pub async fn run(&self, api: &Api<'_>, server: &str, log: &Log) -> End {
         let name = self.name;
         let id = match api.create(server, self.method, &self.body).await {

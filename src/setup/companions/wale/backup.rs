@@ -1,33 +1,32 @@
-//! What WAL-E says of its newest backup.
+//! Parses WAL-E's description of its latest backup.
 
 use crate::config::python;
 use crate::types::Lsn;
 use serde_json::{Map, Value};
 
-/// A backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// Bytes, unpacked.
+    /// The uncompressed size in bytes.
     pub size: u64,
-    /// Where it begins: the upper and the lower half of the segment's number, and the bytes within.
+    /// The start position: the upper and lower half of the segment number, and the offset in the segment.
     high: u64,
     low: u64,
     offset: u64,
 }
 
-/// Why there is no backup to take. Each has the sentence for the log.
+/// Why no backup can be used, with the log message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unusable {
-    /// There is none, or not just one.
+    /// WAL-E did not list exactly one backup.
     Warn(String),
-    /// It may be there at the next try.
+    /// A retry may succeed.
     Later(String),
-    /// No try will help.
+    /// A retry will not help.
     Never(String),
 }
 
 impl Backup {
-    /// Reads the output of `wal-e backup-list --detail LATEST`: a line of names and one for each backup, with tabs between.
+    /// Parses `wal-e backup-list --detail LATEST`: a header line and one tab-separated line per backup.
     pub fn read(text: &str) -> Result<Self, Unusable> {
         let mut lines = text.lines().filter(|line| !line.is_empty()).map(|line| line.split('\t'));
         let names: Vec<&str> = lines.next().into_iter().flatten().collect();
@@ -51,19 +50,19 @@ impl Backup {
             }
         };
         let number = |text: &str| {
-            text.parse().map_err(|_| Unusable::Never(format!("wal-e has '{text}' where a number should be")))
+            text.parse().map_err(|_| Unusable::Never(format!("wal-e returned '{text}' instead of a number")))
         };
         let size = number(field("expanded_size_bytes")?)?;
         let segment = field("wal_segment_backup_start")?;
         let part = |from, to| {
             let number = segment.get(from..to).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-            number.ok_or_else(|| Unusable::Never(format!("wal-e has '{segment}' where a WAL segment should be")))
+            number.ok_or_else(|| Unusable::Never(format!("wal-e returned '{segment}' instead of a WAL segment name")))
         };
         let offset = number(field("wal_segment_offset_backup_start")?)?;
         Ok(Self { size, high: part(8, 16)?, low: part(16, 24)?, offset })
     }
 
-    /// Where it begins, on a server whose segments have this size.
+    /// The start LSN, given the server's WAL segment size.
     pub fn start(&self, segment_size: u64) -> Lsn {
         let low = self.low.saturating_mul(segment_size).saturating_add(self.offset);
         Lsn((self.high << 32).saturating_add(low))
@@ -81,7 +80,6 @@ mod tests {
         Backup::read(&format!("{NAMES}\n{}\n", rows.join("\n")))
     }
 
-    // rows: EXT-02
     #[test]
     fn the_start_of_a_backup_is_a_position() {
         let backup = listed(&["base_1\t2026\t1000\t00000001000000160000000B\t00000040"]).unwrap();
@@ -90,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_single_backup_is_told_apart() {
+    fn missing_multiple_and_malformed_backups_are_distinguished() {
         assert_eq!(listed(&[]), Err(Unusable::Warn("wal-e did not find any backups".to_owned())));
         assert_eq!(Backup::read(""), Err(Unusable::Warn("wal-e did not find any backups".to_owned())));
         let Err(Unusable::Warn(reason)) = listed(&["a\tb", "c\td"]) else { panic!() };

@@ -1,4 +1,4 @@
-//! How far the leader has written since a backup.
+//! Measures how much WAL the leader has written since a backup.
 
 use super::backup::Backup;
 use crate::postgres::connection::conninfo;
@@ -7,18 +7,18 @@ use crate::postgres::connection::session::Session;
 use crate::types::{Lsn, PgVersion};
 use std::time::Duration;
 
-/// For each query.
+/// Per query.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Before PostgreSQL 11 it could be set only when the server was built.
+/// The default. Before PostgreSQL 11, it could only be changed at compile time.
 const SEGMENT_SIZE: u64 = 16 << 20;
 
-/// Bytes of WAL from the backup's start to the end of what the server has: written, or received and replayed.
+/// Bytes of WAL from the backup's start to the server's current position (on a standby: received or replayed).
 pub async fn written_since(connstring: &str, backup: &Backup) -> Result<u64, String> {
-    let conn = conninfo::parse(connstring).ok_or("the connection string cannot be understood")?;
+    let conn = conninfo::parse(connstring).ok_or("the connection string is invalid")?;
     let options = SessionOptions { statement_timeout: TIMEOUT, ..SessionOptions::short("") };
     let session = Session::open(&conn, &options).await.map_err(|error| error.to_string())?;
     let rows = session.query(&query(session.version())).await.map_err(|error| error.to_string())?;
-    let row = rows.first().ok_or("the server has no answer")?;
+    let row = rows.first().ok_or("the query returned no rows")?;
     let end: Lsn = row.text(0).unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
     let segment_size = row.parse(1).unwrap_or(SEGMENT_SIZE);
     Ok(end.ahead_of(backup.start(segment_size)))

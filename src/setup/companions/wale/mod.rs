@@ -1,4 +1,5 @@
-//! `patroni_wale_restore`: makes a replica of the newest backup of WAL-E, unless the leader has written too much since.
+//! `patroni_wale_restore`: creates a replica from the latest WAL-E backup, unless the leader has written too much WAL
+//! since.
 
 mod backup;
 mod leader;
@@ -18,57 +19,58 @@ use std::time::Duration;
 use thresholds::Thresholds;
 use tokio::process::Command;
 
-/// Something outside is in the way: worth another try.
+/// An external failure; a retry may succeed.
 const RETRY_LATER: u8 = 1;
-/// Another method has to make the replica.
+/// Another method must create the replica.
 const FAILED: u8 = 2;
 
 const BETWEEN_TRIES: Duration = Duration::from_secs(1);
-/// What WAL-E gets to list its newest backup.
+/// The timeout of `wal-e backup-list`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Makes a replica of the newest backup that WAL-E has, unless the leader has written too much since: a method for new replicas.
+/// Create a replica from the latest WAL-E backup, unless the leader has written too much WAL since. Use it as a replica
+/// creation method.
 #[derive(Parser)]
 #[command(name = "patroni_wale_restore", infer_long_args = true, args_override_self = true)]
 #[command(
-    after_help = "Exit codes: 0 when the backup is restored, 1 when WAL-E has failed in every try, 2 when another method should \
-    make the replica; else that of WAL-E."
+    after_help = "Exit codes: 0 if the backup was restored, 1 if every attempt of WAL-E failed, 2 if another method should \
+    create the replica; otherwise WAL-E's exit code."
 )]
 struct Arguments {
-    /// The cluster. The agent gives it
+    /// Cluster name (passed by the agent)
     #[arg(long = "scope", value_name = "NAME")]
     _scope: String,
-    /// The role of the new member. The agent gives it
+    /// Role of the new member (passed by the agent)
     #[arg(long = "role", value_name = "ROLE")]
     _role: Option<String>,
-    /// The data directory. The agent gives it
+    /// Destination directory (passed by the agent)
     #[arg(long, value_name = "DIR")]
     datadir: PathBuf,
-    /// Where to ask how far the leader is; empty: nobody is asked, and the backup is taken. The agent gives it
+    /// Connection string of the leader (passed by the agent). If empty, the backup is used without measuring the WAL
     #[arg(long, value_name = "CONNINFO")]
     connstring: String,
-    /// How often WAL-E and the leader are tried again, each
+    /// Retries after a failure, counted separately for WAL-E and for the leader
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     retries: u32,
-    /// Folder with WAL-E's variables, for the program envdir
+    /// Directory with WAL-E's environment variables, in envdir format
     #[arg(long, value_name = "DIR")]
     envdir: PathBuf,
-    /// The backup is taken if less WAL than this was written since
+    /// Use the backup only if less WAL than this was written since it started
     #[arg(long = "threshold_megabytes", value_name = "MB", default_value_t = 10240, allow_negative_numbers = true)]
     megabytes: i64,
-    /// The backup is taken if less WAL than this part of its size was written since
+    /// Use the backup only if the WAL written since is below this percentage of its size
     #[arg(long = "threshold_backup_size_percentage", value_name = "PERCENT", default_value_t = 30)]
     #[arg(allow_negative_numbers = true)]
     percent: i64,
-    /// 1: WAL-E logs in with the role of the EC2 instance
+    /// 1: WAL-E authenticates with the EC2 instance profile
     #[arg(long = "use_iam", value_name = "0|1", default_value_t = 0, value_parser = number_or_flag)]
     use_iam: i64,
-    /// 1: the backup is taken, too, when the leader does not answer
+    /// 1: also use the backup if the leader is unreachable
     #[arg(long = "no_leader", value_name = "0|1", default_value_t = 0, value_parser = number_or_flag)]
     no_leader: i64,
 }
 
-/// The exit code.
+/// Returns the exit code.
 pub fn main(words: Vec<OsString>) -> u8 {
     let arguments = match Arguments::try_parse_from(words) {
         Ok(arguments) => arguments,
@@ -138,11 +140,11 @@ impl Arguments {
             Ok(Ok(output)) if output.status.success() => Backup::read(&String::from_utf8_lossy(&output.stdout)),
             Ok(Ok(output)) => Err(later(format!("wal-e: {}", output.status))),
             Ok(Err(error)) => Err(Unusable::Never(format!("envdir cannot be run: {error}"))),
-            Err(_) => Err(later(format!("wal-e has not answered within {} s", LIST_TIMEOUT.as_secs()))),
+            Err(_) => Err(later(format!("wal-e did not finish within {} s", LIST_TIMEOUT.as_secs()))),
         }
     }
 
-    /// How much WAL the leader has written since the backup began. `None`: it does not say, and another method should be used.
+    /// The WAL that the leader has written since the backup started. `None`: unknown, so another method should be used.
     async fn written_since(&self, backup: &Backup, log: &Log) -> Option<u64> {
         if self.connstring.is_empty() {
             return Some(0);
@@ -165,7 +167,7 @@ impl Arguments {
         Some(0)
     }
 
-    /// Restores the backup, however long that takes: the agent ends this program when it does not want to wait any longer.
+    /// Restores the backup without a timeout. The agent terminates this program to cancel the wait.
     async fn fetch(&self, log: &Log) -> u8 {
         let done = self.wal_e().arg("backup-fetch").arg(&self.datadir).arg("LATEST").status().await;
         let code = match done {
@@ -179,7 +181,7 @@ impl Arguments {
     }
 }
 
-/// `no_leader: true` in a configuration comes as `--no_leader=True`.
+/// The agent passes `no_leader: true` as `--no_leader=True`.
 fn number_or_flag(text: &str) -> Result<i64, String> {
     match text {
         "True" => Ok(1),
@@ -188,13 +190,13 @@ fn number_or_flag(text: &str) -> Result<i64, String> {
     }
 }
 
-/// As Python's programs end with that of a child: a signal counts down from 256.
+/// The child's exit code, as in Python: signal N gives 256 - N.
 fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| -signal)).unwrap_or_else(|| FAILED.into());
     u8::try_from(code & 0xff).unwrap_or(FAILED)
 }
 
-/// The WAL directory of the backup may be a link to where this host has nothing. Then it is replaced by a directory.
+/// Creates the WAL directory if it is missing or a dangling symbolic link.
 fn add_wal_directory(datadir: &Path, log: &Log) -> bool {
     let version =
         std::fs::read_to_string(datadir.join("PG_VERSION")).ok().and_then(|text| PgVersion::from_major(&text));

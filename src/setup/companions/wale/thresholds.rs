@@ -1,17 +1,17 @@
-//! Whether a backup is worth taking: the leader must not have written much since.
+//! Decides whether a backup is recent enough to restore.
 
 use crate::config::python::float_repr;
 
-/// Below both of these the backup is taken.
+/// The backup is used if the WAL written since is below both limits.
 #[derive(Clone, Copy)]
 pub struct Thresholds {
     pub megabytes: i64,
-    /// Of the backup's size.
+    /// A percentage of the backup size.
     pub percent: i64,
 }
 
 impl Thresholds {
-    /// Whether a backup of this size is taken when so much was written since, and the line for the log.
+    /// Returns whether to use the backup, and the log message.
     #[allow(clippy::cast_precision_loss, reason = "sizes within a percentage")]
     pub fn judge(self, size: u64, written: u64) -> (bool, String) {
         let most = i128::from(self.megabytes) << 20;
@@ -39,7 +39,7 @@ impl Thresholds {
     }
 }
 
-/// A number of bytes in the largest unit of which there is one; a small number as `exact` writes it.
+/// Formats bytes in the largest fitting unit. `exact` formats values below 1 KiB.
 fn human(bytes: f64, exact: impl Fn(f64) -> String) -> String {
     if bytes < 1024.0 {
         return format!("{} Bytes", exact(bytes));
@@ -62,7 +62,6 @@ mod tests {
 
     const USUAL: Thresholds = Thresholds { megabytes: 10240, percent: 30 };
 
-    // rows: EXT-02
     #[test]
     fn a_backup_is_taken_below_both_thresholds() {
         for (thresholds, size, written, taken) in [

@@ -1,0 +1,169 @@
+//! The stored operation: GET, POST, PATCH and DELETE /operation, and POST /parcel.
+
+use super::{Call, Refusal, info};
+use crate::api::allowlist::MembersCount;
+use crate::api::call::Body;
+use crate::api::ui::origin;
+use crate::api::{MemberRequest, Reply};
+use crate::cluster::operation::{OPERATION_KINDS, UpgradeStep, abridged, token_digest};
+use crate::cluster::{Member, Operation};
+use crate::config::loose::{parse_bool, parse_int};
+use crate::dcs::DcsError;
+use crate::ha::operation::{self, Action, Situation, Wish};
+use actix_web::web::Payload;
+use futures_util::future::join_all;
+use serde_json::{Map, Value, json};
+use std::time::Duration;
+use subtle::ConstantTimeEq as _;
+
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The members change the record too, so a request is applied again after a conflict.
+const TRIES: usize = 10;
+const MAX_TIMEOUT: i64 = 7 * 86_400;
+
+fn refusal(code: u16, text: impl Into<String>) -> Refusal {
+    Box::new(Reply { content_type: Some("text/plain"), ..Reply::text(code, text) })
+}
+
+fn shown(code: u16, operation: Option<&Operation>) -> Reply {
+    let record = operation.map(|operation| Operation { revision: None, ..operation.clone() });
+    Reply::json(
+        code,
+        &json!({"kinds": OPERATION_KINDS, "summary": operation.map(Operation::summary), "operation": record}),
+    )
+}
+
+pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    let method = call.request.method().as_str();
+    if method == "GET" {
+        return Ok(shown(200, info::latest(call).await?.operation.as_deref()));
+    }
+    call.authorize(MembersCount::AsConfigured).await?;
+    if method == "DELETE" {
+        return act(call, Action::Abort).await;
+    }
+    let body = call.json(payload, Body::Required).await?;
+    match (method, body.get("action").and_then(Value::as_str)) {
+        ("POST", _) => begin(call, &body).await,
+        (_, Some("finish")) => act(call, Action::Finish).await,
+        (_, Some("rollback")) => act(call, Action::Rollback).await,
+        _ => Err(refusal(400, "action must be finish or rollback")),
+    }
+}
+
+/// Parses the body of POST /operation.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
+    let given = |key: &str| body.get(key).filter(|value| !value.is_null());
+    let flag =
+        |key: &str| given(key).map_or(Ok(false), |value| parse_bool(value).ok_or(format!("{key} must be a boolean")));
+    let (wish, keys) = match given("kind").and_then(Value::as_str) {
+        Some("restart") => {
+            let seconds = |value| parse_int(value, Some("s")).filter(|seconds| (1..=MAX_TIMEOUT).contains(seconds));
+            let timeout = given("timeout").map(|value| seconds(value).ok_or("timeout must be from 1 s to 7 days"));
+            let timeout = timeout.transpose()?.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
+            (Wish::Restart { pending_only: flag("pending")?, timeout }, ["pending", "timeout"].as_slice())
+        }
+        Some("upgrade") => {
+            let to = given("to").and_then(|value| u8::try_from(parse_int(value, None)?).ok());
+            let to = to.ok_or("to must be a major version, such as 18")?.into();
+            let keep =
+                given("keep").map(|value| value.as_str().map(str::to_owned).ok_or("keep must be a member's name"));
+            (
+                Wish::Upgrade { to, check_only: flag("check")?, keep: keep.transpose()? },
+                ["to", "check", "keep"].as_slice(),
+            )
+        }
+        _ => return Err("kind must be restart or upgrade".to_owned()),
+    };
+    // A misspelt `check` must not start an upgrade.
+    match body.keys().find(|key| !keys.contains(&key.as_str()) && !["kind", "requested_by"].contains(&key.as_str())) {
+        Some(key) => Err(format!("{} is not a parameter of this kind; use {}", abridged(key), keys.join(", "))),
+        None => Ok(wish),
+    }
+}
+
+async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
+    let wish = wish(body).map_err(|reason| refusal(400, reason))?;
+    let (cluster, settings) = (info::load(call).await?, &call.snapshot.settings);
+    let situation = Situation {
+        cluster: &cluster,
+        global: &settings.global,
+        major: call.snapshot.server.facts.data_dir.major(),
+        is_citus: settings.citus.is_some(),
+        now: call.app.gateway.clock().wall(),
+    };
+    let address = call.address_text();
+    let requested_by = body
+        .get("requested_by")
+        .and_then(Value::as_str)
+        .map_or(address.clone(), |name| format!("{} from {address}", abridged(name)));
+    let id = format!("{:016x}", fastrand::u64(..));
+    let operation = operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason))?;
+    let others = cluster.members.iter().filter(|member| member.name != settings.name.as_str());
+    let answers = join_all(others.map(|member| can_take_part(call, member, wish.kind()))).await;
+    answers.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
+    match write(call, &operation).await? {
+        Some(reply) => Ok(reply),
+        None => Err(refusal(409, "another operation has just begun; see patronictl operation")),
+    }
+}
+
+async fn can_take_part(call: &Call<'_>, member: &Member, kind: &str) -> Result<(), String> {
+    let name = &member.name;
+    let url = format!("{}/operation", member.data.api_url.as_deref().and_then(origin::of_api_url).unwrap_or_default());
+    let request = MemberRequest { method: "GET", url, timeout: MEMBER_TIMEOUT, ..MemberRequest::default() };
+    let answer =
+        call.app.gateway.ask_member(request).await.map_err(|error| format!("{name} does not respond: {error}"))?;
+    let kinds = answer.json().and_then(|body| serde_json::from_value::<Vec<String>>(body.get("kinds")?.clone()).ok());
+    match kinds.is_some_and(|kinds| kinds.iter().any(|known| known == kind)) {
+        true => Ok(()),
+        false => {
+            Err(format!("{name} cannot take part: it runs Python Patroni or an older agent; replace its agent first"))
+        }
+    }
+}
+
+async fn act(call: &Call<'_>, action: Action) -> Result<Reply, Refusal> {
+    for _ in 0..TRIES {
+        let next = operation::act(&*info::load(call).await?, action).map_err(|reason| refusal(412, reason))?;
+        if let Some(reply) = write(call, &next).await? {
+            return Ok(reply);
+        }
+    }
+    Err(refusal(409, "the operation keeps changing; try again"))
+}
+
+/// `None` after a conflict.
+async fn write(call: &Call<'_>, operation: &Operation) -> Result<Option<Reply>, Refusal> {
+    match call.app.gateway.write_operation(operation.clone()).await {
+        Ok(()) => {
+            tracing::info!("Operation {} (request from {})", operation.summary(), call.address_text());
+            call.wake();
+            Ok(Some(shown(202, Some(operation))))
+        }
+        Err(DcsError::Conflict(_)) => Ok(None),
+        Err(error) => {
+            Err(refusal(503, format!("the DCS has not confirmed the request ({error}); see patronictl operation")))
+        }
+    }
+}
+
+/// POST /parcel: a piece of the new catalog, for a standby whose token has the digest that it wrote to the DCS.
+pub async fn parcel(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    call.authorize(MembersCount::AsConfigured).await?;
+    let body = call.json(payload, Body::Required).await?;
+    let text = |key| body.get(key).and_then(Value::as_str).unwrap_or_default();
+    let cluster = info::load(call).await?;
+    let upgrade = cluster.running_operation().and_then(Operation::upgrade).filter(|it| it.step == UpgradeStep::Relink);
+    let expected = upgrade.and_then(|upgrade| upgrade.members.get(text("member"))?.token_digest.as_deref());
+    if !expected.is_some_and(|digest| digest.as_bytes().ct_eq(token_digest(text("token")).as_bytes()).into()) {
+        return Err(refusal(403, "only a standby in an upgrade gets the parcel"));
+    }
+    let offset = body.get("offset").and_then(Value::as_u64).ok_or_else(|| refusal(400, "offset must be a number"))?;
+    let piece =
+        call.app.gateway.read_parcel(offset).await.map_err(|error| refusal(503, format!("no parcel: {error}")))?;
+    Ok(Reply { content_type: Some("application/octet-stream"), binary: Some(piece), ..Reply::bare(200) })
+}

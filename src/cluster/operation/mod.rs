@@ -1,0 +1,178 @@
+//! The `operation` key: work that spans several members, such as a rolling restart. There is at most one, and it is
+//! changed by compare-and-swap only. The last one stays in the key until the next one begins. Patroni ignores the key.
+
+mod restart;
+mod task;
+mod upgrade;
+
+pub use restart::{RollingRestart, Turn};
+pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
+pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, hex, token_digest};
+
+use super::Revision;
+use crate::types::Wall;
+use serde::{Deserialize, Serialize};
+
+/// The kinds that this agent can take part in.
+pub const OPERATION_KINDS: [&str; 2] = ["restart", "upgrade"];
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Operation {
+    /// Version of the key; `None` if it does not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
+    pub id: String,
+    pub requested_by: String,
+    pub started_at: Wall,
+    pub state: OperationState,
+    /// Why it has failed, or why a step has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    #[serde(flatten)]
+    pub kind: OperationKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OperationState {
+    Running,
+    Done,
+    Failed,
+    Aborted,
+}
+
+/// The parameters and the progress of an operation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum OperationKind {
+    Restart(RollingRestart),
+    Upgrade(Box<Upgrade>),
+    /// Written by a newer agent. This one does not change it.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Operation {
+    /// Parses the key. An invalid value counts as a failed operation, so that the next one can replace it.
+    #[must_use]
+    pub fn parse(revision: Revision, value: &[u8]) -> Self {
+        let of_newer_agent = || {
+            let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(value).ok()?;
+            fields.insert("kind".to_owned(), "unknown".into());
+            serde_json::from_value(fields.into()).ok()
+        };
+        let invalid = || Self {
+            revision: None,
+            id: String::new(),
+            requested_by: String::new(),
+            started_at: Wall::UNIX_EPOCH,
+            state: OperationState::Failed,
+            error: Some("the operation key in the DCS is invalid".to_owned()),
+            kind: OperationKind::Unknown,
+        };
+        let parsed = serde_json::from_slice(value).ok().or_else(of_newer_agent).unwrap_or_else(invalid);
+        Self { revision: Some(revision), ..parsed }
+    }
+
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(&Self { revision: None, ..self.clone() }).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.state == OperationState::Running
+    }
+
+    /// Whether this member has a part in it. One that was away when an upgrade ended still has to do its part.
+    #[must_use]
+    pub fn concerns(&self, member: &str) -> bool {
+        let progress = self.upgrade().and_then(|upgrade| upgrade.progress_of(member));
+        self.is_running() || progress.is_some_and(|progress| progress != MemberProgress::Finished)
+    }
+
+    /// The state of the upgrade, if this is one.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<&Upgrade> {
+        match &self.kind {
+            OperationKind::Upgrade(upgrade) => Some(upgrade),
+            _ => None,
+        }
+    }
+
+    /// Whether the primary is stopped on purpose, so that clients should wait for it.
+    #[must_use]
+    pub fn holds_clients(&self) -> bool {
+        self.is_running() && self.upgrade().is_some_and(|upgrade| upgrade.step.has_no_primary())
+    }
+
+    /// Such as `rolling restart`.
+    #[must_use]
+    pub fn title(&self) -> String {
+        match &self.kind {
+            OperationKind::Restart(_) => "rolling restart".to_owned(),
+            OperationKind::Upgrade(upgrade) => upgrade.title(),
+            OperationKind::Unknown => "operation of an unknown kind".to_owned(),
+        }
+    }
+
+    /// The current step, or the result.
+    #[must_use]
+    pub fn progress(&self) -> String {
+        let ended = |word: &str| self.error.as_ref().map_or(word.to_owned(), |error| format!("{word}: {error}"));
+        match (self.state, &self.kind) {
+            (OperationState::Done, OperationKind::Upgrade(upgrade)) if upgrade.direction == Direction::RolledBack => {
+                "rolled back".to_owned()
+            }
+            (OperationState::Done, _) => "done".to_owned(),
+            (OperationState::Failed, _) => ended("failed"),
+            (OperationState::Aborted, _) => ended("aborted"),
+            (OperationState::Running, OperationKind::Restart(restart)) => restart.progress(),
+            (OperationState::Running, OperationKind::Upgrade(upgrade)) => upgrade.progress(),
+            (OperationState::Running, OperationKind::Unknown) => "running".to_owned(),
+        }
+    }
+
+    /// The title and the progress in one line.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        format!("{}: {}", self.title(), self.progress())
+    }
+}
+
+/// Shortens a message for the key, which must stay small on every DCS.
+#[must_use]
+pub fn abridged(text: &str) -> String {
+    const MAX_CHARACTERS: usize = 600;
+    let printable = |c: char| if c.is_control() { ' ' } else { c };
+    let rest = if text.chars().nth(MAX_CHARACTERS).is_some() { "..." } else { "" };
+    text.chars().take(MAX_CHARACTERS).map(printable).chain(rest.chars()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEAD: &str = r#""id":"x","requested_by":"ann","started_at":"2030-01-01T00:00:00Z","state":"running""#;
+
+    #[test]
+    fn the_key_is_read_as_it_was_written() {
+        let turns = r#""turns":[{"member":"a","in_place":false}],"done":0"#;
+        let text = format!(r#"{{{HEAD},"kind":"restart","pending_only":false,"timeout":300,{turns}}}"#);
+        let operation = Operation::parse(Revision(5), text.as_bytes());
+        assert_eq!(operation.summary(), "rolling restart: restarting a (1 of 1)");
+        assert_eq!((operation.revision, operation.to_json()), (Some(Revision(5)), text));
+    }
+
+    #[test]
+    fn an_operation_of_a_newer_agent_blocks_others_and_an_invalid_key_does_not() {
+        for rest in [r#""kind":"rotation","step":1"#, r#""kind":"upgrade","step":"subscribe""#] {
+            let operation = Operation::parse(Revision(5), format!("{{{HEAD},{rest}}}").as_bytes());
+            assert!(operation.is_running() && operation.kind == OperationKind::Unknown, "{rest}");
+        }
+        for garbage in ["", "{", "5", "{}", r#"{"kind":"restart"}"#] {
+            let operation = Operation::parse(Revision(5), garbage.as_bytes());
+            assert_eq!((operation.state, operation.revision), (OperationState::Failed, Some(Revision(5))));
+        }
+    }
+}

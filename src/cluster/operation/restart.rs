@@ -1,0 +1,41 @@
+//! The state of a rolling restart.
+
+use crate::cluster::Postmaster;
+use crate::types::Lsn;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RollingRestart {
+    /// Members without a pending restart are skipped.
+    pub pending_only: bool,
+    /// Seconds that a member may take to start and to stream again.
+    pub timeout: u64,
+    pub turns: Vec<Turn>,
+    /// The number of completed turns.
+    pub done: usize,
+    /// The server that the current turn replaces. Set when the turn begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postmaster: Option<Postmaster>,
+    /// A standby must have replayed this position before its turn, to know the primary's lowered limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Lsn>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Turn {
+    pub member: String,
+    /// A leader restarts without a switchover.
+    pub in_place: bool,
+}
+
+impl RollingRestart {
+    #[must_use]
+    pub fn turn(&self) -> Option<&Turn> {
+        self.turns.get(self.done)
+    }
+
+    pub(super) fn progress(&self) -> String {
+        let member = self.turn().map_or("no member", |turn| turn.member.as_str());
+        format!("restarting {member} ({} of {})", self.done.saturating_add(1), self.turns.len())
+    }
+}

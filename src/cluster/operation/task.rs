@@ -1,0 +1,56 @@
+//! A member's local work in an upgrade. It runs in the background, beside the HA cycles, and can be repeated.
+
+use super::NewCluster;
+use crate::types::Lsn;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UpgradeTask {
+    /// The ID of the operation.
+    pub id: String,
+    pub from: u32,
+    pub to: u32,
+    pub work: UpgradeWork,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum UpgradeWork {
+    /// Look for obstacles. The leader also upgrades a copy of the schema.
+    Check {
+        is_leader: bool,
+        /// An upgrade follows, so initialize the new cluster and run a checkpoint.
+        prepares: bool,
+    },
+    /// Run `pg_upgrade` on the stopped primary, write the parcel, and put the new files in place.
+    PgUpgrade,
+    /// Move the files of the stopped standby aside. Fails afterwards if it is not at this checkpoint.
+    Park { checkpoint: Lsn },
+    /// Fetch the parcel from the leader's REST API, link the old data files, and put the new files in place.
+    Relink { api_url: String, new: NewCluster },
+    /// Put the old files back in place.
+    Unpark,
+    /// `Unpark`, then `CleanUp`.
+    Revert,
+    /// Run `post_upgrade` and, unless this follows a rollback, update extensions and statistics.
+    Finalize { is_rollback: bool },
+    /// Remove the files that are not in place.
+    CleanUp,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum TaskState {
+    Running,
+    Done(Box<TaskReport>),
+    Failed(String),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TaskReport {
+    /// Each with its remedy.
+    pub obstacles: Vec<String>,
+    pub warnings: Vec<String>,
+    pub token_digest: Option<String>,
+    /// Seconds that `pg_upgrade` took in the trial.
+    pub estimate: Option<f64>,
+    pub new: Option<NewCluster>,
+}

@@ -1,0 +1,200 @@
+//! The state of a major upgrade.
+
+use crate::types::{Lsn, Wall};
+use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Upgrade {
+    /// The major versions.
+    pub from: u32,
+    pub to: u32,
+    /// End after the checks.
+    pub check_only: bool,
+    pub step: UpgradeStep,
+    pub direction: Direction,
+    /// The member that runs `pg_upgrade`.
+    pub leader: String,
+    /// The standby that stays on the old version until the upgrade is finished.
+    pub kept: Option<String>,
+    pub old_system_id: String,
+    /// Seconds that `pg_upgrade` took in the trial.
+    pub estimate: Option<f64>,
+    /// The shutdown checkpoint of the old primary.
+    pub checkpoint: Option<Lsn>,
+    pub new: Option<NewCluster>,
+    /// When the old primary had stopped. A rollback loses all later commits.
+    pub stopped_at: Option<Wall>,
+    pub members: IndexMap<String, Participant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradeStep {
+    Check,
+    Stop,
+    PgUpgrade,
+    Relink,
+    /// The point of no return, unless the server provably never accepted a write.
+    Start,
+    Follow,
+    Finalize,
+    Wait,
+    Finish,
+    /// Returns to the old version before the point of no return. Also cleans up after the checks.
+    Revert,
+    /// Hands the leader lock to the kept standby.
+    Rollback,
+}
+
+/// The version on which the cluster ends, and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Direction {
+    Forward,
+    /// The old one, after a failure or after the checks of `check_only`.
+    Reverted,
+    /// The old one, on request before the point of no return.
+    Aborted,
+    /// The old one, on request after the point of no return.
+    RolledBack,
+}
+
+/// The result of `pg_upgrade`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewCluster {
+    pub system_id: String,
+    /// Its checkpoint before the first start.
+    pub checkpoint: Lsn,
+    /// Seconds that `pg_upgrade` took.
+    pub seconds: f64,
+    /// Size and SHA-256 of the parcel: the new catalog files and the link map for the standbys.
+    pub parcel_size: u64,
+    pub parcel_digest: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Participant {
+    pub progress: MemberProgress,
+    /// SHA-256 of the token with which this member fetches the parcel.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_digest: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberProgress {
+    #[default]
+    Pending,
+    Checked,
+    /// Stopped at the shutdown checkpoint, with its files moved aside.
+    Parked,
+    Upgraded,
+    NeedsCopy,
+    /// The old files are back in place.
+    Restored,
+    /// It leads or streams on the version on which the cluster ends.
+    Serving,
+    Finished,
+}
+
+impl MemberProgress {
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Pending => "checking",
+            Self::Checked => "checked",
+            Self::Parked => "stopped at the shutdown checkpoint",
+            Self::Upgraded => "upgraded",
+            Self::NeedsCopy => "will be copied from the primary",
+            Self::Restored => "old files are in place",
+            Self::Serving => "running",
+            Self::Finished => "finished",
+        }
+    }
+}
+
+impl UpgradeStep {
+    /// Whether the primary is stopped, or about to be, in this step.
+    #[must_use]
+    pub fn has_no_primary(self) -> bool {
+        matches!(self, Self::Stop | Self::PgUpgrade | Self::Relink | Self::Start | Self::Rollback)
+    }
+
+    /// Whether the old version can be restored without a loss.
+    #[must_use]
+    pub fn can_be_undone(self) -> bool {
+        matches!(self, Self::Check | Self::Stop | Self::PgUpgrade | Self::Relink)
+    }
+}
+
+impl Upgrade {
+    /// The major version on which the cluster ends.
+    #[must_use]
+    pub fn target(&self) -> u32 {
+        if self.direction == Direction::Forward { self.to } else { self.from }
+    }
+
+    /// The system identifier of that version.
+    #[must_use]
+    pub fn target_system_id(&self) -> Option<&str> {
+        match self.direction {
+            Direction::Forward => self.new.as_ref().map(|new| new.system_id.as_str()),
+            _ => Some(&self.old_system_id),
+        }
+    }
+
+    #[must_use]
+    pub fn progress_of(&self, member: &str) -> Option<MemberProgress> {
+        self.members.get(member).map(|participant| participant.progress)
+    }
+
+    /// Whether this member is stopped on the old version, and stays so until the record changes.
+    #[must_use]
+    pub fn keeps(&self, member: &str) -> bool {
+        let is_parked =
+            self.kept.as_deref() == Some(member) && self.progress_of(member) == Some(MemberProgress::Parked);
+        is_parked && self.direction == Direction::Forward && self.step != UpgradeStep::Finish
+    }
+
+    pub(super) fn title(&self) -> String {
+        let what = if self.check_only { "check of an upgrade" } else { "upgrade" };
+        format!("{what} from PostgreSQL {} to {}", self.from, self.to)
+    }
+
+    pub(super) fn progress(&self) -> String {
+        let (leader, target) = (&self.leader, self.target());
+        match self.step {
+            UpgradeStep::Check => "checking all members".to_owned(),
+            UpgradeStep::Stop => format!("stopping the primary on {leader}"),
+            UpgradeStep::PgUpgrade => format!("running pg_upgrade on {leader}"),
+            UpgradeStep::Relink => "upgrading the standbys".to_owned(),
+            UpgradeStep::Start => format!("starting PostgreSQL {target} on {leader}"),
+            UpgradeStep::Follow => format!("waiting for the members to run PostgreSQL {target}"),
+            UpgradeStep::Finalize if self.direction == Direction::RolledBack => "running post_upgrade".to_owned(),
+            UpgradeStep::Finalize => "updating extensions and statistics".to_owned(),
+            UpgradeStep::Wait => "waiting for patronictl upgrade --finish".to_owned(),
+            UpgradeStep::Finish => format!("bringing all members to PostgreSQL {target} and removing other files"),
+            UpgradeStep::Revert if self.stopped_at.is_none() => "cleaning up".to_owned(),
+            UpgradeStep::Revert => format!("returning to PostgreSQL {target}"),
+            UpgradeStep::Rollback => format!("rolling back to {}", self.kept.as_deref().unwrap_or_default()),
+        }
+    }
+}
+
+/// The form of digests and tokens in the record.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The value of [`Participant::token_digest`].
+#[must_use]
+pub fn token_digest(token: &str) -> String {
+    hex(&openssl::sha::sha256(token.as_bytes()))
+}

@@ -1,0 +1,142 @@
+//! `patronictl upgrade`.
+
+use super::operation;
+use crate::cluster::operation::{Direction, Upgrade, UpgradeStep};
+use crate::cluster::{Cluster, Operation};
+use crate::ctl::context::Context;
+use crate::ctl::{CtlError, operation_args};
+use crate::diagnosis::units::bytes;
+use hyper::Method;
+use serde_json::json;
+
+/// Seconds for the stop, the transfer of the parcel and the start.
+const OVERHEAD: f64 = 2.0;
+
+pub async fn run(context: &mut Context<'_>, args: &operation_args::Upgrade) -> Result<(), CtlError> {
+    let name = context.cluster_name(args.cluster_name.as_ref())?;
+    let has_options = args.check || args.keep.is_some();
+    match (args.to, args.finish, args.rollback) {
+        (Some(to), false, false) => upgrade(context, &name, to, args).await,
+        (None, true, false) if !has_options => finish(context, &name, args.force).await,
+        (None, false, true) if !has_options => rollback(context, &name, args.force).await,
+        _ => Err(CtlError::Usage(
+            "Give one of --to VERSION, --finish and --rollback. --check and --keep need --to".to_owned(),
+        )),
+    }
+}
+
+fn confirm(context: &mut Context<'_>, force: bool, question: &str) -> Result<(), CtlError> {
+    if force || context.console.confirm(question)? {
+        Ok(())
+    } else {
+        Err(CtlError::message("Aborted; nothing was changed"))
+    }
+}
+
+async fn complete(context: &mut Context<'_>, name: &str, begun: Operation) -> Result<Upgrade, CtlError> {
+    let ended = operation::watch(context, name, begun).await?;
+    operation::verdict(&ended)?;
+    ended.upgrade().cloned().ok_or_else(|| CtlError::message("this patronictl is older than the agents; upgrade it"))
+}
+
+async fn upgrade(
+    context: &mut Context<'_>,
+    name: &str,
+    to: u8,
+    args: &operation_args::Upgrade,
+) -> Result<(), CtlError> {
+    let request = |check: bool| json!({"kind": "upgrade", "to": to, "check": check, "keep": args.keep});
+    if args.check || !args.force {
+        let begun = operation::begin(context, name, request(true)).await?;
+        let checked = complete(context, name, begun).await?;
+        context.console.write(&plan(&checked));
+        if args.check {
+            return Ok(());
+        }
+        confirm(context, false, &format!("Upgrade {name} now?"))?;
+    }
+    let begun = operation::begin(context, name, request(false)).await?;
+    let upgrade = complete(context, name, begun).await?;
+    if upgrade.step == UpgradeStep::Wait {
+        let seconds = upgrade.new.as_ref().map_or(0.0, |new| new.seconds);
+        context.console.line(&format!("{name} runs PostgreSQL {to}. pg_upgrade took {seconds:.1} s."));
+        if let Some(kept) = &upgrade.kept {
+            context.console.line(&format!(
+                "{kept} stays stopped on PostgreSQL {} for patronictl upgrade --rollback.",
+                upgrade.from
+            ));
+        }
+        context.console.line("Take a backup and test the application. Then run patronictl upgrade --finish.");
+    }
+    Ok(())
+}
+
+fn plan(upgrade: &Upgrade) -> String {
+    let (from, to) = (upgrade.from, upgrade.to);
+    let mut lines = vec![format!("No obstacles were found. The upgrade from PostgreSQL {from} to {to} would do this:")];
+    for name in upgrade.members.keys() {
+        lines.push(match name {
+            _ if *name == upgrade.leader => format!("  {name}: stop, run pg_upgrade --link, start as the primary"),
+            _ if Some(name) == upgrade.kept.as_ref() => {
+                format!("  {name}: stay stopped on {from} until --finish, for a rollback")
+            }
+            _ => format!("  {name}: stop, link its data files to the new catalog, start as a standby"),
+        });
+    }
+    if upgrade.kept.is_none() {
+        lines.push(format!("No standby stays on {from}: once {to} has started, only a backup leads back."));
+    }
+    lines.push(format!("Estimated write downtime: {:.0} s", (upgrade.estimate.unwrap_or_default() + OVERHEAD).ceil()));
+    lines.join("\n") + "\n"
+}
+
+fn under_way(cluster: &Cluster) -> Result<&Upgrade, CtlError> {
+    cluster.running_operation().and_then(Operation::upgrade).ok_or_else(|| CtlError::message("no upgrade is under way"))
+}
+
+async fn act(context: &mut Context<'_>, name: &str, action: &str) -> Result<Operation, CtlError> {
+    let begun = operation::send(context, name, Method::PATCH, Some(&json!({"action": action}))).await?;
+    operation::watch(context, name, begun).await
+}
+
+async fn finish(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
+    let from = under_way(&context.load(name).await?)?.from;
+    confirm(
+        context,
+        force,
+        &format!("Remove the files of PostgreSQL {from} from all members? No rollback is possible afterwards."),
+    )?;
+    operation::verdict(&act(context, name, "finish").await?)
+}
+
+async fn rollback(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
+    let cluster = context.load(name).await?;
+    let upgrade = under_way(&cluster)?;
+    if upgrade.step.can_be_undone() {
+        return Err(CtlError::message(
+            "the new version has not been started; use patronictl operation --abort, which loses nothing",
+        ));
+    }
+    if let Some(loss) = loss(&cluster, upgrade) {
+        context.console.line(&loss);
+        confirm(context, force, &format!("Roll {name} back to PostgreSQL {}?", upgrade.from))?;
+    }
+    let ended = act(context, name, "rollback").await?;
+    match ended.upgrade().is_some_and(|upgrade| upgrade.direction == Direction::RolledBack) {
+        true => operation::verdict(&ended),
+        false => Err(CtlError::message(ended.error.unwrap_or_else(|| "the rollback has failed".to_owned()))),
+    }
+}
+
+/// What a rollback loses. `None` if none is possible.
+fn loss(cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
+    let (kept, new, to) = (upgrade.kept.as_ref()?, upgrade.new.as_ref()?, upgrade.to);
+    let since = upgrade.stopped_at?.strftime("%Y-%m-%d %H:%M:%S UTC");
+    Some(format!(
+        "{kept} has the data as of {since}, when the old primary stopped.\n\
+         A rollback LOSES EVERY TRANSACTION COMMITTED SINCE THEN: all WAL of PostgreSQL {to} after {}, {} so far.\n\
+         Unlogged tables will be empty. All other members are then copied from {kept}, which removes their data.",
+        new.checkpoint,
+        bytes(cluster.last_lsn().ahead_of(new.checkpoint)),
+    ))
+}

@@ -1,0 +1,45 @@
+//! The options of `operation` and `upgrade`.
+
+use super::output::ReportFormat;
+use clap::Args;
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Operation {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Show the progress until the operation ends or needs a decision; exits with 1 if it fails
+    #[arg(long)]
+    pub wait: bool,
+    /// Stop a rolling restart, or return to the old version if the new one has not been started
+    #[arg(long)]
+    pub abort: bool,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Upgrade {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// The new major version, such as 18. It must be installed on every member
+    #[arg(long, value_name = "VERSION")]
+    pub to: Option<u8>,
+    /// Only report obstacles and estimate the downtime; exits with 1 if there is an obstacle
+    #[arg(long)]
+    pub check: bool,
+    /// The standby that stays on the old version until --finish. Default: one is chosen if there are two or more
+    #[arg(long, value_name = "MEMBER")]
+    pub keep: Option<String>,
+    /// Copy the kept standby from the new primary and remove the old version's files. No rollback is possible afterwards
+    #[arg(long)]
+    pub finish: bool,
+    /// Return to the kept standby, which loses all commits since the upgrade
+    #[arg(long)]
+    pub rollback: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub force: bool,
+}

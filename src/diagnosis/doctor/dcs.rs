@@ -1,0 +1,58 @@
+//! The DCS itself: its version, whether it accepts writes, and the voters of the embedded store.
+
+use super::{Findings, Grade};
+use crate::dcs::raft::quorum::Quorum;
+use crate::dcs::{DcsError, StoreServer};
+
+/// What `patronictl` has found out about the DCS. `None`: not checked.
+#[derive(Clone, Debug, Default)]
+pub struct DcsReport {
+    /// The DCS product and version.
+    pub server: Option<StoreServer>,
+    /// The result of a test write.
+    pub write: Option<Result<(), DcsError>>,
+    /// The voters of the embedded store.
+    pub quorum: Option<Quorum>,
+}
+
+pub(super) fn examine(report: &DcsReport, out: &mut Findings) {
+    if let Some(StoreServer { name, fault }) = &report.server {
+        // This agent is not affected by the fault, so it is not a reason for an alert.
+        out.ok("store version", None, fault.map_or_else(|| name.clone(), |fault| format!("{name}: {fault}")));
+    }
+    if let Some(write) = &report.write {
+        writes(write, out);
+    }
+    if let Some(quorum) = &report.quorum {
+        voters(quorum, out);
+    }
+}
+
+fn writes(write: &Result<(), DcsError>, out: &mut Findings) {
+    let check = "store writes";
+    match write {
+        Ok(()) => out.ok(check, None, "the DCS accepts writes"),
+        // Monitoring often has read-only credentials.
+        Err(DcsError::Refused(reason)) => {
+            out.ok(check, None, format!("not checked, patronictl has no write permission: {reason}"))
+        }
+        Err(error) => {
+            let advice = "No failover is possible without writes. Check the disk space and quota of the DCS. On etcd see \
+                          `etcdctl alarm list`; for NOSPACE compact, defragment, and disarm the alarm.";
+            out.add(Grade::Critical, check, None, format!("a write failed: {error}"), advice);
+        }
+    }
+}
+
+fn voters(quorum: &Quorum, out: &mut Findings) {
+    let (working, tolerance) = (quorum.working(), quorum.failure_tolerance());
+    let mut text = format!("{working} of {} voters are up; the DCS can lose {tolerance} more", quorum.voters);
+    if quorum.down.is_empty() {
+        return out.ok("store voters", None, text);
+    }
+    for (address, reason) in &quorum.down {
+        text += &format!("; {address}: {reason}");
+    }
+    let advice = "Start the voters that are down. Remove a permanently lost voter with `patronictl raft remove`.";
+    out.add(Grade::Warning, "store voters", None, text, advice);
+}

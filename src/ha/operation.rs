@@ -1,0 +1,246 @@
+//! An operator's requests to begin, abort or continue an operation. Each gives the next record, or the reason why it is
+//! refused. The members advance the record in `rules::operation`.
+
+use crate::cluster::operation::{
+    Direction, OperationKind, OperationState, Participant, RollingRestart, Turn, Upgrade, UpgradeStep,
+};
+use crate::cluster::{Cluster, Member, Operation};
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
+use crate::types::Wall;
+use std::time::Duration;
+
+/// The oldest versions to upgrade from and to. From 15 on, `pg_upgrade` keeps the OIDs of tablespaces.
+const OLDEST_SOURCE: u32 = 13;
+const OLDEST_TARGET: u32 = 15;
+/// A standby cannot start with a lower value of these than its primary runs with.
+const LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+    "max_worker_processes",
+    "max_wal_senders",
+];
+
+/// What the operator asks for.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Wish {
+    Restart { pending_only: bool, timeout: Option<Duration> },
+    Upgrade { to: u32, check_only: bool, keep: Option<String> },
+}
+
+impl Wish {
+    /// The value of `kind` in the record.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Restart { .. } => "restart",
+            Self::Upgrade { .. } => "upgrade",
+        }
+    }
+}
+
+/// What the member that receives a request knows.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation<'a> {
+    pub cluster: &'a Cluster,
+    pub global: &'a Global,
+    /// The major version of its data directory.
+    pub major: Option<u32>,
+    pub is_citus: bool,
+    pub now: Wall,
+}
+
+/// The first record of an operation.
+///
+/// # Errors
+/// The reason for a refusal, with its remedy.
+pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: String) -> Result<Operation, String> {
+    let Situation { cluster, global, .. } = *situation;
+    if let Some(other) = cluster.running_operation() {
+        return Err(format!("another operation is under way ({}); see patronictl operation", other.summary()));
+    }
+    if global.pause {
+        return Err("the cluster is in maintenance mode; run patronictl resume first".to_owned());
+    }
+    if cluster.failover.as_ref().is_some_and(|key| !key.is_empty()) {
+        return Err(
+            "a switchover is scheduled or under way; wait for it, or cancel it with patronictl flush".to_owned()
+        );
+    }
+    let leader = cluster.leader_member().ok_or("the cluster has no leader; see patronictl explain")?;
+    for member in &cluster.members {
+        let name = &member.name;
+        if member.data.scheduled_restart.is_some() {
+            return Err(format!("a restart of {name} is scheduled; cancel it with patronictl flush"));
+        }
+        if !is_in_service(cluster, member) {
+            return Err(format!(
+                "{name} is not running or not streaming; repair it, or stop its agent to leave it out"
+            ));
+        }
+    }
+    let kind = match wish {
+        Wish::Restart { pending_only, timeout } => {
+            let timeout = timeout.unwrap_or(global.primary_start_timeout.max(global.usual_ttl())).as_secs();
+            let (pending_only, turns) = (*pending_only, turns(cluster, leader));
+            OperationKind::Restart(RollingRestart {
+                pending_only,
+                timeout,
+                turns,
+                done: 0,
+                postmaster: None,
+                position: None,
+            })
+        }
+        Wish::Upgrade { to, check_only, keep } => {
+            let plan = plan_upgrade(situation, leader, *to, keep.as_deref())?;
+            OperationKind::Upgrade(Box::new(Upgrade { check_only: *check_only, ..plan }))
+        }
+    };
+    let revision = cluster.operation.as_ref().and_then(|last| last.revision);
+    let (started_at, state) = (situation.now, OperationState::Running);
+    Ok(Operation { revision, id, requested_by, started_at, state, error: None, kind })
+}
+
+/// Whether a member's key shows that it leads, streams, or runs without streaming on purpose.
+#[must_use]
+pub fn is_in_service(cluster: &Cluster, member: &Member) -> bool {
+    let streams = member.data.replication_state.as_deref() == Some("streaming");
+    member.is_running() && (streams || member.data.tags.nostream() || cluster.leader_name() == Some(&member.name))
+}
+
+fn standbys<'c>(cluster: &'c Cluster, leader: &'c Member) -> impl Iterator<Item = &'c Member> {
+    cluster.members.iter().filter(move |member| member.name != leader.name)
+}
+
+/// The standbys come first, the synchronous ones last among them. A limit that is lowered takes effect on a standby only
+/// after the primary has restarted with it, which a switchover cannot achieve.
+fn turns(cluster: &Cluster, leader: &Member) -> Vec<Turn> {
+    let turn = |member: &Member, in_place| Turn { member: member.name.to_string(), in_place };
+    let mut others: Vec<Turn> = standbys(cluster, leader).map(|member| turn(member, false)).collect();
+    others.sort_by_key(|turn| cluster.sync.matches(&turn.member, false));
+    let pending =
+        leader.data.pending_restart_reason.iter().flatten().filter(|(name, _)| LIMITS.contains(&name.as_str()));
+    let number = |text: &str| text.parse::<u64>().ok();
+    let lowered: Vec<bool> = pending.map(|(_, value)| number(&value.new_value) < number(&value.old_value)).collect();
+    match (lowered.contains(&true) && leader.is_primary(), lowered.contains(&false)) {
+        (false, _) => [others, vec![turn(leader, false)]].concat(),
+        (true, false) => [vec![turn(leader, true)], others].concat(),
+        (true, true) => [others.clone(), vec![turn(leader, true)], others].concat(),
+    }
+}
+
+fn plan_upgrade(situation: &Situation<'_>, leader: &Member, to: u32, keep: Option<&str>) -> Result<Upgrade, String> {
+    let Situation { cluster, global, .. } = *situation;
+    if situation.is_citus {
+        return Err("a Citus cluster cannot be upgraded this way: its metadata must be saved and restored on all \
+                    groups together. Follow Citus's upgrade procedure"
+            .to_owned());
+    }
+    if global.standby_cluster.is_some() {
+        return Err("a standby cluster cannot be upgraded: pg_upgrade needs a primary. Upgrade its source, then \
+                    create the standby cluster again"
+            .to_owned());
+    }
+    let from = situation.major.ok_or("this member has no data directory; send the request to the leader")?;
+    if to <= from {
+        return Err(format!("the cluster runs PostgreSQL {from}, so the new version must be {} or later", from + 1));
+    }
+    if from < OLDEST_SOURCE || to < OLDEST_TARGET {
+        return Err(format!(
+            "only upgrades from PostgreSQL {OLDEST_SOURCE} or later to {OLDEST_TARGET} or later are supported; \
+             upgrade manually"
+        ));
+    }
+    if let Some(member) = standbys(cluster, leader).find(|member| member.data.tags.nostream()) {
+        return Err(format!("{} has the tag nostream; remove it, or stop its agent to leave it out", member.name));
+    }
+    Ok(Upgrade {
+        from,
+        to,
+        check_only: false,
+        step: UpgradeStep::Check,
+        direction: Direction::Forward,
+        leader: leader.name.to_string(),
+        kept: kept(cluster, global, leader, keep)?,
+        old_system_id: cluster.system_id().ok_or("the cluster is not initialized")?.to_string(),
+        estimate: None,
+        checkpoint: None,
+        new: None,
+        stopped_at: None,
+        members: cluster.members.iter().map(|member| (member.name.to_string(), Participant::default())).collect(),
+    })
+}
+
+/// The standby that stays on the old version. By default it is one that neither commits nor other standbys depend on.
+fn kept(cluster: &Cluster, global: &Global, leader: &Member, wanted: Option<&str>) -> Result<Option<String>, String> {
+    let all: Vec<&Member> = standbys(cluster, leader).collect();
+    if let Some(name) = wanted {
+        return match all.iter().any(|member| member.name == name) {
+            false => Err(format!("{name} is not a standby of this cluster")),
+            true if all.len() < 2 && global.synchronous_mode != SynchronousMode::Off => {
+                Err(format!("{name} cannot stay on the old version, because it is the only synchronous standby"))
+            }
+            true => Ok(Some(name.to_owned())),
+        };
+    }
+    let is_needed = |member: &Member| {
+        let name = member.name.as_str();
+        let is_upstream = all.iter().any(|other| other.data.tags.replicatefrom() == Some(name));
+        (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover())
+    };
+    let best = all.iter().rev().min_by_key(|member| is_needed(member)).filter(|_| all.len() >= 2);
+    Ok(best.map(|member| member.name.to_string()))
+}
+
+/// A request about the operation that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Abort,
+    Finish,
+    Rollback,
+}
+
+/// The record after a request.
+///
+/// # Errors
+/// The reason for a refusal, with its remedy.
+pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, String> {
+    let mut next = cluster.running_operation().ok_or("no operation is under way")?.clone();
+    let summary = next.summary();
+    match (&mut next.kind, action) {
+        (OperationKind::Restart(_), Action::Abort) => next.state = OperationState::Aborted,
+        (OperationKind::Upgrade(upgrade), _) => next.state = act_on_upgrade(cluster, upgrade, action)?,
+        (OperationKind::Unknown, _) => return Err("a newer agent began this operation; ask such a member".to_owned()),
+        (OperationKind::Restart(_), _) => return Err(format!("no upgrade is under way, but a {summary}")),
+    }
+    Ok(next)
+}
+
+fn act_on_upgrade(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> Result<OperationState, String> {
+    use UpgradeStep::{Finalize, Finish, Follow, Revert, Rollback, Start, Wait};
+    let is_new = upgrade.direction == Direction::Forward;
+    match (action, upgrade.step) {
+        (Action::Abort | Action::Rollback, step) if step.can_be_undone() => {
+            (upgrade.step, upgrade.direction) = (Revert, Direction::Aborted);
+        }
+        // The members complete these steps even if the record has ended.
+        (Action::Abort, Finish | Revert) => return Ok(OperationState::Aborted),
+        (Action::Abort, _) if is_new => {
+            return Err("the new version has been started; use patronictl upgrade --finish or --rollback".to_owned());
+        }
+        (Action::Finish, Wait) => upgrade.step = Finish,
+        (Action::Rollback, Start | Follow | Finalize | Wait) if is_new => {
+            let kept = upgrade.kept.as_deref().ok_or("no standby was kept on the old version; restore a backup")?;
+            cluster.member(kept).ok_or(format!("the agent of {kept}, which has the old version, is not running"))?;
+            upgrade.step = Rollback;
+        }
+        _ => return Err("the upgrade is at another step; wait for it with patronictl operation --wait".to_owned()),
+    }
+    Ok(OperationState::Running)
+}
+
+#[cfg(test)]
+#[path = "operation_tests.rs"]
+mod tests;

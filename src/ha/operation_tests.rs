@@ -1,0 +1,103 @@
+use super::*;
+use crate::cluster::PendingRestartValue;
+use crate::ha::View;
+use crate::ha::testing::{tags, view};
+use serde_json::json;
+
+const RESTART: Wish = Wish::Restart { pending_only: false, timeout: None };
+const UPGRADE: Wish = Wish::Upgrade { to: 18, check_only: false, keep: None };
+
+fn three() -> View {
+    let streams = |member: &mut Member| member.data.replication_state = Some("streaming".to_owned());
+    view().leader("a").primary().member_with("b", streams).member_with("c", streams)
+}
+
+fn with_synchronous(view: View, name: &str) -> View {
+    view.cluster_with(|cluster| {
+        (cluster.sync.leader, cluster.sync.sync_standby) = (Some("a".to_owned()), vec![name.to_owned()]);
+    })
+}
+
+fn begun(view: &View, wish: &Wish) -> Result<Operation, String> {
+    let cluster = view.cluster.as_ref().unwrap();
+    let situation = Situation { cluster, global: &view.global, major: Some(15), is_citus: false, now: view.wall };
+    begin(&situation, wish, "1".to_owned(), "ann".to_owned())
+}
+
+#[test]
+fn the_order_of_a_restart_follows_the_limits() {
+    for (changes, expected) in [
+        (&[("shared_buffers", "1")][..], "c b a"),
+        (&[("max_connections", "200")], "c b a"),
+        (&[("max_connections", "50")], "a! c b"),
+        (&[("max_connections", "50"), ("max_wal_senders", "200")], "c b a! c b"),
+    ] {
+        let value = |new: &str| PendingRestartValue { old_value: "100".to_owned(), new_value: new.to_owned() };
+        let reason = changes.iter().map(|(name, new)| ((*name).to_owned(), value(new))).collect();
+        let view = three().member_with("a", |a| a.data.pending_restart_reason = Some(reason));
+        let view = with_synchronous(view, "b");
+        let OperationKind::Restart(state) = begun(&view, &RESTART).unwrap().kind else { panic!() };
+        let shown = |turn: &Turn| format!("{}{}", turn.member, if turn.in_place { "!" } else { "" });
+        assert_eq!(state.turns.iter().map(shown).collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn refusals_name_their_cause() {
+    let running = begun(&three(), &RESTART).unwrap();
+    let keep = |name: &str| Wish::Upgrade { to: 18, check_only: false, keep: Some(name.to_owned()) };
+    for (view, wish, cause) in [
+        (three().cluster_with(|cluster| cluster.operation = Some(running.into())), UPGRADE, "another operation"),
+        (three().paused(), RESTART, "maintenance mode"),
+        (three().failover(Some("a"), None), RESTART, "a switchover"),
+        (three().cluster_with(|cluster| cluster.leader = None), RESTART, "no leader"),
+        (three().member_with("c", |c| c.data.replication_state = None), RESTART, "c is not running or not streaming"),
+        (
+            three().member_with("c", |c| c.data.tags = tags(json!({"nostream": true}))),
+            UPGRADE,
+            "c has the tag nostream",
+        ),
+        (three().standby_cluster(), UPGRADE, "a standby cluster cannot be upgraded"),
+        (three(), Wish::Upgrade { to: 15, check_only: true, keep: None }, "must be 16 or later"),
+        (three(), keep("a"), "a is not a standby"),
+    ] {
+        let refusal = begun(&view, &wish).unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+}
+
+#[test]
+fn the_kept_standby_is_one_that_nothing_depends_on() {
+    let kept = |view: View| begun(&view, &UPGRADE).unwrap().upgrade().unwrap().kept.clone();
+    assert_eq!(kept(three()).as_deref(), Some("c"));
+    assert_eq!(kept(with_synchronous(three(), "c")).as_deref(), Some("b"));
+    assert_eq!(
+        kept(three().member_with("b", |b| b.data.tags = tags(json!({"replicatefrom": "c"})))).as_deref(),
+        Some("b")
+    );
+    assert_eq!(kept(three().cluster_with(|cluster| cluster.members.truncate(2))), None);
+}
+
+#[test]
+fn an_upgrade_can_be_aborted_only_before_the_point_of_no_return() {
+    use UpgradeStep::{Check, Finalize, Finish, Relink, Revert, Rollback, Start, Wait};
+    for (step, action, expected) in [
+        (Check, Action::Abort, Some(Revert)),
+        (Relink, Action::Abort, Some(Revert)),
+        (Start, Action::Abort, None),
+        (Start, Action::Rollback, Some(Rollback)),
+        (Finalize, Action::Finish, None),
+        (Wait, Action::Finish, Some(Finish)),
+        (Finish, Action::Rollback, None),
+    ] {
+        let mut operation = begun(&three(), &UPGRADE).unwrap();
+        let OperationKind::Upgrade(upgrade) = &mut operation.kind else { panic!() };
+        upgrade.step = step;
+        let cluster = three().cluster_with(|cluster| cluster.operation = Some(operation.into())).cluster.unwrap();
+        assert_eq!(
+            act(&cluster, action).ok().map(|next| next.upgrade().unwrap().step),
+            expected,
+            "{step:?} {action:?}"
+        );
+    }
+}

@@ -1,0 +1,119 @@
+//! A rolling restart. The member whose turn it is restarts, and passes the turn on when it is back in service. A leader
+//! switches over instead, which restarts it as a standby. So a failover in between needs no special handling.
+
+use super::{POLL, time_in, write};
+use crate::cluster::operation::{OperationKind, OperationState, RollingRestart, Turn};
+use crate::cluster::{Operation, PgState};
+use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::memory::ServerClaim;
+use crate::ha::operation::is_in_service;
+use crate::ha::request::RestartFilter;
+use crate::ha::rules::{candidates, restart};
+use crate::ha::{Command, Rule};
+use std::time::Duration;
+
+/// The checkpoint and the shutdown do not count against the operation's timeout, but against this one.
+const STOP_TIMEOUT: Duration = Duration::from_mins(15);
+
+pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Maybe {
+    let Some(turn) = state.turn().filter(|_| !cycle.facts.paused) else { return Ok(None) };
+    if let Some(error) = failure(cycle, operation, state, turn) {
+        write(cycle, Operation { state: OperationState::Failed, error: Some(error), ..operation.clone() })?;
+        return Ok(None);
+    }
+    if turn.member != cycle.me() {
+        return Ok(None);
+    }
+    cycle.wake_within(POLL);
+    let next = match state.postmaster {
+        None if !may_begin(cycle, state) => return Ok(None),
+        None if state.pending_only && cycle.view.server.pending_restart.is_empty() => next_turn(cycle, state, turn),
+        None => RollingRestart { postmaster: cycle.view.server.facts.postmaster, ..state.clone() },
+        before if before == cycle.view.server.facts.postmaster => return restart(cycle, state, turn),
+        Some(_) if is_back(cycle) => next_turn(cycle, state, turn),
+        Some(_) => return Ok(None),
+    };
+    let state = if next.turn().is_some() { OperationState::Running } else { OperationState::Done };
+    write(cycle, Operation { state, kind: OperationKind::Restart(next), ..operation.clone() })?;
+    Ok(None)
+}
+
+/// Why the restart ends at this turn. Every member checks this, because the one whose turn it is may be gone.
+fn failure(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart, turn: &Turn) -> Option<String> {
+    let name = &turn.member;
+    let start_failure = cycle.view.server.facts.start_failure.as_ref();
+    if let Some(reason) = start_failure.filter(|_| name == cycle.me() && !cycle.facts.running) {
+        return Some(format!("PostgreSQL on {name} does not start: {reason}"));
+    }
+    let published = cycle.cluster.member(name).map(|member| member.data.state);
+    let (phase, limit) = match published {
+        // After an outage of the DCS, the keys reappear one by one.
+        None => ("absent", cycle.view.global.usual_ttl()),
+        Some(Some(PgState::Stopping | PgState::Restarting)) => ("stopping", STOP_TIMEOUT),
+        Some(_) if state.postmaster.is_none() => {
+            ("waiting", Duration::from_secs(state.timeout).max(cycle.view.global.usual_ttl()))
+        }
+        // A synchronous standby first waits for its release, and a leader for a successor.
+        Some(_) => ("starting", Duration::from_secs(state.timeout).saturating_add(cycle.view.global.loop_wait * 3)),
+    };
+    if time_in(cycle, operation, &format!("{} {phase}", state.done)) < limit {
+        return None;
+    }
+    let seconds = limit.as_secs();
+    Some(match phase {
+        "absent" => format!("the agent of {name} is not running"),
+        "waiting" => {
+            format!("{name} was not restarted, because it or another member was out of service for {seconds} s")
+        }
+        _ if cycle.facts.leader.as_ref() == Some(name) => {
+            format!("{name} has neither switched over nor restarted within {seconds} s; see patronictl explain")
+        }
+        _ => format!("{name} is not streaming again after {seconds} s; see patronictl explain"),
+    })
+}
+
+/// Whether this member, the leader and all members that were restarted are in service.
+fn may_begin(cycle: &Cycle<'_>, state: &RollingRestart) -> bool {
+    let cluster = &cycle.cluster;
+    let serves = |name: &str| cluster.member(name).is_some_and(|member| is_in_service(cluster, member));
+    let replayed = cycle.view.status.as_ref().filter(|status| status.in_recovery).map(|status| status.replay_lsn);
+    is_back(cycle)
+        && cycle.facts.leader.as_deref().is_some_and(serves)
+        && state.turns.iter().take(state.done).all(|turn| serves(&turn.member))
+        && replayed.is_none_or(|replayed| replayed >= state.position)
+}
+
+fn is_back(cycle: &Cycle<'_>) -> bool {
+    let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else { return false };
+    match cycle.facts.has_lock {
+        true => !status.in_recovery || cycle.in_standby_cluster(),
+        false => cycle.view.me.tags.nostream() || status.receiver.as_ref().is_some_and(|r| r.status == "streaming"),
+    }
+}
+
+fn next_turn(cycle: &Cycle<'_>, state: &RollingRestart, turn: &Turn) -> RollingRestart {
+    let position = cycle.facts.position.filter(|_| turn.in_place).or(state.position);
+    RollingRestart { done: state.done + 1, postmaster: None, position, ..state.clone() }
+}
+
+fn restart(cycle: &mut Cycle<'_>, state: &RollingRestart, turn: &Turn) -> Maybe {
+    if cycle.facts.unlocked || cycle.facts.is_primary && !cycle.facts.has_lock {
+        return Ok(None);
+    }
+    let has_successor = cycle.cluster.members.iter().any(|m| m.name != cycle.me() && !m.data.tags.nofailover());
+    if cycle.facts.has_lock && has_successor && !turn.in_place {
+        let key = cycle.cluster.failover.clone();
+        if key.as_ref().is_none_or(|key| key.is_empty()) && candidates::exists(cycle, None)? {
+            let (leader, expect) = (Some(cycle.me().to_owned()), key.map(|key| key.revision));
+            cycle.tail(Command::WriteFailover { leader, candidate: None, scheduled_at: None, expect });
+        }
+        return Ok(None);
+    }
+    cycle.memory.operation.claim = Some(ServerClaim::Restart);
+    let filter = RestartFilter::default();
+    if restart::must_wait(cycle, &filter) || cycle.facts.has_lock && cycle.renew()?.is_none() {
+        return Ok(None);
+    }
+    let started = restart::start(cycle, &filter, Some(Duration::from_secs(state.timeout)))?;
+    Ok(started.ok().map(|_| Rule::RestartInitiated))
+}

@@ -1,0 +1,72 @@
+//! The checks before an upgrade. The cluster works as usual meanwhile.
+
+use super::{MAX_MESSAGES, Record, note};
+use crate::cluster::operation::{Direction, MemberProgress, TaskReport, UpgradeStep, UpgradeWork, abridged};
+use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::sync::appearance::Changed;
+use std::time::Duration;
+
+/// The trial takes about three times as long as `pg_upgrade`, which needs 2 ms for each table.
+const TIMEOUT: Duration = Duration::from_hours(6);
+
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    let upgrade = record.upgrade;
+    if cycle.facts.leader.as_ref() != Some(&upgrade.leader) {
+        return record.revert(cycle, format!("{} lost the leader lock during the checks; try again", upgrade.leader));
+    }
+    let pending =
+        || upgrade.members.iter().filter(|(_, it)| it.progress == MemberProgress::Pending).map(|(name, _)| name);
+    if let Some(name) = pending().find(|name| cycle.cluster.member(name).is_none() || record.elapsed >= TIMEOUT) {
+        return record.revert(cycle, format!("{name} has not completed its checks; see the log of its agent"));
+    }
+    if record.own == MemberProgress::Pending {
+        return check(cycle, record);
+    }
+    if !record.is_leader(cycle) || pending().next().is_some() {
+        return Ok(());
+    }
+    if upgrade.members.values().any(|it| !it.obstacles.is_empty()) {
+        return record.revert(cycle, "the checks found obstacles, and nothing was changed".to_owned());
+    }
+    let (step, direction) = match upgrade.check_only {
+        true => (UpgradeStep::Revert, Direction::Reverted),
+        false => (UpgradeStep::Stop, Direction::Forward),
+    };
+    record.write(cycle, |next| (next.step, next.direction) = (step, direction)).map(drop)
+}
+
+fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    let work = UpgradeWork::Check { is_leader: record.is_leader(cycle), prepares: !record.upgrade.check_only };
+    let Some(result) = record.run(cycle, work)? else { return Ok(()) };
+    let mut report = result.unwrap_or_else(|error| TaskReport { obstacles: vec![error], ..TaskReport::default() });
+    report.warnings.extend(foreign_clients(cycle));
+    if let Some(more) = report.obstacles.len().checked_sub(MAX_MESSAGES).filter(|more| *more > 0) {
+        report.obstacles.truncate(MAX_MESSAGES);
+        report.obstacles.push(format!("{more} more obstacles are shown when these are removed"));
+    }
+    let me = cycle.me();
+    let written = record.write(cycle, |next| {
+        note(next, me, MemberProgress::Checked, &report.warnings);
+        next.estimate = report.estimate.or(next.estimate);
+        if let Some(own) = next.members.get_mut(me) {
+            own.obstacles = report.obstacles.iter().map(|text| abridged(text)).collect();
+            own.token_digest = report.token_digest;
+        }
+    });
+    written.map(drop)
+}
+
+/// Replication clients that are not members.
+fn foreign_clients(cycle: &Cycle<'_>) -> Option<String> {
+    let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
+    let names =
+        cycle.view.status.iter().flat_map(|status| &status.replication).map(|row| row.application_name.as_str());
+    let foreign: Vec<&str> = names.filter(|name| cycle.cluster.member(renamed.member(name)).is_none()).collect();
+    (!foreign.is_empty()).then(|| {
+        format!(
+            "these replication clients are not members: {}. Standby clusters and other physical standbys must be \
+             created again afterwards",
+            foreign.join(", ")
+        )
+    })
+}

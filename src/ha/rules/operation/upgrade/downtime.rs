@@ -1,0 +1,222 @@
+//! The steps of an upgrade without a primary, from the stop of the old version to the start of the new one. Automatic
+//! failover is suspended, so each step has a deadline.
+
+use super::{Record, held, hold, is_synchronous, note, start_primary, stop_server};
+use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
+use crate::cluster::{ControlState, PgState, Status, StopMode};
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::{Command, Job};
+use crate::types::Lsn;
+use std::time::Duration;
+
+/// Includes the checkpoint before the stop.
+const STOP_TIMEOUT: Duration = Duration::from_mins(15);
+/// A standby whose replay stands still for this long will not reach the shutdown checkpoint.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLAY_POLL: Duration = Duration::from_millis(50);
+
+/// Until the primary has stopped, the standbys work as usual and may take over.
+pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let leader = &record.upgrade.leader;
+    if cycle.facts.leader.as_ref() != Some(leader) || record.elapsed >= STOP_TIMEOUT {
+        return record.revert(cycle, format!("{leader} lost the leader lock or did not stop in time")).map(|()| None);
+    }
+    if !record.is_leader(cycle) || cycle.renew()?.is_none() {
+        return Ok(None);
+    }
+    if cycle.facts.is_primary {
+        return stop_server(
+            cycle,
+            record,
+            Job::Stop { mode: StopMode::Fast, checkpoint: true, timeout: None, role: None },
+        );
+    }
+    match shutdown_checkpoint(cycle) {
+        Some(checkpoint) => {
+            let now = cycle.view.wall;
+            record.write(cycle, |next| {
+                (next.step, next.checkpoint, next.stopped_at) = (UpgradeStep::PgUpgrade, Some(checkpoint), Some(now));
+            })?;
+            // If this member is lost, the election must know how much WAL it had.
+            cycle.tail(Command::WriteStatus(Status { optime: Some(checkpoint), ..Status::default() }));
+        }
+        None => record.revert(cycle, format!("the primary on {leader} did not shut down cleanly"))?,
+    }
+    Ok(Some(held(cycle, record)))
+}
+
+/// The checkpoint of the stopped server, if it was a primary and shut down cleanly.
+fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
+    let control = cycle.view.server.facts.control.as_ref().filter(|_| !cycle.facts.running)?;
+    (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
+}
+
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let now = cycle.view.now;
+    let unlocked_since = &mut cycle.memory.operation.unlocked_since;
+    *unlocked_since = cycle.facts.unlocked.then(|| unlocked_since.unwrap_or(now));
+    if let Some(error) = failure(cycle, record) {
+        // The new primary may have accepted writes. An upgraded standby takes over, as in any failover.
+        if record.upgrade.step != UpgradeStep::Start {
+            record.revert(cycle, error)?;
+        } else if record.own == MemberProgress::Upgraded {
+            record.write(cycle, |next| next.step = UpgradeStep::Follow)?;
+        }
+        return hold(cycle, record);
+    }
+    if !record.is_leader(cycle) {
+        return standby(cycle, record);
+    }
+    if !has_lock(cycle, record)? {
+        return hold(cycle, record);
+    }
+    match record.upgrade.step {
+        UpgradeStep::PgUpgrade => pg_upgrade(cycle, record)?,
+        UpgradeStep::Relink => await_relinks(cycle, record)?,
+        _ => return start(cycle, record),
+    }
+    Ok(Some(held(cycle, record)))
+}
+
+fn estimate(record: Record<'_>) -> Duration {
+    Duration::try_from_secs_f64(record.upgrade.estimate.unwrap_or_default().min(86_400.0)).unwrap_or_default()
+}
+
+/// The time that the standbys get after `pg_upgrade`.
+fn relink_timeout(record: Record<'_>) -> Duration {
+    Duration::from_secs(20) + estimate(record) * 2
+}
+
+/// Why the step cannot be completed. Every member checks this, because the leader may be gone.
+fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
+    let (leader, global) = (&record.upgrade.leader, &cycle.view.global);
+    // After an outage of the DCS, the leader needs a cycle to take the lock again.
+    let grace = global.loop_wait + global.retry_timeout;
+    let vacancy = cycle.memory.operation.unlocked_since.map(|since| cycle.view.now.since(since));
+    let is_lost = !record.is_leader(cycle) && vacancy.is_some_and(|length| length >= grace);
+    if is_lost || cycle.facts.leader.as_ref().is_some_and(|holder| holder != leader) {
+        return Some(format!("{leader} lost the leader lock"));
+    }
+    let limit = match record.upgrade.step {
+        UpgradeStep::PgUpgrade => Duration::from_mins(5) + estimate(record) * 10,
+        UpgradeStep::Relink => relink_timeout(record) + global.usual_ttl(),
+        _ => global.primary_start_timeout.max(global.usual_ttl()),
+    };
+    (record.elapsed >= limit).then(|| format!("{} took more than {} s", record.operation.progress(), limit.as_secs()))
+}
+
+/// Renews the lock, or takes it again if no other member can have led since: none does while the record is unchanged.
+fn has_lock(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+    if cycle.facts.has_lock {
+        return Ok(cycle.renew()?.is_some());
+    }
+    if cycle.acquire()?.is_none() {
+        return Ok(false);
+    }
+    cycle.reload()?;
+    let current = cycle.cluster.operation.as_deref().and_then(|operation| operation.upgrade());
+    // `has_lock` is still false if the read has failed.
+    if cycle.facts.has_lock && current.is_some_and(|current| current.step == record.upgrade.step) {
+        return Ok(true);
+    }
+    cycle.release(None)?;
+    cycle.facts.has_lock = false;
+    Ok(false)
+}
+
+fn pg_upgrade(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    let me = cycle.me();
+    match record.run(cycle, UpgradeWork::PgUpgrade)? {
+        None => Ok(()),
+        Some(Err(error)) => record.revert(cycle, error),
+        Some(Ok(report)) => {
+            let written = record.write(cycle, |next| {
+                note(next, me, MemberProgress::Upgraded, &report.warnings);
+                (next.step, next.new) = (UpgradeStep::Relink, report.new);
+            });
+            written.map(drop)
+        }
+    }
+}
+
+fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let (upgrade, me) = (record.upgrade, cycle.me());
+    let leader = cycle.cluster.member(&upgrade.leader).and_then(|leader| leader.data.api_url.clone());
+    let (work, success) = match (record.own, upgrade.checkpoint, upgrade.new.clone().zip(leader)) {
+        (MemberProgress::Checked, Some(checkpoint), _) if cycle.facts.running => {
+            if !cycle.facts.is_primary && has_replayed(cycle, checkpoint) {
+                let job = Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
+                return stop_server(cycle, record, job);
+            }
+            return hold(cycle, record);
+        }
+        (MemberProgress::Checked, Some(checkpoint), _) => (UpgradeWork::Park { checkpoint }, MemberProgress::Parked),
+        (MemberProgress::Parked, _, Some((new, api_url))) if !record.is_kept(me) => {
+            (UpgradeWork::Relink { api_url, new }, MemberProgress::Upgraded)
+        }
+        _ => return hold(cycle, record),
+    };
+    match record.run(cycle, work)? {
+        None => false,
+        Some(Ok(_)) => record.report(cycle, success)?,
+        Some(Err(error)) => record.write(cycle, |next| note(next, me, MemberProgress::NeedsCopy, &[error]))?,
+    };
+    hold(cycle, record)
+}
+
+/// Whether the standby has replayed the checkpoint, or has stopped making progress. Its control file decides later.
+fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
+    let (replayed, now) = (cycle.view.status.as_ref().and_then(|s| s.replay_lsn).unwrap_or_default(), cycle.view.now);
+    let known = cycle.memory.operation.replay.filter(|(lsn, _)| *lsn == replayed);
+    let (_, since) = *cycle.memory.operation.replay.insert(known.unwrap_or((replayed, now)));
+    cycle.wake_within(REPLAY_POLL);
+    replayed > checkpoint || now.since(since) >= REPLAY_TIMEOUT
+}
+
+/// Decides between the two ways when all standbys have reported, or at the deadline.
+fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    use MemberProgress::{NeedsCopy, Parked, Upgraded};
+    let upgrade = record.upgrade;
+    let standbys = || upgrade.members.iter().filter(|(name, _)| **name != upgrade.leader);
+    let has_reported =
+        |name: &str, progress| matches!(progress, Upgraded | NeedsCopy) || progress == Parked && record.is_kept(name);
+    let late: Vec<&String> =
+        standbys().filter(|(name, it)| !has_reported(name, it.progress)).map(|(name, _)| name).collect();
+    let left = relink_timeout(record).saturating_sub(record.elapsed);
+    if !left.is_zero() && late.iter().any(|name| cycle.cluster.member(name).is_some()) {
+        cycle.wake_within(left);
+        return Ok(());
+    }
+    if let Some(kept) = upgrade.kept.as_deref().filter(|kept| upgrade.progress_of(kept) != Some(Parked)) {
+        return record.revert(
+            cycle,
+            format!("{kept} has not stopped at the shutdown checkpoint, so no rollback would be possible"),
+        );
+    }
+    if is_synchronous(cycle) && standbys().all(|(_, it)| it.progress != Upgraded) && standbys().next().is_some() {
+        return record
+            .revert(cycle, "no standby could be upgraded, so commits would have no synchronous standby".to_owned());
+    }
+    let written = record.write(cycle, |next| {
+        next.step = UpgradeStep::Start;
+        for name in late {
+            note(next, name, NeedsCopy, &["it was not upgraded in time".to_owned()]);
+        }
+    });
+    written.map(drop)
+}
+
+fn start(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let new = record.upgrade.new.as_ref().map(|new| new.checkpoint);
+    // The first start changes the control file before the server accepts connections.
+    let is_unused = new.is_some() && shutdown_checkpoint(cycle) == new;
+    if is_unused && cycle.view.server.state == PgState::StartFailed {
+        let reason = cycle.view.server.facts.start_failure.as_deref().unwrap_or("see the log of the agent");
+        record.revert(cycle, format!("PostgreSQL {} does not start: {reason}", record.upgrade.to))?;
+    } else if is_unused && !cycle.view.server.facts.recovery_files {
+        return start_primary(cycle, record);
+    } else if !cycle.facts.starting && record.write(cycle, |next| next.step = UpgradeStep::Follow)? {
+        super::join::replace_identity(cycle, record)?;
+    }
+    Ok(Some(held(cycle, record)))
+}

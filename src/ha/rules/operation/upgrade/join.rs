@@ -1,0 +1,177 @@
+//! The steps after the point of no return, or after a rollback. Each member brings its data directory to the cluster's
+//! version, and is then left to the usual rules.
+
+use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
+use crate::cluster::operation::{Direction, MemberProgress, UpgradeStep, UpgradeWork};
+use crate::cluster::{Confirmed, DataDir, History, Status, StopMode, SyncState};
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::memory::StartEvent;
+use crate::ha::rules::operation::{POLL, RETRY};
+use crate::ha::rules::{diverged, slots};
+use crate::ha::{Command, Job, Outcome, upstream};
+use crate::types::{Lsn, SystemId, Timeline};
+use indexmap::IndexMap;
+use std::sync::Arc;
+
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let upgrade = record.upgrade;
+    if record.is_kept(cycle.me()) && upgrade.direction == Direction::Forward && upgrade.step != UpgradeStep::Finish {
+        // A rollback that has failed may have left this member with the lock, and with its files in place.
+        if cycle.facts.has_lock {
+            cycle.release(None)?;
+            return Ok(Some(held(cycle, record)));
+        }
+        if let Some(checkpoint) =
+            upgrade.checkpoint.filter(|_| record.own != MemberProgress::Parked || has_files(cycle))
+            && record.complete(cycle, UpgradeWork::Park { checkpoint })?
+            && record.own != MemberProgress::Parked
+        {
+            record.report(cycle, MemberProgress::Parked)?;
+        }
+        return hold(cycle, record);
+    }
+    if needs_copy(cycle, record) {
+        return copy(cycle, record);
+    }
+    if lacks_identity(cycle, record) {
+        if cycle.facts.unlocked || cycle.facts.has_lock && cycle.renew()?.is_some() {
+            replace_identity(cycle, record)?;
+        }
+        return hold(cycle, record);
+    }
+    let is_primary = cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery);
+    let receiver = cycle.view.status.as_ref().and_then(|status| status.receiver.as_ref());
+    let expected = [MemberProgress::Upgraded, MemberProgress::Serving];
+    let waits = is_primary && upgrade.step == UpgradeStep::Follow && awaits_standbys(cycle, record, &expected);
+    match record.own {
+        MemberProgress::Serving | MemberProgress::Finished if !waits => proceed(cycle, record, is_primary)?,
+        MemberProgress::Serving | MemberProgress::Finished => {}
+        _ if is_primary || receiver.is_some_and(|receiver| receiver.status == "streaming") => {
+            record.report(cycle, MemberProgress::Serving)?;
+        }
+        _ => cycle.wake_within(if record.elapsed < super::FOLLOW_TIMEOUT { POLL } else { cycle.view.global.loop_wait }),
+    }
+    if waits && record.is_leader(cycle) && is_synchronous(cycle) { hold(cycle, record) } else { Ok(None) }
+}
+
+/// Whether the usual rules would start, or reject, a data directory that the operation has not dealt with yet.
+pub(super) fn is_unsettled(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    match record.upgrade.step {
+        UpgradeStep::Check | UpgradeStep::Stop => false,
+        UpgradeStep::Revert => !cycle.facts.running && record.own != MemberProgress::Finished,
+        _ => needs_copy(cycle, record) || lacks_identity(cycle, record),
+    }
+}
+
+fn has_files(cycle: &Cycle<'_>) -> bool {
+    cycle.view.server.facts.data_dir.major().is_some()
+}
+
+fn needs_copy(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    let data_dir = &cycle.view.server.facts.data_dir;
+    let is_settled = matches!(record.own, MemberProgress::Serving | MemberProgress::Finished);
+    !is_settled && !matches!(data_dir, DataDir::Inaccessible(_)) && data_dir.major() != Some(record.upgrade.target())
+}
+
+fn has_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    cycle.cluster.initialize.as_deref() == record.upgrade.target_system_id()
+}
+
+fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    record.upgrade.step == UpgradeStep::Follow && !has_identity(cycle, record)
+}
+
+/// Resets the keys that describe the other version's WAL. `initialize` comes last, because it releases the members.
+pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    cycle.wake_within(RETRY);
+    let status = Status {
+        // Timelines start again at 1, but positions continue.
+        optime: record.upgrade.checkpoint,
+        slots: Some(IndexMap::new()),
+        retain_slots: Some(Vec::new()),
+        confirmed: Some(Confirmed { timeline: Timeline(0), lsn: Lsn(0) }),
+    };
+    let mut resets = vec![Command::WriteHistory(History::default()), Command::WriteStatus(status.clone())];
+    // After an upgrade the `sync` key still holds: every standby that can start has all commits.
+    let sync = cycle.cluster.sync.revision.filter(|_| record.upgrade.direction == Direction::RolledBack);
+    resets.extend(sync.map(Command::DeleteSync));
+    for reset in resets {
+        if cycle.ask(reset)? != Outcome::Ok {
+            return Ok(());
+        }
+    }
+    let cluster = Arc::make_mut(&mut cycle.cluster);
+    (cluster.history, cluster.status) = (Some(Arc::default()), status);
+    if sync.is_some() {
+        cluster.sync = SyncState::default();
+    }
+    cycle.memory.retain_slots.clear();
+    // A standby that finds no slot waits for 5 s.
+    slots::synchronize(cycle)?;
+    let system_id = record.upgrade.target_system_id().and_then(SystemId::parse);
+    if system_id.is_some() && cycle.ask(Command::Initialize { system_id, create_only: false })? == Outcome::Ok {
+        cycle.wake_within(std::time::Duration::ZERO);
+    }
+    Ok(())
+}
+
+/// Replaces a data directory that could not be upgraded, once a primary of the cluster's version is running.
+fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    if cycle.facts.running {
+        let timeout = Some(cycle.view.global.retry_timeout);
+        return stop_server(
+            cycle,
+            record,
+            Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None },
+        );
+    }
+    cycle.disable_watchdog();
+    if cycle.facts.has_lock {
+        cycle.release(None)?;
+        return Ok(Some(held(cycle, record)));
+    }
+    cycle.wake_within(RETRY);
+    let leader = cycle.cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running());
+    let is_serving = |name: &str| {
+        record
+            .upgrade
+            .progress_of(name)
+            .is_none_or(|it| matches!(it, MemberProgress::Serving | MemberProgress::Finished))
+    };
+    let leader = leader.filter(|leader| has_identity(cycle, record) && is_serving(leader.name.as_str()));
+    let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
+    if source.is_some() && diverged::too_early(cycle).is_none() && record.complete(cycle, UpgradeWork::CleanUp)? {
+        let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
+        // A backup that another method would restore is of the other version.
+        if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only: true })?.is_ok() {
+            cycle.memory.start_event = Some(StartEvent::Start);
+        }
+        let rule = held(cycle, record);
+        // The copy needs its slot.
+        cycle.memory.operation.claim = None;
+        return Ok(Some(rule));
+    }
+    hold(cycle, record)
+}
+
+/// The part of a member that is in service. The primary moves the operation on.
+fn proceed(cycle: &mut Cycle<'_>, record: Record<'_>, is_primary: bool) -> Result<(), Stop> {
+    let (me, is_rollback) = (cycle.me(), record.upgrade.direction == Direction::RolledBack);
+    match record.upgrade.step {
+        UpgradeStep::Follow if is_primary => record.write(cycle, |next| next.step = UpgradeStep::Finalize).map(drop),
+        UpgradeStep::Finalize if is_primary => {
+            let Some(result) = record.run(cycle, UpgradeWork::Finalize { is_rollback })? else { return Ok(()) };
+            let warnings = result.map_or_else(|error| vec![error], |report| report.warnings);
+            let written = record.write(cycle, |next| {
+                note(next, me, record.own, &warnings);
+                next.step = if is_rollback { UpgradeStep::Finish } else { UpgradeStep::Wait };
+            });
+            written.map(drop)
+        }
+        UpgradeStep::Finish if record.own == MemberProgress::Finished => record.end_if_finished(cycle),
+        UpgradeStep::Finish if record.complete(cycle, UpgradeWork::CleanUp)? => {
+            record.report(cycle, MemberProgress::Finished).map(drop)
+        }
+        _ => Ok(()),
+    }
+}

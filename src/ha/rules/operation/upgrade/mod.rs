@@ -1,0 +1,216 @@
+//! A major upgrade. docs/operations.md describes its steps.
+//!
+//! Only a compare-and-swap of the record leads to `Start` or to `Revert`, so the cluster takes exactly one of the two
+//! ways. While a member's files may be moved or are of the wrong version, this stage ends each of its cycles.
+
+mod check;
+mod downtime;
+mod join;
+mod revert;
+
+use super::{RETRY, time_in};
+use crate::cluster::Operation;
+use crate::cluster::operation::{
+    Direction, MemberProgress, OperationKind, OperationState, TaskReport, TaskState, Upgrade, UpgradeStep, UpgradeTask,
+    UpgradeWork, abridged,
+};
+use crate::config::settings::SynchronousMode;
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::memory::{DemoteMode, ServerClaim, StartEvent};
+use crate::ha::rewind::RewindState;
+use crate::ha::rules::{demote, sync};
+use crate::ha::{Command, Job, Outcome, Rule};
+use std::time::Duration;
+
+/// How long a primary that has just started waits for its standbys.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(30);
+/// Messages that the record keeps for each member.
+const MAX_MESSAGES: usize = 20;
+
+/// The record as this cycle has read it.
+#[derive(Clone, Copy)]
+struct Record<'r> {
+    operation: &'r Operation,
+    upgrade: &'r Upgrade,
+    /// This member's progress.
+    own: MemberProgress,
+    /// The time since this member first saw the step.
+    elapsed: Duration,
+}
+
+pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Upgrade) -> Maybe {
+    let own = upgrade.progress_of(cycle.me());
+    let elapsed = time_in(cycle, operation, &format!("{:?}", upgrade.step));
+    let record = Record { operation, upgrade, own: own.unwrap_or_default(), elapsed };
+    let suspends_failover = upgrade.step.has_no_primary() && upgrade.step != UpgradeStep::Stop;
+    if own.is_none() || cycle.facts.paused {
+        let is_left_out = own.is_none() && cycle.facts.has_lock;
+        let waits = suspends_failover && !is_left_out || own.is_some() && join::is_unsettled(cycle, record);
+        return if waits { hold(cycle, record) } else { Ok(None) };
+    }
+    match upgrade.step {
+        UpgradeStep::Check => check::rule(cycle, record).map(|()| None),
+        UpgradeStep::Stop => downtime::stop(cycle, record),
+        UpgradeStep::PgUpgrade | UpgradeStep::Relink | UpgradeStep::Start => downtime::rule(cycle, record),
+        UpgradeStep::Follow | UpgradeStep::Finalize | UpgradeStep::Wait | UpgradeStep::Finish => {
+            join::rule(cycle, record)
+        }
+        UpgradeStep::Revert => revert::rule(cycle, record),
+        UpgradeStep::Rollback => revert::rollback(cycle, record),
+    }
+}
+
+impl Record<'_> {
+    fn is_leader(&self, cycle: &Cycle<'_>) -> bool {
+        self.upgrade.leader == cycle.me()
+    }
+
+    fn is_kept(&self, name: &str) -> bool {
+        self.upgrade.kept.as_deref() == Some(name)
+    }
+
+    /// Writes the record with this change. Returns whether that succeeded.
+    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Upgrade)) -> Result<bool, Stop> {
+        self.write_with(cycle, self.operation.error.clone(), change)
+    }
+
+    fn write_with(
+        &self,
+        cycle: &mut Cycle<'_>,
+        error: Option<String>,
+        change: impl FnOnce(&mut Upgrade),
+    ) -> Result<bool, Stop> {
+        let mut next = self.upgrade.clone();
+        change(&mut next);
+        super::write(cycle, Operation { error, kind: OperationKind::Upgrade(Box::new(next)), ..self.operation.clone() })
+    }
+
+    /// Writes this member's progress.
+    fn report(&self, cycle: &mut Cycle<'_>, progress: MemberProgress) -> Result<bool, Stop> {
+        let me = cycle.me();
+        self.write(cycle, |next| note(next, me, progress, &[]))
+    }
+
+    fn revert(&self, cycle: &mut Cycle<'_>, error: String) -> Result<(), Stop> {
+        let back = |next: &mut Upgrade| (next.step, next.direction) = (UpgradeStep::Revert, Direction::Reverted);
+        self.write_with(cycle, Some(error), back).map(drop)
+    }
+
+    /// Ends the operation once all members have finished. One whose agent is down does its part when it returns.
+    fn end_if_finished(&self, cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+        let has_waited = self.elapsed >= cycle.view.global.usual_ttl();
+        let is_gone = |name: &str| has_waited && cycle.cluster.member(name).is_none();
+        let mut members = self.upgrade.members.iter();
+        if self.operation.is_running()
+            && members.all(|(name, it)| it.progress == MemberProgress::Finished || is_gone(name))
+        {
+            let state = match self.upgrade.direction {
+                Direction::Aborted => OperationState::Aborted,
+                Direction::Reverted if self.operation.error.is_some() => OperationState::Failed,
+                _ => OperationState::Done,
+            };
+            super::write(cycle, Operation { state, ..self.operation.clone() })?;
+        }
+        Ok(())
+    }
+
+    /// Runs local work. `None` until it has ended.
+    fn run(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<Option<Result<TaskReport, String>>, Stop> {
+        let task = UpgradeTask { id: self.operation.id.clone(), from: self.upgrade.from, to: self.upgrade.to, work };
+        Ok(match cycle.ask(Command::RunTask(Box::new(task)))? {
+            Outcome::Task(TaskState::Done(report)) => Some(Ok(*report)),
+            Outcome::Task(TaskState::Failed(error)) => Some(Err(error)),
+            Outcome::Task(TaskState::Running) => None,
+            _ => {
+                cycle.wake_within(RETRY);
+                None
+            }
+        })
+    }
+
+    /// Runs local work that must succeed, and returns whether it has. A failure is noted in the record and retried.
+    fn complete(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<bool, Stop> {
+        let (result, me) = (self.run(cycle, work)?, cycle.me());
+        if let Some(Err(error)) = &result {
+            let is_known = self.upgrade.members.get(me).is_some_and(|it| it.warnings.contains(&abridged(error)));
+            if !is_known {
+                self.write(cycle, |next| note(next, me, self.own, std::slice::from_ref(error)))?;
+            }
+        }
+        Ok(matches!(result, Some(Ok(_))))
+    }
+}
+
+/// Sets a member's progress and adds warnings.
+fn note(upgrade: &mut Upgrade, name: &str, progress: MemberProgress, warnings: &[String]) {
+    let Some(participant) = upgrade.members.get_mut(name) else { return };
+    participant.progress = progress;
+    participant.warnings.extend(warnings.iter().map(|text| abridged(text)));
+    participant.warnings.drain(..participant.warnings.len().saturating_sub(MAX_MESSAGES));
+}
+
+/// Ends the cycle without the usual rules. The lock is renewed, and a primary without it is demoted as usual.
+fn hold(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let leads = cycle.facts.has_lock && cycle.renew()?.is_some();
+    if cycle.facts.is_primary && !leads && !cycle.facts.paused {
+        demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+        return Ok(Some(Rule::LostLockDemoted));
+    }
+    Ok(Some(held(cycle, record)))
+}
+
+/// The result of a cycle in which the operation controls the server.
+fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Rule {
+    let is_parked = record.is_kept(cycle.me()) && record.upgrade.direction == Direction::Forward;
+    cycle.memory.operation.claim = Some(if is_parked { ServerClaim::Parked } else { ServerClaim::Exclusive });
+    if !cycle.facts.running {
+        // These describe files that are being replaced.
+        let memory = &mut cycle.memory;
+        (memory.last_timeline, memory.position, memory.restarted_for) = (None, None, None);
+        (memory.race.newest_seen, memory.replication_fault, memory.stall) = (None, None, None);
+        (memory.rewind, memory.recovering) = (RewindState::Initial, false);
+    } else if cycle.facts.is_primary {
+        // The server was started from a shutdown checkpoint of its timeline.
+        cycle.memory.rewind = RewindState::Checkpoint;
+    }
+    Rule::Operation(cycle.cluster.operation.as_deref().unwrap_or(record.operation).summary())
+}
+
+/// Starts a job that stops the server.
+fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> Maybe {
+    match cycle.start("stop for the upgrade", job)? {
+        Ok(id) => cycle.tell_of_stop(id),
+        Err(_) => cycle.wake_within(RETRY),
+    }
+    Ok(Some(held(cycle, record)))
+}
+
+/// Starts the stopped primary. The caller has renewed the lock in this cycle.
+fn start_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let timeout = cycle.view.global.primary_start_timeout.max(FOLLOW_TIMEOUT);
+    if cycle.activate_watchdog()? && cycle.start("starting primary", Job::StartPrimary { timeout })?.is_ok() {
+        cycle.memory.start_event = Some(StartEvent::Start);
+    } else {
+        cycle.wake_within(RETRY);
+    }
+    Ok(Some(held(cycle, record)))
+}
+
+/// Whether the primary still waits for standbys with this progress, or a later one, to stream.
+fn awaits_standbys(cycle: &mut Cycle<'_>, record: Record<'_>, expected: &[MemberProgress]) -> bool {
+    let Some(status) = &cycle.view.status else { return false };
+    let streaming = status.replication.iter().filter(|row| row.state == "streaming").count();
+    let others = record.upgrade.members.iter().filter(|(name, _)| *name != cycle.me());
+    let awaited = others.filter(|(_, it)| expected.contains(&it.progress)).count();
+    let waits = streaming < awaited && record.elapsed < FOLLOW_TIMEOUT;
+    if waits {
+        cycle.wake_within(super::POLL);
+    }
+    waits
+}
+
+/// Whether commits wait for standbys. The usual rules would end that while the standbys are still starting.
+fn is_synchronous(cycle: &Cycle<'_>) -> bool {
+    let has_voters = !cycle.cluster.sync.sync_standby.is_empty();
+    sync::mode(cycle) != SynchronousMode::Off && (has_voters || cycle.view.global.synchronous_mode_strict)
+}

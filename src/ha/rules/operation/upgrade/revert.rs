@@ -1,0 +1,113 @@
+//! The two ways back to the old version: with all members' old files before the point of no return, and with those of
+//! the kept standby after it.
+
+use super::{FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous, note, start_primary, stop_server};
+use crate::cluster::operation::{Direction, MemberProgress, UpgradeStep, UpgradeWork};
+use crate::cluster::{PgState, StopMode};
+use crate::ha::Job;
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::rules::operation::RETRY;
+use std::time::Duration;
+
+/// Includes the shutdown of the primary, or the expiry of its lease.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Each member restores its files. The primary starts first, so that its standbys connect at once.
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    use MemberProgress::{Finished, Restored, Serving};
+    let (upgrade, running) = (record.upgrade, cycle.facts.running);
+    let leads = record.is_leader(cycle) && cycle.facts.has_lock;
+    match record.own {
+        Finished => return record.end_if_finished(cycle).map(|()| None),
+        Restored if leads && cycle.facts.is_primary => record.report(cycle, Serving)?,
+        Restored if leads && may_start(cycle) && cycle.renew()?.is_some() => return start_primary(cycle, record),
+        Restored if !running && awaits_primary(cycle, record) => return hold(cycle, record),
+        Serving if leads && is_synchronous(cycle) && awaits_standbys(cycle, record, &[Restored, Finished]) => {
+            return hold(cycle, record);
+        }
+        Restored | Serving => return record.report(cycle, Finished).map(|_| None),
+        _ if record.complete(cycle, UpgradeWork::Revert)? => {
+            record.report(cycle, if running && upgrade.stopped_at.is_none() { Finished } else { Restored })?
+        }
+        _ => false,
+    };
+    if running && record.own != Restored { Ok(None) } else { hold(cycle, record) }
+}
+
+/// Whether the server is a stopped primary that has not failed to start on the restored files.
+fn may_start(cycle: &Cycle<'_>) -> bool {
+    let server = &cycle.view.server;
+    let is_recent = cycle.memory.operation.step.as_ref().is_some_and(|(_, since)| server.state_since > *since);
+    let has_failed = is_recent && matches!(server.state, PgState::StartFailed | PgState::Crashed);
+    !cycle.facts.running && !server.facts.recovery_files && !has_failed && !cycle.in_standby_cluster()
+}
+
+fn awaits_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> bool {
+    let leader = &record.upgrade.leader;
+    let is_starting =
+        !matches!(record.upgrade.progress_of(leader), Some(MemberProgress::Serving | MemberProgress::Finished));
+    let left = FOLLOW_TIMEOUT.saturating_sub(record.elapsed);
+    let waits = !cycle.facts.has_lock && cycle.facts.leader.as_ref() == Some(leader) && is_starting && !left.is_zero();
+    if waits {
+        cycle.wake_within(left);
+    }
+    waits
+}
+
+/// The kept standby restores its files, the primary stops and releases the lock, and the kept standby takes it. Until
+/// then nothing is lost, and a failure returns to the new version.
+pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let kept = record.upgrade.kept.as_deref().unwrap_or_default();
+    if record.elapsed >= ROLLBACK_TIMEOUT || cycle.cluster.member(kept).is_none() && kept != cycle.me() {
+        give_up(cycle, record, format!("{kept} did not take over"))?;
+    } else if kept == cycle.me() {
+        return take_over(cycle, record);
+    } else if cycle.facts.has_lock && record.upgrade.progress_of(kept) == Some(MemberProgress::Restored) {
+        if !cycle.facts.running {
+            cycle.disable_watchdog();
+            cycle.release(None)?;
+            return Ok(Some(held(cycle, record)));
+        }
+        if cycle.renew()?.is_some() {
+            let job = Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
+            return stop_server(cycle, record, job);
+        }
+    }
+    hold(cycle, record)
+}
+
+fn give_up(cycle: &mut Cycle<'_>, record: Record<'_>, reason: String) -> Result<(), Stop> {
+    record
+        .write_with(cycle, Some(format!("the rollback has failed: {reason}")), |next| next.step = UpgradeStep::Follow)
+        .map(drop)
+}
+
+fn take_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    if record.own != MemberProgress::Restored {
+        match record.run(cycle, UpgradeWork::Unpark)? {
+            None => {}
+            Some(Ok(_)) => drop(record.report(cycle, MemberProgress::Restored)?),
+            Some(Err(error)) => give_up(cycle, record, error)?,
+        }
+        return hold(cycle, record);
+    }
+    cycle.wake_within(RETRY);
+    // A restarted agent may have promised a primary in failsafe mode not to take over.
+    let may_have_promised =
+        cycle.view.global.failsafe_mode && cycle.memory.failsafe.promised_until > Some(cycle.view.now);
+    let lease = match (cycle.facts.has_lock, cycle.facts.unlocked && !may_have_promised) {
+        (true, _) => cycle.renew()?,
+        (false, true) => cycle.acquire()?,
+        (false, false) => None,
+    };
+    if lease.is_some() {
+        let me = cycle.me();
+        record.write_with(cycle, None, |next| {
+            (next.step, next.direction) = (UpgradeStep::Follow, Direction::RolledBack);
+            for name in record.upgrade.members.keys().filter(|name| *name != me) {
+                note(next, name, MemberProgress::NeedsCopy, &[]);
+            }
+        })?;
+    }
+    Ok(Some(held(cycle, record)))
+}

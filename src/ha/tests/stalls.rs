@@ -1,0 +1,101 @@
+//! Servers that answer but make no progress: a standby's stream, the primary's WAL, a promotion.
+
+use super::sync::{STAYS, key, leading, listed, streams};
+use crate::cluster::*;
+use crate::config::settings::SynchronousMode::On;
+use crate::ha::memory::WalStall;
+use crate::ha::testing::*;
+use crate::ha::{Command, Job, JobKind, JobPhase, Rule, View};
+use crate::types::Lsn;
+
+fn successor() -> World {
+    world().peer(peer("b", 1000))
+}
+
+#[test]
+fn a_stalled_synchronous_standby_is_replaced_only_by_one_that_is_ahead() {
+    for (case, stalled, other, expected) in [
+        ("it only lags", vec![], 1000, None),
+        ("the other is ahead", vec![1], 1000, Some("c")),
+        ("the other is behind", vec![1], 800, None),
+        ("both are stalled", vec![1, 2], 1000, None),
+    ] {
+        let rows = [("b", "sync", 900), ("c", "async", other)];
+        let view = listed(streams(key(leading(On), "a", 0, &["b"]), &rows), "b").change(|v| {
+            let status = v.status.as_mut().unwrap();
+            status.replication.iter_mut().zip(1..).for_each(|(row, pid)| row.pid = pid);
+            status.stalled_senders = stalled;
+        });
+        let course = says(view, world(), STAYS);
+        let list = course.all().find_map(|command| match command {
+            Command::SetSyncNames(SyncNames::Own(list)) => Some(list.as_str()),
+            _ => None,
+        });
+        assert_eq!(list, expected, "{case}");
+    }
+}
+
+/// A primary whose flush position was `lsn` `seconds` ago, and whose processes have waited for `waiting` seconds.
+fn unflushed(wal_flush: WalFlush, lsn: u64, seconds: u64, waiting: Option<u64>) -> View {
+    view().primary().member("b", 1000).leader("a").change(|v| {
+        v.status.as_mut().unwrap().wal_flush = wal_flush;
+        let (since, waiting_since) = (v.now - secs(seconds), waiting.map(|seconds| v.now - secs(seconds)));
+        v.memory.wal_stall = Some(WalStall { lsn: Lsn(lsn), since, waiting_since, forced: false, is_overdue: false });
+    })
+}
+
+#[test]
+fn a_primary_that_flushes_no_wal_steps_down_within_ttl() {
+    let stalled = || unflushed(WalFlush::Awaited, 1000, 20, Some(20));
+    let course = does(stalled(), successor(), "demoting self because PostgreSQL flushes no WAL", Some(JobKind::Stop));
+    let Some(Job::Stop { mode, timeout, .. }) = course.job() else { panic!("{course:?}") };
+    assert!(*mode == StopMode::Immediate && timeout.unwrap() < secs(1), "{mode:?} {timeout:?}");
+
+    for (case, view, world, rule) in [
+        ("no successor", stalled(), world(), Rule::WalStalled),
+        ("maintenance mode", stalled().paused(), successor(), Rule::WalStalled),
+        ("too early", unflushed(WalFlush::Awaited, 1000, 19, Some(19)), successor(), Rule::Leader),
+        ("slow but moving", unflushed(WalFlush::Awaited, 999, 60, Some(60)), successor(), Rule::Leader),
+        ("flushed", unflushed(WalFlush::Done, 1000, 60, Some(60)), successor(), Rule::Leader),
+        ("no commit waits", unflushed(WalFlush::Pending, 1000, 60, Some(60)), successor(), Rule::Leader),
+        ("the first flush in a long time", unflushed(WalFlush::Awaited, 1000, 60, None), successor(), Rule::Leader),
+    ] {
+        let course = run(&view, &world);
+        assert_eq!((&course.finish.rule, course.job()), (&rule, None), "{case}");
+    }
+}
+
+#[test]
+fn a_flush_is_forced_once_and_never_on_an_idle_primary() {
+    let forces = |view: &View| run(view, &world()).finish.commands.contains(&Command::ProduceWal);
+    let pending = unflushed(WalFlush::Pending, 1000, 10, None);
+    assert!(forces(&pending));
+    let memory = run(&pending, &world()).finish.memory;
+    assert!(!forces(&pending.change(|v| v.memory = memory)));
+    assert!(!forces(&unflushed(WalFlush::Pending, 999, 10, None)));
+    assert!(!forces(&unflushed(WalFlush::Done, 1000, 10, None)));
+}
+
+#[test]
+fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last() {
+    let promoting = |lsn, seconds| {
+        view().member("b", 1000).leader("a").change(|v| {
+            v.server.role = Role::Promoted;
+            v.memory.promotion_replay = Some((Lsn(lsn), v.now - secs(seconds)));
+        })
+    };
+    let in_job = promoting(1000, 1).job(Job::Promote { wait: secs(10), timeline: None }, JobPhase::Promoting);
+    for (case, view, ends_conflicts) in [
+        ("replay advances", promoting(999, 400), false),
+        ("it stands still", promoting(1000, 1), true),
+        ("while the job runs", in_job, true),
+    ] {
+        let course = run(&view, &successor());
+        assert_eq!(course.finish.commands.contains(&Command::EndRecoveryConflicts), ends_conflicts, "{case}");
+        assert!(course.finish.rule != Rule::Leader && course.job().is_none(), "{case}");
+        assert_eq!(course.finish.wake_in, Some(secs(1)), "{case}");
+    }
+    assert_eq!(run(&promoting(1000, 300), &world()).finish.rule, Rule::PromotionUnfinished);
+    let sentence = "demoting self because WAL replay has stalled during the promotion";
+    does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
+}

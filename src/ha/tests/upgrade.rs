@@ -1,0 +1,181 @@
+//! The decisions of an upgrade that a kill at a random moment rarely reaches. `b` is the leader, and `c` is kept.
+
+use crate::cluster::operation::*;
+use crate::cluster::{ControlState, DataDir, PeerStatus, PgState, Revision};
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
+use crate::ha::election::{Election, Occasion, elect};
+use crate::ha::testing::*;
+use crate::ha::{Command, JobKind, Outcome, View};
+use crate::types::{Lsn, PgVersion};
+use MemberProgress::{Checked, NeedsCopy, Parked, Upgraded};
+use UpgradeStep::{Follow, PgUpgrade, Relink, Revert, Rollback, Start, Wait};
+
+const NEW_ID: &str = "7000000000000000002";
+
+/// The view of the stopped member `me`.
+fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
+    let participant =
+        |(name, progress): (&str, _)| (name.to_owned(), Participant { progress, ..Participant::default() });
+    let (system_id, parcel_digest) = (NEW_ID.to_owned(), String::new());
+    let upgrade = Upgrade {
+        from: 15,
+        to: 18,
+        check_only: false,
+        step,
+        direction: if step == Revert { Direction::Reverted } else { Direction::Forward },
+        leader: "b".to_owned(),
+        kept: Some("c".to_owned()),
+        old_system_id: SYSTEM_ID.to_string(),
+        estimate: Some(2.0),
+        checkpoint: Some(Lsn(800)),
+        new: Some(NewCluster { system_id, checkpoint: Lsn(900), seconds: 2.0, parcel_size: 1, parcel_digest }),
+        stopped_at: Some(view().wall),
+        members: ["a", "b", "c"].into_iter().zip(progress).map(participant).collect(),
+    };
+    let operation = Operation {
+        revision: Some(Revision(9)),
+        id: "1".to_owned(),
+        requested_by: "ann".to_owned(),
+        started_at: view().wall,
+        state: OperationState::Running,
+        error: None,
+        kind: OperationKind::Upgrade(Box::new(upgrade)),
+    };
+    let view = view().change(|v| v.me.name = me.to_owned()).member("c", 1000).leader("b").down(ControlState::ShutDown);
+    let view = view.change(|v| (v.server.state, v.server.facts.recovery_files) = (PgState::Stopped, me != "b"));
+    view.cluster_with(|cluster| cluster.operation = Some(operation.into()))
+}
+
+fn on_version(view: View, major: Option<u32>) -> View {
+    view.change(|v| v.server.facts.data_dir = DataDir::Present(major.map(|major| PgVersion(major * 10_000))))
+}
+
+fn unlocked_for(view: View, seconds: u64) -> View {
+    view.cluster_with(|cluster| cluster.leader = None)
+        .change(|v| v.memory.operation.unlocked_since = Some(v.now - secs(seconds)))
+}
+
+/// The step that the cycle has written, and the job that it has started.
+#[track_caller]
+fn result(view: &View, world: &World) -> (Option<UpgradeStep>, Option<JobKind>) {
+    let course = run(view, world);
+    let written = course.all().find_map(|command| match command {
+        Command::WriteOperation(operation) => operation.upgrade().map(|upgrade| upgrade.step),
+        _ => None,
+    });
+    (written, course.job().map(crate::ha::Job::kind))
+}
+
+#[test]
+fn without_the_leader_the_standbys_go_back_before_the_start_and_forward_after_it() {
+    for (step, me, seconds, expected) in [
+        (PgUpgrade, "a", 5, None),
+        (PgUpgrade, "a", 20, Some(Revert)),
+        (Relink, "c", 20, Some(Revert)),
+        (Start, "a", 20, Some(Follow)),
+        (Start, "c", 20, None),
+    ] {
+        let view = unlocked_for(at(step, me, [Upgraded, Upgraded, Parked]), seconds);
+        assert_eq!(result(&view, &world()), (expected, None), "{step:?} {me}");
+        assert!(!run(&view, &world()).asked.contains(&Command::AcquireLeader));
+    }
+}
+
+#[test]
+fn the_kept_standby_votes_until_it_may_have_been_copied() {
+    for (step, winners) in [(Follow, &["a"][..]), (Wait, &["a"]), (UpgradeStep::Finish, &[])] {
+        let view = at(step, "a", [Upgraded, Upgraded, Parked]).cluster_with(|cluster| {
+            (cluster.leader, cluster.sync.leader, cluster.sync.quorum) = (None, Some("b".to_owned()), 1);
+            cluster.sync.sync_standby = vec!["a".to_owned(), "c".to_owned()];
+        });
+        let global = Global { synchronous_mode: SynchronousMode::Quorum, ..Global::default() };
+        let cluster = view.cluster.as_ref().unwrap();
+        let answers = [peer("a", 1000), PeerStatus::unreachable("b"), PeerStatus::unreachable("c")];
+        let occasion = Occasion::Vacancy { former_leader: Some("b"), elapsed: secs(0) };
+        let result = elect(&Election { cluster, global: &global, answers: &answers, request: None, occasion });
+        assert_eq!(result.winners(), winners, "{step:?} {result:#?}");
+    }
+}
+
+#[test]
+fn the_new_version_starts_only_with_the_lock_and_an_unchanged_record() {
+    let start = || on_version(at(Start, "b", [Upgraded, Upgraded, Parked]), Some(18));
+    assert_eq!(result(&start(), &world()), (None, Some(JobKind::StartPrimary)));
+    assert_eq!(result(&start(), &world().change(|w| w.renew = Some(Outcome::Conflict))), (None, None));
+    assert_eq!(result(&start().paused(), &world()), (None, None));
+    let read = |view: View| world().change(|w| w.reload = view.cluster.ok());
+    assert_eq!(result(&unlocked_for(start(), 0), &read(start())), (None, Some(JobKind::StartPrimary)));
+    let late = run(&unlocked_for(start(), 0), &read(at(Follow, "b", [Upgraded, Upgraded, Parked])));
+    assert_eq!((late.job(), late.release()), (None, Some(None)));
+}
+
+#[test]
+fn a_failed_start_is_undone_only_if_the_control_file_is_unchanged() {
+    for (state, expected) in [(ControlState::ShutDown, Revert), (ControlState::InProduction, Follow)] {
+        let view =
+            at(Start, "b", [Upgraded, Upgraded, Parked]).down(state).change(|v| v.server.state = PgState::StartFailed);
+        assert_eq!(result(&view, &world()), (Some(expected), None));
+    }
+}
+
+#[test]
+fn the_point_of_no_return_needs_the_kept_standby_and_a_synchronous_one() {
+    let synchronous = |view: View| {
+        let view = view.change(|v| v.global.synchronous_mode = crate::config::settings::SynchronousMode::On);
+        view.cluster_with(|cluster| cluster.sync.sync_standby = vec!["a".to_owned()])
+    };
+    for (view, expected) in [
+        (at(Relink, "b", [Parked, Upgraded, Parked]), None),
+        (at(Relink, "b", [Upgraded, Upgraded, Checked]), None),
+        (at(Relink, "b", [Upgraded, Upgraded, NeedsCopy]), Some(Revert)),
+        (at(Relink, "b", [NeedsCopy, Upgraded, Parked]), Some(Start)),
+        (synchronous(at(Relink, "b", [NeedsCopy, Upgraded, Parked])), Some(Revert)),
+        (synchronous(at(Relink, "b", [Upgraded, Upgraded, Parked])), Some(Start)),
+    ] {
+        assert_eq!(result(&view, &world()), (expected, None));
+    }
+}
+
+#[test]
+fn data_is_replaced_only_from_a_running_primary_of_the_new_cluster() {
+    let done = world().change(|w| w.task = Some(TaskState::Done(Box::default())));
+    let view = |me, leader| {
+        on_version(at(Wait, me, [NeedsCopy, leader, Parked]), None)
+            .cluster_with(|c| c.initialize = Some(NEW_ID.to_owned()))
+    };
+    let serving = |me| view(me, MemberProgress::Serving);
+    assert_eq!(result(&serving("a"), &done), (None, Some(JobKind::Reinitialize)));
+    for view in [
+        serving("c"),
+        serving("a").paused(),
+        view("a", Upgraded),
+        serving("a").cluster_with(|cluster| cluster.initialize = Some(SYSTEM_ID.to_string())),
+        serving("a").member_with("b", |b| b.data.state = Some(PgState::Stopped)),
+    ] {
+        let course = run(&view, &done);
+        assert!(
+            course.job().is_none() && !course.all().any(|command| matches!(command, Command::RunTask(_))),
+            "{course:?}"
+        );
+    }
+}
+
+#[test]
+fn a_member_that_looks_complete_is_not_started_before_its_task_has_been_undone() {
+    assert_eq!(result(&at(Revert, "a", [Checked, Checked, Checked]), &world()), (None, None));
+    assert_eq!(result(&at(Revert, "a", [Checked, Checked, Checked]).paused(), &world()), (None, None));
+}
+
+#[test]
+fn a_rollback_stops_the_primary_only_when_the_old_files_are_in_place() {
+    let primary = |kept| {
+        let running = view().server;
+        at(Rollback, "b", [Upgraded, Upgraded, kept]).change(|v| v.server = running).primary()
+    };
+    assert_eq!(result(&primary(Parked), &world()), (None, None));
+    assert_eq!(result(&primary(MemberProgress::Restored), &world()), (None, Some(JobKind::Stop)));
+    let kept = at(Rollback, "c", [Upgraded, Upgraded, MemberProgress::Restored]);
+    assert_eq!(result(&kept, &world()), (None, None));
+    assert_eq!(result(&unlocked_for(kept, 0), &world()), (Some(Follow), None));
+}

@@ -1,0 +1,92 @@
+//! Sessions and processes that block a start, a promotion or a shutdown.
+
+use super::connection::local::LocalConnection;
+use super::process::activity;
+use super::{LogicalSender, PgError};
+use crate::cluster::Postmaster;
+use crate::sys::{self, Process};
+use rustix::process::Signal;
+use tracing::warn;
+
+/// The blocker can be identified only when the startup process waits for a lock. For snapshots, buffer pins and
+/// tablespaces, every transaction older than a second is treated as a blocker. Before PostgreSQL 13, a wait for a
+/// snapshot has no wait event.
+const END_CONFLICTS: &str = "WITH startup AS (SELECT pid, wait_event_type, wait_event FROM pg_catalog.pg_stat_activity \
+        WHERE backend_type = 'startup'), \
+    blockers AS (SELECT a.pid, a.usename, a.datname FROM pg_catalog.pg_stat_activity a, startup s \
+        WHERE a.backend_type = 'client backend' AND a.pid <> pg_catalog.pg_backend_pid() AND CASE \
+        WHEN s.wait_event_type = 'Lock' THEN a.pid IN (SELECT h.pid FROM pg_catalog.pg_locks w \
+            JOIN pg_catalog.pg_locks h USING (locktype, database, relation) \
+            WHERE w.pid = s.pid AND NOT w.granted AND h.granted) \
+        WHEN s.wait_event_type IN ('BufferPin', 'Buffer') OR s.wait_event LIKE 'RecoveryConflict%' \
+            OR s.wait_event IS NULL AND pg_catalog.current_setting('server_version_num')::int < 130000 \
+            THEN coalesce(a.xact_start < pg_catalog.now() - interval '1 s', a.backend_xmin IS NOT NULL) \
+        ELSE false END OFFSET 0) \
+    SELECT pid, usename, datname, pg_catalog.pg_terminate_backend(pid) FROM blockers \
+    WHERE pg_catalog.pg_is_in_recovery()";
+
+const LOGICAL_SENDERS: &str = "SELECT r.pid, s.slot_name, \
+        greatest(pg_catalog.pg_wal_lsn_diff(CASE WHEN pg_catalog.pg_is_in_recovery() \
+            THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_lsn() END, \
+            coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) \
+    FROM pg_catalog.pg_stat_replication r JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid \
+    WHERE s.slot_type = 'logical'";
+
+/// Both queries need PostgreSQL 10.
+fn is_supported(connection: &LocalConnection) -> bool {
+    connection.told_version().is_some_and(|version| version.at_least(100_000))
+}
+
+/// Terminates the sessions that the startup process is waiting for.
+pub(super) async fn end_recovery_conflicts(connection: &LocalConnection) -> Result<(), PgError> {
+    if !is_supported(connection) {
+        return Ok(());
+    }
+    for row in connection.query(END_CONFLICTS).await? {
+        let [pid, user, database] = [0, 1, 2].map(|column| row.text(column).unwrap_or_default());
+        warn!(
+            "Terminated session {pid} (user {user}, database {database}): it blocked WAL replay during the promotion"
+        );
+    }
+    Ok(())
+}
+
+/// The WAL senders of logical replication.
+pub(super) async fn logical_senders(connection: &LocalConnection) -> Result<Vec<LogicalSender>, PgError> {
+    if !is_supported(connection) {
+        return Ok(Vec::new());
+    }
+    let rows = connection.query(LOGICAL_SENDERS).await?;
+    let senders = rows.iter().filter_map(|row| {
+        let process = sys::stat(row.parse(0)?)?;
+        let (slot, backlog) = (row.text(1)?.to_owned(), row.parse(2)?);
+        Some(LogicalSender { pid: process.pid, start_ticks: process.start_ticks, slot, backlog })
+    });
+    Ok(senders.collect())
+}
+
+/// Sends SIGTERM, because a server that is shutting down accepts no connections. Returns whether the process still
+/// existed.
+pub(super) fn end_sender(sender: &LogicalSender) -> bool {
+    let Ok(Some(process)) = Process::open(sender.pid, sender.start_ticks) else { return false };
+    process.signal(Signal::TERM).unwrap_or(false)
+}
+
+/// The bytes that the checkpointer has written. `None` if there is no checkpointer or no I/O accounting.
+pub(super) fn checkpointer_writes(postmaster: Postmaster) -> Option<u64> {
+    let is_checkpointer = |title: String| {
+        title.trim_end().trim_end_matches(" process").ends_with(": checkpointer")
+            || title.contains(": checkpointer performing")
+    };
+    let children = sys::children_of(postmaster.pid);
+    let checkpointer = children.iter().find(|child| sys::command_line(child.pid).is_some_and(is_checkpointer))?;
+    let counters = std::fs::read_to_string(format!("/proc/{}/io", checkpointer.pid)).ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok())
+}
+
+/// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
+pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
+    let is_startup = |title: String| title.contains(": startup ") || title.trim_end().ends_with(": startup");
+    let children = sys::children_of(postmaster.pid);
+    activity::io_of_tree(children.iter().find(|child| sys::command_line(child.pid).is_some_and(is_startup))?.pid)
+}

@@ -1,0 +1,48 @@
+//! Measures whether processes still do work, for waits whose length cannot be predicted.
+
+use super::process_tree::descendants;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The bytes that a process and its descendants have read and written. `None` without I/O accounting.
+#[must_use]
+pub fn io_of_tree(root: i32) -> Option<u64> {
+    let own = io_of(root)?;
+    Some(descendants(root).iter().filter_map(|process| io_of(process.pid)).fold(own, u64::wrapping_add))
+}
+
+fn io_of(pid: i32) -> Option<u64> {
+    let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    let bytes = |line: &str| line.strip_prefix("rchar: ").or_else(|| line.strip_prefix("wchar: "))?.parse().ok();
+    Some(counters.lines().filter_map(bytes).fold(0, u64::wrapping_add))
+}
+
+/// The total size of the files below a directory, including linked WAL and tablespace directories.
+fn size_of(directory: &Path, depth: u32) -> u64 {
+    let size = |entry: std::fs::DirEntry| match std::fs::metadata(entry.path()) {
+        Ok(found) if found.is_dir() => depth.checked_sub(1).map_or(0, |depth| size_of(&entry.path(), depth)),
+        Ok(found) => found.len(),
+        Err(_) => 0,
+    };
+    std::fs::read_dir(directory).into_iter().flatten().flatten().map(size).fold(0, u64::wrapping_add)
+}
+
+/// The progress of a program. The size of the data directory counts too, because a script may only wait for another
+/// host or for the server to do the work.
+pub(super) async fn of_program(pid: i32, data_dir: Option<PathBuf>) -> Option<u64> {
+    /// Down to `pg_tblspc/OID/VERSION/DATABASE`.
+    const DEPTH: u32 = 4;
+    let measure = move || Some(io_of_tree(pid)?.wrapping_add(data_dir.map_or(0, |path| size_of(&path, DEPTH))));
+    tokio::task::spawn_blocking(measure).await.ok().flatten()
+}
+
+/// Returns when `measure` has had the same value for `length`. `None` counts as progress.
+pub async fn unchanged_for(length: Duration, mut measure: impl AsyncFnMut() -> Option<u64>) {
+    const CHECKS: u32 = 10;
+    let (mut last, mut unchanged) = (None, 0);
+    while unchanged < CHECKS {
+        tokio::time::sleep(length / CHECKS).await;
+        let now = measure().await;
+        (last, unchanged) = (now, if now.is_some() && now == last { unchanged + 1 } else { 0 });
+    }
+}

@@ -1,0 +1,118 @@
+use super::*;
+use crate::cluster::operation::UpgradeWork;
+
+pub(in crate::postgres::upgrade) fn put(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+fn layout_of(data: &Path, id: &str) -> Layout {
+    Layout::new(data, &UpgradeTask { id: id.to_owned(), from: 17, to: 18, work: UpgradeWork::CleanUp })
+}
+
+/// A data directory of version 17 below `root`, with a tablespace and its WAL elsewhere.
+pub(in crate::postgres::upgrade) fn old_cluster(root: &Path) -> Layout {
+    let data = root.join("data");
+    for (path, text) in
+        [("PG_VERSION", "17\n"), ("global/pg_control", "old"), ("base/5/16384", "rows"), ("pg_hba.conf", "hba")]
+    {
+        put(&data.join(path), text);
+    }
+    put(&root.join("wal/0000000200000000000000AA"), "old");
+    put(&root.join("space/PG_17_1/5/16390"), "more rows");
+    fs::create_dir(data.join("pg_tblspc")).unwrap();
+    symlink(root.join("wal"), data.join("pg_wal")).unwrap();
+    symlink(root.join("space"), data.join("pg_tblspc/16385")).unwrap();
+    let layout = layout_of(&data, "1");
+    layout.begin().unwrap();
+    layout
+}
+
+/// Does to the parked directory what pg_upgrade does.
+pub(in crate::postgres::upgrade) fn link_new_cluster(layout: &Layout) {
+    let (old, new) = (layout.old(), layout.next());
+    for (path, text) in
+        [("PG_VERSION", "18\n"), ("global/pg_control", "new"), ("base/5/1259", "catalog"), ("pg_hba.conf", "")]
+    {
+        put(&new.join(path), text);
+    }
+    put(&layout.next_wal().join("0000000100000000000000AC"), "new");
+    fs::create_dir_all(new.join("pg_tblspc")).unwrap();
+    symlink(layout.next_wal(), new.join("pg_wal")).unwrap();
+    symlink(fs::read_link(old.join("pg_tblspc/16385")).unwrap(), new.join("pg_tblspc/16385")).unwrap();
+    fs::create_dir_all(new.join("pg_tblspc/16385/PG_18_2/5")).unwrap();
+    fs::hard_link(old.join("base/5/16384"), new.join("base/5/16384")).unwrap();
+    fs::hard_link(old.join("pg_tblspc/16385/PG_17_1/5/16390"), new.join("pg_tblspc/16385/PG_18_2/5/16390")).unwrap();
+    fs::rename(old.join("global/pg_control"), old.join("global/pg_control.old")).unwrap();
+}
+
+/// All files below `root` as `path=content`, without following symlinks.
+pub(in crate::postgres::upgrade) fn contents(root: &Path) -> Vec<String> {
+    let (mut found, mut open) = (Vec::new(), vec![root.to_owned()]);
+    while let Some(path) = open.pop() {
+        match fs::read_dir(&path) {
+            _ if path.is_symlink() => {}
+            Ok(entries) => open.extend(entries.map(|entry| entry.unwrap().path())),
+            Err(_) => found.push(format!(
+                "{}={}",
+                path.strip_prefix(root).unwrap().display(),
+                fs::read_to_string(&path).unwrap().trim()
+            )),
+        }
+    }
+    found.sort();
+    found
+}
+
+const OLD: [&str; 6] = [
+    "data/PG_VERSION=17",
+    "data/base/5/16384=rows",
+    "data/global/pg_control=old",
+    "data/pg_hba.conf=hba",
+    "space/PG_17_1/5/16390=more rows",
+    "wal/0000000200000000000000AA=old",
+];
+
+#[test]
+fn the_old_files_come_back_from_every_point() {
+    let half_parked = |layout: &Layout| {
+        layout.make_directory(&layout.old()).unwrap();
+        move_entries(&layout.data, &layout.old(), |name| [VERSION, "base"].contains(&name)).unwrap();
+    };
+    let half_installed = |layout: &Layout| move_entries(&layout.next(), &layout.data, |name| name == "global").unwrap();
+    let steps: [&dyn Fn(&Layout); 5] =
+        [&half_parked, &|layout| layout.park().unwrap(), &link_new_cluster, &half_installed, &|layout| {
+            layout.install().unwrap()
+        }];
+    for done in 1..=steps.len() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = old_cluster(root.path());
+        steps[..done].iter().for_each(|step| step(&layout));
+        assert_eq!(layout.data.join(VERSION).exists(), done == steps.len(), "no server starts on a mixture");
+        assert!(layout.has_moved_files());
+        layout.unpark().unwrap();
+        assert!(!layout.has_moved_files());
+        layout.clean_up().unwrap();
+        assert_eq!(contents(root.path()), OLD, "after {done} steps");
+    }
+}
+
+#[test]
+fn the_files_of_an_earlier_upgrade_are_never_put_back() {
+    let root = tempfile::tempdir().unwrap();
+    let layout = old_cluster(root.path());
+    layout.park().unwrap();
+    link_new_cluster(&layout);
+    for _ in 0..2 {
+        layout.park().and_then(|()| layout.install()).unwrap();
+    }
+    // pg_rewind copies nothing below such a name.
+    assert!(root.path().join("space/pgsql_tmp.PG_17_1").exists() && !root.path().join("space/PG_17_1").exists());
+    let later = layout_of(&layout.data, "2");
+    assert!(!later.has_moved_files() && later.park().is_err());
+    later.clean_up().unwrap();
+    let new =
+        ["data/PG_VERSION=18", "data/base/5/1259=catalog", "data/base/5/16384=rows", "data/global/pg_control=new"];
+    let rest = ["data/pg_hba.conf=hba", "space/PG_18_2/5/16390=more rows", "wal/0000000100000000000000AC=new"];
+    assert_eq!(contents(root.path()), [&new[..], &rest[..]].concat());
+}

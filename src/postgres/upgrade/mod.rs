@@ -1,0 +1,154 @@
+//! A member's local work in a major upgrade. The rules decide when each task runs, and only one runs at a time.
+
+mod check;
+mod facts;
+mod finalize;
+mod layout;
+mod parcel;
+mod tools;
+mod transfer;
+
+pub use transfer::read_parcel;
+
+use super::instance::Instance;
+use super::process::postmaster;
+use super::{Cancel, PgError, files};
+use crate::cluster::ControlState;
+use crate::cluster::operation::{NewCluster, TaskReport, UpgradeTask, UpgradeWork};
+use crate::net::HttpOptions;
+use crate::types::Lsn;
+use layout::Layout;
+use tools::Tools;
+use tracing::{error, info};
+
+/// The context of a task.
+struct Work<'a> {
+    instance: &'a Instance,
+    task: &'a UpgradeTask,
+    layout: Layout,
+    cancel: &'a Cancel,
+}
+
+/// Runs a task. Processes that an interrupted one has left behind are stopped first.
+pub(super) async fn run(
+    instance: &Instance,
+    task: &UpgradeTask,
+    http: HttpOptions,
+    cancel: &Cancel,
+) -> Result<TaskReport, PgError> {
+    let work = Work { instance, task, layout: Layout::new(&instance.data_dir(), task), cancel };
+    tools::end_leftovers(&work.layout.work()).await?;
+    let done = |()| TaskReport::default();
+    let result = match &task.work {
+        UpgradeWork::Check { is_leader, prepares } => check::run(&work, *is_leader, *prepares).await,
+        UpgradeWork::PgUpgrade => {
+            pg_upgrade(&work).await.map(|new| TaskReport { new: Some(new), ..TaskReport::default() })
+        }
+        UpgradeWork::Park { checkpoint } => park(&work, *checkpoint).await.map(done),
+        UpgradeWork::Relink { api_url, new } => relink(&work, http, api_url, new).await.map(done),
+        UpgradeWork::Unpark => unpark(&work).await.map(done),
+        UpgradeWork::Revert => async {
+            unpark(&work).await?;
+            clean_up(&work).await
+        }
+        .await
+        .map(done),
+        UpgradeWork::Finalize { is_rollback } => finalize::run(&work, *is_rollback).await,
+        UpgradeWork::CleanUp => clean_up(&work).await.map(done),
+    };
+    tools::end_leftovers(&work.layout.work()).await?;
+    result.inspect_err(|error| {
+        if *error != PgError::Cancelled {
+            error!("A step of the upgrade has failed: {error}");
+        }
+    })
+}
+
+impl Work<'_> {
+    /// Runs file operations on another thread. They are never interrupted.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        what: &str,
+        step: impl FnOnce(&Layout) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, PgError> {
+        let layout = self.layout.clone();
+        let result = tokio::task::spawn_blocking(move || step(&layout)).await.map_err(std::io::Error::other);
+        result.flatten().map_err(|error| PgError::File(format!("could not {what}: {error}")))
+    }
+
+    async fn refuse_while_running(&self) -> Result<(), PgError> {
+        match postmaster::find(self.instance) {
+            Some(running) => Err(PgError::Program(format!("PostgreSQL is still running (pid={})", running.pid))),
+            None => postmaster::ensure_unused(self.instance).await,
+        }
+    }
+}
+
+async fn move_aside(work: &Work<'_>) -> Result<(), PgError> {
+    work.refuse_while_running().await?;
+    work.on_disk("move the old files aside", Layout::park).await
+}
+
+/// A standby that lacks one commit could be relinked without any error, so only the control file is proof.
+async fn park(work: &Work<'_>, checkpoint: Lsn) -> Result<(), PgError> {
+    move_aside(work).await?;
+    let control = Tools::of(work, work.task.from).await?.control_data(&work.layout.old()).await?;
+    match (control.state, control.checkpoint_lsn) {
+        (ControlState::ShutDownInRecovery, own) if own == checkpoint => Ok(()),
+        (ControlState::ShutDownInRecovery, own) => Err(PgError::Program(format!(
+            "its latest checkpoint is at {own}, but the primary's shutdown checkpoint is at {checkpoint}"
+        ))),
+        _ => Err(PgError::Program("it did not shut down cleanly".to_owned())),
+    }
+}
+
+async fn pg_upgrade(work: &Work<'_>) -> Result<NewCluster, PgError> {
+    let (layout, result_file) = (&work.layout, work.layout.work().join("result"));
+    move_aside(work).await?;
+    let earlier = std::fs::read(&result_file).ok().map(|text| serde_json::from_slice::<NewCluster>(&text));
+    let new = match earlier {
+        Some(Ok(new)) => new,
+        Some(Err(_)) => return Err(PgError::Program("pg_upgrade was interrupted".to_owned())),
+        None => {
+            files::write(&result_file, b"", 0o600)?;
+            let (old, new) = (Tools::of(work, work.task.from).await?, Tools::of(work, work.task.to).await?);
+            let superuser = work.on_disk("read the superuser's name", |layout| layout.read("superuser")).await?;
+            info!("Running pg_upgrade");
+            let seconds =
+                new.pg_upgrade(&old, &superuser, (&layout.old(), &layout.next()), tools::Purpose::Upgrade).await?;
+            info!("pg_upgrade has finished after {seconds:.1} s");
+            let control = new.control_data(&layout.next()).await?;
+            let segment = tools::control_line(&control, "Latest checkpoint's REDO WAL file")?.to_owned();
+            let (parcel_size, parcel_digest) =
+                work.on_disk("write the parcel", move |layout| parcel::pack(layout, &segment)).await?;
+            let system_id = tools::control_line(&control, "Database system identifier")?.to_owned();
+            let new = NewCluster { system_id, checkpoint: control.checkpoint_lsn, seconds, parcel_size, parcel_digest };
+            files::write(&result_file, &serde_json::to_vec(&new).unwrap_or_default(), 0o600)?;
+            new
+        }
+    };
+    work.on_disk("put the new files in place", Layout::install).await?;
+    Ok(new)
+}
+
+async fn relink(work: &Work<'_>, http: HttpOptions, api_url: &str, new: &NewCluster) -> Result<(), PgError> {
+    work.refuse_while_running().await?;
+    if !work.layout.work().join("unpacked").exists() {
+        transfer::fetch(work, http, api_url, new).await?;
+        let unpack = |layout: &Layout| parcel::unpack(layout).and_then(|()| layout.write("unpacked", ""));
+        work.on_disk("unpack the parcel", unpack).await?;
+    }
+    work.on_disk("put the new files in place", Layout::install).await
+}
+
+async fn unpark(work: &Work<'_>) -> Result<(), PgError> {
+    if !work.layout.has_moved_files() {
+        return Ok(());
+    }
+    work.refuse_while_running().await?;
+    work.on_disk("put the old files back", Layout::unpark).await
+}
+
+async fn clean_up(work: &Work<'_>) -> Result<(), PgError> {
+    work.on_disk("remove the files of the upgrade", Layout::clean_up).await
+}

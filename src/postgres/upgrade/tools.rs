@@ -1,0 +1,247 @@
+//! Runs the binaries of one major version on the data directories inside the work directory.
+
+use super::Work;
+use crate::cluster::ControlData;
+use crate::postgres::configuration::places::postgresql_conf;
+use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::data_dir::controldata;
+use crate::postgres::process::postmaster;
+use crate::postgres::process::program::{Finished, Program};
+use crate::postgres::{PgError, programs};
+use crate::sys::{self, Process, ProcessStat};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tracing::{debug, error};
+
+/// Names only the socket: these servers do not listen on TCP.
+const PORT: &str = "50432";
+const LEFTOVER_POLL: Duration = Duration::from_millis(50);
+/// Rounds of polling after SIGQUIT, and in all.
+const QUIT_ROUNDS: u32 = 40;
+const ALL_ROUNDS: u32 = 100;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Purpose {
+    /// A scratch server beside the real one.
+    Trial,
+    Upgrade,
+}
+
+pub(super) struct Tools<'a> {
+    work: &'a Work<'a>,
+    major: u32,
+    directory: PathBuf,
+    /// Private, because the servers trust every local connection. Its path must be short.
+    sockets: PathBuf,
+}
+
+impl<'a> Tools<'a> {
+    pub async fn of(work: &'a Work<'a>, major: u32) -> Result<Self, PgError> {
+        let directory = programs::directory(work.instance, major).await?;
+        let random: String = std::iter::repeat_with(fastrand::alphanumeric).take(12).collect();
+        let sockets = std::env::temp_dir().join(format!("patroni-{random}"));
+        let made = std::fs::DirBuilder::new().mode(0o700).create(&sockets);
+        made.map_err(|error| PgError::File(format!("could not create {}: {error}", sockets.display())))?;
+        Ok(Self { work, major, directory, sockets })
+    }
+
+    /// A binary that runs in the work directory, by which [`end_leftovers`] recognizes it.
+    pub fn program(&self, name: &str) -> Program {
+        let program = Program::of_version(self.work.instance, self.directory.join(name));
+        program.in_directory(self.work.layout.work()).keep_output()
+    }
+
+    /// Runs a binary. Its failure is an error with the end of its output.
+    pub async fn run(&self, what: &str, program: Program) -> Result<Finished, PgError> {
+        let finished = program.run(self.work.cancel).await?;
+        if finished.success() {
+            return Ok(finished);
+        }
+        error!("{what} exited with code={}:\n{}{}", finished.code, finished.stdout, finished.stderr);
+        let output = if finished.stderr.trim().is_empty() { &finished.stdout } else { &finished.stderr };
+        Err(PgError::Program(format!("{what} failed: {}", last_lines(output))))
+    }
+
+    pub async fn control_data(&self, data_dir: &Path) -> Result<ControlData, PgError> {
+        let program = self.program("pg_controldata").arg(data_dir).env("LC_ALL", "C");
+        let parsed = controldata::parse(&self.run("pg_controldata", program).await?.stdout);
+        parsed.ok_or_else(|| PgError::Program("pg_controldata printed no cluster state".to_owned()))
+    }
+
+    /// The server options for a data directory. The server reads the member's configuration, so that it loads the same
+    /// libraries and records the same limits, but it has no clients and does not touch the archive.
+    fn options(&self, data_dir: &Path, purpose: Purpose) -> Result<String, PgError> {
+        let (instance, hba) = (self.work.instance, self.work.layout.work().join("hba"));
+        let failed =
+            |error: std::io::Error| PgError::File(format!("could not prepare {}: {error}", data_dir.display()));
+        let automatic = std::fs::read(instance.data_dir().join("postgresql.auto.conf")).unwrap_or_default();
+        std::fs::write(data_dir.join("postgresql.auto.conf"), automatic).map_err(failed)?;
+        std::fs::write(&hba, "local all all trust\n").map_err(failed)?;
+        let config_file = std::path::absolute(postgresql_conf(instance)).map_err(failed)?;
+        let paths = [
+            ("config_file", &*config_file),
+            ("data_directory", data_dir),
+            ("hba_file", &hba),
+            ("external_pid_file", &self.sockets.join("pid")),
+        ];
+        let mut options: Vec<String> =
+            paths.iter().map(|(name, path)| format!("-c {name}='{}'", path.display())).collect();
+        // Without archiving, a checkpoint would remove WAL that is still to be archived.
+        let common = "archive_mode=off wal_keep_size=1000GB max_slot_wal_keep_size=-1 synchronous_standby_names= ssl=off \
+            logging_collector=off log_destination=stderr shared_buffers=64MB huge_pages=off statement_timeout=0 \
+            lock_timeout=0 default_transaction_read_only=off";
+        let by_version = if self.major < 15 { "stats_temp_directory=pg_stat_tmp" } else { "" };
+        let by_purpose = if purpose == Purpose::Trial { "max_worker_processes=0 fsync=off autovacuum=off" } else { "" };
+        options.extend(
+            [common, by_version, by_purpose]
+                .iter()
+                .flat_map(|text| text.split_whitespace())
+                .map(|option| format!("-c {option}")),
+        );
+        Ok(options.join(" "))
+    }
+
+    /// Starts a scratch server and returns how to connect to it.
+    pub async fn start(&self, data_dir: &Path, superuser: &str) -> Result<Conninfo, PgError> {
+        let (log, sockets) = (data_dir.with_extension("log"), self.sockets.display());
+        let options = self.options(data_dir, Purpose::Trial)?;
+        let options = format!("{options} -c listen_addresses= -c port={PORT} -c unix_socket_directories='{sockets}'");
+        let program =
+            self.program("pg_ctl").args(["start", "-w", "-o", &options, "-D"]).arg(data_dir).arg("-l").arg(&log);
+        if !program.run(self.work.cancel).await?.success() {
+            return Err(PgError::Program(last_lines(&std::fs::read_to_string(log).unwrap_or_default())));
+        }
+        let conn = [
+            ("host", &*sockets.to_string()),
+            ("port", PORT),
+            ("user", superuser),
+            ("dbname", "template1"),
+            ("sslmode", "disable"),
+        ];
+        Ok(conn.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    pub async fn stop(&self, data_dir: &Path) -> Result<(), PgError> {
+        self.run("pg_ctl stop", self.program("pg_ctl").args(["stop", "-w", "-m", "fast", "-D"]).arg(data_dir))
+            .await
+            .map(drop)
+    }
+
+    /// Runs this version's `pg_upgrade --link`, and returns how many seconds it took.
+    pub async fn pg_upgrade(
+        &self,
+        old: &Self,
+        superuser: &str,
+        (from, to): (&Path, &Path),
+        purpose: Purpose,
+    ) -> Result<f64, PgError> {
+        let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(8));
+        let program = self
+            .program("pg_upgrade")
+            .args([
+                "--link",
+                "--username",
+                superuser,
+                "--jobs",
+                &jobs.to_string(),
+                "--old-port",
+                PORT,
+                "--new-port",
+                PORT,
+            ])
+            .args([Path::new("--old-bindir"), &old.directory, Path::new("--new-bindir"), &self.directory])
+            .args([
+                Path::new("--old-datadir"),
+                from,
+                Path::new("--new-datadir"),
+                to,
+                Path::new("--socketdir"),
+                &self.sockets,
+            ])
+            .args(["--old-options", &old.options(from, purpose)?, "--new-options", &self.options(to, purpose)?])
+            .args((purpose == Purpose::Trial).then_some("--no-sync"));
+        let began = self.work.instance.clock().mono();
+        match self.run("pg_upgrade", program).await {
+            Ok(_) => Ok(self.work.instance.clock().mono().since(began).as_secs_f64()),
+            Err(PgError::Program(summary)) => {
+                Err(PgError::Program(details(to).map_or(summary, |it| format!("pg_upgrade failed: {it}"))))
+            }
+            Err(other) => Err(other),
+        }
+    }
+}
+
+impl Drop for Tools<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_dir_all(&self.sockets) {
+            debug!("could not remove {}: {error}", self.sockets.display());
+        }
+    }
+}
+
+pub(super) fn control_line<'c>(control: &'c ControlData, label: &str) -> Result<&'c str, PgError> {
+    let line = control.lines.iter().find(|(known, _)| known == label).map(|(_, value)| value.as_str());
+    line.ok_or_else(|| PgError::Program(format!("pg_controldata printed no \"{label}\"")))
+}
+
+fn last_lines(output: &str) -> String {
+    let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    lines.get(lines.len().saturating_sub(5)..).unwrap_or_default().join(" ")
+}
+
+/// What `pg_upgrade` has written to its report and log files, which are removed with the work directory.
+fn details(new_data_dir: &Path) -> Option<String> {
+    let list =
+        |directory: PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let runs = list(new_data_dir.join("pg_upgrade_output.d"));
+    let mut found = Vec::new();
+    for file in runs.flat_map(|run| list(run.clone()).chain(list(run.join("log")))) {
+        let (name, text) = (file.file_name()?.to_string_lossy(), std::fs::read_to_string(&file).unwrap_or_default());
+        if let Some(topic) = name.strip_suffix(".txt") {
+            found.push(format!(
+                "{}: {}",
+                topic.replace('_', " "),
+                text.lines().take(20).map(str::trim).collect::<Vec<_>>().join(" ")
+            ));
+        } else if name.ends_with(".log") {
+            let is_error =
+                |line: &&str| line.contains("error:") || line.contains("FATAL:") && !line.contains("starting up");
+            found.extend(text.lines().filter(is_error).take(3).map(str::to_owned));
+        }
+    }
+    Some(found.join("; ")).filter(|text| !text.is_empty())
+}
+
+/// Stops the PostgreSQL processes that work in this directory or below it. They outlive an agent that is killed.
+pub(super) async fn end_leftovers(work: &Path) -> Result<(), PgError> {
+    let Ok(work) = work.canonicalize() else { return Ok(()) };
+    let is_left = |process: &ProcessStat| {
+        let is_tool = |name: String| {
+            name.starts_with("pg_") || ["postgres", "psql", "initdb", "vacuumdb"].contains(&name.as_str())
+        };
+        let is_here = std::fs::read_link(format!("/proc/{}/cwd", process.pid)).is_ok_and(|cwd| cwd.starts_with(&work));
+        !process.ended && is_here && sys::executable_name(process.pid).is_some_and(is_tool)
+    };
+    for round in 0..ALL_ROUNDS {
+        let left: Vec<ProcessStat> = sys::process_stats().into_iter().filter(is_left).collect();
+        if left.is_empty() {
+            return Ok(());
+        }
+        if round >= QUIT_ROUNDS {
+            postmaster::kill(&left).await;
+        }
+        // SIGQUIT lets a server release its shared memory. For other programs it would write a core file.
+        for process in left.iter().filter(|_| round < QUIT_ROUNDS) {
+            let is_server = sys::executable_name(process.pid).is_some_and(|name| name == "postgres");
+            let signal = if is_server { rustix::process::Signal::QUIT } else { rustix::process::Signal::KILL };
+            if let Ok(Some(found)) = Process::open(process.pid, process.start_ticks)
+                && let Err(error) = found.signal(signal)
+            {
+                debug!("could not signal process {}: {error}", process.pid);
+            }
+        }
+        tokio::time::sleep(LEFTOVER_POLL).await;
+    }
+    Err(PgError::Program(format!("processes are still running in {}", work.display())))
+}

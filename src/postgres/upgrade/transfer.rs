@@ -1,0 +1,77 @@
+//! Passes the parcel from the leader's agent to the standbys, in pieces.
+//!
+//! Write access to the DCS is what makes an agent a member, so the `operation` key authenticates both sides. It has the
+//! SHA-256 of a token that only the standby knows, and that of the parcel.
+
+use super::Work;
+use super::layout::work_directory;
+use super::parcel::{Hashed, PARCEL};
+use crate::cluster::operation::{NewCluster, hex, token_digest};
+use crate::net::{HttpClient, HttpOptions, HttpRequest};
+use crate::postgres::PgError;
+use crate::postgres::process::program::pause;
+use crate::types::address::UrlParts;
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
+use std::time::Duration;
+
+const PIECE: u64 = 4 << 20;
+const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Enough for a restart of the leader's agent.
+const TRIES: u32 = 15;
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Creates this member's token, and returns its digest.
+pub(super) async fn create_token(work: &Work<'_>) -> Result<String, PgError> {
+    work.on_disk("create a token", |layout| {
+        let mut random = [0; 32];
+        openssl::rand::rand_bytes(&mut random)?;
+        layout.write("token", &hex(&random)).map(|()| token_digest(&hex(&random)))
+    })
+    .await
+}
+
+/// The piece of the parcel that starts at `offset`. Blocks.
+///
+/// # Errors
+/// There is no parcel, or it cannot be read.
+pub fn read_parcel(data_dir: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    let mut file = std::fs::File::open(work_directory(data_dir).join(PARCEL))?;
+    file.seek(io::SeekFrom::Start(offset))?;
+    let mut piece = Vec::with_capacity(usize::try_from(PIECE).unwrap_or_default());
+    file.take(PIECE).read_to_end(&mut piece)?;
+    Ok(piece)
+}
+
+/// Downloads the parcel into the work directory and verifies it.
+pub(super) async fn fetch(work: &Work<'_>, http: HttpOptions, api_url: &str, new: &NewCluster) -> Result<(), PgError> {
+    let api =
+        UrlParts::of(api_url).ok_or_else(|| PgError::Program(format!("the leader's api_url {api_url} is invalid")))?;
+    let (url, client) = (format!("{}://{}/parcel", api.scheme, api.address), HttpClient::new(http));
+    let token = work.on_disk("read the token", |layout| layout.read("token")).await?;
+    let mut file = work.on_disk("create the parcel", Hashed::create).await?;
+    let (mut offset, mut failures) = (0, 0);
+    while offset < new.parcel_size {
+        let body = serde_json::json!({"member": work.instance.settings().name, "token": token, "offset": offset});
+        let request = HttpRequest { method: hyper::Method::POST, url: &url, body: Some(&body), timeout: PIECE_TIMEOUT };
+        let reason = match client.send(request).await {
+            Ok(answer) if answer.status == 200 && !answer.body.is_empty() => {
+                (offset, failures) = (offset + answer.body.len() as u64, 0);
+                file = work.on_disk("write the parcel", move |_| file.write_all(&answer.body).map(|()| file)).await?;
+                continue;
+            }
+            Ok(answer) => format!("status {} {}", answer.status, answer.text()),
+            Err(error) => error.to_string(),
+        };
+        failures += 1;
+        if failures == TRIES {
+            return Err(PgError::NoConnection(format!("could not fetch the parcel from {url}: {reason}")));
+        }
+        pause(RETRY, work.cancel).await?;
+    }
+    let (_, digest) = work.on_disk("write the parcel", |_| file.finish()).await?;
+    match digest == new.parcel_digest {
+        true => Ok(()),
+        false => Err(PgError::File(format!("the parcel from {url} does not have the checksum that is in the DCS"))),
+    }
+}

@@ -1,0 +1,83 @@
+//! Masks passwords and tokens in text that is logged or recorded.
+
+use regex_lite::Regex;
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+pub const MASK: &str = "********";
+
+/// Matches `NAME=`, `--option ` or `Bearer ` as group 1. The rest of the match is the secret.
+const ASSIGNMENT: &str = concat!(
+    r"(?i)((?:passwd|password|passphrase|secret|token|apikey|[_-]key|[_-]pass)s?=",
+    r"|--[\w-]*(?:password|secret|token) +|\bbearer +)",
+    r#"(?:\\?"[^"]*"|'[^']*'|[^\s'"`]+)"#
+);
+const URL_LOGIN: &str = r"(://[^\s:/@]*:)[^\s/]+@";
+
+/// Masks what is marked as a secret in a command, a line of pg_hba.conf, a connection string or a URL.
+#[must_use]
+pub fn mask(text: &str) -> Cow<'_, str> {
+    static PATTERNS: LazyLock<Option<(Regex, Regex)>> =
+        LazyLock::new(|| Regex::new(ASSIGNMENT).ok().zip(Regex::new(URL_LOGIN).ok()));
+    // The fast path, which most log lines take.
+    if !["=", "@", "--", "earer "].iter().any(|sign| text.contains(sign)) {
+        return text.into();
+    }
+    let Some((assignment, login)) = &*PATTERNS else { return MASK.into() };
+    let text = assignment.replace_all(text, format!("${{1}}{MASK}"));
+    login.replace_all(&text, format!("${{1}}{MASK}@")).into_owned().into()
+}
+
+/// Whether the whole value of a setting is hidden. A command can hold a secret in any form.
+#[must_use]
+pub fn is_sensitive(name: &str) -> bool {
+    const ENDINGS: [&str; 10] =
+        ["command", "conninfo", "password", "passwd", "passphrase", "secret", "secrets", "token", "_key", "-key"];
+    let name = name.to_ascii_lowercase();
+    ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+/// The value of a setting as it may be shown.
+#[must_use]
+pub fn shown<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
+    if is_sensitive(name) && !value.is_empty() { MASK.into() } else { mask(value) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marked_secrets_are_masked() {
+        for (text, masked) in [
+            (
+                "host all all all ldap ldapbindpasswd=\"a b\" ldapport=1",
+                "host all all all ldap ldapbindpasswd=# ldapport=1",
+            ),
+            ("radiussecrets=a,b", "radiussecrets=#"),
+            (
+                "TOKEN=a AWS_SECRET_ACCESS_KEY='b c' wal-g wal-fetch %f",
+                "TOKEN=# AWS_SECRET_ACCESS_KEY=# wal-g wal-fetch %f",
+            ),
+            ("x --repo1-cipher-pass=a --api-token b -v", "x --repo1-cipher-pass=# --api-token # -v"),
+            (
+                "curl -H 'Authorization: Bearer a' https://u:p@q@h:1/x",
+                "curl -H 'Authorization: Bearer #' https://u:#@h:1/x",
+            ),
+            (
+                "password_encryption=md5 passfile=/p http://h:1/a@b",
+                "password_encryption=md5 passfile=/p http://h:1/a@b",
+            ),
+        ] {
+            assert_eq!(mask(text), masked.replace('#', MASK));
+        }
+    }
+
+    #[test]
+    fn commands_are_hidden_as_a_whole() {
+        assert_eq!(shown("archive_command", "sshpass -p a scp %p h:"), MASK);
+        assert_eq!(shown("archive_command", ""), "");
+        assert_eq!(shown("password_encryption", "md5"), "md5");
+        assert_eq!(shown("ssl_key_file", "/k"), "/k");
+    }
+}

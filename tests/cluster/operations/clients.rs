@@ -1,0 +1,110 @@
+//! Clients during an upgrade, and the benchmark of its downtime.
+
+use super::versions::Versions;
+use super::{record, succeeds};
+use crate::clients::client;
+use crate::clients::pgbouncer::{PROGRAM, pooler};
+use crate::harness::Cluster;
+use crate::harness::process::{self, Program, free_ports};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+
+/// Members with a PgBouncer on the first one, and its port. The pools would be resumed after four seconds.
+fn start(test: &str, count: usize, config: &Value) -> Option<(Cluster, Versions, Program, u16)> {
+    if !Path::new(PROGRAM).exists() {
+        process::without("pgbouncer");
+        return None;
+    }
+    let (mut cluster, mut versions) = Versions::install(test)?;
+    let port = free_ports(1)[0];
+    let (program, section) = pooler(&cluster, 0, port, (3, 1));
+    versions.fill(&mut cluster, count, |_, number| {
+        let mut config = config.clone();
+        if number == 0 {
+            config["pgbouncer"] = section.clone();
+        } else {
+            config.as_object_mut().unwrap().remove("proxy");
+        }
+        config
+    });
+    Some((cluster, versions, program, port))
+}
+
+/// Upgrades while pgbench writes 50 rows a second through PgBouncer. Returns the longest transaction.
+fn upgrade_under_load(cluster: &Cluster, versions: &Versions, port: u16, meanwhile: impl FnOnce() + Send) -> Duration {
+    let (script, log) = (cluster.dir.join("script"), cluster.dir.join("pgbench.log"));
+    cluster.nodes[0].sql("CREATE TABLE load (at timestamptz)").unwrap();
+    std::fs::write(&script, "INSERT INTO load VALUES (now());\n\\sleep 20 ms\n").unwrap();
+    let mut command = client("pgbench", port, "postgres");
+    command.args(["-n", "-T", "900", "-l", "--log-prefix"]).arg(cluster.dir.join("latency")).arg("-f").arg(&script);
+    let mut load = Program::start(command, &log);
+    let rows = || cluster.nodes[0].sql("SELECT count(*) FROM load").unwrap().parse::<usize>().unwrap();
+    cluster.wait("the first rows", 30, || rows() > 0);
+    std::thread::scope(|scope| {
+        scope.spawn(meanwhile);
+        eprint!("{}", succeeds(cluster, &["upgrade", "--to", &versions.to, "--force"]));
+    });
+    let before = rows();
+    cluster.wait("rows in the new version", 30, || rows() > before || load.ended().is_some());
+    load.signal("ALRM");
+    cluster.wait("the end of pgbench", 30, || load.ended().is_some());
+    assert_eq!(load.ended(), Some(0), "{}\n{}", process::tail(&log, 20), cluster.logs());
+    let latencies = std::fs::read_to_string(cluster.dir.join(format!("latency.{}", load.pid()))).unwrap();
+    assert_eq!(latencies.lines().count(), rows());
+    Duration::from_micros(latencies.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).max().unwrap())
+}
+
+#[test]
+fn clients_wait_for_the_new_version_beyond_their_usual_timeouts() {
+    let proxy_port = free_ports(1)[0];
+    let proxy = json!({"proxy": {"primary_listen": format!("127.0.0.1:{proxy_port}"), "wait_timeout": 2}});
+    let Some((cluster, versions, _pooler, port)) = start("upgrade-clients", 1, &proxy) else { return };
+    let stopped = cluster.dir.join("stopped");
+    let script =
+        format!("case \"$*\" in *trial*) ;; *) touch {}; sleep 6 ;; esac\nexec $real \"$@\"", stopped.display());
+    versions.wrap(&cluster, "pg_upgrade", &script);
+    let through_proxy = || {
+        crate::harness::wait_for("pg_upgrade", 180, || stopped.exists());
+        let mut command = client("psql", proxy_port, "postgres");
+        command.args(["-wXAtq", "-c", "SELECT current_setting('server_version_num')::int / 10000"]);
+        assert_eq!(process::run(command), (0, format!("{}\n", versions.to)));
+    };
+    assert!(upgrade_under_load(&cluster, &versions, port, through_proxy) > Duration::from_secs(6));
+}
+
+/// Prints the figures of docs/performance.md.
+#[test]
+#[ignore = "a benchmark"]
+fn benchmark() {
+    for (mode, rows) in [("off", 10_000), ("off", 100_000), ("quorum", 10_000)] {
+        let config = json!({"bootstrap": {"dcs": {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": mode}},
+            "postgresql": {"parameters": {"fsync": "on", "shared_buffers": "128MB"}}});
+        let (cluster, versions, _pooler, port) = start("upgrade-benchmark", 3, &config).unwrap();
+        let primary = &cluster.nodes[0];
+        for table in 0..100 {
+            primary.sql(&format!("CREATE TABLE t{table} AS SELECT n, md5(n::text) FROM generate_series(1, {rows}) n; ALTER TABLE t{table} ADD PRIMARY KEY (n)")).unwrap();
+        }
+        let size = primary.sql("SELECT pg_size_pretty(pg_database_size('postgres'))").unwrap();
+        cluster.wait("the standbys", 120, || {
+            primary.sql("SELECT bool_and(replay_lsn = pg_current_wal_lsn()) FROM pg_stat_replication").unwrap() == "t"
+        });
+        // Writing the load back to disk is not part of an upgrade.
+        process::run(std::process::Command::new("sync"));
+        let downtime = upgrade_under_load(&cluster, &versions, port, || ());
+        let streams = "SELECT round(extract(epoch FROM min(backend_start) - pg_postmaster_start_time()), 1) FROM pg_stat_replication";
+        let peak = |node: &crate::harness::Node| {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", node.agent.pid())).unwrap();
+            status
+                .lines()
+                .find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok())
+                .unwrap()
+        };
+        println!(
+            "synchronous_mode {mode}, {size}: pg_upgrade {:.1} s, write downtime {downtime:.1?}, standby streams after {} s, agents' peak RSS {} MiB",
+            record(&cluster)["new"]["seconds"].as_f64().unwrap(),
+            primary.sql(streams).unwrap(),
+            cluster.nodes.iter().map(peak).max().unwrap() / 1024,
+        );
+    }
+}

@@ -1,0 +1,57 @@
+//! Stored operations: the rolling restart and the major upgrade.
+
+mod clients;
+mod kills;
+mod restart;
+mod upgrade;
+mod versions;
+
+use super::harness::process::Program;
+use super::harness::{Cluster, as_postgres};
+use serde_json::Value;
+
+/// The `operation` key; null if it is absent or the DCS does not respond.
+fn record(cluster: &Cluster) -> Value {
+    cluster.key("operation").and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// Waits until the member keys show that all members are in service, which a new operation requires.
+pub fn wait_in_service(cluster: &Cluster) {
+    cluster.wait("all member keys to show a leader or a streaming standby", 90, || {
+        let view = cluster.nodes[0].get("/cluster").json();
+        let serves = |m: &&Value| m["state"] == "streaming" || m["role"] == "leader" && m["state"] == "running";
+        view["members"].as_array().is_some_and(|all| all.iter().filter(serves).count() == cluster.nodes.len())
+    });
+}
+
+/// Runs patronictl once the cluster is in service, and returns its output.
+#[track_caller]
+pub fn succeeds(cluster: &Cluster, arguments: &[&str]) -> String {
+    if !arguments.iter().any(|word| ["--finish", "--rollback", "operation", "list", "explain"].contains(word)) {
+        wait_in_service(cluster);
+    }
+    let (code, text) = cluster.ctl(arguments);
+    assert_eq!(code, 0, "{arguments:?}: {text}\n{}\n{}", record(cluster), cluster.logs());
+    text
+}
+
+#[track_caller]
+fn fails_with(cluster: &Cluster, arguments: &[&str], messages: &[&str]) {
+    let (code, text) = cluster.ctl(arguments);
+    assert!(
+        code == 1 && messages.iter().all(|it| text.contains(it)),
+        "{arguments:?}: {code} {text}\n{}",
+        cluster.logs()
+    );
+}
+
+/// Starts patronictl in the background. Dropping the result kills it.
+fn in_background(cluster: &Cluster, arguments: &[&str]) -> Program {
+    let mut command = as_postgres(cluster.dir.join("bin/patronictl").to_str().unwrap());
+    command.arg("-c").arg(&cluster.nodes[0].config_file).args(arguments).current_dir(&cluster.dir);
+    Program::start(command, &cluster.dir.join("patronictl.log"))
+}
+
+fn postmasters(cluster: &Cluster) -> Vec<Option<u32>> {
+    cluster.nodes.iter().map(|node| node.postmaster()).collect()
+}

@@ -1,0 +1,218 @@
+//! `patronictl upgrade`.
+
+use super::versions::Versions;
+use super::{fails_with, postmasters, record, succeeds, wait_in_service};
+use crate::harness::process::give_to_postgres;
+use crate::harness::{Cluster, shell};
+use crate::ui::browser::Browser;
+use crate::ui::page;
+use serde_json::json;
+use std::path::PathBuf;
+use std::process::Command;
+
+fn switch_over(cluster: &Cluster, from: usize, to: usize) {
+    let names = [from, to].map(|node| cluster.nodes[node].name.as_str());
+    cluster.wait("the switchover", 90, || {
+        cluster.ctl(&["switchover", "--leader", names[0], "--candidate", names[1], "--force"]);
+        cluster.leader() == Some(to)
+    });
+}
+
+#[test]
+fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
+    let Some((mut cluster, mut versions)) = Versions::install("upgrade") else { return };
+    versions.fill(&mut cluster, 3, |cluster, _| {
+        json!({"restapi": {"authentication": {"username": "u", "password": "p"}},
+            "bootstrap": {"dcs": {"synchronous_mode": "quorum", "slots": {"permanent": {"type": "physical"}}}},
+            "postgresql": {"post_upgrade": format!("sh -c 'echo $0 $1 >{}/hook'", cluster.dir.display())}})
+    });
+    // The old cluster is not on timeline 1.
+    switch_over(&cluster, 0, 1);
+    let primary = &cluster.nodes[cluster.wait_other_leader(0, 30)];
+    primary.sql("CREATE EXTENSION pg_buffercache VERSION '1.2'").unwrap();
+    // The switchover has emptied the unlogged table.
+    primary.sql("INSERT INTO scratch VALUES (1)").unwrap();
+    let is_full = std::env::var_os("PATRONI_TEST_FULL").is_some();
+    if is_full {
+        primary.sql("CREATE TABLE large (id int, filler char(700)) WITH (fillfactor = 10)").unwrap();
+        primary.sql("INSERT INTO large SELECT n, '' FROM generate_series(1, 140000) n").unwrap();
+        assert_eq!(primary.sql("SELECT pg_relation_size('large') > 2 ^ 30").unwrap(), "t");
+    }
+    // The former leader is not a voter while it restarts, though the key may still name it.
+    let voters = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'";
+    cluster.wait("two voters", 60, || {
+        primary.sql(voters).as_deref() == Ok("2")
+            && cluster.key("sync").is_some_and(|key| key.contains("postgres-0,postgres-2"))
+    });
+    let config = cluster.key("config");
+
+    let output = succeeds(&cluster, &["upgrade", "--to", &versions.to, "--keep", "postgres-2", "--force"]);
+    assert!(output.contains(&format!("postgres-2 stays stopped on PostgreSQL {}", versions.from)), "{output}");
+    cluster.nodes[..2].iter().for_each(|node| versions.check(&cluster, node, &versions.to));
+    assert!(cluster.nodes[2].postmaster().is_none() && !cluster.nodes[0].log().contains("reinitialize"));
+    assert_eq!(
+        std::fs::read_to_string(cluster.dir.join("hook")).unwrap(),
+        format!("{} {}\n", versions.from, versions.to)
+    );
+    assert_eq!(
+        (cluster.key("config"), cluster.key("initialize")),
+        (config, primary.sql("SELECT system_identifier FROM pg_control_system()").ok())
+    );
+    for (sql, expected) in [
+        ("SELECT count(*) FROM scratch", "1"),
+        ("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots", "permanent postgres_0"),
+        ("SELECT count(*) FROM pg_available_extensions WHERE installed_version <> default_version", "0"),
+        ("SELECT last_analyze IS NOT NULL FROM pg_stat_user_tables WHERE relname = 'plain'", "t"),
+        ("SELECT sync_state FROM pg_stat_replication", "quorum"),
+    ] {
+        cluster.wait(sql, 20, || primary.sql(sql).as_deref() == Ok(expected));
+    }
+    // Commits have waited for a standby since the start.
+    let log = primary.log();
+    let since_start = log.split_once("Running pg_upgrade").unwrap().1;
+    assert!(!since_start.contains("to ''"), "{since_start}");
+    assert!(succeeds(&cluster, &["explain"]).contains("waiting for patronictl upgrade --finish"));
+    if let Some(mut browser) = Browser::start() {
+        browser.open(&page(primary));
+        browser.see(".group", "waiting for patronictl upgrade --finish");
+    }
+    let (_, findings) = cluster.ctl(&["doctor"]);
+    assert!(findings.contains("for a rollback, and cannot take over") && findings.contains(" 0 unknown"), "{findings}");
+    fails_with(&cluster, &["operation", "--abort"], &["--finish or --rollback"]);
+    assert!(cluster.ctl(&["reinit", "batman", "postgres-2", "--force"]).1.contains("operation already in progress"));
+
+    // The relinked standby takes over, after a restart of its agent with the unchanged file.
+    primary.sql("INSERT INTO acknowledged VALUES (1)").unwrap();
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    switch_over(&cluster, 1, 0);
+    let promoted = &cluster.nodes[cluster.wait_other_leader(1, 30)];
+    versions.amcheck(&cluster, promoted);
+    assert_eq!(promoted.sql("SELECT (SELECT count(*) FROM acknowledged), count(*) FROM scratch").unwrap(), "1|0");
+    assert!(!is_full || promoted.sql("SELECT count(*) FROM large").unwrap() == "140000");
+    succeeds(&cluster, &["upgrade", "--finish", "--force"]);
+    versions.check_whole(&cluster, &versions.to);
+}
+
+/// A tmpfs, if this test may mount one.
+struct Mount(PathBuf);
+
+impl Mount {
+    fn at(place: PathBuf) -> Self {
+        std::fs::create_dir_all(&place).unwrap();
+        if !Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "mode=700", "tmpfs"])
+            .arg(&place)
+            .status()
+            .unwrap()
+            .success()
+        {
+            eprintln!("skipped: the data directory is not a mount point");
+        }
+        give_to_postgres(place.parent().unwrap());
+        Self(place)
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
+    }
+}
+
+#[test]
+fn a_rollback_returns_to_the_kept_standby_in_debians_layout_and_on_a_mount_point() {
+    let Some((mut cluster, mut versions)) = Versions::install("rollback") else { return };
+    let _mounts = [0, 1].map(|number| Mount::at(cluster.dir.join(format!("data/postgres-{number}"))));
+    versions.fill(&mut cluster, 3, |cluster, number| {
+        let (etc, wal) = (cluster.dir.join(format!("etc-{number}")), cluster.dir.join(format!("wal-{number}")));
+        let data = cluster.dir.join(format!("data/postgres-{number}"));
+        let script = format!(
+            "mkdir {0}; cd {0}; touch pg_ident.conf; echo \"data_directory = '{1}'\" >postgresql.conf",
+            etc.display(),
+            data.display()
+        );
+        assert_eq!(shell(&cluster.dir, &script).0, 0);
+        json!({"bootstrap": {"initdb": [{"waldir": wal}, {"encoding": "LATIN1"}, {"locale": "C"}, {"wal-segsize": 4}]},
+            "postgresql": {"config_dir": etc, "basebackup": [{"waldir": wal}]}})
+    });
+    succeeds(&cluster, &["upgrade", "--to", &versions.to, "--force"]);
+    cluster.nodes[..2].iter().for_each(|node| versions.check(&cluster, node, &versions.to));
+    assert!(cluster.nodes[..2].iter().all(|node| node.data_dir.join("pg_wal").is_symlink()));
+    cluster.nodes[0].sql("INSERT INTO acknowledged VALUES (1)").unwrap();
+    // The kept standby starts nothing after a restart of its agent.
+    cluster.nodes[2].stop();
+    cluster.nodes[2].start();
+    cluster.wait("the kept standby's key", 30, || {
+        cluster.key("members/postgres-2").is_some_and(|key| key.contains("nostream"))
+    });
+    assert_eq!(cluster.nodes[2].postmaster(), None);
+
+    fails_with(&cluster, &["upgrade", "--rollback"], &["LOSES EVERY TRANSACTION COMMITTED SINCE THEN"]);
+    assert!(succeeds(&cluster, &["upgrade", "--rollback", "--force"]).contains("rolled back"));
+    versions.check_whole(&cluster, &versions.from);
+    assert_eq!(cluster.nodes[2].sql("SELECT count(*), pg_is_in_recovery() FROM acknowledged").unwrap(), "0|f");
+}
+
+#[test]
+fn obstacles_are_reported_and_failures_return_to_the_old_version() {
+    let Some((mut cluster, mut versions)) = Versions::install("obstacles") else { return };
+    let parameters = json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"max_prepared_transactions": 2}}}}});
+    versions.fill(&mut cluster, 2, |_, _| parameters.clone());
+    let (primary, before) = (&cluster.nodes[0], postmasters(&cluster));
+    let upgrade = ["upgrade", "--to", &versions.to, "--force"];
+    fails_with(&cluster, &["upgrade", "--to", &versions.from], &["the new version must be"]);
+    fails_with(&cluster, &["upgrade", "--to", "99", "--check"], &["OBSTACLE postgres-1: PostgreSQL 99 is not in"]);
+    primary.sql("BEGIN; INSERT INTO acknowledged VALUES (1); PREPARE TRANSACTION 'open'").unwrap();
+    let library =
+        PathBuf::from(primary.sql("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'").unwrap()).join("amcheck");
+    primary
+        .sql(&format!(
+            "CREATE FUNCTION old(regclass) RETURNS void AS '{}', 'bt_index_check' LANGUAGE c",
+            library.display()
+        ))
+        .unwrap();
+    fails_with(
+        &cluster,
+        &upgrade,
+        &["the prepared transaction 'open'", "OBSTACLE postgres-1: PostgreSQL", "cannot load"],
+    );
+    primary.sql("COMMIT PREPARED 'open'").unwrap();
+    primary.sql("DROP FUNCTION old; CREATE TABLE odd (x regproc)").unwrap();
+    fails_with(&cluster, &["upgrade", "--to", &versions.to, "--check"], &["on a copy of the schema", "public.odd.x"]);
+    primary.sql("DROP TABLE odd").unwrap();
+    // Without an answer to its question, patronictl stops after the plan.
+    fails_with(&cluster, &upgrade[..3], &["Estimated write downtime", "No standby stays on"]);
+    assert_eq!(postmasters(&cluster), before);
+    versions.check_whole(&cluster, &versions.from);
+
+    // The real run fails after it has linked the files, and then the first start fails.
+    let (fail, refuse) = (cluster.dir.join("fail"), cluster.dir.join("refuse"));
+    let script =
+        format!("$real \"$@\" || exit\ncase \"$*\" in *trial*) ;; *) ! rm {} 2>/dev/null ;; esac", fail.display());
+    versions.wrap(&cluster, "pg_upgrade", &script);
+    let script = format!(
+        "case \"$*\" in *--cluster_name=*) rm {} 2>/dev/null && exit 1 ;; esac\nexec $real \"$@\"",
+        refuse.display()
+    );
+    versions.wrap(&cluster, "postgres", &script);
+    for (switch, message) in [(fail, "failed: pg_upgrade failed"), (refuse, "does not start")] {
+        std::fs::write(switch, "").unwrap();
+        fails_with(&cluster, &upgrade, &[message]);
+        versions.check_whole(&cluster, &versions.from);
+        assert_eq!(primary.sql("SELECT timeline_id FROM pg_control_checkpoint()").unwrap(), "1");
+    }
+
+    // A standby that has not replayed everything is copied again.
+    wait_in_service(&cluster);
+    cluster.nodes[1].sql("SELECT pg_wal_replay_pause()").unwrap();
+    primary.sql("INSERT INTO acknowledged VALUES (2)").unwrap();
+    assert!(succeeds(&cluster, &upgrade).contains("WARNING postgres-1: its latest checkpoint is at"));
+    fails_with(&cluster, &["upgrade", "--rollback"], &["no standby was kept"]);
+    succeeds(&cluster, &["upgrade", "--finish", "--force"]);
+    versions.check_whole(&cluster, &versions.to);
+    assert_eq!(
+        (cluster.nodes[1].sql("SELECT sum(id) FROM acknowledged").unwrap(), &record(&cluster)["state"]),
+        ("3".to_owned(), &json!("done"))
+    );
+}

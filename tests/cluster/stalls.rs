@@ -1,0 +1,94 @@
+//! Servers and clients that are alive but make no progress.
+
+use super::harness::process::{Program, without};
+use super::harness::{Cluster, Node, NodeOptions, as_postgres, kill, missing, pg_bin};
+use serde_json::json;
+use std::process::Command;
+
+/// Starts a client program of PostgreSQL on a member.
+fn client(cluster: &Cluster, node: &Node, program: &str, arguments: &[&str]) -> Program {
+    let mut command = as_postgres(pg_bin().join(program).to_str().unwrap());
+    command.args(["-U", "postgres", "-d", "postgres", "-p", &node.pg_port.to_string(), "-h"]).arg(&cluster.dir);
+    command.args(arguments);
+    Program::start(command, &cluster.dir.join(format!("{program}.out")))
+}
+
+fn pid(node: &Node, query: &str) -> u32 {
+    node.sql(query).unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_stalled_synchronous_standby_and_a_stalled_wal_disk_are_left_behind() {
+    if let Some(program) = missing(&["strace"]) {
+        without(program);
+        return;
+    }
+    let Some(cluster) = Cluster::with_members("stalls", 3) else { return };
+    let old = cluster.leader().unwrap();
+    let primary = &cluster.nodes[old];
+    primary.sql("CREATE TABLE t (x int)").unwrap();
+    let config = json!({"synchronous_mode": true, "postgresql": {"parameters": {"wal_sender_timeout": 0}}});
+    assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
+    let synchronous = || cluster.nodes.iter().position(|node| node.get("/sync").code == 200);
+    cluster.wait("a synchronous standby", 30, || synchronous().is_some());
+    let first = synchronous().unwrap();
+    let second = 3 - old - first;
+
+    let receiver = pid(&cluster.nodes[first], "SELECT pid FROM pg_stat_wal_receiver");
+    kill("STOP", receiver);
+    // A commit that `statement_timeout` has to end returns a warning.
+    assert_eq!(primary.sql("INSERT INTO t VALUES (1)").as_deref(), Ok(""), "{}", cluster.logs());
+    cluster.wait("the other standby in the key", 20, || synchronous() == Some(second));
+    kill("CONT", receiver);
+
+    // The WAL writer hangs in its next write, and every commit queues up behind it.
+    let writer = pid(primary, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
+    let mut strace = Command::new("strace");
+    strace.args(["-e", "trace=pwrite64", "-e", "inject=pwrite64:delay_enter=300000000", "-p", &writer.to_string()]);
+    let _strace = Program::start(strace, &cluster.dir.join("strace.out"));
+    cluster.wait("the hanging write", 30, || {
+        primary.sql("SET synchronous_commit = off; INSERT INTO t VALUES (2)").unwrap();
+        let event = primary.sql(&format!("SELECT lower(wait_event) FROM pg_stat_activity WHERE pid = {writer}"));
+        event.as_deref() == Ok("walwrite")
+    });
+    let new = cluster.wait_other_leader(old, 90);
+    assert!(primary.log().contains("demoting self because PostgreSQL flushes no WAL"), "{}", cluster.logs());
+    assert_eq!(cluster.nodes[new].sql("SELECT count(*) FROM t WHERE x = 1").as_deref(), Ok("1"));
+}
+
+#[test]
+fn neither_a_logical_client_nor_a_long_query_holds_up_a_switchover() {
+    let Some(mut cluster) = Cluster::new("blockers") else { return };
+    let parameters = json!({
+        "wal_level": "logical", "wal_sender_timeout": 0, "max_standby_streaming_delay": -1, "max_standby_archive_delay": -1,
+    });
+    let dcs = json!({"ignore_slots": [{"name": "cdc"}], "postgresql": {"parameters": parameters}});
+    for number in 0..2 {
+        cluster.add(NodeOptions::new(number).with(json!({"bootstrap": {"dcs": dcs}})));
+        cluster.wait_leader(60);
+    }
+    cluster.wait_streaming(1, 60);
+    let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
+    primary.sql("CREATE TABLE locked (x int); CREATE TABLE vacuumed AS SELECT generate_series(1, 1000) x").unwrap();
+    cluster.wait("the tables", 20, || standby.sql("TABLE locked").is_ok());
+
+    primary.sql("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')").unwrap();
+    let reader = client(&cluster, primary, "pg_recvlogical", &["-S", "cdc", "--start", "-f", "-"]);
+    let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+    cluster.wait("the logical client", 20, || primary.sql(streams).as_deref() == Ok("2"));
+    reader.signal("STOP");
+
+    // Replay first waits for the lock of one query, and then for the snapshot of the other.
+    let queries = ["BEGIN; TABLE locked; SELECT pg_sleep(600)", "SELECT pg_sleep(600) FROM vacuumed"];
+    let _queries = queries.map(|query| client(&cluster, standby, "psql", &["-Xc", query]));
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    cluster.wait("the queries", 20, || standby.sql(sleeping).as_deref() == Ok("2"));
+    for statement in ["TRUNCATE locked", "DELETE FROM vacuumed", "VACUUM vacuumed"] {
+        primary.sql(statement).unwrap();
+    }
+
+    primary.send("POST", "/switchover", &json!({"leader": primary.name, "candidate": standby.name}));
+    cluster.wait("writes on the new primary", 30, || standby.sql("INSERT INTO locked VALUES (1)").is_ok());
+    assert!(primary.log().contains("Disconnected the client of logical slot cdc"), "{}", cluster.logs());
+    assert!(standby.log().matches("it blocked WAL replay").count() >= 2, "{}", cluster.logs());
+}

@@ -1,0 +1,86 @@
+//! Runs the commands of docs/manual/install.md and tutorial.md as written, and compares their output with the pages.
+//!
+//! The hosts are namespaces of this machine, so the tests need root and are skipped with a message otherwise.
+//! With `--nocapture` they print a transcript, from which the pages can be updated.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
+
+#[path = "tutorial/lab.rs"]
+mod lab;
+#[path = "tutorial/page.rs"]
+mod page;
+#[path = "common/skip.rs"]
+mod skip;
+
+use lab::{Lab, TIMEOUT};
+use page::Step;
+use std::time::{Duration, Instant};
+
+/// The only commands that are not run. A host boots with their results: PostgreSQL and the built binaries.
+const SKIPPED: [&str; 2] = ["apt-get install -y postgresql", "make release"];
+/// The test performs this command itself. The host boots again at its next prompt.
+const POWER_OFF: &str = "systemctl poweroff --force --force";
+/// Commands that are repeated until their output matches, as a reader would repeat them while the cluster changes.
+/// A switchover is refused if a busy machine delays the candidate's response.
+const REPEATED: [&str; 5] = [" list", "patronictl switchover", "systemctl is-active", "-c 'SELECT ", "-c 'SHOW "];
+
+#[test]
+fn the_install_page_works() {
+    let Some(mut lab) = Lab::new(&["etcd"]) else { return };
+    lab.start_etcd();
+    follow(&mut lab, "docs/manual/install.md", &["db1", "db2"]);
+}
+
+#[test]
+fn the_tutorial_works() {
+    let Some(mut lab) = Lab::new(&[]) else { return };
+    follow(&mut lab, "docs/manual/tutorial.md", &["db1", "db2", "db3"]);
+}
+
+/// Runs all steps of a page. The prompt `all` stands for `hosts`.
+fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
+    let page = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    // The pages are written for PostgreSQL 15.
+    let page = page.replace("/15/", &format!("/{}/", lab.major)).replace(" 15 main", &format!(" {} main", lab.major));
+    let steps = page::steps(&page);
+    assert!(steps.len() > 10, "{steps:?}");
+    let mut has_failed_over = false;
+    for step in steps.iter().filter(|step| !SKIPPED.contains(&step.command.as_str())) {
+        for host in if step.host == "all" { hosts.to_vec() } else { vec![step.host.as_str()] } {
+            println!("{}@{host}: {}", step.user, step.command.lines().next().unwrap());
+            lab.power_on(host);
+            if step.command == POWER_OFF {
+                lab.power_off(host);
+                has_failed_over = true;
+            } else if let Err(output) = run(lab, host, step, has_failed_over) {
+                let Step { line, command, output: shown, .. } = step;
+                panic!("{path}:{line} on {host}: {command}\n--- shown\n{shown}--- actual\n{output}{}", lab.logs());
+            }
+        }
+    }
+}
+
+/// The error is the last output.
+fn run(lab: &Lab, host: &str, step: &Step, has_failed_over: bool) -> Result<(), String> {
+    let end = Instant::now() + TIMEOUT;
+    let may_repeat = REPEATED.iter().any(|part| step.command.contains(part));
+    loop {
+        let (succeeded, output) = lab.run(host, &step.user, &step.command);
+        let is_shown =
+            page::matches(&step.output, &output) || has_failed_over && page::matches(&swapped(&step.output), &output);
+        if succeeded && is_shown {
+            print!("{output}");
+            return Ok(());
+        }
+        if !may_repeat || Instant::now() > end {
+            return Err(if succeeded { output } else { output + "(the command failed)\n" });
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
+
+/// The tutorial's output if db3 wins the failover instead of db1.
+fn swapped(shown: &str) -> String {
+    let swap = |text: &str, a: &str, b: &str| text.split(a).map(|part| part.replace(b, a)).collect::<Vec<_>>().join(b);
+    swap(&swap(shown, "db1", "db3"), "10.0.0.1", "10.0.0.3")
+}

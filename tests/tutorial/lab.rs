@@ -1,0 +1,192 @@
+//! Hosts in Linux namespaces, connected by a bridge that has no route to any other network.
+//!
+//! The namespaces are unnamed, and each is held by a process that exits when its input is closed. All processes and
+//! mounts therefore disappear with the test, even if it is killed.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Read as _, Seek as _, Write as _};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// The limit for every command and every wait. It is generous for the sake of busy machines.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+/// Debian's default, which does not contain PostgreSQL's server binaries.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// A process that holds namespaces until it is dropped.
+struct Holder(Child);
+
+impl Holder {
+    /// Waits until the command prints `up`. The error is its output.
+    fn start(command: &mut Command) -> Result<Self, String> {
+        let log = tempfile::NamedTempFile::with_prefix("patroni-test-").unwrap();
+        let file = || log.as_file().try_clone().unwrap();
+        let mut holder = Self(command.stdin(Stdio::piped()).stdout(file()).stderr(file()).spawn().unwrap());
+        let end = Instant::now() + TIMEOUT;
+        loop {
+            let has_exited = holder.0.try_wait().unwrap().is_some();
+            let output = std::fs::read_to_string(log.path()).unwrap();
+            if has_exited || Instant::now() > end {
+                return Err(output);
+            }
+            if output.lines().any(|line| line == "up") {
+                return Ok(holder);
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// The start of a command that runs in the holder's network and mount namespaces.
+    fn enter(&self) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &self.0.id().to_string(), "--net", "--mount"]);
+        command
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        drop(self.0.stdin.take());
+        let end = Instant::now() + Duration::from_secs(10);
+        while matches!(self.0.try_wait(), Ok(None)) && Instant::now() < end {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+/// The hosts `dbN` at `10.0.0.N`. The fields are dropped in this order.
+pub struct Lab {
+    hosts: BTreeMap<String, Holder>,
+    etcd: Option<Holder>,
+    switch: Holder,
+    dir: TempDir,
+    /// The major version of the installed PostgreSQL.
+    pub major: u32,
+}
+
+impl Lab {
+    /// Prints a message and returns `None` if this machine cannot run the hosts.
+    pub fn new(programs: &[&str]) -> Option<Self> {
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: namespaces require root");
+            return None;
+        }
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let is_installed = |name: &str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+        if !is_installed("pg_createcluster") {
+            eprintln!("skipped: the pages are written for Debian's PostgreSQL packages");
+            return None;
+        }
+        let mut needed = ["unshare", "nsenter", "setpriv", "ip"].iter().chain(programs);
+        if let Some(program) = needed.find(|name| !is_installed(name)) {
+            crate::skip::without(program);
+            return None;
+        }
+        let dir = TempDir::with_prefix("patroni-test-tutorial-").unwrap();
+        // The veth pair and the overlay only test that the kernel supports them.
+        let script = "mkdir memory && mount -t tmpfs tmpfs memory && ip link set lo up \
+            && ip link add switch type bridge forward_delay 0 && ip link set switch up \
+            && ip link add probe type veth && ip link delete probe && mkdir memory/upper memory/work memory/probe \
+            && mount -t overlay -o lowerdir=/etc,upperdir=memory/upper,workdir=memory/work overlay memory/probe \
+            && umount memory/probe && echo up && exec cat";
+        let mut command = Command::new("unshare");
+        command.args(["--net", "--mount", "sh", "-c", script]).current_dir(dir.path());
+        let switch = Holder::start(&mut command)
+            .inspect_err(|error| eprintln!("skipped: namespaces with a bridge are not available here: {error}"))
+            .ok()?;
+        Some(Self { hosts: BTreeMap::new(), etcd: None, switch, dir, major: newest_major() })
+    }
+
+    /// Starts one etcd that serves the addresses 10.0.0.11 to 10.0.0.13.
+    pub fn start_etcd(&mut self) {
+        self.on_switch("for n in 11 12 13; do ip address add 10.0.0.$n/24 dev switch; done");
+        let script = "etcd --data-dir \"$0/memory/etcd\" --listen-client-urls http://0.0.0.0:2379 \
+            --advertise-client-urls http://10.0.0.11:2379 & echo up; cat";
+        let mut command = self.switch.enter();
+        command.args(["unshare", "--pid", "--kill-child", "sh", "-c", script]).arg(self.dir.path());
+        self.etcd = Some(Holder::start(&mut command).unwrap());
+    }
+
+    fn on_switch(&self, script: &str) {
+        let (succeeded, output) = run(self.switch.enter(), script);
+        assert!(succeeded, "{script}\n{output}");
+    }
+
+    /// Boots a host unless it is running. Its enabled services start.
+    pub fn power_on(&mut self, name: &str) {
+        if self.hosts.contains_key(name) {
+            return;
+        }
+        let number: u8 = name.strip_prefix("db").and_then(|number| number.parse().ok()).expect("a host named dbN");
+        let mut command = self.switch.enter();
+        command.args(["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc"]);
+        command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8");
+        command.arg(format!("{ROOT}/tests/tutorial/boot")).arg(name).arg(self.dir.path());
+        command.arg(Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap());
+        command.arg(format!("{ROOT}/deploy")).arg(self.major.to_string());
+        let mut host = Holder::start(&mut command).unwrap_or_else(|output| panic!("{name} did not boot:\n{output}"));
+        // A fixed MAC address keeps the ARP caches of the other hosts valid across a reboot.
+        self.on_switch(&format!(
+            "ip link add {name} type veth peer name eth0 address 02:00:00:00:00:{number:02x} netns {pid}
+            ip link set {name} master switch up
+            nsenter --target {pid} --net sh -ec 'ip address add 10.0.0.{number}/24 dev eth0; ip link set eth0 up'",
+            pid = host.0.id()
+        ));
+        writeln!(host.0.stdin.as_mut().unwrap()).unwrap();
+        self.hosts.insert(name.to_owned(), host);
+    }
+
+    /// Kills all processes of a host. It is disconnected first, so the other hosts see no connection resets.
+    pub fn power_off(&mut self, name: &str) {
+        self.on_switch(&format!("ip link delete {name}"));
+        self.hosts.remove(name);
+    }
+
+    /// Runs a command in the user's home directory. Exported variables persist until the host is powered off.
+    /// Returns whether it succeeded, and its combined output.
+    pub fn run(&self, name: &str, user: &str, script: &str) -> (bool, String) {
+        let host = &self.hosts[name];
+        let home = if user == "root" { "/root" } else { "/var/lib/postgresql" };
+        let mut command = host.enter();
+        command.args(["--uts", "--ipc"]).arg(format!("--pid=/proc/{}/ns/pid_for_children", host.0.id()));
+        command.args(["setpriv", "--reuid", user, "--regid", user, "--init-groups"]);
+        command.env_clear().envs([("PATH", PATH), ("LANG", "C.UTF-8"), ("HOME", home), ("USER", user)]);
+        let session = format!("/tmp/session-{user}");
+        run(command, &format!("touch {session}; . {session}; cd\n{script}\nexport -p >{session}"))
+    }
+
+    /// The tail of each agent's log.
+    pub fn logs(&self) -> String {
+        let tail = |name: &String| {
+            let log = std::fs::read_to_string(self.dir.path().join(name).join("log/patroni.log")).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            format!("--- {name}\n{}\n", lines[lines.len().saturating_sub(40)..].join("\n"))
+        };
+        self.hosts.keys().map(tail).collect()
+    }
+}
+
+/// Appends a shell with this script to the command and runs it.
+fn run(mut command: Command, script: &str) -> (bool, String) {
+    // Unlike a pipe, a file can be read to its end while a daemon keeps it open.
+    let mut log: File = tempfile::tempfile().unwrap();
+    command.args(["timeout", "--signal=KILL", &TIMEOUT.as_secs().to_string(), "bash", "-eo", "pipefail", "-c", script]);
+    command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log.try_clone().unwrap());
+    let succeeded = command.status().unwrap().success();
+    let mut output = String::new();
+    log.rewind().unwrap();
+    log.read_to_string(&mut output).unwrap();
+    (succeeded, output)
+}
+
+fn newest_major() -> u32 {
+    let all = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let servers = all.filter(|entry| entry.path().join("bin/initdb").exists());
+    servers.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).max().expect("PostgreSQL is installed")
+}
