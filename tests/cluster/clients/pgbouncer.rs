@@ -95,7 +95,10 @@ fn no_transaction_fails_at_a_planned_stop() {
     cluster.wait_streaming(2, 60);
     crate::operations::succeeds(&cluster, &["restart", "batman", "--rolling", "--force"]);
     let leader = all_write(&cluster, &mut loads);
-    cluster.switch_over(leader, 1);
+    // Either standby may lead now, and the third member requires a login.
+    let leader = cluster.nodes[leader].name.clone();
+    let arguments = ["switchover", "batman", "--leader", &leader, "--candidate", "postgres-1", "--force"];
+    cluster.switch_over_by_ctl(&arguments, || cluster.leader() == Some(1));
     cluster.wait_streaming(2, 60);
     // A stopping agent waits only a few seconds for the next primary, so its own clients may fail on a busy machine.
     loads.remove(1);
