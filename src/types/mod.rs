@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod conn_url;
+pub mod digest;
 pub mod lease;
 mod lsn;
 pub mod quantity;

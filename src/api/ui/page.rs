@@ -32,5 +32,8 @@ pub fn reply(snapshot: &Snapshot) -> Reply {
 }
 
 fn hash(text: &str) -> String {
-    format!("'sha256-{}'", base64::engine::general_purpose::STANDARD.encode(openssl::sha::sha256(text.as_bytes())))
+    format!(
+        "'sha256-{}'",
+        base64::engine::general_purpose::STANDARD.encode(crate::types::digest::sha256(text.as_bytes()))
+    )
 }

@@ -7,7 +7,7 @@ mod upgrade;
 
 pub use restart::{RollingRestart, Turn};
 pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
-pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, hex, token_digest};
+pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest};
 
 use super::Revision;
 use crate::types::Wall;

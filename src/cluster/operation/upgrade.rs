@@ -1,5 +1,6 @@
 //! The state of a major upgrade.
 
+use crate::types::digest::{hex, sha256};
 use crate::types::{Lsn, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -187,14 +188,8 @@ impl Upgrade {
     }
 }
 
-/// The form of digests and tokens in the record.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The value of [`Participant::token_digest`].
 #[must_use]
 pub fn token_digest(token: &str) -> String {
-    hex(&openssl::sha::sha256(token.as_bytes()))
+    hex(&sha256(token.as_bytes()))
 }

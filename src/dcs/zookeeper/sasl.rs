@@ -1,5 +1,6 @@
 //! The SASL mechanism DIGEST-MD5 (RFC 2831), which `auth_data: {sasl: "USER:PASSWORD"}` selects. Authentication only: TLS protects the data.
 
+use crate::types::digest::hex;
 use openssl::error::ErrorStack;
 use openssl::hash::{MessageDigest, hash};
 
@@ -56,10 +57,6 @@ fn directive<'a>(challenge: &'a str, name: &str) -> Option<&'a str> {
 /// The RFC hashes a string in ISO 8859-1 if it fits, otherwise in UTF-8.
 fn hashed_form(text: &str) -> Vec<u8> {
     text.chars().map(u8::try_from).collect::<Result<_, _>>().unwrap_or_else(|_| text.into())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //! directory in which each data file is a hard link entry that names the file's path in the old data directory.
 
 use super::layout::{Layout, is_of_version, tablespace_prefix};
-use crate::cluster::operation::hex;
 use crate::postgres::files;
+use crate::types::digest::hex;
 use openssl::sha::Sha256;
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};

@@ -6,11 +6,12 @@
 use super::Work;
 use super::layout::work_directory;
 use super::parcel::{Hashed, PARCEL};
-use crate::cluster::operation::{NewCluster, hex, token_digest};
+use crate::cluster::operation::{NewCluster, token_digest};
 use crate::net::{HttpClient, HttpOptions, HttpRequest};
 use crate::postgres::PgError;
 use crate::postgres::process::program::pause;
 use crate::types::address::UrlParts;
+use crate::types::digest::random_hex;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -24,9 +25,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Creates this member's token, and returns its digest.
 pub(super) async fn create_token(work: &Work<'_>) -> Result<String, PgError> {
     work.on_disk("create a token", |layout| {
-        let mut random = [0; 32];
-        openssl::rand::rand_bytes(&mut random)?;
-        layout.write("token", &hex(&random)).map(|()| token_digest(&hex(&random)))
+        let token = random_hex::<32>()?;
+        layout.write("token", &token).map(|()| token_digest(&token))
     })
     .await
 }

@@ -1,12 +1,11 @@
 //! AWS Signature Version 4.
 
 use crate::types::Wall;
+use crate::types::digest::{hex, sha256};
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
-use openssl::sha::sha256;
 use openssl::sign::Signer;
-use std::fmt::Write as _;
 
 /// An access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,14 +66,6 @@ fn hmac(key: &[u8], text: &str) -> Result<Vec<u8>, ErrorStack> {
     let mut signer = Signer::new(MessageDigest::sha256(), &key)?;
     signer.update(text.as_bytes())?;
     signer.sign_to_vec()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 #[cfg(test)]
