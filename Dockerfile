@@ -15,6 +15,7 @@ WORKDIR /src
 # The dependencies have their own layer, so they are not rebuilt when only the sources change.
 COPY Cargo.toml Cargo.lock ./
 RUN mkdir src && touch src/lib.rs && cargo build --release --lib
+COPY deploy/systemd deploy/systemd
 COPY src src
 RUN touch src/lib.rs && cargo build --release --bins && mkdir -p /programs/usr/local/bin \
     && cd target/release && strip patroni patronictl patroni-guard patroni_raft_controller \

@@ -509,13 +509,13 @@ paths:
   /operation:
     get:
       tags: [operations]
-      summary: The current or the last rolling restart or upgrade
+      summary: The current or the last stored operation
       responses:
         '200': {$ref: '#/components/responses/Operation'}
         '503': {description: The DCS is unreachable}
     post:
       tags: [operations]
-      summary: Begins a rolling restart or a major upgrade
+      summary: Begins a rolling restart, a major upgrade, a rotation or the removal of a member
       requestBody:
         required: true
         content:
@@ -524,13 +524,15 @@ paths:
               type: object
               required: [kind]
               properties:
-                kind: {type: string, enum: [restart, upgrade]}
+                kind: {type: string, enum: [restart, upgrade, rotate, remove]}
                 requested_by: {type: string}
                 pending: {type: boolean, description: 'restart: only members with a pending restart'}
                 timeout: {description: 'restart: how long a member may take to stream again, such as 60 or 2min'}
                 to: {type: integer, description: 'upgrade: the new major version'}
                 check: {type: boolean, description: 'upgrade: only look for obstacles'}
                 keep: {type: string, description: 'upgrade: the standby that stays on the old version'}
+                what: {type: string, enum: [passwords, certificates, authority], description: 'rotate: the secrets to replace'}
+                member: {type: string, description: 'remove: the member or witness'}
             example: {kind: restart, pending: true}
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
@@ -573,6 +575,43 @@ paths:
         '409': {description: The record was changed concurrently}
         '412': {description: 'Refused; the body gives the reason'}
         '503': {description: The DCS is unreachable}
+  /join:
+    get:
+      tags: [operations]
+      summary: The CA certificates, which `patroni join` compares with its token; only with `membership.dir`
+      responses:
+        '200':
+          description: The certificates
+          content:
+            application/json:
+              schema: {type: object, required: [authorities], properties: {authorities: {type: string}}}
+        '503': {description: This member cannot read its files}
+    post:
+      tags: [operations]
+      summary: A step of `patroni join`; only with `membership.dir`. The token replaces the password
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [token, step]
+              properties:
+                token: {type: string}
+                step: {type: string, enum: [describe, check, join]}
+                host: {type: object, description: 'check and join: the name, address, ports, time, version and public key'}
+            example: {token: 00000000.00000000000000000000000000000000.00000000000000000000000000000000, step: describe}
+      responses:
+        '400': {$ref: '#/components/responses/BadBody'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '200': {description: 'describe: the cluster; join: the list of members and the shared secrets'}
+        '403': {description: 'The token is invalid, or the client address or the origin is not allowed'}
+        '409': {description: The list of members was changed concurrently}
+        '412': {description: 'Refused; the body gives the reason'}
+        '429': {description: Too many failed attempts within a minute}
+        '503': {description: 'The DCS is unreachable, or this member is not ready'}
   /parcel:
     post:
       tags: [operations]

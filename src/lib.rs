@@ -2,7 +2,7 @@
 //!
 //! The crate is layered: a module may use only the layers below it, which `tests/floors.rs` checks. From the bottom up:
 //! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`], [`postgres`],
-//! [`fencing`]; [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
+//! [`fencing`]; [`membership`], [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used))]
 
@@ -22,6 +22,7 @@ pub mod diagnosis;
 pub mod fencing;
 pub mod ha;
 pub mod logging;
+pub mod membership;
 pub mod net;
 pub mod postgres;
 pub mod setup;

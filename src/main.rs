@@ -7,6 +7,7 @@ use clap::{ArgAction, Parser};
 use patroni::actors::journal::replay;
 use patroni::actors::journal::{DIRECTORY_VARIABLE, Journal};
 use patroni::actors::lifecycle::{Blueprint, run};
+use patroni::actors::membership;
 use patroni::actors::peers::http;
 use patroni::actors::rest::server;
 use patroni::clock::Clock;
@@ -16,6 +17,7 @@ use patroni::dcs::measured::Measured;
 use patroni::fencing::Fence;
 use patroni::fencing::guard::Guarded;
 use patroni::logging::{self, Logging};
+use patroni::membership::{Stage, State};
 use patroni::{OWN_VERSION, PATRONI_VERSION, dcs, demo, ha, postgres, setup, sys};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
@@ -38,10 +40,13 @@ const BLOCKING_THREADS: usize = 4;
 #[derive(Parser)]
 #[command(name = "patroni", about = "High-availability agent for PostgreSQL", disable_version_flag = true)]
 #[command(infer_long_args = true)]
-#[command(after_help = "`patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
+#[command(
+    after_help = "`patroni init` creates a cluster on this host, and `patroni join` adds a host; see `patroni init --help`.\n\
+    `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
     `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
     `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
-    `patroni aws`, `patroni barman` and `patroni wale_restore` are programs for callbacks and replica creation; each has a --help.")]
+    `patroni aws`, `patroni barman` and `patroni wale_restore` are programs for callbacks and replica creation; each has a --help."
+)]
 struct Arguments {
     /// YAML file or directory of YAML files. Default: the YAML in PATRONI_CONFIGURATION, then the PATRONI_* variables
     configfile: Option<PathBuf>,
@@ -104,6 +109,12 @@ fn main() -> ExitCode {
     }
     if first == "demo" {
         return ExitCode::from(demo::main(&demo::Options::parse_from(std::env::args_os().skip(1))));
+    }
+    if first == "init" {
+        return ExitCode::from(setup::host::init(&setup::host::InitArguments::parse_from(std::env::args_os().skip(1))));
+    }
+    if first == "join" {
+        return ExitCode::from(setup::host::join(&setup::host::JoinArguments::parse_from(std::env::args_os().skip(1))));
     }
     if first == "health" {
         let arguments = HealthArguments::parse_from(std::env::args_os().skip(1));
@@ -185,6 +196,9 @@ fn run_agent(configfile: Option<&Path>) -> ExitCode {
         Err(error) => return fail(&error.to_string()),
     };
     log.catch_panics();
+    if let Some(code) = configfile.and_then(|path| instead_of_agent(path, &log)) {
+        return code;
+    }
     let (config, warnings) = match Config::load(configfile, text_variables(), dcs::STORES) {
         Ok(loaded) => loaded,
         Err(error) => return fail(&error.to_string()),
@@ -213,6 +227,29 @@ fn run_agent(configfile: Option<&Path>) -> ExitCode {
             ExitCode::from(logging::BROKEN_EXIT_CODE)
         }
     }
+}
+
+/// For a host that `init` or `join` set up: the exit code, if it is a witness or was removed.
+fn instead_of_agent(path: &Path, log: &Logging) -> Option<ExitCode> {
+    let dir = patroni::config::membership::directory(path)?;
+    let failed = |error: &dyn std::fmt::Display| eprintln!("warning: {error}");
+    // The agent can run with the files that it has, for example on a full disk.
+    let prepared = membership::prepare(&dir, &Clock::system()).inspect_err(|error| failed(error));
+    let state = prepared.or_else(|_| State::require(&dir)).ok()?;
+    let is_witness = state.entry().is_ok_and(|entry| entry.is_witness());
+    if state.stage != Stage::Removed && !is_witness {
+        return None;
+    }
+    sys::notify::connect().unwrap_or_else(|error| failed(&error));
+    if state.stage == Stage::Removed {
+        eprintln!("This host was removed from {}. Run `systemctl disable patroni`, or `patroni join`.", state.scope);
+        // Otherwise systemd would restart the service forever.
+        sys::notify::ready();
+        return Some(ExitCode::SUCCESS);
+    }
+    let ended = membership::witness::run(path, &dir, &state.scope, log);
+    log.shutdown(LOG_TIMEOUT).unwrap_or_else(|error| say_without_waiting(error.to_string()));
+    Some(ended.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS))
 }
 
 /// Prints with a timeout, because the log may be stuck on standard error.

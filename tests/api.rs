@@ -10,6 +10,8 @@ mod client;
 mod fixture;
 #[path = "api/gateway.rs"]
 mod gateway;
+#[path = "api/join.rs"]
+mod join;
 #[path = "api/openapi.rs"]
 mod openapi;
 #[path = "api/operation.rs"]

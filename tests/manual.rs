@@ -211,6 +211,16 @@ fn options_of_the_demo() {
 }
 
 #[test]
+fn options_of_init_and_join() {
+    let page = read("docs/manual/patronictl.md");
+    for command in ["init", "join"] {
+        let rows = [format!("| option of `{command}` | meaning |"), "| option of both | meaning |".to_owned()];
+        let listed = rows.iter().flat_map(|head| table(&page, head)).flat_map(|row| options(&row[0]));
+        assert_eq!(listed.collect::<BTreeSet<String>>(), help(&[command, "--help"]).1);
+    }
+}
+
+#[test]
 fn options_of_the_programs_that_agents_call() {
     let page = read("docs/manual/companions.md");
     let listed = |head: &str| -> Vec<String> { table(&page, head).iter().map(|row| row[0].clone()).collect() };

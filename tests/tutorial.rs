@@ -1,4 +1,5 @@
 //! Runs the commands of docs/manual/install.md and tutorial.md as written, and compares their output with the pages.
+//! `membership` tests `patroni init` and `patroni join` on the same hosts.
 //!
 //! The hosts are namespaces of this machine, so the tests need root and are skipped with a message otherwise.
 //! With `--nocapture` they print a transcript, from which the pages can be updated.
@@ -7,6 +8,8 @@
 
 #[path = "tutorial/lab.rs"]
 mod lab;
+#[path = "tutorial/membership.rs"]
+mod membership;
 #[path = "tutorial/page.rs"]
 mod page;
 #[path = "common/skip.rs"]
@@ -44,24 +47,28 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
     let page = page.replace("/15/", &format!("/{}/", lab.major)).replace(" 15 main", &format!(" {} main", lab.major));
     let steps = page::steps(&page);
     assert!(steps.len() > 10, "{steps:?}");
-    let mut has_failed_over = false;
-    for step in steps.iter().filter(|step| !SKIPPED.contains(&step.command.as_str())) {
+    let (mut has_failed_over, mut token) = (false, String::new());
+    for step in steps.into_iter().filter(|step| !SKIPPED.contains(&step.command.as_str())) {
+        let step = &Step { command: step.command.replace("TOKEN", &token), ..step };
         for host in if step.host == "all" { hosts.to_vec() } else { vec![step.host.as_str()] } {
             println!("{}@{host}: {}", step.user, step.command.lines().next().unwrap());
             lab.power_on(host);
             if step.command == POWER_OFF {
                 lab.power_off(host);
                 has_failed_over = true;
-            } else if let Err(output) = run(lab, host, step, has_failed_over) {
+                continue;
+            }
+            let output = run(lab, host, step, has_failed_over).unwrap_or_else(|output| {
                 let Step { line, command, output: shown, .. } = step;
                 panic!("{path}:{line} on {host}: {command}\n--- shown\n{shown}--- actual\n{output}{}", lab.logs());
-            }
+            });
+            token = page::token_in(&output).unwrap_or(token);
         }
     }
 }
 
-/// The error is the last output.
-fn run(lab: &Lab, host: &str, step: &Step, has_failed_over: bool) -> Result<(), String> {
+/// Returns the last output in either case.
+fn run(lab: &Lab, host: &str, step: &Step, has_failed_over: bool) -> Result<String, String> {
     let end = Instant::now() + TIMEOUT;
     let may_repeat = REPEATED.iter().any(|part| step.command.contains(part));
     loop {
@@ -70,7 +77,7 @@ fn run(lab: &Lab, host: &str, step: &Step, has_failed_over: bool) -> Result<(), 
             page::matches(&step.output, &output) || has_failed_over && page::matches(&swapped(&step.output), &output);
         if succeeded && is_shown {
             print!("{output}");
-            return Ok(());
+            return Ok(output);
         }
         if !may_repeat || Instant::now() > end {
             return Err(if succeeded { output } else { output + "(the command failed)\n" });

@@ -3,6 +3,7 @@
 
 use super::messages::{ClusterLoaded, Execute, Executed, LoadCluster, LocalReread, SettingsChanged, Wake};
 use crate::clock::Clock;
+use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, Operation, Revision, Status};
 use crate::config::Settings;
 use crate::dcs::{Dcs, DcsError, FailoverRequest};
@@ -42,6 +43,21 @@ pub enum StoreWrite {
     Config(Map<String, Value>, Option<Revision>),
     /// The `operation` key, by compare-and-swap.
     Operation(Box<Operation>),
+    /// The `membership` key, by compare-and-swap.
+    Membership(Box<Membership>),
+}
+
+impl StoreWrite {
+    /// # Errors
+    /// See [`DcsError`].
+    pub async fn send(&self, dcs: &dyn Dcs, budget: Duration) -> Result<(), DcsError> {
+        match self {
+            Self::Failover(request, expect) => within(budget, dcs.write_failover(request, *expect, budget)).await,
+            Self::Config(data, expect) => within(budget, dcs.write_config(data, *expect, budget)).await,
+            Self::Operation(operation) => within(budget, dcs.write_operation(operation, budget)).await.map(drop),
+            Self::Membership(membership) => within(budget, dcs.write_membership(membership, budget)).await.map(drop),
+        }
+    }
 }
 
 /// Writes to the DCS for the REST API.
@@ -156,15 +172,7 @@ impl Handler<WriteStore> for DcsSession {
     fn handle(&mut self, msg: WriteStore, _ctx: &mut Self::Context) {
         let (dcs, budget) = (self.dcs.clone(), msg.budget);
         actix::spawn(async move {
-            let result = match &msg.write {
-                StoreWrite::Failover(request, expect) => {
-                    within(budget, dcs.write_failover(request, *expect, budget)).await
-                }
-                StoreWrite::Config(data, expect) => within(budget, dcs.write_config(data, *expect, budget)).await,
-                StoreWrite::Operation(operation) => {
-                    within(budget, dcs.write_operation(operation, budget)).await.map(drop)
-                }
-            };
+            let result = msg.write.send(dcs.as_ref(), budget).await;
             answer(msg.answer, result);
         });
     }

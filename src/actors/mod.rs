@@ -9,6 +9,7 @@ pub mod coordinator;
 pub mod dcs_session;
 pub mod journal;
 pub mod lifecycle;
+pub mod membership;
 pub mod messages;
 pub mod monitor;
 pub mod peers;

@@ -26,6 +26,7 @@ pub use routes::{ROUTES, bodies};
 pub use server::ServerHandle;
 pub use snapshot::Snapshot;
 
+use crate::cluster::membership::Membership;
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, WorkerEvent,
 };
@@ -91,6 +92,11 @@ pub trait Gateway: Send + Sync {
 
     /// Writes the `operation` key by compare-and-swap.
     async fn write_operation(&self, operation: Operation) -> Result<(), DcsError>;
+
+    /// Writes the `membership` key by compare-and-swap.
+    async fn write_membership(&self, _membership: Membership) -> Result<(), DcsError> {
+        Err(DcsError::Refused("this gateway has no DCS".to_owned()))
+    }
 
     /// The piece of an upgrade's parcel that starts at `offset`.
     async fn read_parcel(&self, _offset: u64) -> Result<Vec<u8>, String> {

@@ -71,7 +71,8 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 41] = [
+const ENDPOINTS: [&str; 42] = [
+    "join",
     "operation",
     "parcel",
     "patroni",

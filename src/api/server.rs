@@ -55,7 +55,13 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
     let failed = |e: std::io::Error| ApiError::Server(e.to_string());
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>().map_err(failed)?;
     let allowlist = Allowlist::new(gateway.clock().clone());
-    let app = App { ui: Collector::new(Arc::clone(&gateway)), gateway, allowlist, rendered: Default::default() };
+    let app = App {
+        ui: Collector::new(Arc::clone(&gateway)),
+        gateway,
+        allowlist,
+        rendered: Default::default(),
+        join_attempts: Default::default(),
+    };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().max_blocking_threads(2).thread_keep_alive(BLOCKING_KEPT);
     let runtime = runtime.build().map_err(failed)?;

@@ -4,6 +4,7 @@
 
 mod checkup;
 mod citus;
+mod client_uri;
 mod conn_url;
 mod dynamic;
 mod failover;
@@ -17,6 +18,7 @@ mod lineage;
 mod load;
 mod member;
 mod member_json;
+pub mod membership;
 mod name_set;
 mod node;
 pub mod operation;
@@ -35,6 +37,7 @@ mod view;
 
 pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse};
 pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
+pub use client_uri::{Target, client_uri};
 pub use conn_url::conn_kwargs;
 pub use dynamic::Modes;
 pub use failover::Failover;
@@ -121,9 +124,26 @@ pub struct Cluster {
     /// `operation`: the current or the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Arc<Operation>>,
+    /// The HA rules do not read it, so the journal omits it.
+    #[serde(skip)]
+    pub membership: Option<Arc<membership::Membership>>,
 }
 
 impl Cluster {
+    /// The `membership` key, if it is valid.
+    #[must_use]
+    pub fn enrolled(&self) -> Option<&membership::Membership> {
+        self.membership.as_deref().filter(|membership| !membership.id.is_empty())
+    }
+
+    /// Like [`Cluster::enrolled`].
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn require_enrolled(&self) -> Result<&membership::Membership, &'static str> {
+        self.enrolled().ok_or("this needs a cluster that `patroni init` created")
+    }
+
     /// Whether the leader lock is free.
     #[must_use]
     pub fn is_unlocked(&self) -> bool {

@@ -8,6 +8,7 @@ use super::keys::dynamic::STRICT_PLACEHOLDER;
 use super::known;
 use super::layers::Local;
 use super::loose::parse_int;
+use super::membership;
 use super::postgresql;
 use super::protection;
 use super::python;
@@ -55,6 +56,7 @@ pub(super) fn settings(
         postgresql.create_replica_methods = postgresql::methods(&pg, &standby.create_replica_methods);
     }
     let mut settings = Settings {
+        membership: membership::read(&root.section("membership"), &mut postgresql),
         postgresql,
         scope,
         namespace: root.text_or_default("namespace"),

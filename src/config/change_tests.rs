@@ -68,8 +68,8 @@ fn needed(before: &Settings, after: &Settings) -> Words {
         ("raft", "raft") => {
             let (store, new_store) = (&RaftSettings::of(&before.store), &RaftSettings::of(&after.store));
             differing!(words, store, new_store, RaftSettings {
-                "agent": self_addr bind_addr partner_addrs password data_dir pace;
-                "reload": cacert cert key;
+                "agent": self_addr bind_addr password data_dir pace;
+                "reload": partner_addrs cacert cert key revoked_keys;
             });
         }
         ("zookeeper", "zookeeper") | ("exhibitor", "exhibitor") => {
@@ -91,7 +91,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     differing!(words, before, same, Settings {
         "agent": scope namespace name citus;
         "new": bootstrap;
-        "reload": ctl tags watchdog log proxy pgbouncer;
+        "reload": ctl tags watchdog log proxy pgbouncer membership;
         "done above": restapi global store postgresql;
     });
     words
@@ -216,6 +216,7 @@ fn beside(key: &str) -> Value {
         }
         key if key.starts_with("kubernetes.") => json!({"etcd3": null, "kubernetes": {"labels": {"a": "b"}}}),
         key if key.starts_with("exhibitor.") => json!({"etcd3": null, "exhibitor": {"hosts": ["a"], "port": 8181}}),
+        "membership.pg_hba" => json!({"postgresql": {"pg_hba": ["local all all peer"]}}),
         "bootstrap.method" => json!({"bootstrap": {"own": {"command": "x"}}}),
         "postgresql.create_replica_methods" | "postgresql.create_replica_method" => {
             json!({"postgresql": {"own": {"command": "x"}}})
@@ -231,6 +232,8 @@ fn changed(key: &str, value: Value) -> Result<(Settings, Settings), ConfigError>
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("p.yml");
     let before = beside(key);
+    std::fs::write(folder.path().join(super::membership::LAYER_FILE), "{}").unwrap();
+    let value = if key == "membership.dir" { json!(folder.path()) } else { value };
     std::fs::write(&file, yaml::dump(&before, false)).unwrap();
     let (mut config, _) = Config::load(Some(&file), vec![], crate::dcs::STORES)?;
     if is_dynamic(key) {

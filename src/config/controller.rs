@@ -14,6 +14,7 @@ use std::path::Path;
 pub struct ControllerConfig {
     /// The `raft` section.
     pub store: Store,
+    pub namespace: String,
     pub log: Log,
     pub warnings: Warnings,
 }
@@ -42,12 +43,13 @@ impl ControllerConfig {
             section.missing("self_addr");
         }
         let log = sections::log(&root.section("log"));
+        let namespace = root.text_or_default("namespace");
         let errors = problems.errors.into_inner();
         if !errors.is_empty() {
             return Err(ConfigError::Invalid(errors));
         }
         warnings.extend(problems.warnings.into_inner());
-        Ok(Self { store, log, warnings })
+        Ok(Self { store, namespace, log, warnings })
     }
 }
 

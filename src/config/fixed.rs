@@ -1,12 +1,13 @@
 //! Keys that a reload cannot change: the member's identity, its data directory and its DCS. Other members and the
 //! running server depend on them.
 
-use super::keys::{self, Change, Key, ROOT, State, citus, postgresql};
+use super::keys::{self, Change, Key, ROOT, State, citus, membership, postgresql};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// Sections whose fixed keys are restored. (The REST API's queue size takes effect when the listener is reopened.)
-const SECTIONS: [(&str, &[Key]); 3] = [("", ROOT), ("postgresql", postgresql::KEYS), ("citus", citus::KEYS)];
+const SECTIONS: [(&str, &[Key]); 4] =
+    [("", ROOT), ("membership", membership::KEYS), ("postgresql", postgresql::KEYS), ("citus", citus::KEYS)];
 
 /// The paths of the fixed keys outside the DCS sections.
 fn fixed() -> impl Iterator<Item = Vec<String>> {

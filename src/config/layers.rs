@@ -11,6 +11,9 @@ use figment::{Figment, Metadata, Profile, Provider};
 use serde_json::{Map, Value};
 use std::path::{Path, PathBuf};
 
+/// The layer's file in `membership.dir`.
+pub const LAYER_FILE: &str = "settings.yml";
+
 /// Local configuration with the provenance of each value.
 #[derive(Clone, Default)]
 pub(super) struct Local {
@@ -52,14 +55,27 @@ impl Local {
         Ok(self)
     }
 
-    /// Adds a file, or a directory's `*.yml` and `*.yaml` files in name order, and then the environment.
-    pub fn with_path(mut self, path: &Path, settings: &[Setting]) -> Result<Self, ConfigError> {
+    /// Adds the layer in `membership.dir` if the path names one, then the path's files, and then the environment.
+    pub fn with_path(self, path: &Path, settings: &[Setting]) -> Result<Self, ConfigError> {
+        let mut local = self.clone().with_files(path)?;
+        if let Some(dir) = local.membership_dir() {
+            local = self.with_files(&dir.join(LAYER_FILE))?.with_files(path)?;
+        }
+        Ok(local.with_environment(settings))
+    }
+
+    /// Adds a file, or a directory's `*.yml` and `*.yaml` files in name order.
+    pub fn with_files(mut self, path: &Path) -> Result<Self, ConfigError> {
         for file in files(path)? {
             let read = std::fs::File::open(&file).map_err(|error| error.to_string()).and_then(read_text);
             let text = read.map_err(|reason| ConfigError::File { path: file.clone(), reason })?;
             self.add_text(&text, &file.display().to_string())?;
         }
-        Ok(self.with_environment(settings))
+        Ok(self)
+    }
+
+    pub fn membership_dir(&self) -> Option<PathBuf> {
+        self.tree.get("membership")?.get("dir")?.as_str().filter(|dir| !dir.is_empty()).map(PathBuf::from)
     }
 
     /// The source of the value at this path; `None` if it is not local.

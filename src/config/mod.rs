@@ -17,6 +17,7 @@ pub mod keys;
 mod known;
 mod layers;
 pub mod loose;
+pub mod membership;
 mod options;
 pub mod parameters;
 mod patch;

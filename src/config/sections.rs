@@ -25,6 +25,7 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         listen,
         connect_address: address,
         authentication: authentication(section),
+        alternate_password: section.text("alternate_password").filter(|text| !text.is_empty()).map(Secret::new),
         certfile: section.path("certfile"),
         keyfile: section.path("keyfile"),
         keyfile_password: section.text("keyfile_password").map(Secret::new),

@@ -48,6 +48,12 @@ impl Store {
         Section::alone(self.name, &self.section, &self.written, read)
     }
 
+    /// The section, with values that YAML read as numbers in their written form.
+    #[must_use]
+    pub fn as_written(&self) -> Map<String, Value> {
+        self.section.clone().into_iter().chain(self.written.clone()).collect()
+    }
+
     /// `cert` and `cacert`.
     #[must_use]
     pub fn certificates(&self) -> (Option<PathBuf>, Option<PathBuf>) {

@@ -1,6 +1,7 @@
 //! Commands and options.
 
 use super::complete::Completion;
+use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, Upgrade};
 use super::output::{Format, ReportFormat};
 use super::query_args::{Query, Watch};
@@ -21,7 +22,7 @@ use std::path::PathBuf;
 )]
 pub struct Cli {
     /// Configuration file or directory. Default: PATRONICTL_CONFIG_FILE, then patroni/patronictl.yaml in
-    /// XDG_CONFIG_HOME or ~/.config
+    /// XDG_CONFIG_HOME or ~/.config, then the file that `patroni init` or `patroni join` wrote
     #[arg(short, long, value_name = "FILE")]
     pub config_file: Option<OsString>,
     /// DCS to use, such as etcd3://host:port/namespace or raft://host:port. Default: DCS_URL, then the configuration
@@ -82,7 +83,10 @@ impl Cli {
 
 /// Adds `--group` to the commands that can apply to a single group.
 fn with_group(command: clap::Command) -> clap::Command {
-    if matches!(command.get_name(), "raft" | "completion" | "demote-cluster" | "promote-cluster") {
+    if matches!(
+        command.get_name(),
+        "raft" | "member" | "rotate" | "token" | "completion" | "demote-cluster" | "promote-cluster"
+    ) {
         return command;
     }
     let group = Arg::new(GROUP).long(GROUP).value_name("NUMBER").value_parser(value_parser!(u32));
@@ -107,7 +111,9 @@ pub enum Command {
     History(History),
     /// Show each member's role, state, timeline and lag
     List(List),
-    /// Show, wait for or abort the current rolling restart or upgrade
+    /// List the members of a cluster that `patroni init` created, or remove one completely
+    Member(Member),
+    /// Show, wait for or abort the current rolling restart, upgrade, rotation or removal
     Operation(Operation),
     /// Enter maintenance mode, in which there is no automatic failover
     Pause(Pause),
@@ -129,10 +135,14 @@ pub enum Command {
     Restart(Restart),
     /// Leave maintenance mode and enable automatic failover again
     Resume(Pause),
+    /// Replace the passwords or certificates of a cluster that `patroni init` created, without downtime
+    Rotate(Rotate),
     /// Print the dynamic configuration as YAML
     ShowConfig(OneCluster),
     /// Hand the leader role to a replica cleanly, now or at a scheduled time
     Switchover(Switchover),
+    /// List, create or revoke the tokens for `patroni join`
+    Token(Token),
     /// Show the members as a replication tree
     Topology(Topology),
     /// Upgrade all members to a new major version of PostgreSQL
@@ -161,6 +171,9 @@ pub struct Dsn {
     /// Use this member
     #[arg(short, long)]
     pub member: Option<String>,
+    /// Print a URI for applications instead. It names all members, and leads to the primary or to --role
+    #[arg(long)]
+    pub uri: bool,
 }
 
 #[derive(Debug, Args)]

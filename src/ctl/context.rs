@@ -36,6 +36,8 @@ pub type OpenNodes = Box<dyn Fn() -> Result<Nodes, CtlError>>;
 pub struct Setup {
     /// The default cluster name.
     pub scope: Option<String>,
+    /// The member whose configuration this is.
+    pub name: Option<String>,
     pub extent: Extent,
     pub ctl: Ctl,
     /// The time budget of a DCS operation (`retry_timeout`).
@@ -77,6 +79,16 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn scope(&self) -> Option<&String> {
         self.setup.scope.as_ref()
+    }
+
+    #[must_use]
+    pub fn own_name(&self) -> Option<&str> {
+        self.setup.name.as_deref()
+    }
+
+    /// Drops the DCS connections. The next ones read the certificate files again.
+    pub fn disconnect(&mut self) {
+        self.stores.clear();
     }
 
     #[must_use]

@@ -12,6 +12,7 @@ mod edit;
 mod error;
 mod groups;
 mod log;
+mod member_args;
 mod operation_args;
 mod output;
 mod pairs;

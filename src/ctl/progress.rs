@@ -4,7 +4,7 @@ use super::ask;
 use super::context::Context;
 use super::groups::Clusters;
 use crate::cluster::{Member, PgState, Progress};
-use crate::diagnosis::units::bytes;
+pub use crate::diagnosis::units::progress as text;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -48,15 +48,6 @@ fn may_be_at_work(state: PgState) -> bool {
 #[must_use]
 pub fn of_status(status: &Value) -> Option<Progress> {
     serde_json::from_value(status.get("progress")?.clone()).ok()
-}
-
-#[must_use]
-pub fn text(progress: &Progress) -> String {
-    let done = format!("{} {}", progress.work.as_str(), bytes(progress.bytes));
-    match (progress.total_bytes, progress.percent()) {
-        (Some(total), Some(percent)) => format!("{done} of {} ({percent}%)", bytes(total)),
-        _ => done,
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use super::args::{Cli, Command};
 use super::context::{ReadGroups, Setup, store_error};
 use super::groups::Extent;
 use crate::clock::Clock;
-use crate::config::environment::text_variables;
+use crate::config::environment::{self, text_variables};
+use crate::config::membership::{self, CONFIG_FILE};
 use crate::config::{CtlConfig, Store, loose};
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::dcs::{self, AllGroups};
@@ -24,6 +25,12 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
     let variable = |name| std::env::var_os(name).filter(|text| !text.is_empty());
     let file = cli.config_file.clone().or_else(|| variable("PATRONICTL_CONFIG_FILE"));
     let url = cli.dcs_url.clone().or_else(|| variable("DCS_URL").and_then(|url| url.into_string().ok()));
+    let is_configured = url.is_some()
+        || variable(environment::CONFIGURATION).is_some()
+        || CtlConfig::default_path(|name| std::env::var(name).ok()).is_some_and(|path| path.exists());
+    // Only a file from `init` or `join` is used unasked. Any other could change the meaning of existing scripts.
+    let of_member = || (!is_configured).then(|| membership::directory(Path::new(CONFIG_FILE))).flatten();
+    let file = file.or_else(|| of_member().map(|_| CONFIG_FILE.into()));
     let config = CtlConfig::load(file.as_deref().map(Path::new), text_variables(), url.as_deref(), dcs::STORES);
     let config = config.map_err(|e| CtlError::message(e.to_string()))?;
     for warning in &config.warnings {
@@ -42,6 +49,7 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
     Ok(Setup {
         extent: extent(cli, config.citus.as_ref().map(|citus| citus.group)),
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
+        name: config.tree.get("name").filter(|v| !v.is_null()).map(scope_text),
         ctl,
         budget,
         loop_wait,
@@ -93,7 +101,12 @@ fn read_groups(config: Rc<CtlConfig>, budget: Duration) -> ReadGroups {
 }
 
 fn store(config: &CtlConfig) -> Result<&Store, CtlError> {
-    config.store.as_ref().map_err(|e| CtlError::message(e.to_string()))
+    config.store.as_ref().map_err(|error| {
+        let is_closed =
+            std::fs::File::open(CONFIG_FILE).is_err_and(|e| e.kind() == std::io::ErrorKind::PermissionDenied);
+        let hint = if is_closed { format!("\n{CONFIG_FILE} is not readable; try sudo") } else { String::new() };
+        CtlError::message(format!("{error}{hint}"))
+    })
 }
 
 fn scope_text(value: &Value) -> String {

@@ -2,6 +2,7 @@
 
 use super::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
 use crate::clock::Clock;
+use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::Store;
 use crate::types::{Mono, SystemId, Wall};
@@ -157,6 +158,10 @@ impl Dcs for Measured {
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         self.time("write_sync", self.inner.write_sync(state, budget)).await
+    }
+
+    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
+        self.time("write_membership", self.inner.write_membership(membership, budget)).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

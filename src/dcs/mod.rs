@@ -20,6 +20,7 @@ pub use groups::AllGroups;
 pub(crate) use wake::is_news;
 
 use crate::clock::Clock;
+use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::{Settings, Store, StoreKind};
 use crate::types::{Mono, SystemId, Wall};
@@ -147,6 +148,9 @@ pub trait Dcs: Send + Sync {
 
     /// Writes `operation` if it has the version in `operation` (`None`: if it is absent). Returns the new version.
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError>;
+
+    /// Writes `membership` if it has the version in `membership` (`None`: if it is absent). Returns the new version.
+    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError>;
 
     /// Deletes `sync` if it has this version.
     async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError>;

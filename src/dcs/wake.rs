@@ -31,6 +31,7 @@ impl Wakes {
         let Some(name) = key.strip_prefix(&self.prefix) else { return false };
         match name {
             "leader" | "config" | "failover" | "sync" | "initialize" | "history" | "timeline" | "operation" => true,
+            "membership" => true,
             "status" => !leading,
             member if member.starts_with("members/") => match change {
                 Change::Created => member != self.own_member,
@@ -53,7 +54,8 @@ pub fn is_news(before: &Cluster, after: &Cluster) -> bool {
         let config = cluster.config.as_ref().map(|config| config.revision);
         let failover = cluster.failover.as_ref().map(|key| key.revision);
         let operation = cluster.operation.as_ref().map(|operation| operation.revision);
-        (config, failover, cluster.sync.revision, operation)
+        let membership = cluster.membership.as_ref().map(|membership| membership.revision);
+        (config, failover, cluster.sync.revision, operation, membership)
     };
     let names = |cluster: &Cluster| cluster.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>();
     before.leader_name() != after.leader_name()

@@ -14,6 +14,7 @@ mod failsafe;
 pub mod forecast;
 pub mod invariant;
 mod job;
+pub mod membership;
 pub mod memory;
 pub mod operation;
 pub mod permanent_slots;

@@ -1,8 +1,10 @@
 //! An operator's requests to begin, abort or continue an operation. Each gives the next record, or the reason why it is
 //! refused. The members advance the record in `rules::operation`.
 
+use super::membership::{plan_removal, plan_rotation};
+use crate::cluster::membership::Rotated;
 use crate::cluster::operation::{
-    Direction, OperationKind, OperationState, Participant, RollingRestart, Turn, Upgrade, UpgradeStep,
+    Direction, OperationKind, OperationState, Participant, RemovalStep, RollingRestart, Turn, Upgrade, UpgradeStep,
 };
 use crate::cluster::{Cluster, Member, Operation};
 use crate::config::Global;
@@ -27,6 +29,8 @@ const LIMITS: [&str; 5] = [
 pub enum Wish {
     Restart { pending_only: bool, timeout: Option<Duration> },
     Upgrade { to: u32, check_only: bool, keep: Option<String> },
+    Rotate(Rotated),
+    Remove { member: String },
 }
 
 impl Wish {
@@ -36,6 +40,8 @@ impl Wish {
         match self {
             Self::Restart { .. } => "restart",
             Self::Upgrade { .. } => "upgrade",
+            Self::Rotate(_) => "rotate",
+            Self::Remove { .. } => "remove",
         }
     }
 }
@@ -69,7 +75,9 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
         );
     }
     let leader = cluster.leader_member().ok_or("the cluster has no leader; see patronictl explain")?;
-    for member in &cluster.members {
+    // A rotation and a removal restart no server, and are needed when a member is broken.
+    let restarts = matches!(wish, Wish::Restart { .. } | Wish::Upgrade { .. });
+    for member in cluster.members.iter().filter(|_| restarts) {
         let name = &member.name;
         if member.data.scheduled_restart.is_some() {
             return Err(format!("a restart of {name} is scheduled; cancel it with patronictl flush"));
@@ -96,6 +104,12 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
         Wish::Upgrade { to, check_only, keep } => {
             let plan = plan_upgrade(situation, leader, *to, keep.as_deref())?;
             OperationKind::Upgrade(Box::new(Upgrade { check_only: *check_only, ..plan }))
+        }
+        Wish::Rotate(what) => {
+            OperationKind::Rotate(plan_rotation(cluster, global, cluster.require_enrolled()?, *what)?)
+        }
+        Wish::Remove { member } => {
+            OperationKind::Remove(plan_removal(cluster, global, cluster.require_enrolled()?, member)?)
         }
     };
     let revision = cluster.operation.as_ref().and_then(|last| last.revision);
@@ -210,10 +224,15 @@ pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, String> {
     let mut next = cluster.running_operation().ok_or("no operation is under way")?.clone();
     let summary = next.summary();
     match (&mut next.kind, action) {
-        (OperationKind::Restart(_), Action::Abort) => next.state = OperationState::Aborted,
+        (OperationKind::Remove(removal), Action::Abort) if removal.step != RemovalStep::Switchover => {
+            return Err("the removal can no longer be undone; wait for it, and let the host join again".to_owned());
+        }
+        (OperationKind::Restart(_) | OperationKind::Rotate(_) | OperationKind::Remove(_), Action::Abort) => {
+            next.state = OperationState::Aborted
+        }
         (OperationKind::Upgrade(upgrade), _) => next.state = act_on_upgrade(cluster, upgrade, action)?,
         (OperationKind::Unknown, _) => return Err("a newer agent began this operation; ask such a member".to_owned()),
-        (OperationKind::Restart(_), _) => return Err(format!("no upgrade is under way, but a {summary}")),
+        _ => return Err(format!("no upgrade is under way, but a {summary}")),
     }
     Ok(next)
 }

@@ -144,6 +144,13 @@ impl HttpClient {
         Self { tls: options.tls, connector: Mutex::new(None), authorization }
     }
 
+    /// A client that verifies chains and host names with this context, and sends no credentials.
+    #[must_use]
+    pub fn with_connector(connector: SslConnector) -> Self {
+        let built = Built { files: Vec::new(), connector: Ok(connector) };
+        Self { tls: ClientTls::default(), connector: Mutex::new(Some(built)), authorization: None }
+    }
+
     /// Sends a request and reads the whole response. Dropping the future closes the connection.
     ///
     /// # Errors

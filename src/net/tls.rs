@@ -1,8 +1,9 @@
 //! OpenSSL contexts from PEM files. The minimum version is TLS 1.2.
 
+use crate::types::digest::{hex, sha256};
 use openssl::asn1::Asn1Time;
 use openssl::error::ErrorStack;
-use openssl::pkey::PKey;
+use openssl::pkey::{HasPublic, PKey, PKeyRef};
 use openssl::ssl::{
     SslAcceptor, SslAcceptorBuilder, SslConnector, SslConnectorBuilder, SslContextBuilder, SslMethod, SslVerifyMode,
     SslVersion,
@@ -311,7 +312,15 @@ pub async fn shown_expiry(address: &str) -> Result<crate::types::Wall, String> {
 }
 
 /// Returns `None` if the date is out of range.
-fn ends_at(certificate: &X509Ref) -> Result<Option<crate::types::Wall>, ErrorStack> {
+/// The SHA-256 of a public key (SubjectPublicKeyInfo), in hexadecimal.
+///
+/// # Errors
+/// The key cannot be encoded.
+pub fn key_digest<T: HasPublic>(key: &PKeyRef<T>) -> Result<String, ErrorStack> {
+    Ok(hex(&sha256(&key.public_key_to_der()?)))
+}
+
+pub(crate) fn ends_at(certificate: &X509Ref) -> Result<Option<crate::types::Wall>, ErrorStack> {
     let left = Asn1Time::from_unix(0)?.diff(certificate.not_after())?;
     let seconds = i64::from(left.days) * 86_400 + i64::from(left.secs);
     Ok(crate::types::Wall::from_second(seconds).ok())

@@ -1,7 +1,9 @@
-//! The modes of `patroni` other than the agent: validating and generating a configuration, and the companion programs.
+//! The modes of `patroni` other than the agent: `init` and `join`, validating and generating a configuration,
+//! and the companion programs.
 
 pub mod companions;
 mod health;
+pub mod host;
 mod password;
 mod running;
 mod system;

@@ -61,7 +61,7 @@ pub(super) fn add(tree: &mut Map<String, Value>, given: &Map<String, Value>, dsn
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .map_err(|error| file_error(&error, file))
     })?;
-    let directory = programs_of(tree)?;
+    let directory = programs_of(generate::data_dir(tree))?;
     generate::set_bin_dir(tree, &directory);
     Ok(())
 }
@@ -105,8 +105,8 @@ async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), Stri
 }
 
 /// The directory of the postmaster's executable.
-fn programs_of(tree: &Map<String, Value>) -> Result<String, String> {
-    let file = generate::data_dir(tree).join("postmaster.pid");
+pub(super) fn programs_of(data_dir: &Path) -> Result<String, String> {
+    let file = data_dir.join("postmaster.pid");
     let text = std::fs::read_to_string(&file)
         .map_err(|error| format!("Error while reading postmaster.pid file: {}", file_error(&error, &file)))?;
     let pid: i32 = text

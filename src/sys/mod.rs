@@ -7,6 +7,7 @@ mod file_mask;
 pub mod guarding;
 pub mod hangup;
 pub mod init;
+mod interfaces;
 pub mod notify;
 mod owner;
 mod pidfd;
@@ -18,13 +19,14 @@ pub mod watchdog;
 
 pub use alarm::Alarm;
 pub use file_mask::start_with_umask;
+pub use interfaces::interfaces;
 pub use pidfd::{Process, readable};
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
     has_as_input, is_suspended, kernel_name, process_stats, server_processes, start_epoch, stat, umask, with_input,
 };
 pub use run::{find_program, find_program_in, output};
-pub use user::{Account, account, user_name};
+pub use user::{Account, account, home, run_as, user_name};
 
 /// Keeps a runtime's blocking threads indefinitely. When no new thread can be created, work waits for an existing one,
 /// but with none left the runtime panics.

@@ -201,6 +201,10 @@ impl Gateway for Fake {
         })
     }
 
+    async fn write_membership(&self, _: patroni::cluster::membership::Membership) -> Result<(), DcsError> {
+        self.with(|s| if s.write_fails { Err(DcsError::Conflict("changed".into())) } else { Ok(()) })
+    }
+
     async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {
         Ok(format!("from {offset}").into_bytes())
     }

@@ -176,11 +176,24 @@ fn agents() -> Vec<Arc<Fake>> {
     agents
 }
 
+/// Members of a cluster that `patroni init` created: in order, with a busy DCS, and without DCS and files.
+fn founders(dirs: &[tempfile::TempDir; 3]) -> [Arc<Fake>; 3] {
+    let all = dirs.each_ref().map(|dir| super::join::founder(dir.path()));
+    all[1].with(|s| s.write_fails = true);
+    all[2].with(|s| s.cluster = Err(DcsError::Unreachable("away".into())));
+    std::fs::remove_file(dirs[2].path().join("ca.crt")).unwrap();
+    all
+}
+
 /// Request bodies that lead to different responses.
 fn bodies(operation: &Operation, document: &Value) -> Vec<Option<String>> {
     let mut bodies = vec![None];
     if let Some(example) = operation.example(document) {
         bodies.extend([Some(example), Some("[]".into())]);
+    }
+    if operation.name() == "POST /join" {
+        let requests = [("", 15), ("", 16), ("x", 15), ("x", 15), ("x", 15), ("x", 15)];
+        bodies.extend(requests.map(|(token, major)| Some(super::join::request(token, major).to_string())));
     }
     for time in ["2099-01-01T00:00:00+00:00", "1999-01-01T00:00:00+00:00"] {
         bodies.extend(match operation.path.as_str() {
@@ -227,9 +240,11 @@ fn every_answer_is_described_and_every_description_is_true() {
     let document = document();
     let operations = operations(&document);
     let mut seen: BTreeMap<String, BTreeSet<u16>> = BTreeMap::new();
-    for (number, fake) in agents().into_iter().enumerate() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    for (number, fake) in agents().into_iter().chain(founders(&dirs)).enumerate() {
         let server = start(&fake);
-        for operation in &operations {
+        let can_join = fake.with(|s| s.snapshot.settings.membership.dir.is_some());
+        for operation in operations.iter().filter(|operation| (operation.path == "/join") == can_join) {
             for body in bodies(operation, &document) {
                 let fresh = fake.with(|s| (s.cluster.clone(), s.written_failover.take())).0;
                 let headers = if operation.path.starts_with("/ui/") { &LOGGED_IN[..] } else { &[] };
@@ -243,8 +258,9 @@ fn every_answer_is_described_and_every_description_is_true() {
         }
     }
     // Large bodies are handled alike on all routes. Slow bodies have their own test.
-    let failsafe = |s: &mut Snapshot| Arc::make_mut(&mut s.settings).global.failsafe_mode = true;
-    let server = start(&Fake::new(changed(snapshot(), failsafe)));
+    let fake = super::join::founder(dirs[0].path());
+    fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).global.failsafe_mode = true);
+    let server = start(&fake);
     let mut unseen = Vec::new();
     for operation in &operations {
         let name = operation.name();

@@ -12,6 +12,7 @@ use crate::kube_api::{KubeApi, joined};
 use crate::{cases, group_cases, test_settings, watch_cases};
 use async_trait::async_trait;
 use patroni::clock::Clock;
+use patroni::cluster::membership::Membership;
 use patroni::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use patroni::config::{Settings, Store};
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
@@ -527,6 +528,10 @@ impl Dcs for InPod {
 
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         self.dcs.write_sync(state, budget).await
+    }
+
+    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_membership(membership, budget).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

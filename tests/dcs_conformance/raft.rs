@@ -73,6 +73,7 @@ fn raft(own: Option<String>, all: &[String], directory: &tempfile::TempDir) -> R
         cert: None,
         key: None,
         // A node closes its watches if its leader is silent for this long. A busy machine needs more than the default.
+        revoked_keys: Vec::new(),
         pace: RaftPace {
             min_timeout: Duration::from_secs(4),
             max_timeout: Duration::from_secs(5),

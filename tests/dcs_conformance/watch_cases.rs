@@ -150,4 +150,12 @@ async fn an_operation_is_changed_over_its_version_only_and_wakes(case: &Case<'_>
         assert!(matches!(b.write_operation(stale, BUDGET).await, Err(DcsError::Conflict(_))));
     }
     assert_eq!(b.load_now(BUDGET).await.unwrap().operation.as_ref().unwrap().id, "2");
+
+    let first = patroni::cluster::membership::Membership { id: "x".to_owned(), ..Default::default() };
+    wakes(&*b, async { assert!(a.write_membership(&first, BUDGET).await.is_ok()) }).await;
+    let read = b.load_now(BUDGET).await.unwrap().membership.clone().unwrap();
+    wakes(&*b, async { assert!(a.write_membership(&read.next_version(), BUDGET).await.is_ok()) }).await;
+    for stale in [&first, &read] {
+        assert!(matches!(b.write_membership(stale, BUDGET).await, Err(DcsError::Conflict(_))));
+    }
 }

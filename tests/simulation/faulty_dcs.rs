@@ -2,6 +2,7 @@
 
 use super::world::{Inner, World};
 use async_trait::async_trait;
+use patroni::cluster::membership::Membership;
 use patroni::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use patroni::config::Store;
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease};
@@ -209,6 +210,10 @@ impl Dcs for FaultyDcs {
     async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
         let written = on_success(|world, node, now| world.note_sync(node, state, now));
         self.send(budget, self.inner.write_sync(state, budget), written).await
+    }
+
+    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
+        self.send(budget, self.inner.write_membership(membership, budget), on_success(|_, _, _| ())).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

@@ -148,6 +148,20 @@ impl Lab {
         self.hosts.remove(name);
     }
 
+    /// Boots a host and installs the binaries.
+    pub fn install(&mut self, name: &str) {
+        self.power_on(name);
+        let install = "ln -sf /opt/built/{patroni,patronictl,patroni-guard} /usr/local/bin/";
+        assert_eq!(self.run(name, "root", install), (true, String::new()));
+    }
+
+    /// Loses a host with its disks, and installs a new one in its place.
+    pub fn replace(&mut self, name: &str) {
+        self.power_off(name);
+        self.on_switch(&format!("cd {}; rm -rf {name} memory/{name}", self.dir.path().display()));
+        self.install(name);
+    }
+
     /// Runs a command in the user's home directory. Exported variables persist until the host is powered off.
     /// Returns whether it succeeded, and its combined output.
     pub fn run(&self, name: &str, user: &str, script: &str) -> (bool, String) {
@@ -157,8 +171,11 @@ impl Lab {
         command.args(["--uts", "--ipc"]).arg(format!("--pid=/proc/{}/ns/pid_for_children", host.0.id()));
         command.args(["setpriv", "--reuid", user, "--regid", user, "--init-groups"]);
         command.env_clear().envs([("PATH", PATH), ("LANG", "C.UTF-8"), ("HOME", home), ("USER", user)]);
+        // Debian's pg_ctlcluster would otherwise call the stand-in for systemctl.
+        command.env("_SYSTEMCTL_SKIP_REDIRECT", "1");
         let session = format!("/tmp/session-{user}");
-        run(command, &format!("touch {session}; . {session}; cd\n{script}\nexport -p >{session}"))
+        // `-e` ignores the status of a negation or a list.
+        run(command, &format!("touch {session}; . {session}; cd\n{script}\ntest $? = 0\nexport -p >{session}"))
     }
 
     /// The tail of each agent's log.

@@ -1,5 +1,7 @@
 //! Reads the commands of a Markdown page and compares their output.
 
+use patroni::membership::token::JoinToken;
+
 /// A command after a prompt such as `root@db1#`, and the output that the page shows for it.
 #[derive(Debug)]
 pub struct Step {
@@ -67,7 +69,12 @@ fn stable_lines(text: &str) -> Vec<String> {
     text.lines().map(stable).filter(|line| !line.is_empty()).collect()
 }
 
-/// WAL positions, dates, times and system identifiers.
+/// The join token in an output.
+pub fn token_in(output: &str) -> Option<String> {
+    output.split_whitespace().find(|word| JoinToken::parse(word).is_some()).map(str::to_owned)
+}
+
+/// WAL positions, dates, times, tokens and system identifiers.
 fn varies(word: &str) -> bool {
     let is_number = |part: &str, radix| !part.is_empty() && part.chars().all(|c| c.is_digit(radix));
     let has_three_numbers =
@@ -76,6 +83,7 @@ fn varies(word: &str) -> bool {
     word.split_once('/').is_some_and(|(high, low)| is_number(high, 16) && is_number(low, 16))
         || has_three_numbers('-')
         || has_three_numbers(':')
+        || token_in(word).is_some()
         || identifier.len() > 15 && is_number(identifier, 10)
 }
 

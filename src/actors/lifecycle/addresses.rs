@@ -7,6 +7,7 @@ use crate::actors::client_manager::{ClientManager, PausePoolsBy};
 use crate::actors::config_store::{ConfigStore, Subscribers};
 use crate::actors::coordinator::{Coordinator, Partners};
 use crate::actors::dcs_session::{DcsSession, WatchStore};
+use crate::actors::membership::{Agent, MembershipActor};
 use crate::actors::monitor::PostgresMonitor;
 use crate::actors::peers::{PeerTransport, Peers, UseTransport};
 use crate::actors::rest::gateway::Lines;
@@ -53,6 +54,8 @@ pub(super) struct Addresses {
     /// Also outlives the watchdog actor.
     pub guard: GuardLine,
     pub lines: watch::Sender<Lines>,
+    /// Only in a cluster that `patroni init` created.
+    pub membership: Option<(Addr<MembershipActor>, Agent)>,
 }
 
 /// Actors that can be restarted, because all their state can be recovered.
@@ -261,6 +264,10 @@ impl Addresses {
             self.helpers =
                 Helpers::build(&self.control, &self.clock, line, transport, coordinator, supervisor, &self.snapshots);
             self.connect();
+        }
+        if let Some((_, agent)) = self.membership.take_if(|(actor, _)| !actor.connected()) {
+            tracing::error!("the membership actor has failed; restarting it");
+            self.membership = agent.start().map(|actor| (actor, agent));
         }
         if !self.session.connected() {
             tracing::error!("the DCS session has failed; restarting it");

@@ -8,6 +8,7 @@ use crate::actors::config_store::{ConfigSource, ConfigStore};
 use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
 use crate::actors::journal::Journal;
+use crate::actors::membership;
 use crate::actors::peers::PeerTransport;
 use crate::actors::rest::gateway::RestGateway;
 use crate::actors::rest::server::{RestServer, StartRest};
@@ -255,6 +256,9 @@ fn assemble(
     let (lines, line_ends) = watch::channel(Addresses::rest_lines(&session, &helpers, &coordinator, &config, &clients));
     let (journal, history) = journal.with_history(snapshots.clone());
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
+    let stop = lifecycle.clone();
+    let stop = Rc::new(move || stop.do_send(Signal::Stop));
+    let agent = membership::Agent { gateway: gateway.clone(), snapshots: snapshots.clone(), stop };
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
         .start();
@@ -289,6 +293,7 @@ fn assemble(
         watchdog,
         guard,
         lines,
+        membership: agent.start().map(|actor| (actor, agent)),
     };
     addresses.connect();
     let (end, ended) = oneshot::channel();

@@ -16,6 +16,7 @@ use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
 use crate::api::ui::history::{Event, History, Latest};
 use crate::api::{Gateway, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
+use crate::cluster::membership::Membership;
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
     WorkerChange, WorkerEvent,
@@ -309,6 +310,10 @@ impl Gateway for RestGateway {
 
     async fn write_operation(&self, operation: Operation) -> Result<(), DcsError> {
         self.write(StoreWrite::Operation(Box::new(operation))).await
+    }
+
+    async fn write_membership(&self, membership: Membership) -> Result<(), DcsError> {
+        self.write(StoreWrite::Membership(Box::new(membership))).await
     }
 
     async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {

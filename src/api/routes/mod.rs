@@ -3,6 +3,7 @@
 mod config;
 mod failsafe;
 mod info;
+mod join;
 mod operation;
 mod pgbouncer;
 mod reinitialize;
@@ -65,6 +66,7 @@ pub struct App {
     pub ui: Arc<Collector>,
     /// Cached response bodies.
     pub rendered: info::Rendered,
+    pub join_attempts: join::Attempts,
 }
 
 /// The context of one request.
@@ -77,6 +79,11 @@ pub struct Call<'a> {
 
 /// An error reply that ends a handler early.
 type Refusal = Box<Reply>;
+
+/// A refusal in plain text.
+fn refusal(code: u16, text: impl Into<String>) -> Refusal {
+    Box::new(Reply { content_type: Some("text/plain"), ..Reply::text(code, text) })
+}
 
 /// Handles one request.
 pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<App>) -> HttpResponse {
@@ -121,7 +128,7 @@ impl Call<'_> {
     /// Tries the named handlers, then the health checks.
     async fn dispatch(&self, payload: web::Payload) -> Result<Reply, Refusal> {
         let method = self.request.method().as_str();
-        match (table::find(method, &self.target, self.snapshot.settings.restapi.ui), method) {
+        match (table::find(method, &self.target, &self.snapshot.settings), method) {
             (Some(route), _) => self.handle(route, payload).await,
             (None, "GET") => {
                 let facts = self.facts(TIMEOUT).await;
@@ -171,6 +178,7 @@ impl Call<'_> {
             Route::Failsafe => failsafe::post(self, payload).await,
             Route::PausePools => pgbouncer::post(self, payload).await,
             Route::Operation => Box::pin(operation::handle(self, payload)).await,
+            Route::Join => Box::pin(join::handle(self, payload)).await,
             Route::Parcel => operation::parcel(self, payload).await,
             // As in Patroni, this has no effect on a platform with signals.
             Route::Sigterm => {

@@ -1,6 +1,6 @@
 //! The stored operation: GET, POST, PATCH and DELETE /operation, and POST /parcel.
 
-use super::{Call, Refusal, info};
+use super::{Call, Refusal, info, refusal};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
@@ -20,10 +20,6 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The members change the record too, so a request is applied again after a conflict.
 const TRIES: usize = 10;
 const MAX_TIMEOUT: i64 = 7 * 86_400;
-
-fn refusal(code: u16, text: impl Into<String>) -> Refusal {
-    Box::new(Reply { content_type: Some("text/plain"), ..Reply::text(code, text) })
-}
 
 fn shown(code: u16, operation: Option<&Operation>) -> Reply {
     let record = operation.map(|operation| Operation { revision: None, ..operation.clone() });
@@ -76,7 +72,15 @@ pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
                 ["to", "check", "keep"].as_slice(),
             )
         }
-        _ => return Err("kind must be restart or upgrade".to_owned()),
+        Some("rotate") => {
+            let what = given("what").and_then(|value| serde_json::from_value(value.clone()).ok());
+            (Wish::Rotate(what.ok_or("what must be passwords, certificates or authority")?), ["what"].as_slice())
+        }
+        Some("remove") => {
+            let member = given("member").and_then(Value::as_str).ok_or("member must be a member's name")?;
+            (Wish::Remove { member: abridged(member) }, ["member"].as_slice())
+        }
+        _ => return Err("kind must be restart, upgrade, rotate or remove".to_owned()),
     };
     // A misspelt `check` must not start an upgrade.
     match body.keys().find(|key| !keys.contains(&key.as_str()) && !["kind", "requested_by"].contains(&key.as_str())) {
@@ -102,7 +106,9 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         .map_or(address.clone(), |name| format!("{} from {address}", abridged(name)));
     let id = format!("{:016x}", fastrand::u64(..));
     let operation = operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason))?;
-    let others = cluster.members.iter().filter(|member| member.name != settings.name.as_str());
+    // A removal must work while members are unreachable.
+    let must_ask = |member: &&Member| member.name != settings.name.as_str() && operation.removal().is_none();
+    let others = cluster.members.iter().filter(must_ask);
     let answers = join_all(others.map(|member| can_take_part(call, member, wish.kind()))).await;
     answers.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
     match write(call, &operation).await? {

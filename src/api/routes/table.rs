@@ -2,6 +2,7 @@
 //! check, and other methods are unsupported.
 
 use crate::api::call::Target;
+use crate::config::Settings;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -55,6 +56,8 @@ pub enum Route {
     Operation,
     /// POST /parcel
     Parcel,
+    /// GET and POST /join
+    Join,
     /// The page and its data.
     Ui(Ui),
 }
@@ -77,7 +80,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the whole path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 35] = [
+pub const ROUTES: [(&str, &str, Route); 37] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -107,6 +110,8 @@ pub const ROUTES: [(&str, &str, Route); 35] = [
     ("PATCH", "operation", Route::Operation),
     ("DELETE", "operation", Route::Operation),
     ("POST", "parcel", Route::Parcel),
+    ("GET", "join", Route::Join),
+    ("POST", "join", Route::Join),
     ("GET", "ui", Route::Ui(Ui::Page)),
     ("GET", "ui/state", Route::Ui(Ui::State)),
     ("GET", "ui/member", Route::Ui(Ui::Member)),
@@ -115,11 +120,12 @@ pub const ROUTES: [(&str, &str, Route); 35] = [
     ("POST", "ui/action", Route::Ui(Ui::Action)),
 ];
 
-/// The handler for this request, if any. `ui`: the page is enabled.
+/// The handler for this request, if any.
 #[must_use]
-pub fn find(method: &str, target: &Target, ui: bool) -> Option<Route> {
+pub fn find(method: &str, target: &Target, settings: &Settings) -> Option<Route> {
     let fits = |name: &str, route: &Route| match route {
-        Route::Ui(_) => ui && name == target.path.trim_matches('/'),
+        Route::Join if settings.membership.dir.is_none() => false,
+        Route::Ui(_) => settings.restapi.ui && name == target.path.trim_matches('/'),
         _ => name == target.endpoint(),
     };
     ROUTES.iter().find(|(m, name, route)| *m == method && fits(name, route)).map(|(_, _, route)| *route)

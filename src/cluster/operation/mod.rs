@@ -1,10 +1,12 @@
 //! The `operation` key: work that spans several members, such as a rolling restart. There is at most one, and it is
 //! changed by compare-and-swap only. The last one stays in the key until the next one begins. Patroni ignores the key.
 
+mod members;
 mod restart;
 mod task;
 mod upgrade;
 
+pub use members::{Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
 pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
 pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest};
@@ -14,7 +16,7 @@ use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
 /// The kinds that this agent can take part in.
-pub const OPERATION_KINDS: [&str; 2] = ["restart", "upgrade"];
+pub const OPERATION_KINDS: [&str; 4] = ["restart", "upgrade", "rotate", "remove"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -47,6 +49,8 @@ pub enum OperationState {
 pub enum OperationKind {
     Restart(RollingRestart),
     Upgrade(Box<Upgrade>),
+    Rotate(Rotate),
+    Remove(Removal),
     /// Written by a newer agent. This one does not change it.
     #[serde(other)]
     Unknown,
@@ -100,6 +104,15 @@ impl Operation {
         }
     }
 
+    /// The state of the removal, if this is one.
+    #[must_use]
+    pub fn removal(&self) -> Option<&Removal> {
+        match &self.kind {
+            OperationKind::Remove(removal) => Some(removal),
+            _ => None,
+        }
+    }
+
     /// Whether the primary is stopped on purpose, so that clients should wait for it.
     #[must_use]
     pub fn holds_clients(&self) -> bool {
@@ -112,6 +125,8 @@ impl Operation {
         match &self.kind {
             OperationKind::Restart(_) => "rolling restart".to_owned(),
             OperationKind::Upgrade(upgrade) => upgrade.title(),
+            OperationKind::Rotate(rotate) => rotate.title().to_owned(),
+            OperationKind::Remove(removal) => format!("removal of {}", removal.member),
             OperationKind::Unknown => "operation of an unknown kind".to_owned(),
         }
     }
@@ -129,6 +144,8 @@ impl Operation {
             (OperationState::Aborted, _) => ended("aborted"),
             (OperationState::Running, OperationKind::Restart(restart)) => restart.progress(),
             (OperationState::Running, OperationKind::Upgrade(upgrade)) => upgrade.progress(),
+            (OperationState::Running, OperationKind::Rotate(rotate)) => rotate.progress().to_owned(),
+            (OperationState::Running, OperationKind::Remove(removal)) => removal.progress().to_owned(),
             (OperationState::Running, OperationKind::Unknown) => "running".to_owned(),
         }
     }

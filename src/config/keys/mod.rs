@@ -10,6 +10,7 @@ pub mod etcd;
 pub mod exhibitor;
 pub mod kubernetes;
 pub mod log;
+pub mod membership;
 pub mod pgbouncer;
 pub mod postgresql;
 pub mod proxy;

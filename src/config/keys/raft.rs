@@ -1,6 +1,6 @@
 //! `raft`: the embedded store.
 
-use super::row::rule::{CONNECT, Check, Rule, TEXT};
+use super::row::rule::{CONNECT, Check, Rule, TEXT, TEXTS};
 use super::row::{Change, Key, key};
 
 pub const KEYS: &[Key] = &[
@@ -26,8 +26,7 @@ pub const KEYS: &[Key] = &[
     key("partner_addrs", Rule::Check(Check::StoreList), "`self_addr` of every other node; may include this node's")
         .env()
         .required()
-        .values("a list of HOST:PORT, or a comma-separated string")
-        .takes(Change::Agent),
+        .values("a list of HOST:PORT, or a comma-separated string"),
     key("data_dir", TEXT, "directory for the node's file, `SELF_ADDR.redb`")
         .env()
         .checked()
@@ -49,6 +48,9 @@ pub const KEYS: &[Key] = &[
         .protects()
         .values("a PEM file"),
     key("key", TEXT, "private key, if it is not in `cert`").env().protects().values("a PEM file"),
+    key("revoked_keys", TEXTS, "SHA-256 digests of public keys (DER) that this node rejects, also on open connections")
+        .protects()
+        .values("a list of hexadecimal strings"),
     key(
         "append_entries_period",
         Rule::Time,

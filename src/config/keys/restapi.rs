@@ -17,6 +17,7 @@ pub const KEYS: &[Key] = &[
         .default_is("as `listen`")
         .values("HOST:PORT"),
     key("authentication", Rule::Section(LOGIN), "").checked().protects(),
+    key("alternate_password", TEXT, "a second password that is accepted, while the members change theirs").checked(),
     key("auth", TEXT, "legacy form of `restapi.authentication`").values("USER:PASSWORD"),
     key("certfile", TEXT, "server certificate; if set, the API accepts only TLS")
         .env()

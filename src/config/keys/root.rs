@@ -3,8 +3,8 @@
 use super::row::rule::{Rule, Spelling, TEXT, at_least, strictly};
 use super::row::{Change, Form, Key, key};
 use super::{
-    bootstrap, citus, consul, ctl, dynamic, etcd, exhibitor, kubernetes, log, pgbouncer, postgresql, proxy, raft,
-    restapi, tags, watchdog, zookeeper,
+    bootstrap, citus, consul, ctl, dynamic, etcd, exhibitor, kubernetes, log, membership, pgbouncer, postgresql, proxy,
+    raft, restapi, tags, watchdog, zookeeper,
 };
 
 /// Bytes, in steps of 64 KiB.
@@ -54,5 +54,6 @@ pub const ROOT: &[Key] = &[
     key("watchdog", Rule::Section(watchdog::KEYS), "").checked().protects(),
     key("proxy", Rule::Section(proxy::KEYS), "").checked(),
     key("pgbouncer", Rule::Section(pgbouncer::KEYS), "").checked(),
+    key("membership", Rule::Section(membership::KEYS), "").checked().protects(),
     key("tags", Rule::Open(tags::KEYS), "").checked(),
 ];

@@ -39,6 +39,15 @@ pub struct Settings {
     pub proxy: Proxy,
     pub pgbouncer: Option<PgBouncer>,
     pub log: Log,
+    pub membership: MembershipSettings,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MembershipSettings {
+    /// `None` unless `patroni init` created the cluster.
+    pub dir: Option<PathBuf>,
+    /// The version of the `membership` key that these settings reflect.
+    pub version: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +75,8 @@ pub struct RestApi {
     pub connect_address: String,
     /// Required for unsafe requests.
     pub authentication: Option<BasicAuth>,
+    /// Also accepted for the user of `authentication`.
+    pub alternate_password: Option<Secret>,
     /// A PEM file; enables TLS.
     pub certfile: Option<PathBuf>,
     pub keyfile: Option<PathBuf>,

@@ -1,14 +1,17 @@
 //! `patronictl dsn`.
 
-use crate::cluster::host_and_port;
+use crate::cluster::{Target, client_uri, host_and_port};
 use crate::ctl::CtlError;
 use crate::ctl::args::Dsn;
 use crate::ctl::context::Context;
-use crate::ctl::select;
+use crate::ctl::select::{self, RoleChoice};
 
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
+    if args.uri {
+        return uri(context, args, &name).await;
+    }
     let clusters = context.load_all(&name).await?;
     let member = select::any(&clusters, args.role, args.member.as_deref())?;
     let place = member.and_then(|m| m.data.conn_url.as_deref()).map(host_and_port);
@@ -16,5 +19,19 @@ pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> 
         return Err(CtlError::message("Can not find a suitable member"));
     };
     context.console.line(&format!("host={host} port={port}"));
+    Ok(())
+}
+
+async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), CtlError> {
+    if args.member.is_some() {
+        return Err(CtlError::Usage("--uri names all members; omit --member".to_owned()));
+    }
+    let target = match args.role {
+        None | Some(RoleChoice::Leader | RoleChoice::Primary) => Target::Primary,
+        Some(RoleChoice::Replica | RoleChoice::Standby | RoleChoice::StandbyLeader) => Target::Standby,
+        Some(RoleChoice::Any) => Target::Any,
+    };
+    let uri = client_uri(&context.load(name).await?, target);
+    context.console.line(&uri.ok_or_else(|| CtlError::message("Can not find a suitable member"))?);
     Ok(())
 }

@@ -7,6 +7,7 @@ mod dsn;
 mod explain;
 mod flush;
 mod list;
+mod member;
 mod operation;
 mod pause;
 mod query;
@@ -16,6 +17,7 @@ mod reload;
 mod remove;
 mod restart;
 mod switchover;
+mod token;
 mod upgrade;
 mod version;
 
@@ -43,6 +45,9 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
             Ok(())
         }
         Command::List(args) => list::list(context, args).await,
+        Command::Member(args) => member::run(context, args).await,
+        Command::Rotate(args) => member::rotate(context, args).await,
+        Command::Token(args) => token::run(context, args).await,
         Command::Operation(args) => operation::run(context, args).await,
         Command::Pause(args) => pause::run(context, args, true).await,
         Command::Query(args) => query::run(context, args).await,

@@ -2,7 +2,7 @@
 //! sends requests and reads the record.
 
 use crate::cluster::Operation;
-use crate::cluster::operation::{OperationState, UpgradeStep};
+use crate::cluster::operation::{OperationKind, OperationState, UpgradeStep};
 use crate::ctl::context::{Context, QUICK};
 use crate::ctl::output::ReportFormat;
 use crate::ctl::{CtlError, operation_args, select};
@@ -55,11 +55,23 @@ fn findings(operation: &Operation) -> Vec<String> {
     of_member.collect()
 }
 
+pub(super) fn confirm(context: &mut Context<'_>, force: bool, question: &str) -> Result<(), CtlError> {
+    if force || context.console.confirm(question)? {
+        Ok(())
+    } else {
+        Err(CtlError::message("Aborted; nothing was changed"))
+    }
+}
+
+/// Who runs the command.
+pub(super) fn user() -> String {
+    std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "patronictl".to_owned())
+}
+
 /// Begins an operation.
 pub(super) async fn begin(context: &mut Context<'_>, name: &str, mut body: Value) -> Result<Operation, CtlError> {
     if let Some(fields) = body.as_object_mut() {
-        let user = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER"));
-        fields.insert("requested_by".to_owned(), json!(user.unwrap_or_else(|_| "patronictl".to_owned())));
+        fields.insert("requested_by".to_owned(), json!(user()));
     }
     send(context, name, Method::POST, Some(&body)).await
 }
@@ -126,6 +138,10 @@ async fn follow(
             return Ok(operation);
         }
         tokio::time::sleep(POLL).await;
+        // A rotation replaces this host's certificate, and then revokes the old one.
+        if matches!(operation.kind, OperationKind::Rotate(_)) {
+            context.disconnect();
+        }
         let (store, budget) = (context.store(name)?, context.budget());
         match store.load_now(budget).await {
             Ok(cluster) => {

@@ -1,6 +1,6 @@
 //! `patronictl upgrade`.
 
-use super::operation;
+use super::operation::{self, confirm};
 use crate::cluster::operation::{Direction, Upgrade, UpgradeStep};
 use crate::cluster::{Cluster, Operation};
 use crate::ctl::context::Context;
@@ -22,14 +22,6 @@ pub async fn run(context: &mut Context<'_>, args: &operation_args::Upgrade) -> R
         _ => Err(CtlError::Usage(
             "Give one of --to VERSION, --finish and --rollback. --check and --keep need --to".to_owned(),
         )),
-    }
-}
-
-fn confirm(context: &mut Context<'_>, force: bool, question: &str) -> Result<(), CtlError> {
-    if force || context.console.confirm(question)? {
-        Ok(())
-    } else {
-        Err(CtlError::message("Aborted; nothing was changed"))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sends requests to the API, with retries and deadlines.
 
 use super::access::Access;
-use super::exchange::{Answer, Failure, Request, is_server_trouble, of_error, refusal, retry_after};
+use super::exchange::{Answer, Failure, Request, UNAVAILABLE, is_server_trouble, of_error, refusal, retry_after};
 use super::objects::{List, Object};
 use super::options::Options;
 use crate::clock::Clock;
@@ -123,7 +123,7 @@ impl Caller {
             let server = locked(&self.rotation).current().map(str::to_owned);
             let (wait, asked) = match waits.next(&mut attempts, server.as_deref(), now) {
                 Next::GiveUp if open.is_empty() => {
-                    let text = format!("Kubernetes API is not responding properly: {last}");
+                    let text = format!("{UNAVAILABLE}{last}");
                     return Err(bad_end(lost, text, DcsError::Unreachable));
                 }
                 // The open attempts time out with the budget.

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 
+pub(super) const UNAVAILABLE: &str = "Kubernetes API is not responding properly: ";
 /// The cap on `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 
@@ -105,5 +106,6 @@ pub(super) fn refusal(code: u16, body: &[u8]) -> String {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = status.get("message").and_then(Value::as_str).map(str::to_owned);
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().chars().take(200).collect());
-    format!("{code}: {message}")
+    let usual = hyper::StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason());
+    format!("{code}: {}", usual.filter(|_| message.is_empty()).unwrap_or(&message))
 }

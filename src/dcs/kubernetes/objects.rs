@@ -124,7 +124,7 @@ impl ObjectKind {
     pub(super) const fn keys(self) -> &'static [&'static str] {
         match self {
             Self::Leader => &["leader", "status", "failsafe"],
-            Self::Config => &["initialize", "config", "history", "timeline", "operation"],
+            Self::Config => &["initialize", "config", "history", "timeline", "operation", "membership"],
             Self::Failover => &["failover"],
             Self::Sync => &["sync"],
             Self::WriteCheck => &[WRITE_CHECK],

@@ -1,5 +1,6 @@
 //! The watches that keep the cache of pods and objects current.
 
+use super::exchange::UNAVAILABLE;
 use super::objects::{Object, ObjectKind};
 use super::state::{Resource, State};
 use super::{KubernetesStore, record::Observed};
@@ -179,7 +180,7 @@ impl KubernetesStore {
         };
         timeout(budget, waiting).await.map_err(|_| {
             let trouble = locked(&self.state).trouble.clone().unwrap_or_else(|| "no response yet".to_owned());
-            DcsError::Unreachable(format!("Kubernetes API is not responding properly: {trouble}"))
+            DcsError::Unreachable(format!("{UNAVAILABLE}{}", trouble.trim_start_matches(UNAVAILABLE)))
         })
     }
 

@@ -1,6 +1,7 @@
 //! The client of the embedded store. It tries the local node first, then the partners in turn.
 
 use super::protocol::{Answer, Change, Failure, Question, Request};
+use super::settings::RaftSettings;
 use super::{Service, Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Next, Retries};
@@ -37,7 +38,7 @@ pub struct News {
 pub struct Client {
     own: Option<Arc<dyn Service>>,
     wire: Arc<dyn Transport>,
-    partners: Vec<String>,
+    partners: Mutex<Vec<String>>,
     /// The index of the partner to try first.
     current: AtomicUsize,
     clock: Clock,
@@ -56,7 +57,13 @@ impl Client {
         clock: Clock,
     ) -> Self {
         let current = AtomicUsize::new(start.checked_rem(partners.len()).unwrap_or(0));
-        Self { own, wire, partners, current, clock, failed: Mutex::default() }
+        Self { own, wire, partners: Mutex::new(partners), current, clock, failed: Mutex::default() }
+    }
+
+    /// Replaces the partners after a reload. Without a local node, `self_addr` is one of them.
+    pub(super) fn adopt(&self, raft: &RaftSettings) {
+        let own = raft.self_addr.iter().filter(|_| self.own.is_none());
+        *locked(&self.partners) = raft.partner_addrs.iter().chain(own).cloned().collect();
     }
 
     fn failed(&self) -> MutexGuard<'_, Option<Mono>> {
@@ -65,7 +72,8 @@ impl Client {
 
     /// The nodes in the order in which they are tried.
     fn places(&self) -> Vec<Target> {
-        let (before, from) = self.partners.split_at_checked(self.current.load(Ordering::Relaxed)).unwrap_or_default();
+        let partners = locked(&self.partners).clone();
+        let (before, from) = partners.split_at(self.current.load(Ordering::Relaxed).min(partners.len()));
         let mut places: Vec<Target> = from.iter().chain(before).cloned().map(Target::Partner).collect();
         if self.own.is_some() {
             let in_doubt = self.failed().is_some_and(|at| self.clock.mono().since(at) < DOUBT);
@@ -160,8 +168,9 @@ impl Client {
         match place {
             Target::Own => *self.failed() = Some(self.clock.mono()),
             Target::Partner(address) => {
-                if let Some(at) = self.partners.iter().position(|partner| partner == address) {
-                    self.current.store((at + 1) % self.partners.len(), Ordering::Relaxed);
+                let partners = locked(&self.partners);
+                if let Some(at) = partners.iter().position(|partner| partner == address) {
+                    self.current.store((at + 1) % partners.len(), Ordering::Relaxed);
                 }
             }
         }

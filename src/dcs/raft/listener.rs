@@ -2,7 +2,7 @@
 
 use super::Service;
 use super::protocol::{Answer, Failure, Question};
-use super::security::{Frames, Security, Stranger, say};
+use super::security::{Frames, REVOKED, Security, Stranger, say};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
@@ -95,7 +95,7 @@ impl Door {
         }
         let silence = Stranger::Noise("authentication timed out".to_owned());
         let end = match timeout(GREETING, self.security.accept(tcp)).await.unwrap_or(Err(silence)) {
-            Ok(frames) => converse(frames, service).await,
+            Ok(frames) => converse(frames, service, &self.security).await,
             Err(Stranger::Noise(reason)) => reason,
             Err(Stranger::Unlike(reason)) if self.may_warn() => {
                 return tracing::warn!("The Raft node rejected {from}: {reason}");
@@ -117,7 +117,8 @@ impl Door {
 }
 
 /// Serves requests one at a time, and returns why the connection ended.
-async fn converse(mut frames: Frames, service: &dyn Service) -> String {
+async fn converse(mut frames: Frames, service: &dyn Service, security: &Security) -> String {
+    let key = frames.get_ref().peer_key();
     loop {
         let question: Question = match timeout(IDLE, frames.next()).await {
             Err(_) => return "the connection is idle".to_owned(),
@@ -128,6 +129,9 @@ async fn converse(mut frames: Frames, service: &dyn Service) -> String {
                 Err(error) => return format!("invalid request: {error}"),
             },
         };
+        if security.is_revoked(key.as_deref()) {
+            return REVOKED.to_owned();
+        }
         let budget = question.budget();
         let answer = tokio::select! {
             answer = timeout(budget, service.serve(question)) => answer,

@@ -74,6 +74,25 @@ impl Nodes {
         Some(Quorum::of(members)).filter(|quorum| quorum.voters > 0)
     }
 
+    /// Checks that the other voters are a working majority without this node.
+    ///
+    /// # Errors
+    /// The reason why they are not, with its remedy.
+    pub async fn check_removal(&self, address: &str, timeout: Duration) -> Result<(), String> {
+        let found = self.list(timeout).await;
+        let others = found.iter().filter(|found| found.address != address);
+        let rest = Quorum::of(others.filter_map(|found| Some((found.member.as_ref()?, &found.status))));
+        let down: Vec<&str> = rest.down.iter().map(|(address, _)| address.as_str()).collect();
+        match rest.voters {
+            0 => Err(format!("no voter of the embedded store would be left without {address}; add a member first")),
+            voters if rest.working() > voters / 2 => Ok(()),
+            _ => Err(format!(
+                "without {address} the embedded store would have no majority; first start or remove {}",
+                down.join(", ")
+            )),
+        }
+    }
+
     async fn ask(&self, addresses: Vec<String>, time_limit: Duration) -> BTreeMap<String, Result<NodeStatus, String>> {
         let question = Question::new(time_limit, Request::Status);
         let asked = addresses.into_iter().map(async |address| {

@@ -7,6 +7,7 @@ use super::protocol::{Answer, Failure};
 use super::settings::RaftSettings;
 use crate::config::settings::Secret;
 use crate::dcs::locked;
+use crate::net::tls::key_digest;
 use crate::net::{ClientCertificates, ClientTls, KeyPair, ServerTls, TlsError, Verify};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -17,6 +18,7 @@ use openssl::sign::Signer;
 use openssl::ssl::{Ssl, SslConnector, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -36,14 +38,27 @@ const SALT: &[u8] = b"patroni embedded store 1";
 /// One guess costs 16 MiB and about 50 ms.
 const SCRYPT_COST: u64 = 1 << 14;
 const EXPORTER: &str = "EXPORTER-patroni-embedded-store";
+pub(super) const REVOKED: &str = "its key is revoked; stop the agent or patronictl on that host";
 
 type Key = [u8; 32];
 
 /// An established connection.
 pub(super) type Frames = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
+    /// The digest of the public key in the peer's certificate.
+    fn peer_key(&self) -> Option<String> {
+        None
+    }
+}
+
+impl Stream for TcpStream {}
+
+impl Stream for SslStream<TcpStream> {
+    fn peer_key(&self) -> Option<String> {
+        key_digest(&*self.ssl().peer_certificate()?.public_key().ok()?).ok()
+    }
+}
 
 /// Why a connection was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +84,7 @@ struct Contexts {
 pub struct Security {
     key: Option<Key>,
     means: RwLock<Arc<Means>>,
+    generation: AtomicU64,
 }
 
 struct Means {
@@ -76,6 +92,7 @@ struct Means {
     by_certificates: bool,
     /// `None` for unencrypted connections.
     contexts: Option<Contexts>,
+    revoked_keys: Vec<String>,
 }
 
 impl Security {
@@ -85,7 +102,7 @@ impl Security {
     /// A file is unreadable or invalid.
     pub fn new(raft: &RaftSettings) -> Result<Self, TlsError> {
         let key = raft.password.as_ref().map(derived).transpose()?;
-        Ok(Self { key, means: RwLock::new(Arc::new(Means::new(raft, key)?)) })
+        Ok(Self { key, means: RwLock::new(Arc::new(Means::new(raft, key)?)), generation: AtomicU64::new(0) })
     }
 
     /// Rereads the certificate files of these settings for new connections. The password does not change.
@@ -95,7 +112,18 @@ impl Security {
     pub fn adopt(&self, raft: &RaftSettings) -> Result<(), TlsError> {
         let means = Arc::new(Means::new(raft, self.key)?);
         *self.means.write().unwrap_or_else(PoisonError::into_inner) = means;
+        self.generation.fetch_add(1, Ordering::AcqRel);
         Ok(())
+    }
+
+    /// Changes when the certificates are reread.
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Takes the result of [`Stream::peer_key`].
+    pub(super) fn is_revoked(&self, key: Option<&str>) -> bool {
+        key.is_some_and(|key| self.in_force().revoked_keys.iter().any(|revoked| revoked.eq_ignore_ascii_case(key)))
     }
 
     fn in_force(&self) -> Arc<Means> {
@@ -156,6 +184,9 @@ impl Security {
         let mut stream = ready(&contexts.server, tcp).map_err(|error| unlike(error.to_string()))?;
         Pin::new(&mut stream).accept().await.map_err(|error| unlike(error.to_string()))?;
         let proofs = self.proofs(&means, stream.ssl()).map_err(|error| unlike(error.to_string()))?;
+        if self.is_revoked(stream.peer_key().as_deref()) {
+            return Err(Stranger::Unlike(REVOKED.to_owned()));
+        }
         let mut frames = framed(Box::new(stream));
         if let Some((theirs, ours)) = proofs {
             hear(&mut frames, &theirs).await.map_err(unlike)?;
@@ -247,7 +278,7 @@ impl Means {
             (_, _, Some(key)) => Some(by_password(key)?),
             _ => None,
         };
-        Ok(Self { by_certificates: raft.cacert.is_some(), contexts })
+        Ok(Self { by_certificates: raft.cacert.is_some(), contexts, revoked_keys: raft.revoked_keys.clone() })
     }
 }
 

@@ -26,6 +26,8 @@ pub struct RaftSettings {
     pub cert: Option<PathBuf>,
     /// `None` if the key is in the `cert` file.
     pub key: Option<PathBuf>,
+    /// The digests of public keys that are rejected although the CA has certified them.
+    pub revoked_keys: Vec<String>,
     pub pace: RaftPace,
 }
 
@@ -92,6 +94,7 @@ impl RaftSettings {
             cacert,
             cert,
             key: section.path("key"),
+            revoked_keys: section.get::<Words>("revoked_keys").map(|words| words.0).unwrap_or_default(),
             pace: pace(section),
         };
         if raft.password.is_none() && section.is_blank("password") {

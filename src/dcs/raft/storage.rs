@@ -206,6 +206,8 @@ fn make(path: &Path) -> Result<(), Error> {
         _ => {}
     }
     builder().create(&draft)?.close()?;
+    // The dynamic configuration may contain credentials.
+    std::fs::set_permissions(&draft, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     std::fs::rename(&draft, path)?;
     if let Some(folder) = path.parent() {
         // Make the rename durable.

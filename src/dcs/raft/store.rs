@@ -240,10 +240,11 @@ impl KeyValueStore for RaftStore {
         self.watcher.lost().await;
     }
 
-    /// Reloads only the certificates. The password and the other settings need a restart, because all members must
+    /// Reloads the partners and the certificates. The password and the other settings need a restart, because all members must
     /// agree on them.
     fn adopt(&self, store: &Store) {
         let (security, raft) = (Arc::clone(&self.security), RaftSettings::of(store));
+        self.client.adopt(&raft);
         // The disk may hang.
         tokio::task::spawn_blocking(move || {
             if let Err(error) = security.adopt(&raft) {

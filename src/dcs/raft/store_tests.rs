@@ -55,6 +55,7 @@ fn member(ttl: u64) -> (Arc<Slow>, KeyValueDcs) {
         cacert: None,
         cert: None,
         key: None,
+        revoked_keys: Vec::new(),
         pace: RaftPace::default(),
     };
     let security = Arc::new(Security::new(&raft).unwrap());

@@ -37,6 +37,8 @@ struct Sent<'a> {
 struct Kept {
     frames: Frames,
     since: Mono,
+    /// [`Security::generation`] before it was opened. The key that it was opened with may be revoked soon.
+    generation: u64,
 }
 
 /// Connections to other nodes. They are tied to a runtime, so each runtime needs its own [`Wire`].
@@ -58,18 +60,19 @@ impl Wire {
     }
 
     /// Takes an idle connection that is still open.
-    fn take(&self, address: &str) -> Option<Frames> {
+    fn take(&self, address: &str, generation: u64) -> Option<Frames> {
         let now = self.clock.mono();
         loop {
             let mut kept = self.kept().get_mut(address)?.pop()?;
             // No request is pending, so any event means that the connection has closed.
-            if now.since(kept.since) < IDLE && kept.frames.next().now_or_never().is_none() {
+            let is_current = kept.generation == generation && now.since(kept.since) < IDLE;
+            if is_current && kept.frames.next().now_or_never().is_none() {
                 return Some(kept.frames);
             }
         }
     }
 
-    fn keep(&self, address: &str, frames: Frames) {
+    fn keep(&self, address: &str, frames: Frames, generation: u64) {
         let since = self.clock.mono();
         let mut kept = self.kept();
         for connections in kept.values_mut() {
@@ -77,7 +80,7 @@ impl Wire {
         }
         let connections = kept.entry(address.to_owned()).or_default();
         if connections.len() < KEPT {
-            connections.push(Kept { frames, since });
+            connections.push(Kept { frames, since, generation });
         }
     }
 
@@ -110,7 +113,8 @@ impl Transport for Wire {
         let left = || until.since(self.clock.mono());
         let not_sent = |reason: String| TransportError::NotSent(format!("{address}: {reason}"));
         let lost = |reason: String| TransportError::Lost(format!("{address}: {reason}"));
-        let mut frames = match self.take(address) {
+        let generation = self.security.generation();
+        let mut frames = match self.take(address, generation) {
             Some(frames) => frames,
             // The connect timeout is shorter than the budget, so that a node that is down is known not to have received
             // the request.
@@ -132,7 +136,7 @@ impl Transport for Wire {
             serde_json::from_slice(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
         };
         let answer = timeout(left(), talk).await.map_err(|_| lost("request timed out".to_owned()))?.map_err(lost)?;
-        self.keep(address, frames);
+        self.keep(address, frames, generation);
         Ok(answer)
     }
 }

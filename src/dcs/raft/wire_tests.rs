@@ -67,6 +67,7 @@ fn raft(password: Option<&str>, certificates: Option<(&TestCert, &TestCert)>) ->
         cacert: certificates.map(|(authority, _)| authority.cert.clone()),
         cert: certificates.map(|(_, own)| own.cert.clone()),
         key: certificates.map(|(_, own)| own.key.clone()),
+        revoked_keys: Vec::new(),
         pace: RaftPace::default(),
     }
 }

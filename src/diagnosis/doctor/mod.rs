@@ -5,6 +5,7 @@ mod dcs;
 mod leases;
 mod machines;
 mod members;
+mod membership;
 mod settings;
 
 pub use dcs::DcsReport;
@@ -151,6 +152,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
     dcs::examine(&report.dcs, &mut findings);
+    membership::examine(report, &mut findings);
     leases::examine(report, &mut findings);
     settings::examine(report, &mut findings);
     let mut all = findings.0;

@@ -1,8 +1,9 @@
 //! The `status` key: the leader's position, the positions of slots, and the slots retained for absent members.
 
 use super::sync;
+use crate::cluster::operation::RemovalStep;
 use crate::cluster::slot_name;
-use crate::cluster::{Confirmed, MemberTags, Role, Status};
+use crate::cluster::{Confirmed, MemberTags, Operation, Role, Status};
 use crate::ha::Command;
 use crate::ha::cycle::Cycle;
 use crate::ha::slot_plan::{Node, is_permanent_physical, is_published_permanent, retention};
@@ -104,6 +105,9 @@ fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String>
     let kept = &mut cycle.memory.retain_slots;
     kept.extend(slots.keys().filter(|name| members.contains(name)).map(|name| (name.clone(), now)));
     kept.retain(|name, _| !is_permanent_physical(view, name));
+    let removal = cluster.running_operation().and_then(Operation::removal).filter(|it| it.step >= RemovalStep::Revoke);
+    let removed = removal.map(|removal| slot_name(&removal.member)).filter(|slot| !members.contains(slot));
+    kept.retain(|name, _| Some(name) != removed.as_ref());
     let expired: Vec<String> =
         kept.iter().filter(|(_, seen)| now.since(**seen) >= ttl).map(|(n, _)| n.clone()).collect();
     kept.retain(|name, _| !expired.contains(name));

@@ -16,3 +16,5 @@ pub mod text_query;
 pub mod tls;
 pub mod wal_probe;
 pub mod wire;
+
+pub use wire::SOCKET_DIRS;

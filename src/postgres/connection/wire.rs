@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 
 /// The default socket directories of Debian's and upstream's libpq.
-const SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+pub const SOCKET_DIRS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 /// A longer message from the server is rejected.
 const LONGEST_MESSAGE: usize = 64 * 1024 * 1024;
 

@@ -63,11 +63,15 @@ pub async fn set_superuser(instance: &Instance) -> Result<(), PgError> {
 
 /// Creates the replication user, and the rewind user with its privileges.
 pub async fn create_others(instance: &Instance) -> Result<(), PgError> {
-    let session = silent_session(instance).await?;
-    create_or_update(&session, &instance.replication_user(), &["REPLICATION"]).await?;
-    let rewind = instance.rewind_user();
-    if rewind != instance.superuser() {
-        create_or_update(&session, &rewind, &[]).await?;
+    let rewind = Some(instance.rewind_user()).filter(|rewind| *rewind != instance.superuser());
+    Ok(create_in(&silent_session(instance).await?, &instance.replication_user(), rewind.as_ref()).await?)
+}
+
+/// Like [`create_others`], in a superuser's session.
+pub async fn create_in(session: &Session, replication: &PgUser, rewind: Option<&PgUser>) -> Result<(), SqlError> {
+    create_or_update(session, replication, &["REPLICATION"]).await?;
+    if let Some(rewind) = rewind {
+        create_or_update(session, rewind, &[]).await?;
         if let Some(name) = &rewind.username {
             for function in REWIND_FUNCTIONS {
                 let sql = GRANT.replace("{function}", function).replace("{name}", &identifier(name));

@@ -287,6 +287,7 @@ pub fn guest(nodes: Vec<String>, password: Option<&str>) -> RaftSettings {
         cacert: None,
         cert: None,
         key: None,
+        revoked_keys: Vec::new(),
         pace: RaftPace::default(),
     }
 }

@@ -31,7 +31,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     match &operation.kind {
         OperationKind::Restart(state) => restart::advance(cycle, &operation, state),
         OperationKind::Upgrade(state) => upgrade::advance(cycle, &operation, state),
-        OperationKind::Unknown => Ok(None),
+        // See `ha::membership`.
+        OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => Ok(None),
     }
 }
 

@@ -1,0 +1,222 @@
+//! The `membership` key of a cluster that `patroni init` created: its members, their certificates, and the digests of
+//! the join tokens. It holds no secret in clear text, and is changed by compare-and-swap only. Patroni ignores the key.
+
+use super::Revision;
+use crate::types::Wall;
+use crate::types::address::join;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The port of the REST API that `patroni join` assumes.
+pub const API_PORT: u16 = 8008;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Membership {
+    /// Version of the key; `None` if it does not exist.
+    #[serde(skip)]
+    pub revision: Option<Revision>,
+    /// Distinguishes clusters of the same name. Empty if the key is invalid.
+    pub id: String,
+    /// Incremented by every change that the members must apply to their files.
+    pub version: u64,
+    /// The superuser, and the operating system user of the agents.
+    pub superuser: String,
+    /// The first member took over an existing server.
+    pub adopted: bool,
+    /// `None` if the operator provides the certificates.
+    pub authority: Option<Authority>,
+    /// Further names in the certificates of all servers.
+    pub alt_names: Vec<String>,
+    pub members: BTreeMap<String, Enrolled>,
+    pub tokens: Vec<Token>,
+    /// Digests of public keys that are no longer accepted, with the expiry of their last certificate.
+    pub revoked: BTreeMap<String, Wall>,
+    pub rotation: Option<Rotation>,
+    /// The ID of the operation that completed the last rotation.
+    pub rotated_by: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Authority {
+    pub certificate: String,
+    /// The same key, certified by the previous authority, for clients that still trust only that one.
+    pub cross_certificate: Option<String>,
+}
+
+/// A host that has joined, whether or not it is running.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Enrolled {
+    pub address: String,
+    /// Its host names.
+    pub names: Vec<String>,
+    pub ports: Ports,
+    pub certificate: Certificate,
+    /// During a rotation: its new public key, and the certificate for it.
+    pub next_key: Option<String>,
+    pub next_certificate: Option<Certificate>,
+    /// During a rotation: the new secrets, encrypted for its key.
+    pub sealed: Option<String>,
+    /// The last [`Membership::version`] that is in effect on it.
+    pub applied: u64,
+}
+
+/// A witness has only `raft`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ports {
+    pub postgres: Option<u16>,
+    pub api: Option<u16>,
+    pub raft: Option<u16>,
+    pub proxy_primary: Option<u16>,
+    pub proxy_replica: Option<u16>,
+}
+
+/// A certificate and the fields that the rules need.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Certificate {
+    pub pem: String,
+    /// The common name.
+    pub subject: String,
+    /// The SHA-256 of the public key.
+    pub key: String,
+    /// The host names and addresses that it was issued for. Empty in an operator's certificate.
+    pub names: BTreeSet<String>,
+    pub expires_at: Wall,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Token {
+    pub id: String,
+    /// The SHA-256 of the secret part.
+    pub digest: String,
+    pub expires_at: Wall,
+    pub created_by: String,
+}
+
+/// An unfinished rotation. Every phase is a working state, so it may outlast the operation that began it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Rotation {
+    pub id: String,
+    pub what: Rotated,
+    pub phase: Phase,
+    /// The new authority, until it replaces the old one.
+    pub authority: Option<Authority>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rotated {
+    Passwords,
+    /// The members' keys and certificates.
+    Certificates,
+    /// Those and the certificate authority.
+    Authority,
+}
+
+/// A phase ends when all members have applied it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// The members use the old secrets and accept both.
+    Distribute,
+    /// They use the new secrets and accept both.
+    Switch,
+    /// They accept only the new secrets.
+    Retire,
+}
+
+impl Rotated {
+    /// The arguments of `patronictl rotate`.
+    #[must_use]
+    pub fn arguments(self) -> &'static str {
+        match self {
+            Self::Passwords => "passwords",
+            Self::Certificates => "certificates",
+            Self::Authority => "certificates --authority",
+        }
+    }
+}
+
+impl Ports {
+    /// The ports that other members connect to, with their purpose.
+    pub fn internal(&self) -> impl Iterator<Item = (&'static str, u16)> {
+        let all = [("PostgreSQL", self.postgres), ("the REST API", self.api), ("the embedded store", self.raft)];
+        all.into_iter().filter_map(|(purpose, port)| Some((purpose, port?)))
+    }
+}
+
+impl Enrolled {
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.ports.postgres.is_none()
+    }
+
+    #[must_use]
+    pub fn raft_address(&self) -> Option<String> {
+        self.ports.raft.map(|port| join(&self.address, port))
+    }
+
+    /// The first argument of `patroni join`.
+    #[must_use]
+    pub fn join_address(&self) -> String {
+        match self.ports.api.unwrap_or(API_PORT) {
+            API_PORT if !self.address.contains(':') => self.address.clone(),
+            port => join(&self.address, port),
+        }
+    }
+
+    /// Both certificates during a rotation.
+    pub fn certificates(&self) -> impl Iterator<Item = &Certificate> {
+        std::iter::once(&self.certificate).chain(&self.next_certificate)
+    }
+}
+
+impl Membership {
+    /// Parses the key. An invalid value gives an empty `id`, and the leader replaces it.
+    #[must_use]
+    pub fn parse(revision: Revision, value: &[u8]) -> Self {
+        Self { revision: Some(revision), ..serde_json::from_slice(value).unwrap_or_default() }
+    }
+
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// A copy for a change that the members must apply.
+    #[must_use]
+    pub fn next_version(&self) -> Self {
+        Self { version: self.version.saturating_add(1), ..self.clone() }
+    }
+
+    /// The members that have PostgreSQL.
+    pub fn servers(&self) -> impl Iterator<Item = (&String, &Enrolled)> {
+        self.members.iter().filter(|(_, member)| !member.is_witness())
+    }
+
+    /// The names for a member's certificate. A server needs those of all servers, because TLS passes through the proxy.
+    #[must_use]
+    pub fn names_for(&self, member: &Enrolled) -> BTreeSet<String> {
+        let of = |member: &Enrolled| member.names.iter().chain([&member.address]).cloned().collect::<Vec<_>>();
+        let mut names: BTreeSet<String> = of(member).into_iter().collect();
+        if !member.is_witness() {
+            names.extend(self.servers().flat_map(|(_, server)| of(server)).chain(self.alt_names.clone()));
+        }
+        names
+    }
+
+    /// Revokes this certificate's key, and forgets those whose certificates have expired.
+    pub fn revoke(&mut self, certificate: &Certificate, now: Wall) {
+        self.revoked.retain(|_, until| *until > now);
+        self.revoked.insert(certificate.key.clone(), certificate.expires_at);
+    }
+
+    /// Advice if the embedded store has two voters.
+    #[must_use]
+    pub fn witness_advice(&self) -> Option<&'static str> {
+        let voters = self.members.values().filter(|member| member.ports.raft.is_some()).count();
+        (voters == 2).then_some(
+            "With two members there is no automatic failover: if either host is lost, the other has no majority and \
+             stops accepting writes. Add a third member, or a witness with `patroni join --witness`.",
+        )
+    }
+}

@@ -1,0 +1,60 @@
+//! The state of the operations that change the `membership` key.
+
+use crate::cluster::membership::{Phase, Rotated};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Rotate {
+    pub what: Rotated,
+    /// A copy of the phase in the `membership` key.
+    pub phase: Phase,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Removal {
+    pub member: String,
+    /// Its node of the embedded store.
+    pub raft_address: Option<String>,
+    pub step: RemovalStep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RemovalStep {
+    Switchover,
+    /// The first step that cannot be undone.
+    Vote,
+    Stop,
+    Revoke,
+    CleanUp,
+}
+
+impl Rotate {
+    pub(super) fn title(&self) -> &'static str {
+        match self.what {
+            Rotated::Passwords => "rotation of passwords",
+            Rotated::Certificates => "rotation of certificates",
+            Rotated::Authority => "rotation of the certificate authority",
+        }
+    }
+
+    pub(super) fn progress(&self) -> &'static str {
+        match self.phase {
+            Phase::Distribute => "distributing the new ones",
+            Phase::Switch => "switching to the new ones",
+            Phase::Retire => "withdrawing the old ones",
+        }
+    }
+}
+
+impl Removal {
+    pub(super) fn progress(&self) -> &'static str {
+        match self.step {
+            RemovalStep::Switchover => "waiting for another member to be the leader",
+            RemovalStep::Vote => "removing its vote",
+            RemovalStep::Stop => "stopping its agent",
+            RemovalStep::Revoke => "revoking its certificate",
+            RemovalStep::CleanUp => "waiting for its member key to expire and its slot to be dropped",
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! `patronictl member` and `patronictl rotate`, for a cluster that `patroni init` created.
+
+use super::operation;
+use crate::cluster::Cluster;
+use crate::cluster::membership::{Membership, Rotated};
+use crate::ctl::CtlError;
+use crate::ctl::ask::TIMEOUT;
+use crate::ctl::context::Context;
+use crate::ctl::member_args::{Member, MemberAction, Rotate, Secrets};
+use crate::ctl::output::Rows;
+use serde_json::{Value, json};
+
+pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlError> {
+    let scope = context.cluster_name(None)?;
+    let cluster = context.load(&scope).await?;
+    let membership = cluster.require_enrolled().map_err(CtlError::message)?;
+    match (args.action, &args.name) {
+        (MemberAction::List, None) => {
+            context.console.line(&rows(&cluster, membership).render(args.format));
+            Ok(())
+        }
+        (MemberAction::List, Some(_)) => Err(CtlError::Usage("'list' takes no member".to_owned())),
+        (MemberAction::Remove, None) => Err(CtlError::Usage("Missing argument 'NAME'.".to_owned())),
+        (MemberAction::Remove, Some(name)) => remove(context, &scope, membership, name, args.force).await,
+    }
+}
+
+fn rows(cluster: &Cluster, membership: &Membership) -> Rows {
+    let rows = membership.members.iter().map(|(name, member)| {
+        let (kind, agent) = match (member.is_witness(), cluster.member(name)) {
+            (true, _) => ("witness", ""),
+            (false, Some(_)) => ("server", "running"),
+            (false, None) => ("server", "not running"),
+        };
+        let expires = member.certificate.expires_at.strftime("%Y-%m-%d").to_string();
+        vec![json!(name), json!(member.address), json!(kind), json!(agent), json!(expires)]
+    });
+    let columns = vec!["Member", "Address", "Type", "Agent", "Certificate expires"];
+    Rows { columns, rows: rows.collect(), ..Rows::default() }
+}
+
+async fn complete(context: &mut Context<'_>, scope: &str, request: Value) -> Result<(), CtlError> {
+    let begun = operation::begin(context, scope, request).await?;
+    operation::verdict(&operation::watch(context, scope, begun).await?)
+}
+
+async fn remove(
+    context: &mut Context<'_>,
+    scope: &str,
+    membership: &Membership,
+    name: &str,
+    force: bool,
+) -> Result<(), CtlError> {
+    if context.own_name() == Some(name) {
+        return Err(CtlError::message(format!(
+            "this host is {name}, and would lose its access before the end; run the command on another member"
+        )));
+    }
+    let mut rest = membership.clone();
+    let entry = rest.members.remove(name);
+    if let Some(address) = entry.as_ref().and_then(|entry| entry.raft_address()) {
+        context.nodes()?.check_removal(&address, TIMEOUT).await.map_err(CtlError::message)?;
+    }
+    let question = format!("Remove {name} from {scope}? Its agent and PostgreSQL are stopped; its files stay.");
+    operation::confirm(context, force || entry.is_none(), &question)?;
+    complete(context, scope, json!({"kind": "remove", "member": name})).await?;
+    context.console.line(&format!("{name} was removed."));
+    if entry.is_some_and(|entry| !entry.is_witness()) {
+        let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };
+        context.console.line(&format!(
+            "Its disk has the cluster's secrets. Unless you erase it, run `patronictl rotate passwords`{authority}."
+        ));
+    }
+    if let Some(advice) = rest.witness_advice() {
+        context.console.line(advice);
+    }
+    Ok(())
+}
+
+pub async fn rotate(context: &mut Context<'_>, args: &Rotate) -> Result<(), CtlError> {
+    let scope = context.cluster_name(None)?;
+    let (what, effect) = match (args.what, args.authority) {
+        (Secrets::Passwords, true) => return Err(CtlError::Usage("--authority belongs to certificates".to_owned())),
+        (Secrets::Passwords, false) => (
+            Rotated::Passwords,
+            "Your own tools that use the password of the superuser or the REST API need the new one, from settings.yml in \
+             membership.dir.",
+        ),
+        (Secrets::Certificates, false) => (Rotated::Certificates, "Clients keep their CA file."),
+        (Secrets::Certificates, true) => (
+            Rotated::Authority,
+            "Give clients the new ca.crt from membership.dir. The old one works until the authority is replaced again.",
+        ),
+    };
+    context.load(&scope).await?.require_enrolled().map_err(CtlError::message)?;
+    if !args.force {
+        context.console.line(effect);
+    }
+    operation::confirm(context, args.force, &format!("Rotate the secrets of {scope} now?"))?;
+    complete(context, &scope, json!({"kind": "rotate", "what": what})).await?;
+    context.console.line(effect);
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! The removal of a member. Its vote goes before its agent stops, so that the store keeps its majority. Its certificate
+//! is revoked after that, so that it can still read that it has to stop.
+
+use super::{Me, NO_LEADER, Step, Task, global, lagging};
+use crate::cluster::membership::Membership;
+use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
+use crate::cluster::{Cluster, Operation, PgState, slot_name};
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
+use std::time::Duration;
+
+/// A witness has no member key that shows whether it has stopped.
+const WITNESS_STOP: Duration = Duration::from_secs(5);
+
+/// The first state, or the reason for a refusal.
+pub(in crate::ha) fn plan(
+    cluster: &Cluster,
+    global: &Global,
+    membership: &Membership,
+    name: &str,
+) -> Result<Removal, String> {
+    let Some(member) = membership.members.get(name) else {
+        // An unfinished removal continues, although the entry is gone.
+        return match cluster.operation.as_ref().map(|last| (last.state, &last.kind)) {
+            Some((OperationState::Failed, OperationKind::Remove(last))) if last.member == name => Ok(last.clone()),
+            _ => Err(format!("{name} is not a member of this cluster; see patronictl member list")),
+        };
+    };
+    let running =
+        membership.servers().filter(|(other, _)| *other != name).filter_map(|(other, _)| cluster.member(other));
+    let running: Vec<_> = running.filter(|other| other.is_running()).collect();
+    let leads = cluster.leader_name().is_some_and(|leader| *leader == name);
+    if leads && running.iter().all(|other| other.data.tags.nofailover()) {
+        return Err(format!("{name} is the leader, and no other member can take over; add or repair one first"));
+    }
+    let is_strict = global.synchronous_mode_strict && global.synchronous_mode != SynchronousMode::Off;
+    if is_strict && cluster.member(name).is_some() && running.len() <= global.synchronous_node_count as usize {
+        return Err(format!(
+            "without {name}, commits would wait for a synchronous standby that does not exist; add a member first, or \
+             turn synchronous_mode_strict off"
+        ));
+    }
+    Ok(Removal { member: name.to_owned(), raft_address: member.raft_address(), step: RemovalStep::Switchover })
+}
+
+pub(super) fn is_told_to_stop(cluster: &Cluster, me: &Me) -> bool {
+    let is_mine = |removal: &Removal| removal.member == me.name && removal.step >= RemovalStep::Stop;
+    !me.leads && super::operation(cluster).and_then(Operation::removal).is_some_and(is_mine)
+}
+
+/// For a member without an entry. Only a revocation proves a removal: the key may have been restored from a backup that
+/// is older than this member.
+pub(super) fn leave(cluster: &Cluster, membership: &Membership, me: &Me) -> Option<Task> {
+    let is_removed = membership.revoked.contains_key(&me.key) || is_told_to_stop(cluster, me);
+    is_removed.then_some(Task::Leave)
+}
+
+pub(super) fn step(
+    cluster: &Cluster,
+    membership: &Membership,
+    operation: &Operation,
+    removal: &Removal,
+    me: &Me,
+) -> Step {
+    let name = removal.member.as_str();
+    if cluster.leader_name().is_some_and(|leader| *leader == name) {
+        let is_requested = cluster.failover.as_ref().is_some_and(|key| !key.is_empty());
+        return match me.leads && !is_requested {
+            true => Ok(Task::Switchover),
+            false => Err(format!("no other member has taken over from {name}; see patronictl explain")),
+        };
+    }
+    if !me.leads {
+        return Err(NO_LEADER.to_owned());
+    }
+    let at = |step| Operation { kind: OperationKind::Remove(Removal { step, ..removal.clone() }), ..operation.clone() };
+    let without_vote = |next: Operation| match &removal.raft_address {
+        Some(address) => Task::RemoveVote(address.clone(), Box::new(next)),
+        None => Task::Record(Box::new(next)),
+    };
+    let entry = membership.members.get(name);
+    match (removal.step, entry) {
+        (RemovalStep::Switchover, _) => Ok(Task::Record(Box::new(at(RemovalStep::Vote)))),
+        (RemovalStep::Vote, _) => Ok(without_vote(at(RemovalStep::Stop))),
+        (RemovalStep::Stop, _) => {
+            let limit = match cluster.member(name) {
+                Some(member) if member.data.state != Some(PgState::Stopped) => global(cluster).usual_ttl() * 2,
+                _ if entry.is_some_and(|entry| entry.is_witness()) => WITNESS_STOP,
+                _ => Duration::ZERO,
+            };
+            let next = Task::Record(Box::new(at(RemovalStep::Revoke)));
+            if me.waited >= limit { Ok(next) } else { Err(format!("{name} has not stopped")) }
+        }
+        (RemovalStep::Revoke, Some(entry)) => {
+            let mut next = membership.next_version();
+            next.members.remove(name);
+            entry.certificates().for_each(|certificate| next.revoke(certificate, me.now));
+            Ok(Task::Write(Box::new(next)))
+        }
+        (RemovalStep::Revoke, None) => Ok(Task::Record(Box::new(at(RemovalStep::CleanUp)))),
+        // The vote is removed again, because a node that restarted before the revocation has rejoined.
+        (RemovalStep::CleanUp, _) => match remainder(cluster, membership, name) {
+            Some(reason) => Err(reason),
+            None => Ok(without_vote(Operation { state: OperationState::Done, ..operation.clone() })),
+        },
+    }
+}
+
+/// What still refers to the removed member. The HA rules clear these keys once its member key has expired.
+fn remainder(cluster: &Cluster, membership: &Membership, name: &str) -> Option<String> {
+    let (global, lagging) = (global(cluster), lagging(cluster, membership));
+    let has_slot = cluster.status.retain_slots.iter().flatten().any(|slot| *slot == slot_name(name));
+    let is_synchronous = global.synchronous_mode != SynchronousMode::Off && cluster.sync.matches(name, true);
+    let is_failsafe = global.failsafe_mode && cluster.failsafe.as_ref().is_some_and(|map| map.contains_key(name));
+    let reason = match () {
+        () if !lagging.is_empty() => format!("{} did not apply the revocation; see the log there", lagging.join(", ")),
+        () if cluster.member(name).is_some() => format!("the agent of {name} is still running; stop it"),
+        () if is_synchronous => format!("the sync key still names {name}; see patronictl explain"),
+        () if is_failsafe => format!("the failsafe key still names {name}"),
+        () if has_slot => format!("the slot of {name} is still retained"),
+        () => return None,
+    };
+    Some(reason)
+}

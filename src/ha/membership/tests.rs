@@ -1,0 +1,132 @@
+//! Removals and the upkeep of the key. `src/membership/tests.rs` runs rotations with real keys.
+
+use super::*;
+use crate::cluster::operation::{Removal, RemovalStep};
+use crate::cluster::{Keys, RawKey, Revision};
+use crate::ha::operation::{Action, Situation, Wish, act, begin};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The servers `a`, `b` and `c`, of which `a` leads. `keys` adds keys, or deletes those that are null.
+fn cluster(keys: &Value) -> Cluster {
+    let entry = |name: &str| {
+        let (ports, certificate) =
+            (Ports { postgres: Some(1), raft: Some(2), ..Ports::default() }, Certificate::default());
+        let certificate = Certificate { key: format!("key of {name}"), expires_at: Wall::MAX, ..certificate };
+        (name.to_owned(), Enrolled { address: name.to_owned(), ports, certificate, applied: 1, ..Enrolled::default() })
+    };
+    let membership =
+        Membership { id: "x".into(), version: 1, members: ["a", "b", "c"].map(entry).into(), ..Default::default() };
+    let running = json!({"state": "running"});
+    let mut all = json!({"leader": "a", "membership": membership, "members/a": running, "members/b": running, "members/c": running});
+    all.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    let layout = Keys::new("", "s");
+    let present = all.as_object().unwrap().iter().filter(|(_, value)| !value.is_null());
+    let texts: Vec<_> =
+        present.map(|(key, v)| (layout.key(key), v.as_str().map_or(v.to_string(), str::to_owned))).collect();
+    let raw = texts.iter().map(|(key, value)| RawKey {
+        key,
+        value: value.as_bytes(),
+        revision: Revision(1),
+        own_session: false,
+    });
+    Cluster::from_keys(&layout, raw)
+}
+
+fn me(name: &str) -> Me {
+    let (cluster_id, key) = ("x".to_owned(), format!("key of {name}"));
+    Me { name: name.to_owned(), cluster_id, key, applied: 1, leads: name == "a", ..Me::default() }
+}
+
+fn request(cluster: &Cluster, member: &str) -> Result<Operation, String> {
+    let situation =
+        Situation { cluster, global: &global(cluster), major: None, is_citus: false, now: Wall::UNIX_EPOCH };
+    begin(&situation, &Wish::Remove { member: member.to_owned() }, "1".to_owned(), String::new())
+}
+
+fn removing(member: &str, step: RemovalStep, keys: &Value) -> Cluster {
+    let begun = request(&cluster(&json!({})), member).unwrap();
+    let kind = OperationKind::Remove(Removal { step, ..begun.removal().unwrap().clone() });
+    Cluster { operation: Some(Arc::new(Operation { kind, ..begun })), ..cluster(keys) }
+}
+
+fn shown(task: Option<Task>) -> String {
+    let record =
+        |it: &Operation| if it.is_running() { format!("{:?}", it.removal().unwrap().step) } else { it.progress() };
+    match task {
+        None => String::new(),
+        Some(Task::Record(next)) => record(&next),
+        Some(Task::RemoveVote(address, next)) => format!("remove {address}, {}", record(&next)),
+        Some(Task::Write(next)) => format!("{:?} without {:?}", next.members.keys(), next.revoked.keys()),
+        Some(other) => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_removal_is_refused_if_it_would_stop_the_writes() {
+    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    for (member, keys, reason) in [
+        ("d", json!({}), "not a member"),
+        ("b", json!({"leader": null}), "no leader"),
+        ("b", json!({"membership": null}), "`patroni init` created"),
+        ("b", json!({"config": {"pause": true}}), "maintenance mode"),
+        ("a", json!({"members/b": null, "members/c": {"state": "running", "tags": {"nofailover": true}}}), "take over"),
+        ("b", json!({"config": strict, "members/c": null}), "commits would wait"),
+        ("b", json!({"config": strict}), ""),
+        ("b", json!({"members/b": null, "members/c": {"state": "crashed"}}), ""),
+    ] {
+        let refusal = request(&cluster(&keys), member).err().unwrap_or_default();
+        assert!(refusal.contains(reason) && refusal.is_empty() == reason.is_empty(), "{keys}: {refusal}");
+    }
+}
+
+#[test]
+fn a_member_loses_its_vote_then_stops_and_then_loses_its_certificate() {
+    use RemovalStep::{CleanUp, Revoke, Stop, Switchover, Vote};
+    let gone = json!({"members/b": null});
+    let sync = json!({"leader": "a", "sync_standby": "b"});
+    for (member, step, keys, who, wanted) in [
+        ("a", Switchover, json!({}), "a", "Switchover"),
+        ("a", Switchover, json!({"failover": {"leader": "a"}}), "a", ""),
+        ("a", Stop, json!({}), "a", "Switchover"),
+        ("b", Switchover, json!({}), "a", "Vote"),
+        ("b", Switchover, json!({"config": {"pause": true}}), "a", ""),
+        ("b", Vote, json!({}), "a", "remove b:2, Stop"),
+        ("b", Vote, json!({}), "b", ""),
+        ("b", Stop, json!({}), "b", "Leave"),
+        ("b", Stop, json!({}), "c", ""),
+        ("b", Stop, json!({}), "a", ""),
+        ("b", Stop, json!({"members/b": {"state": "stopped"}}), "a", "Revoke"),
+        ("b", Revoke, json!({}), "a", r#"["a", "c"] without ["key of b"]"#),
+        ("b", CleanUp, json!({}), "a", ""),
+        ("b", CleanUp, json!({"members/b": null, "status": {"retain_slots": ["b"]}}), "a", ""),
+        ("b", CleanUp, json!({"members/b": null, "config": {"synchronous_mode": true}, "sync": sync}), "a", ""),
+        ("b", CleanUp, json!({"members/b": null, "config": {"failsafe_mode": true}, "failsafe": {"b": ""}}), "a", ""),
+        ("b", CleanUp, gone, "a", "remove b:2, done"),
+    ] {
+        let cluster = removing(member, step, &keys);
+        assert_eq!(shown(next_task(&cluster, &me(who))), wanted, "{member} {step:?} {keys} on {who}");
+        assert_eq!(act(&cluster, Action::Abort).is_ok(), step == Switchover);
+    }
+}
+
+#[test]
+fn any_member_ends_a_step_that_takes_too_long() {
+    let cluster = removing("a", RemovalStep::Switchover, &json!({}));
+    let after = |seconds| shown(next_task(&cluster, &Me { waited: Duration::from_secs(seconds), ..me("c") }));
+    assert_eq!(after(179), "");
+    assert!(after(180).starts_with("failed: no other member has taken over from a"), "{}", after(180));
+}
+
+#[test]
+fn only_the_leader_restores_the_key_and_only_a_revocation_stops_a_member() {
+    for lost in [json!(null), json!("{")] {
+        let cluster = cluster(&json!({"membership": lost}));
+        assert_eq!([next_task(&cluster, &me("a")), next_task(&cluster, &me("b"))], [Some(Task::Restore), None]);
+    }
+    let mut cluster = cluster(&json!({}));
+    assert_eq!(next_task(&cluster, &Me { cluster_id: "other".into(), applied: 0, ..me("a") }), None);
+    assert_eq!(next_task(&cluster, &me("d")), None);
+    Arc::make_mut(cluster.membership.as_mut().unwrap()).revoked.insert("key of d".into(), Wall::MAX);
+    assert_eq!(next_task(&cluster, &me("d")), Some(Task::Leave));
+}

@@ -1,0 +1,37 @@
+//! The certificates, secrets and tokens of a cluster that `patroni init` created, and the files that hold them on each
+//! host. docs/membership.md describes the design.
+
+pub mod join;
+mod layer;
+pub mod pki;
+mod secrets;
+mod state;
+#[cfg(test)]
+mod tests;
+pub mod token;
+
+pub use layer::{API_USER, REPLICATION_USER, REWIND_USER, authority_file};
+pub use secrets::Secrets;
+pub use state::{OwnFiles, Stage, State};
+
+use std::path::Path;
+
+#[derive(Debug, thiserror::Error)]
+pub enum MembershipError {
+    #[error("OpenSSL: {0}")]
+    Library(#[from] openssl::error::ErrorStack),
+    /// A file cannot be read or written.
+    #[error("{0}")]
+    File(String),
+    /// A certificate, key or state file has unusable contents.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Reads a text file.
+///
+/// # Errors
+/// The message names the file.
+pub fn read(file: &Path) -> Result<String, MembershipError> {
+    std::fs::read_to_string(file).map_err(|e| MembershipError::File(format!("cannot read {}: {e}", file.display())))
+}

@@ -1,0 +1,42 @@
+//! Statements on the local server after the members or their secrets have changed.
+
+use crate::config::settings::Postgresql;
+use crate::postgres::connection::conninfo::add_user;
+use crate::postgres::connection::listening::Listening;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::session::{Session, literal};
+use crate::postgres::connection::sql_error::SqlError;
+use std::time::Duration;
+
+/// The commit may wait for a standby.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+async fn open(postgresql: &Postgresql) -> Result<Session, SqlError> {
+    let listening = Listening::told(postgresql).map_or_else(|| Listening::planned(postgresql), |(_, told)| told);
+    let mut conn = listening.local_address(postgresql.use_unix_socket);
+    add_user(&mut conn, &postgresql.superuser);
+    conn.insert("dbname".to_owned(), postgresql.database.clone());
+    Session::open(&conn, &SessionOptions::unlimited().untracked()).await
+}
+
+/// Gives the superuser the configured password, if there is one. The server sees only the SCRAM verifier.
+pub async fn set_superuser_password(postgresql: &Postgresql) -> Result<(), SqlError> {
+    let Some(password) = &postgresql.superuser.password else { return Ok(()) };
+    let verifier = postgres_protocol::password::scram_sha_256(password.reveal().as_bytes());
+    let sql = format!("SET synchronous_commit = on; ALTER ROLE CURRENT_USER PASSWORD {}", literal(&verifier));
+    open(postgresql).await?.query_within(&sql, TIMEOUT).await.map(drop)
+}
+
+/// Terminates the WAL senders of a member, if a server is running.
+pub async fn end_replication(postgresql: &Postgresql, member: &str) -> Result<(), SqlError> {
+    if Listening::told(postgresql).is_none() {
+        return Ok(());
+    }
+    let sql = format!(
+        "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_replication \
+         WHERE application_name = {} AND usename = {}",
+        literal(member),
+        literal(postgresql.replication.username.as_deref().unwrap_or_default())
+    );
+    open(postgresql).await?.query_within(&sql, TIMEOUT).await.map(drop)
+}

@@ -1,0 +1,256 @@
+//! `patroni init --adopt`: reads a running standalone server, and prepares it for the agent.
+
+use super::machine::Machine;
+use super::network::POSTGRES_PORT;
+use super::{block_on, files, programs, say, text};
+use crate::config::parameters;
+use crate::config::settings::PgUser;
+use crate::membership::{REPLICATION_USER, REWIND_USER};
+use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::session::Session;
+use crate::postgres::provision::users;
+use indexmap::IndexMap;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// These belong to one host, or the agent sets them.
+const NOT_SHARED: [&str; 14] = [
+    "cluster_name",
+    "config_file",
+    "data_directory",
+    "external_pid_file",
+    "hba_file",
+    "ident_file",
+    "listen_addresses",
+    "port",
+    "ssl",
+    "ssl_ca_file",
+    "ssl_cert_file",
+    "ssl_key_file",
+    "stats_temp_directory",
+    "unix_socket_directories",
+];
+const AUTHENTICATION_FILES: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
+
+pub struct Adopted {
+    pub port: u16,
+    /// For the `postgresql` section of this member.
+    pub local: Value,
+    /// For the dynamic configuration.
+    pub dynamic: Value,
+    config_dir: PathBuf,
+    conn: Conninfo,
+}
+
+/// What the server reports.
+struct Server {
+    /// All settings as SHOW prints them.
+    shown: IndexMap<String, String>,
+    /// The settings in its files, with the file of each.
+    written: Vec<(String, String, String)>,
+    slots: Vec<String>,
+}
+
+impl Server {
+    fn get(&self, name: &str) -> &str {
+        self.shown.get(name).map_or("", String::as_str)
+    }
+}
+
+async fn read(conn: &Conninfo) -> Result<Server, String> {
+    let session = Session::open(conn, &SessionOptions::unlimited()).await.map_err(text)?;
+    let rows = async |sql: &str| {
+        let rows = session.query_within(sql, TIMEOUT).await.map_err(text)?;
+        let cell = |row: &crate::postgres::connection::session::Row, at| row.text(at).unwrap_or_default().to_owned();
+        Ok::<_, String>(rows.iter().map(|row| (cell(row, 0), cell(row, 1), cell(row, 2))).collect::<Vec<_>>())
+    };
+    let shown = "SELECT name, pg_catalog.current_setting(name), '' FROM pg_catalog.pg_settings \
+                 UNION ALL SELECT 'in_recovery', pg_catalog.pg_is_in_recovery()::text, ''";
+    let written = "SELECT DISTINCT ON (lower(name)) lower(name), setting, sourcefile FROM pg_catalog.pg_file_settings \
+                   WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
+    let slots = "SELECT slot_name, '', '' FROM pg_catalog.pg_replication_slots WHERE NOT temporary";
+    Ok(Server {
+        shown: rows(shown).await?.into_iter().map(|(name, value, _)| (name, value)).collect(),
+        written: rows(written).await?,
+        slots: rows(slots).await?.into_iter().map(|(name, ..)| name).collect(),
+    })
+}
+
+/// Why this server cannot be adopted, with the remedy.
+fn obstacle(server: &Server, config_dir: &Path, has_own_certificate: bool) -> Option<String> {
+    let is_overriding = |(name, _, file): &&(String, String, String)| {
+        file.ends_with("postgresql.auto.conf") && name.starts_with("ssl") && NOT_SHARED.contains(&name.as_str())
+    };
+    let misplaced =
+        AUTHENTICATION_FILES.iter().find(|(name, file)| Path::new(server.get(name)) != config_dir.join(file));
+    let has_certificate = server.get("ssl") == "on" && !server.get("ssl_cert_file").contains("snakeoil");
+    Some(if server.get("server_version_num").parse::<u32>().is_ok_and(|it| it < programs::OLDEST * 10_000) {
+        format!("it is older than PostgreSQL {}; follow the manual's installation page", programs::OLDEST)
+    } else if server.get("in_recovery") == "true" {
+        "it is a standby; adopt its primary, and add this host with `patroni join`".to_owned()
+    } else if Path::new(server.get("data_directory")).join("patroni.dynamic.json").exists() {
+        "Patroni manages it already; see the manual's migration page".to_owned()
+    } else if !server.get("synchronous_standby_names").is_empty() {
+        "it has synchronous_standby_names, which the agent would replace; unset that first".to_owned()
+    } else if let Some((name, ..)) = server.written.iter().find(is_overriding) {
+        format!("ALTER SYSTEM has set {name}, which would override the agent; move it to postgresql.conf")
+    } else if let Some((name, file)) = misplaced {
+        format!("its {name} is not {}; move the file there", config_dir.join(file).display())
+    } else if has_certificate && !has_own_certificate {
+        "its clients may verify its certificate; keep that with --cert-file, --key-file and --ca-file, or set ssl = off"
+            .to_owned()
+    } else {
+        return None;
+    })
+}
+
+/// The rules of pg_hba.conf or pg_ident.conf.
+fn rules(text: &str) -> Result<Vec<String>, String> {
+    let joined = text.replace("\\\n", "");
+    let lines = joined.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let check = |line: &str| {
+        let rule = line.split('#').next().unwrap_or_default();
+        let words: Vec<&str> = rule.split_whitespace().collect();
+        let is_loopback =
+            words.iter().any(|word| word.starts_with("127.") || word.starts_with("::1") || *word == "localhost");
+        let needs_no_proof = words.iter().skip(3).any(|word| ["trust", "ident"].contains(word));
+        if line.starts_with("include") || rule.split([' ', '\t', ',']).any(|word| word.starts_with('@')) {
+            Err(format!("the other members would lack the file in '{line}'; put its contents in place of it"))
+        } else if line.starts_with("host") && needs_no_proof && !is_loopback {
+            Err(format!("'{line}' could admit every client of the proxy; require a password there"))
+        } else {
+            Ok(line.replace('\t', " "))
+        }
+    };
+    lines.map(check).collect()
+}
+
+pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> {
+    let port = machine.args.port.unwrap_or(POSTGRES_PORT);
+    let mut conn: Conninfo =
+        [("port", port.to_string()), ("user", machine.user.clone()), ("dbname", "postgres".into())]
+            .map(|(key, value)| (key.to_owned(), value))
+            .into();
+    conn.extend(
+        std::env::var("PGHOST").ok().filter(|host| host.starts_with('/')).map(|host| ("host".to_owned(), host)),
+    );
+    let server = machine.as_user(|| block_on(read(&conn))).map_err(|error| {
+        let user = &machine.user;
+        format!("{error}. The server must run on port {port} (see --port), and admit the superuser {user} by `peer`")
+    })?;
+    let data_dir = Path::new(server.get("data_directory"));
+    let config_dir = Path::new(server.get("config_file")).parent().unwrap_or(data_dir).to_owned();
+    let refuse = |reason: String| format!("the server on port {port} cannot be adopted: {reason}");
+    if let Some(reason) = obstacle(&server, &config_dir, machine.args.cert_file.is_some()) {
+        return Err(refuse(reason));
+    }
+    let rules_of = |file: &str| {
+        let text = machine.as_user(|| crate::membership::read(&config_dir.join(file)).map_err(text))?;
+        rules(&text).map_err(|reason| refuse(format!("{file}: {reason}")))
+    };
+    let written = server.written.iter().map(|(name, value, _)| (name.as_str(), value.as_str()));
+    // The agent puts the controlled parameters on the command line, so they need the values that are in effect.
+    let controlled = parameters::controlled_names().filter(|name| !["wal_log_hints", "wal_keep_size"].contains(name));
+    let controlled = controlled.filter(|name| server.shown.contains_key(*name)).map(|name| (name, server.get(name)));
+    let shared = written.chain(controlled).filter(|(name, _)| !NOT_SHARED.contains(name));
+    let shared: IndexMap<&str, &str> = shared.filter(|setting| *setting != ("wal_level", "minimal")).collect();
+    // The agent drops the slots that it does not know.
+    let slots: Vec<Value> = server.slots.iter().map(|name| json!({"name": name})).collect();
+    let dynamic = json!({"ignore_slots": slots,
+        "postgresql": {"parameters": shared, "pg_hba": rules_of("pg_hba.conf")?, "pg_ident": rules_of("pg_ident.conf")?}});
+    let bin_dir = crate::setup::running::programs_of(data_dir)?;
+    say(format!("PostgreSQL {} in {}; address {address}", server.get("server_version"), data_dir.display()));
+    let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
+        "config_dir": config_dir, "bin_dir": bin_dir,
+        "parameters": {"unix_socket_directories": server.get("unix_socket_directories")}});
+    Ok(Adopted { port, local, dynamic, config_dir, conn })
+}
+
+/// The server's addresses, and this member's if they do not cover it.
+fn listen(current: &str, address: &str, port: u16) -> String {
+    let mut hosts: Vec<&str> = current.split(',').map(str::trim).filter(|host| !host.is_empty()).collect();
+    let everywhere = if address.contains(':') { "::" } else { "0.0.0.0" };
+    if !hosts.iter().any(|host| ["*", everywhere, address].contains(host)) {
+        hosts.push(address);
+    }
+    let hosts: Vec<String> =
+        hosts.iter().map(|host| if host.contains(':') { format!("[{host}]") } else { (*host).to_owned() }).collect();
+    format!("{}:{port}", hosts.join(","))
+}
+
+impl Adopted {
+    /// Debian starts the server at boot if this file says `auto`.
+    fn start_conf(&self) -> Option<(PathBuf, String)> {
+        let file = self.config_dir.join("start.conf");
+        let text = std::fs::read_to_string(&file).ok()?;
+        let line = |line: &str| format!("{}\n", if line.trim() == "auto" { "manual" } else { line });
+        Some((file, text.lines().map(line).collect()))
+    }
+
+    pub fn steps(&self) -> Vec<String> {
+        let mut steps = vec![
+            format!("create the roles {REPLICATION_USER} and {REWIND_USER}"),
+            format!("copy pg_hba.conf and pg_ident.conf in {} to *.before-patroni", self.config_dir.display()),
+        ];
+        steps.extend(self.start_conf().map(|(file, _)| format!("set {} to manual", file.display())));
+        steps
+    }
+
+    /// Each step can be repeated.
+    pub fn prepare(&self, machine: &Machine<'_>) -> Result<(), String> {
+        machine.as_user(|| {
+            block_on(async {
+                let session = Session::open(&self.conn, &SessionOptions::unlimited()).await.map_err(text)?;
+                let role = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
+                users::create_in(&session, &role(REPLICATION_USER), Some(&role(REWIND_USER))).await.map_err(text)
+            })?;
+            for (_, name) in AUTHENTICATION_FILES {
+                let file = self.config_dir.join(name);
+                let copy = file.with_added_extension("before-patroni");
+                if !copy.exists() {
+                    files::create(&copy, crate::membership::read(&file).map_err(text)?.as_bytes(), 0o600, None)?;
+                }
+            }
+            match self.start_conf() {
+                Some((file, manual)) => crate::postgres::files::write(&file, manual.as_bytes(), 0o644).map_err(text),
+                None => Ok(()),
+            }
+        })?;
+        say(match self.start_conf() {
+            Some((file, _)) => {
+                format!("Set {} to manual: from now on only the agent starts this server", file.display())
+            }
+            None => "Disable the service that has started this server, but do not stop it: only the agent may start it"
+                .into(),
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_are_kept_unless_they_depend_on_this_host_or_trust_the_proxy() {
+        let text =
+            "# comment\r\n\nlocal\tall all trust\nhost all all 127.0.0.1/32 trust\nhost all \\\n all all md5 # trust\n";
+        let kept = ["local all all trust", "host all all 127.0.0.1/32 trust", "host all  all all md5 # trust"];
+        assert_eq!(rules(text).unwrap(), kept);
+        for bad in ["host all all 10.0.0.0/8 trust", "hostssl all all all ident", "include x", "local a,@b all peer"] {
+            assert!(rules(bad).unwrap_err().contains(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_server_keeps_its_addresses_and_gains_that_of_the_member() {
+        for (current, wanted) in
+            [("*", "*"), ("", "10.0.0.1"), ("localhost", "localhost,10.0.0.1"), ("10.0.0.1, x", "10.0.0.1,x")]
+        {
+            assert_eq!(listen(current, "10.0.0.1", 5), format!("{wanted}:5"));
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The options of `init` and `join`.
+
+use crate::config::membership::CONFIG_FILE;
+use crate::membership::join::{is_host, is_name};
+use clap::{Args, Parser, value_parser};
+use std::path::PathBuf;
+
+/// Create a cluster with this host as its first member: certificates, passwords, configuration and service.
+///
+/// Run it as root, and then `patroni join` on the other hosts. It overwrites nothing, and can be run again.
+#[derive(Parser)]
+#[command(name = "patroni init", bin_name = "patroni init")]
+pub struct InitArguments {
+    /// Name of the cluster
+    #[arg(long, value_parser = name)]
+    pub name: String,
+    /// Take over the standalone server that is running on this host, on --port or 5432
+    #[arg(long, conflicts_with_all = ["data_dir", "bin_dir", "locale"])]
+    pub adopt: bool,
+    /// Locale of the new database; every member needs it
+    #[arg(long, default_value = "C.UTF-8")]
+    pub locale: String,
+    /// A further host name or address that clients connect to, for the certificates; may be repeated
+    #[arg(long, value_name = "HOST", value_parser = host, conflicts_with = "cert_file")]
+    pub alt_name: Vec<String>,
+    /// Use this DCS instead of the embedded store, such as etcd3://10.0.0.11,10.0.0.12,10.0.0.13
+    #[arg(long, value_name = "URL", conflicts_with = "raft_port")]
+    pub dcs_url: Option<String>,
+    /// A key of that DCS's section, such as protocol=https or cacert=FILE; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", requires = "dcs_url", value_parser = pair)]
+    pub dcs_option: Vec<(String, String)>,
+    #[command(flatten)]
+    pub host: HostArguments,
+}
+
+/// Add this host to a cluster that `patroni init` created, and wait until it streams from the primary.
+///
+/// Run it as root. It overwrites nothing, and can be run again.
+#[derive(Parser)]
+#[command(name = "patroni join", bin_name = "patroni join")]
+pub struct JoinArguments {
+    /// Any running member, as HOST or HOST:PORT of its REST API
+    pub peer: String,
+    /// The token from `patroni init` or `patronictl token create`; - reads it from standard input
+    pub token: String,
+    /// Join as a voter of the embedded store without PostgreSQL
+    #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "data_dir", "bin_dir"])]
+    pub witness: bool,
+    #[command(flatten)]
+    pub host: HostArguments,
+}
+
+#[derive(Args)]
+pub struct HostArguments {
+    /// Name of this member. Default: the host name up to its first dot
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub member: Option<String>,
+    /// The address of this host that members and clients connect to. Default: detected
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    pub address: Option<String>,
+    /// Port of PostgreSQL. Default: 5432, or the next free one
+    #[arg(long, value_parser = value_parser!(u16).range(1024..))]
+    pub port: Option<u16>,
+    /// Port of the REST API
+    #[arg(long, value_name = "PORT", default_value_t = 8008, value_parser = value_parser!(u16).range(1024..))]
+    pub api_port: u16,
+    /// Port of the embedded store
+    #[arg(long, value_name = "PORT", default_value_t = 2222, value_parser = value_parser!(u16).range(1024..))]
+    pub raft_port: u16,
+    /// Port on which the proxy leads to the primary; the next one leads to the replicas
+    #[arg(long, value_name = "PORT", default_value_t = 5000, value_parser = value_parser!(u16).range(1024..65535))]
+    pub proxy_port: u16,
+    /// Directory of the PostgreSQL binaries. Default: those in PATH or the newest installed; for join, the cluster's version
+    #[arg(long, value_name = "DIR", value_parser = path)]
+    pub bin_dir: Option<PathBuf>,
+    /// Data directory; it must be empty or missing. Default: CLUSTER/data in the home directory of postgres
+    #[arg(long, value_name = "DIR", value_parser = path)]
+    pub data_dir: Option<PathBuf>,
+    /// Directory for certificates, secrets and the embedded store. Default: patroni in the home directory of postgres
+    #[arg(long, value_name = "DIR", value_parser = path)]
+    pub dir: Option<PathBuf>,
+    /// The configuration file to write. The service is set up only for the default
+    #[arg(long, value_name = "FILE", default_value = CONFIG_FILE, value_parser = path)]
+    pub config: PathBuf,
+    /// Your own certificate for this host, valid for its address and for both serverAuth and clientAuth
+    #[arg(long, value_name = "FILE", value_parser = path, requires_all = ["key_file", "ca_file"])]
+    pub cert_file: Option<PathBuf>,
+    /// Its private key, without a password
+    #[arg(long, value_name = "FILE", value_parser = path, requires = "cert_file")]
+    pub key_file: Option<PathBuf>,
+    /// The CA of your certificates, up to its root
+    #[arg(long, value_name = "FILE", value_parser = path, requires = "cert_file")]
+    pub ca_file: Option<PathBuf>,
+    /// Write the files, but do not start the agent or wait for it
+    #[arg(long)]
+    pub no_start: bool,
+    /// Run the checks and print what would be written, without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    is_name(text).then(|| text.to_owned()).ok_or("use up to 63 letters, digits, dots, hyphens and underscores")
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    let bare = crate::types::address::bare(text).to_ascii_lowercase();
+    is_host(&bare).then_some(bare).ok_or("expected an IP address or a host name, without a port")
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected KEY=VALUE")
+}
+
+/// The agent runs in another directory, so it needs absolute paths.
+fn path(text: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(text)
+}

@@ -1,0 +1,197 @@
+//! `patroni init`.
+
+use super::adopt::{self, Adopted};
+use super::args::InitArguments;
+use super::machine::Machine;
+use super::network::{self, Reserved};
+use super::service::Service;
+use super::template::{ExternalDcs, Template};
+use super::wait::{BUDGET, Observer};
+use super::{block_on, files, programs, say, text};
+use crate::clock::Clock;
+use crate::cluster::Cluster;
+use crate::cluster::membership::{Certificate, Enrolled, Membership};
+use crate::config::{CtlConfig, environment, yaml};
+use crate::dcs;
+use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
+use crate::membership::{self, MembershipError, OwnFiles, Secrets, Stage, State, authority_file, pki};
+use crate::types::digest::random_hex;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// Applications log in with a password over TLS, from any address.
+const PG_HBA: [&str; 2] = ["local all all peer", "hostssl all all all scram-sha-256"];
+
+pub fn run(args: &InitArguments) -> Result<(), String> {
+    let machine = Machine::new(&args.host)?;
+    machine.require_user()?;
+    let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
+    let state = match completed {
+        Some(state) if state.scope == args.name => {
+            say(format!("This host is the member {} of {} already", state.name, state.scope));
+            Some(state)
+        }
+        Some(state) => {
+            return Err(format!(
+                "this host is a member of {}; for another cluster, use --config and --dir",
+                state.scope
+            ));
+        }
+        None => create(args, &machine, &service)?,
+    };
+    let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
+    service.start()?;
+    if args.host.no_start {
+        say("Then get a token for the other hosts with `patronictl token create`.");
+        return Ok(());
+    }
+    block_on(finish(&machine, &state, &service))
+}
+
+/// Checks the host and writes its files. `None` after a dry run.
+fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Result<Option<State>, String> {
+    let address = args.host.address.clone().map_or_else(network::own_address, Ok)?;
+    let own = machine.own_files(&address)?;
+    let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
+    if let Some(dcs) = &dcs
+        && !read_cluster(machine, dcs, &args.name)?.is_empty()
+    {
+        return Err(format!("the DCS has a cluster named {} already; choose another --name", args.name));
+    }
+    let adopted = args.adopt.then(|| adopt::examine(machine, &address)).transpose()?;
+    let reserved = Reserved::new(&args.host, &address, dcs.is_none())?;
+    let ports = reserved.with_server(&args.host, adopted.as_ref().map(|server| server.port))?.release();
+    let (postgresql, bootstrap, data_dir) = match &adopted {
+        Some(server) => (server.local.clone(), json!({"dcs": dynamic(&server.dynamic)}), None),
+        None => {
+            programs::check_locale(&args.locale)?;
+            let (found, data_dir) = (programs::find(machine, None)?, machine.empty_data_dir(&args.name)?);
+            say(format!("PostgreSQL {} in {}; address {address}", found.major, found.bin_dir.display()));
+            let shared =
+                json!({"postgresql": {"pg_hba": PG_HBA, "parameters": {"password_encryption": "scram-sha-256"}}});
+            let initdb = json!(["data-checksums", {"encoding": "UTF8"}, {"locale": args.locale}]);
+            let local = json!({"data_dir": data_dir, "bin_dir": found.bin_dir});
+            (local, json!({"initdb": initdb, "dcs": dynamic(&shared)}), Some(data_dir))
+        }
+    };
+    let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
+    let template = template.with_server(machine, &address, &ports, &postgresql).with_bootstrap(&bootstrap);
+    if args.host.dry_run {
+        let new = data_dir.iter().map(|dir| format!("create a database in {}", dir.display()));
+        let steps: Vec<String> = new.chain(adopted.iter().flat_map(Adopted::steps)).chain(service.steps()).collect();
+        files::preview(machine, &template, &steps);
+        return Ok(None);
+    }
+    let _lock = files::lock(machine)?;
+    let entry = Enrolled { address, names: machine.host_names(), ports, ..Enrolled::default() };
+    let state =
+        first_state(args, machine, entry, own.map(|(files, certificate, _)| (files, certificate))).map_err(text)?;
+    files::save_state(machine, &state)?;
+    data_dir.map_or(Ok(()), |dir| files::make_dir(machine, &dir))?;
+    adopted.map_or(Ok(()), |server| server.prepare(machine))?;
+    files::save_config(machine, &template)?;
+    Ok(Some(state))
+}
+
+/// The first dynamic configuration.
+fn dynamic(shared: &Value) -> Value {
+    let mut tree = json!({"ttl": 20, "loop_wait": 5, "retry_timeout": 7, "synchronous_mode": "quorum",
+        "postgresql": {"use_pg_rewind": true, "basebackup": {"checkpoint": "fast"}}});
+    if let (Some(tree), Some(shared)) = (tree.as_object_mut(), shared.as_object()) {
+        crate::config::patch(tree, shared);
+    }
+    tree
+}
+
+fn first_state(
+    args: &InitArguments,
+    machine: &Machine<'_>,
+    mut entry: Enrolled,
+    own: Option<(OwnFiles, Certificate)>,
+) -> Result<State, MembershipError> {
+    let (now, superuser_password) = (Clock::system().wall(), (!args.adopt).then(Secrets::password).transpose()?);
+    let mut secrets = Secrets { superuser_password, api_password: Some(Secrets::password()?), ..Secrets::default() };
+    let (superuser, alt_names) = (machine.user.clone(), args.alt_name.clone());
+    let mut membership = Membership {
+        id: random_hex::<8>()?,
+        version: 1,
+        superuser,
+        adopted: args.adopt,
+        alt_names,
+        ..Membership::default()
+    };
+    let (own_files, key) = match own {
+        Some((files, certificate)) => {
+            entry.certificate = certificate;
+            secrets.raft_password = entry.ports.raft.map(|_| Secrets::password()).transpose()?;
+            (Some(files), None)
+        }
+        None => {
+            let ((authority, authority_key), key) = (pki::new_authority(&args.name, None, now)?, pki::new_key()?);
+            let (signer, names) = (pki::Signer::new(&authority, [&authority_key])?, membership.names_for(&entry));
+            entry.certificate = signer.issue(&machine.name, &pki::public_key(&key)?, names, now)?;
+            (membership.authority, secrets.authority_key) = (Some(authority), Some(authority_key));
+            (None, Some(key))
+        }
+    };
+    membership.members.insert(machine.name.clone(), entry);
+    let (scope, name) = (args.name.clone(), machine.name.clone());
+    Ok(State { scope, name, stage: Stage::Prepared, own_files, key, secrets, next: None, membership })
+}
+
+fn dcs_config(tree: &Value, url: Option<&str>) -> Result<CtlConfig, String> {
+    let variables = [(environment::CONFIGURATION.to_owned(), yaml::dump(tree, false))];
+    CtlConfig::load(None, variables, url, dcs::STORES).map_err(text)
+}
+
+fn external_dcs(url: &str, options: &[(String, String)]) -> Result<ExternalDcs, String> {
+    if crate::types::address::UrlParts::of(url).is_some_and(|parts| parts.login.is_some()) {
+        return Err("give the DCS's login as --dcs-option username=NAME --dcs-option password=SECRET".to_owned());
+    }
+    let config = dcs_config(&json!({}), Some(url))?;
+    let store = config.store.map_err(text)?;
+    if store.name() == "raft" {
+        return Err("the embedded store is the default; omit --dcs-url".to_owned());
+    }
+    let mut section = store.as_written();
+    for (key, value) in options {
+        // A misspelt `cacert` or `password` would leave the connection unprotected.
+        if crate::config::keys::find(&format!("{}.{key}", store.name())).is_none() {
+            return Err(format!("--dcs-option: {key} is not a key of the section {}; see the manual", store.name()));
+        }
+        section.insert(key.clone(), json!(value));
+    }
+    Ok(ExternalDcs { namespace: config.namespace, name: store.name().to_owned(), section })
+}
+
+/// Reads a cluster with the agent's rights.
+pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str) -> Result<Arc<Cluster>, String> {
+    let read = async {
+        let store = dcs_config(&dcs.tree(), None)?.store.map_err(text)?;
+        let client = dcs::connect_for_ctl(&store, &dcs.namespace, scope, None, Clock::system()).map_err(text)?;
+        client.load_now(BUDGET).await.map_err(text)
+    };
+    let failed = |error| format!("the DCS cannot be read from this host: {error}; check its address and credentials");
+    machine.as_user(|| block_on(read)).map_err(failed)
+}
+
+async fn finish(machine: &Machine<'_>, state: &State, service: &Service) -> Result<(), String> {
+    let observer = Observer::new(&machine.args.config)?;
+    let cluster = observer.until_ready(&state.name, service.log()).await?;
+    let (ca_file, now) = (authority_file(state, &machine.dir), Clock::system().wall());
+    let token = membership::read(&ca_file).and_then(|authorities| JoinToken::new(&authorities)).map_err(text)?;
+    let enter = |membership: &mut Membership| token.enter(membership, DEFAULT_TTL, "patroni init", now);
+    token::change(observer.dcs.as_ref(), BUDGET, enter).await?;
+    let (scope, peer) = (&state.scope, state.entry().map_err(text)?.join_address());
+    say(format!("\nThe cluster {scope} is running."));
+    if let Some(reasons) = cluster.member(&state.name).and_then(|member| member.data.pending_restart_reason.as_ref()) {
+        let names = reasons.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        say(format!("These settings need a restart: {names}. When it suits you, run `patronictl restart {scope}`."));
+    }
+    let own = if state.own_files.is_some() { " --cert-file FILE --key-file FILE --ca-file FILE" } else { "" };
+    say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer} {}{own}", token.reveal()));
+    say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
+    say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));
+    say("`patronictl dsn --uri` prints this with all members.");
+    Ok(())
+}

@@ -1,0 +1,237 @@
+//! `patroni join`.
+
+use super::args::JoinArguments;
+use super::machine::{Machine, PENDING_KEY};
+use super::network::{self, Reserved};
+use super::service::{self, Service};
+use super::template::{ExternalDcs, Template};
+use super::wait::Observer;
+use super::{block_on, files, init, programs, say, text};
+use crate::clock::Clock;
+use crate::cluster::membership::API_PORT;
+use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
+use crate::membership::token::JoinToken;
+use crate::membership::{self, Stage, State, authority_file, pki};
+use crate::net::{ClientTls, HttpClient, HttpError, HttpOptions, HttpRequest, Verify};
+use crate::types::address::{self, split_host_port};
+use hyper::Method;
+use openssl::ssl::{SslConnector, SslMethod};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use std::io::Read as _;
+use std::time::Duration;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn run(args: &JoinArguments) -> Result<(), String> {
+    let token = read_token(&args.token)?;
+    let mut machine = Machine::new(&args.host)?;
+    let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
+    let state = match completed {
+        Some(state) => {
+            let own = membership::read(&authority_file(&state, &machine.dir)).and_then(|file| pki::fingerprint(&file));
+            if state.own_files.is_none() && own.map_err(text)? != token.fingerprint {
+                return Err(format!("this host is a member of {}, and the token is for another cluster", state.scope));
+            }
+            say(format!("This host is the member {} of {} already", state.name, state.scope));
+            Some(state)
+        }
+        None => enroll(args, &mut machine, &Peer::verify(&args.peer, token)?, &service)?,
+    };
+    let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
+    service.start()?;
+    if args.host.no_start {
+        return Ok(());
+    }
+    let cluster = block_on(async { Observer::new(&args.host.config)?.until_ready(&state.name, service.log()).await })?;
+    let role = if cluster.member(&state.name).is_some() { "member" } else { "witness" };
+    say(format!("{} is now a {role} of {}.", state.name, state.scope));
+    cluster.enrolled().and_then(|membership| membership.witness_advice()).into_iter().for_each(say);
+    Ok(())
+}
+
+fn read_token(given: &str) -> Result<JoinToken, String> {
+    let mut text = given.to_owned();
+    if given == "-" {
+        text.clear();
+        std::io::stdin().take(1024).read_to_string(&mut text).map_err(|error| format!("standard input: {error}"))?;
+    }
+    JoinToken::parse(&text).ok_or_else(|| {
+        "the token is incomplete or mistyped; copy all 74 characters, or get a new one with `patronictl token create`"
+            .to_owned()
+    })
+}
+
+/// A member whose certificate comes from the CA in the token.
+struct Peer {
+    host: String,
+    port: u16,
+    url: String,
+    client: HttpClient,
+    token: JoinToken,
+}
+
+impl Peer {
+    /// Fetches the CA file without sending anything, and compares it with the token.
+    fn verify(given: &str, token: JoinToken) -> Result<Self, String> {
+        let place = split_host_port(given, API_PORT).filter(|(host, _)| join::is_host(host));
+        let (host, port) = place.ok_or_else(|| format!("'{given}' is not HOST or HOST:PORT"))?;
+        let url = format!("https://{}/join", address::join(&host, port));
+        let tls = ClientTls { verify: Verify::None, ..ClientTls::default() };
+        let client = HttpClient::new(HttpOptions { tls, basic_auth: None });
+        let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: CONNECT_TIMEOUT };
+        let foreign = || format!("{given} is not a member of a cluster that `patroni init` created");
+        let answer = block_on(async {
+            client.send(request).await.map_err(|error| match error {
+                HttpError::Handshake { .. } => format!("{}, or {port} is not the port of its REST API", foreign()),
+                error => format!("{error}; check that the agent runs there, and that the firewall admits port {port}"),
+            })
+        })?;
+        let authorities = answer.json().and_then(|body| Some(body.get("authorities")?.as_str()?.to_owned()));
+        let authorities = authorities.ok_or_else(foreign)?;
+        if !pki::fingerprint(&authorities).is_ok_and(|fingerprint| fingerprint == token.fingerprint) {
+            return Err(format!(
+                "the CA of {given} is not the one in the token, so the token was not sent; check the address, or get a \
+                 new token there with `patronictl token create`"
+            ));
+        }
+        let mut connector = SslConnector::builder(SslMethod::tls_client()).map_err(text)?;
+        connector.set_cert_store(pki::trust(&authorities).map_err(text)?.build());
+        Ok(Self { host, port, url, client: HttpClient::with_connector(connector.build()), token })
+    }
+
+    fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T, String> {
+        let body = serde_json::to_value(Request { token: self.token.reveal(), step }).map_err(text)?;
+        let request = HttpRequest { method: Method::POST, url: &self.url, body: Some(&body), timeout: REQUEST_TIMEOUT };
+        let answer = block_on(async {
+            self.client.send(request).await.map_err(|error| match error {
+                HttpError::Handshake { .. } => {
+                    format!("{error}; check this host's clock, and give the address that the member has in its cluster")
+                }
+                error => format!("{error}; run this command again"),
+            })
+        })?;
+        match answer.status {
+            200 => serde_json::from_slice(&answer.body)
+                .map_err(|_| format!("{} runs another version of patroni", self.host)),
+            _ => Err(crate::cluster::operation::abridged(&answer.text())),
+        }
+    }
+}
+
+/// The conditions that need no other host.
+fn check_fit(args: &JoinArguments, machine: &Machine<'_>, cluster: &Description) -> Result<(), String> {
+    match (cluster.own_certificates, args.host.cert_file.is_some()) {
+        (true, false) => {
+            return Err("this cluster uses your own certificates; add --cert-file, --key-file and --ca-file".into());
+        }
+        (false, true) => {
+            return Err("this cluster issues its certificates; omit --cert-file, --key-file and --ca-file".into());
+        }
+        _ => {}
+    }
+    match args.witness {
+        true if cluster.dcs.is_some() => Err("this cluster has an external DCS, so it needs no witness".to_owned()),
+        true => Ok(()),
+        false if machine.user != cluster.superuser => {
+            Err(format!("the agents of this cluster run as {0}; run this command as {0}", cluster.superuser))
+        }
+        false => Ok(()),
+    }
+}
+
+/// Checks the host, enters it in the cluster and writes its files. `None` after a dry run.
+fn enroll(
+    args: &JoinArguments,
+    machine: &mut Machine<'_>,
+    peer: &Peer,
+    service: &Service,
+) -> Result<Option<State>, String> {
+    let cluster: Description = peer.ask(Step::Describe)?;
+    check_fit(args, machine, &cluster)?;
+    let address = args.host.address.clone().map_or_else(|| network::address_towards(&peer.host, peer.port), Ok)?;
+    say(format!("Joining {} as {} with the address {address}", cluster.scope, machine.name));
+    let own = machine.own_files(&address)?;
+    let server = (!args.witness).then(|| {
+        let found = programs::find(machine, Some(cluster.major))?;
+        machine.require_user().and(machine.empty_data_dir(&cluster.scope)).map(|data_dir| (found, data_dir))
+    });
+    let server = server.transpose()?;
+    let dcs =
+        cluster.dcs.clone().map(|(name, section)| ExternalDcs { namespace: cluster.namespace.clone(), name, section });
+    check_reach(machine, &cluster, dcs.as_ref(), args.witness)?;
+    let reserved = Reserved::new(&args.host, &address, dcs.is_none())?;
+    let reserved = if args.witness { reserved } else { reserved.with_server(&args.host, None)? };
+    // An interrupted run may have entered its key in the cluster already.
+    let key_file = machine.dir.join(PENDING_KEY);
+    let key = own
+        .is_none()
+        .then(|| machine.as_user(|| membership::read(&key_file).or_else(|_| pki::new_key()).map_err(text)));
+    let key = key.transpose()?;
+    let public = match &own {
+        Some((_, _, chain)) => chain.clone(),
+        None => pki::public_key(key.as_deref().unwrap_or_default()).map_err(text)?,
+    };
+    let (name, names, ports) = (machine.name.clone(), machine.host_names(), reserved.ports);
+    let major = server.as_ref().map(|(found, _)| found.major);
+    let host =
+        Applicant { name, address: address.clone(), names, ports, major, time: Clock::system().wall(), key: public };
+    peer.ask::<serde_json::Value>(Step::Check { host: host.clone() })?;
+    let mut template = Template::new(machine, &cluster.scope, &address, &reserved.release(), dcs.as_ref());
+    if let Some((found, data_dir)) = &server {
+        let mut postgresql = json!({"data_dir": data_dir, "bin_dir": found.bin_dir});
+        // The adopted server's postgresql.conf names its own directories. Its settings are in the dynamic configuration.
+        if let Some(section) = postgresql.as_object_mut().filter(|_| cluster.adopted) {
+            section.insert("custom_conf".to_owned(), json!("/dev/null"));
+        }
+        template = template.with_server(machine, &address, &ports, &postgresql);
+    }
+    if args.host.dry_run {
+        let copy = server.iter().map(|(_, data_dir)| format!("copy the database to {}", data_dir.display()));
+        files::preview(machine, &template, &copy.chain(service.steps()).collect::<Vec<_>>());
+        return Ok(None);
+    }
+    service::create_user(machine)?;
+    let _lock = files::lock(machine)?;
+    server.map_or(Ok(()), |(_, data_dir)| files::make_dir(machine, &data_dir))?;
+    if let Some(key) = key.as_ref().filter(|_| !key_file.exists()) {
+        machine.as_user(|| files::create(&key_file, key.as_bytes(), 0o600, None))?;
+    }
+    let Welcome { membership, secrets } =
+        peer.ask(Step::Join { host: Applicant { time: Clock::system().wall(), ..host } })?;
+    let (scope, name, own_files) = (cluster.scope, machine.name.clone(), own.map(|(files, ..)| files));
+    let state = State { scope, name, stage: Stage::Prepared, own_files, key, secrets, next: None, membership };
+    files::save_state(machine, &state)?;
+    files::save_config(machine, &template)?;
+    // The state has the key now.
+    machine.as_user(|| crate::postgres::files::remove(&key_file).map_err(text))?;
+    Ok(Some(state))
+}
+
+/// Checks that this host reaches the running members and the DCS.
+fn check_reach(
+    machine: &Machine<'_>,
+    cluster: &Description,
+    dcs: Option<&ExternalDcs>,
+    is_witness: bool,
+) -> Result<(), String> {
+    for (name, address, ports) in &cluster.members {
+        let used = if is_witness {
+            crate::cluster::membership::Ports { raft: ports.raft, ..Default::default() }
+        } else {
+            *ports
+        };
+        block_on(join::reach(address, &used)).map_err(|reason| {
+            format!(
+                "this host {reason}; open that port in the firewall, or restart {name} if `patronictl list` asks for it"
+            )
+        })?;
+    }
+    match dcs.map(|dcs| init::read_cluster(machine, dcs, &cluster.scope)).transpose()? {
+        Some(read) if read.enrolled().is_none() => {
+            Err("this host reaches another DCS at the cluster's addresses".to_owned())
+        }
+        _ => Ok(()),
+    }
+}

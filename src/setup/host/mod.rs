@@ -1,0 +1,45 @@
+//! `patroni init` and `patroni join`. Both check everything first and write the configuration file last. If that file
+//! exists, an earlier run got that far, and they only start the agent and wait. Errors are messages for the operator.
+
+mod adopt;
+mod args;
+mod files;
+mod init;
+mod join;
+mod machine;
+mod network;
+mod programs;
+mod service;
+mod template;
+mod wait;
+
+pub use args::{InitArguments, JoinArguments};
+
+/// Runs `patroni init` and returns the exit code.
+#[must_use]
+pub fn init(arguments: &InitArguments) -> u8 {
+    super::finish(init::run(arguments).map_err(|error| format!("patroni init: {error}")))
+}
+
+/// Runs `patroni join` and returns the exit code.
+#[must_use]
+pub fn join(arguments: &JoinArguments) -> u8 {
+    super::finish(join::run(arguments).map_err(|error| format!("patroni join: {error}")))
+}
+
+/// Prints a line. The work goes on if nobody reads it.
+fn say(line: impl std::fmt::Display) {
+    super::show(&format!("{line}\n")).unwrap_or_default();
+}
+
+fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(text)?;
+    let result = runtime.block_on(work);
+    // Do not wait for a hung name lookup.
+    runtime.shutdown_background();
+    result
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}

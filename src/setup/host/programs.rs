@@ -1,0 +1,66 @@
+//! Finds the PostgreSQL binaries.
+
+use super::machine::Machine;
+use crate::config::validate::{Probe as _, major_version};
+use crate::setup::system::System;
+use crate::sys;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// From 13 on, a standby follows another primary without a restart.
+pub const OLDEST: u32 = 13;
+const NEEDED: [&str; 6] = ["postgres", "initdb", "pg_ctl", "pg_basebackup", "pg_controldata", "pg_rewind"];
+
+pub struct Installation {
+    pub bin_dir: PathBuf,
+    pub major: u32,
+}
+
+fn examine(bin_dir: &Path) -> Result<Installation, String> {
+    if let Some(missing) = NEEDED.iter().find(|name| !System.has_program(name, bin_dir.to_str())) {
+        return Err(format!("{} has no {missing} that the agent's user can run", bin_dir.display()));
+    }
+    let version = System.postgres_version("postgres", bin_dir.to_str())?;
+    let major = major_version(&version).and_then(|major| major.parse().ok()).filter(|major| *major >= OLDEST);
+    let major = major.ok_or(format!("{} is not PostgreSQL {OLDEST} or later", version.trim()))?;
+    Ok(Installation { bin_dir: bin_dir.to_owned(), major })
+}
+
+/// That in PATH, then those of Debian's and Red Hat's packages, the newest first.
+fn installed() -> Vec<Installation> {
+    let below = |dir: &str| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let red_hat = below("/usr").filter(|dir| dir.to_string_lossy().starts_with("/usr/pgsql-"));
+    let packaged = below("/usr/lib/postgresql").chain(red_hat).filter_map(|dir| examine(&dir.join("bin")).ok());
+    let mut all: Vec<Installation> = packaged.collect();
+    all.sort_by_key(|it| std::cmp::Reverse(it.major));
+    let in_path = sys::find_program("initdb").and_then(|initdb| examine(initdb.canonicalize().ok()?.parent()?).ok());
+    in_path.into_iter().chain(all).collect()
+}
+
+/// The installation for a new cluster, or for one that runs this major version.
+pub fn find(machine: &Machine<'_>, wanted: Option<u32>) -> Result<Installation, String> {
+    let all = machine.as_user(|| match &machine.args.bin_dir {
+        Some(bin_dir) => examine(bin_dir).map(|given| vec![given]),
+        None => Ok(installed()),
+    })?;
+    let found: Vec<String> = all.iter().map(|it| it.major.to_string()).collect();
+    let found = if found.is_empty() { "none".to_owned() } else { found.join(", ") };
+    all.into_iter().find(|it| wanted.is_none_or(|major| major == it.major)).ok_or_else(|| match wanted {
+        Some(major) => {
+            format!("the cluster runs PostgreSQL {major}, but this host has {found}; install it, or use --bin-dir")
+        }
+        None => format!("PostgreSQL {OLDEST} or later was not found; install the server package, or use --bin-dir"),
+    })
+}
+
+/// initdb would report a missing locale only after the agent has started.
+pub fn check_locale(locale: &str) -> Result<(), String> {
+    let mut command = tokio::process::Command::new("locale");
+    command.env("LC_ALL", locale);
+    match super::block_on(async { sys::output(&mut command, Duration::from_secs(10)).await.map_err(super::text) }) {
+        Ok(output) if !output.stderr.is_empty() => {
+            Err(format!("the locale {locale} is not installed; give --locale one of those in `locale -a`"))
+        }
+        _ => Ok(()),
+    }
+}

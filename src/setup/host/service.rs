@@ -1,0 +1,121 @@
+//! Starts the agent through systemd, or prints the command.
+
+use super::machine::{Machine, SERVICE_HOME, SERVICE_USER, is_root, may};
+use super::{block_on, files, say};
+use crate::config::membership::CONFIG_FILE;
+use crate::sys;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const UNIT: &str = include_str!("../../../deploy/systemd/patroni.service");
+const UNIT_PROGRAM: &str = "ExecStart=/usr/local/bin/patroni";
+/// In systemd's order of precedence.
+const UNIT_FILES: [&str; 3] = [
+    "/etc/systemd/system/patroni.service",
+    "/usr/lib/systemd/system/patroni.service",
+    "/lib/systemd/system/patroni.service",
+];
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How the agent is started.
+pub enum Service {
+    /// The operator runs this command.
+    Manual(String),
+    /// There is no unit yet; this is its text.
+    NewUnit(String),
+    /// The installed unit reads this configuration file.
+    Installed(PathBuf),
+}
+
+fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    shlex::try_quote(&text).map_or_else(|_| text.to_string(), Into::into)
+}
+
+impl Service {
+    pub fn plan(machine: &Machine<'_>) -> Result<Self, String> {
+        let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
+        if machine.as_user(|| Ok(may(&program, rustix::fs::Access::EXEC_OK))) == Ok(false) {
+            return Err(format!("{} cannot run {}; install it in /usr/local/bin", machine.user, program.display()));
+        }
+        let has_systemd = is_root() && Path::new("/run/systemd/system").is_dir();
+        if machine.args.no_start || !has_systemd || machine.args.config != Path::new(CONFIG_FILE) {
+            let user = if is_root() { format!("runuser -u {} -- ", machine.user) } else { String::new() };
+            return Ok(Self::Manual(format!("{user}{} {}", quoted(&program), quoted(&machine.args.config))));
+        }
+        let Some((file, unit)) = UNIT_FILES.iter().find_map(|file| Some((file, std::fs::read_to_string(file).ok()?)))
+        else {
+            let body = UNIT.split_once("\n\n").map_or(UNIT, |(_, body)| body);
+            return Ok(Self::NewUnit(body.replace(UNIT_PROGRAM, &format!("ExecStart={}", quoted(&program)))));
+        };
+        let command =
+            unit.lines().filter_map(|line| line.strip_prefix("ExecStart=")).next_back().and_then(shlex::split);
+        let is_same = |one: &str, other: &Path| Path::new(one).canonicalize().is_ok_and(|one| one == other);
+        match command.as_deref() {
+            Some([runs, config]) if is_same(runs, &program) => {
+                let is_link = std::fs::read_link(config).is_ok_and(|target| target == Path::new(CONFIG_FILE));
+                match config == CONFIG_FILE || is_link || Path::new(config).symlink_metadata().is_err() {
+                    true => Ok(Self::Installed(config.into())),
+                    false => Err(format!("the patroni service has a configuration, {config}; move it away first")),
+                }
+            }
+            _ => Err(format!("{file} is masked or does not run {}; remove it, or use --no-start", program.display())),
+        }
+    }
+
+    /// For `--dry-run`.
+    pub fn steps(&self) -> Vec<String> {
+        let start = "enable and start patroni.service".to_owned();
+        match self {
+            Self::Manual(command) => vec![format!("leave it to you to run: {command}")],
+            Self::NewUnit(_) => vec![format!("write {}", UNIT_FILES[0]), start],
+            Self::Installed(config) if config == Path::new(CONFIG_FILE) => vec![start],
+            Self::Installed(config) => vec![format!("link {} to {CONFIG_FILE}", config.display()), start],
+        }
+    }
+
+    pub fn start(&self) -> Result<(), String> {
+        match self {
+            Self::Manual(command) => {
+                say(format!("Start the agent, unless it is running:\n  {command}"));
+                return Ok(());
+            }
+            Self::NewUnit(text) => files::create(Path::new(UNIT_FILES[0]), text.as_bytes(), 0o644, None)?,
+            // The unit of the Debian package reads config.yml, as that of Python Patroni does.
+            Self::Installed(config) if config.symlink_metadata().is_err() => {
+                let linked = std::os::unix::fs::symlink(CONFIG_FILE, config);
+                linked.map_err(|error| format!("cannot create {}: {error}", config.display()))?;
+            }
+            Self::Installed(_) => {}
+        }
+        run("systemctl", &["daemon-reload"])?;
+        run("systemctl", &["enable", "patroni"])?;
+        run("systemctl", &["start", "--no-block", "patroni"])?;
+        say("Started patroni.service");
+        Ok(())
+    }
+
+    /// Where to look if the agent does not get ready.
+    pub fn log(&self) -> &'static str {
+        if matches!(self, Self::Manual(_)) { "the agent's output" } else { "`journalctl -u patroni`" }
+    }
+}
+
+/// A witness needs no PostgreSQL package, which would have created the user.
+pub fn create_user(machine: &mut Machine<'_>) -> Result<(), String> {
+    if machine.require_user().is_err() {
+        run("useradd", &["--system", "--user-group", "--home-dir", SERVICE_HOME, SERVICE_USER])?;
+        say(format!("Created the user {SERVICE_USER}"));
+        machine.account = sys::account(SERVICE_USER);
+    }
+    machine.require_user()
+}
+
+fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+    let failed = |reason: &str| format!("`{program} {}` failed: {}", arguments.join(" "), reason.trim());
+    block_on(async {
+        let output = sys::output(tokio::process::Command::new(program).args(arguments), TIMEOUT).await;
+        let output = output.map_err(|error| failed(&error.to_string()))?;
+        output.status.success().then_some(()).ok_or_else(|| failed(&String::from_utf8_lossy(&output.stderr)))
+    })
+}

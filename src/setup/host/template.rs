@@ -1,0 +1,94 @@
+//! The text of `patroni.yml`.
+
+use super::machine::Machine;
+use crate::cluster::membership::Ports;
+use crate::config::{patch, yaml};
+use crate::postgres::connection::SOCKET_DIRS;
+use crate::types::address::join;
+use serde_json::{Map, Value, json};
+use std::path::Path;
+
+/// The sections of the file, each with its comment.
+pub struct Template(Vec<(&'static str, Value)>);
+
+/// A DCS other than the embedded store.
+pub struct ExternalDcs {
+    pub namespace: String,
+    pub name: String,
+    pub section: Map<String, Value>,
+}
+
+impl ExternalDcs {
+    pub fn tree(&self) -> Value {
+        json!({"namespace": self.namespace, &self.name: self.section})
+    }
+}
+
+impl Template {
+    /// What a witness needs too.
+    pub fn new(machine: &Machine<'_>, scope: &str, address: &str, ports: &Ports, dcs: Option<&ExternalDcs>) -> Self {
+        let mut sections = vec![
+            (
+                "Any key of the manual may be added here. Run `patronictl reload CLUSTER` after a change.",
+                json!({"scope": scope, "name": machine.name}),
+            ),
+            (
+                "Certificates, passwords and the list of members. The agent maintains this directory.",
+                json!({"membership": {"dir": machine.dir}}),
+            ),
+        ];
+        sections.extend(dcs.map(|dcs| ("The DCS.", dcs.tree())));
+        sections.extend(ports.raft.map(|port| {
+            let raft = json!({"self_addr": join(address, port), "data_dir": machine.dir.join("raft")});
+            ("This host's node of the embedded store.", json!({"raft": raft}))
+        }));
+        Self(sections)
+    }
+
+    /// Adds a server. `postgresql` has its directories and overrides the other keys.
+    pub fn with_server(mut self, machine: &Machine<'_>, address: &str, ports: &Ports, postgresql: &Value) -> Self {
+        let at = |port: Option<u16>| join(address, port.unwrap_or_default());
+        let mut section = json!({"listen": at(ports.postgres), "connect_address": at(ports.postgres),
+            "pgpass": machine.dir.join("pgpass"), "parameters": {"unix_socket_directories": socket_dir(machine)}});
+        if let (Some(section), Some(given)) = (section.as_object_mut(), postgresql.as_object()) {
+            patch(section, given);
+        }
+        self.0.extend([
+            ("The REST API and the page at /ui.", json!({"restapi": {"listen": at(ports.api), "connect_address": at(ports.api)}})),
+            (
+                "Clients connect to these ports on any member.",
+                json!({"proxy": {"primary_listen": at(ports.proxy_primary), "replica_listen": at(ports.proxy_replica)}}),
+            ),
+            ("Set parameters and pg_hba for all members with `patronictl edit-config`.", json!({"postgresql": section})),
+        ]);
+        self
+    }
+
+    pub fn with_bootstrap(mut self, bootstrap: &Value) -> Self {
+        self.0.push(("Read only when the cluster is created.", json!({"bootstrap": bootstrap})));
+        self
+    }
+
+    pub fn render(&self) -> String {
+        let sections = self.0.iter().map(|(comment, tree)| format!("# {comment}\n{}", yaml::dump(tree, false)));
+        sections.collect::<Vec<_>>().join("\n")
+    }
+
+    /// The text without the credentials of the DCS.
+    pub fn masked(&self) -> String {
+        let mut sections = self.0.clone();
+        let below = sections.iter_mut().filter_map(|(_, tree)| tree.as_object_mut()).flat_map(Map::values_mut);
+        for (key, value) in below.filter_map(Value::as_object_mut).flatten() {
+            if ["password", "token", "auth_data"].iter().any(|secret| key.ends_with(secret)) {
+                *value = json!("***");
+            }
+        }
+        Self(sections).render()
+    }
+}
+
+fn socket_dir(machine: &Machine<'_>) -> &'static str {
+    let is_writable =
+        |dir: &str| machine.as_user(|| Ok(super::machine::may(Path::new(dir), rustix::fs::Access::WRITE_OK)));
+    SOCKET_DIRS.into_iter().find(|dir| is_writable(dir) == Ok(true)).unwrap_or("/tmp")
+}

@@ -1,0 +1,395 @@
+//! `patroni init`, `patroni join`, and the commands that change the members and their secrets.
+
+use crate::lab::{Lab, TIMEOUT};
+use crate::page::token_in;
+use std::time::{Duration, Instant};
+
+const DIR: &str = "/var/lib/postgresql/patroni";
+/// Everything that `init` and `join` can change on a host.
+const FILES: &str =
+    "find /etc/patroni /etc/systemd /var/lib/postgresql -path '*/main' -prune -o -print 2>/dev/null | sort || true";
+
+impl Lab {
+    /// Runs a command as root, and returns its output.
+    fn ok(&mut self, host: &str, command: &str) -> String {
+        self.power_on(host);
+        let (succeeded, output) = self.run(host, "root", command);
+        print!("{host}# {command}\n{output}");
+        assert!(succeeded, "{host}: {command}\n{output}{}", self.logs());
+        output
+    }
+
+    fn refused(&mut self, host: &str, command: &str, reason: &str) {
+        self.power_on(host);
+        let (succeeded, output) = self.run(host, "root", command);
+        print!("{host}# {command}\n{output}");
+        assert!(!succeeded && output.contains(reason), "{host}: {command}\nexpected '{reason}':\n{output}");
+    }
+
+    /// Repeats a command until it succeeds.
+    fn until(&self, host: &str, command: &str) -> String {
+        let end = Instant::now() + TIMEOUT;
+        loop {
+            match self.run(host, "root", command) {
+                (true, output) => return output,
+                (false, output) => assert!(Instant::now() < end, "{host}: {command}\n{output}{}", self.logs()),
+            }
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    }
+
+    /// Waits for a leader other than `except`, with this many streaming standbys.
+    fn leader(&self, host: &str, except: &str, standbys: usize) -> String {
+        let script = format!(
+            "patronictl list -f tsv 2>/dev/null >/tmp/list; test $(grep -c streaming /tmp/list) = {standbys}
+            grep -P '\\tLeader\\trunning' /tmp/list | cut -f2 | grep -vx '{except}'"
+        );
+        self.until(host, &script).trim().to_owned()
+    }
+
+    fn copy(&mut self, from: &str, file: &str, to: &str, target: &str) {
+        let (succeeded, content) = self.run(from, "root", &format!("cat {file}"));
+        assert!(succeeded, "{content}");
+        self.power_on(to);
+        assert!(self.run(to, "root", &format!("umask 077; cat >{target} <<'EOF'\n{content}EOF")).0);
+    }
+
+    /// Runs SQL as the superuser on a member's own server.
+    fn sql(&mut self, host: &str, sql: &str) -> String {
+        let socket = "-p $(sed -n 4p /var/lib/postgresql/prod/data/postmaster.pid)";
+        self.ok(host, &format!("cd /; runuser -u postgres -- psql {socket} -Atc \"{sql}\"")).trim().to_owned()
+    }
+
+    fn join_command(&mut self, member: &str) -> String {
+        self.ok(member, "patronictl token create").lines().last().unwrap().trim().to_owned()
+    }
+
+    /// Waits until `doctor` has no finding. The grades of a busy or nearly full test machine do not count.
+    fn is_healthy(&self, host: &str) {
+        let own = "a DCS read takes|free of";
+        let script = format!(
+            "patronictl doctor >/tmp/doctor || true; cat /tmp/doctor; grep -q '^OK .*certificate' /tmp/doctor
+            ! grep -E '^(WARNING|CRITICAL|UNKNOWN) ' /tmp/doctor | grep -vE '{own}'"
+        );
+        print!("{}", self.until(host, &script));
+    }
+}
+
+/// Runs the commands of README.md as they are printed.
+fn follow_readme(lab: &mut Lab) {
+    let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
+    let commands: Vec<_> = readme.lines().filter_map(|line| line.trim().split_once("$ sudo patroni ")).collect();
+    assert_eq!(commands.len(), 3);
+    commands.iter().for_each(|(host, _)| lab.install(host));
+    let (started, mut token) = (Instant::now(), String::new());
+    for (host, command) in commands {
+        let output = lab.ok(host, &format!("sudo patroni {}", command.replace("TOKEN", &token)));
+        token = token_in(&output).unwrap_or(token);
+        assert_eq!(output.contains("Add a third member, or a witness"), host == "db2", "{output}");
+    }
+    println!("Three members after {:.1} s", started.elapsed().as_secs_f64());
+}
+
+#[test]
+#[ignore = "a benchmark; see docs/performance.md"]
+fn benchmark() {
+    for _ in 0..3 {
+        follow_readme(&mut Lab::new(&[]).unwrap());
+    }
+}
+
+/// Inserts rows from db5 through the proxies, and notes which were acknowledged.
+fn start_load(lab: &mut Lab) {
+    lab.sql("db1", "CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE TABLE t (n int); GRANT ALL ON t TO app");
+    lab.copy("db1", &format!("{DIR}/ca.crt"), "db5", "ca.crt");
+    let uri = lab.ok("db1", "patronictl dsn --uri");
+    assert!(uri.contains("10.0.0.1:5000,10.0.0.2:5000,10.0.0.3:5000/") && uri.contains("sslmode=verify-full"));
+    lab.ok("db5", &format!("export URI='{}' PGUSER=app PGPASSWORD=secret PGSSLROOTCERT=/root/ca.crt", uri.trim()));
+    for host in ["db1", "db2", "10.0.0.3"] {
+        let recovery = "sslmode=verify-full dbname=postgres' -Atc 'SELECT pg_is_in_recovery()'";
+        assert_eq!(lab.ok("db5", &format!("psql 'host={host} port=5000 {recovery}")), "f\n");
+        assert_eq!(lab.until("db5", &format!("psql 'host={host} port=5001 {recovery}")), "t\n");
+    }
+    lab.refused("db5", "psql 'host=db1 port=5000 sslmode=disable dbname=postgres' -c ''", "no pg_hba.conf entry");
+    let load = r#"n=0; until [ -e stop ]; do n=$((n + 1)); sleep 0.2
+        if timeout 30 psql "$URI" -qc "INSERT INTO t VALUES ($n)" 2>>errors; then echo $n >>written; else echo $n >>failed; fi
+        done; touch stopped"#;
+    lab.ok("db5", &format!("touch failed written; setsid bash -c '{load}' </dev/null >/dev/null 2>&1 &"));
+    writes(lab);
+}
+
+/// Waits for further acknowledged rows, and returns the number of failures so far.
+fn writes(lab: &Lab) -> String {
+    let before: usize = lab.until("db5", "wc -l <written").trim().parse().unwrap();
+    lab.until("db5", &format!("test $(wc -l <written) -gt {}; wc -l <failed", before + 2))
+}
+
+/// Whether a certificate of another host opens PostgreSQL and the embedded store of `member`.
+fn opens(lab: &mut Lab, member: &str, file: &str) -> (bool, bool) {
+    let (address, port) = (member.replace("db", "10.0.0."), lab.sql(member, "SHOW port"));
+    let login = format!("host={address} port={port} user=patroni_rewind sslcert={file} sslkey={file} dbname=postgres");
+    let raft = format!(
+        "scope: prod\nretry_timeout: 2\nraft: {{partner_addrs: ['{address}:2222'], cacert: now.crt, cert: {file}}}"
+    );
+    lab.copy(member, &format!("{DIR}/ca.crt"), "db5", "now.crt");
+    let works = |command: String| lab.run("db5", "root", &command).0;
+    (works(format!("psql '{login}' -c ''")), works(format!("echo \"{raft}\" >old.yml; patronictl -c old.yml list")))
+}
+
+fn setting(lab: &mut Lab, host: &str, pattern: &str) -> String {
+    lab.ok(host, &format!("grep -A1 '{pattern}' {DIR}/settings.yml | sed -n 's/.*password: //p' | tr -d \"'\\n\""))
+}
+
+/// Whether these passwords open the REST API and PostgreSQL.
+fn log_in(lab: &Lab, (api, superuser): &(String, String)) -> (bool, bool) {
+    let login = format!("PATRONI_CTL_USERNAME=patroni PATRONI_CTL_PASSWORD={api} patronictl reload prod --force");
+    let (_, reloads) = lab.run("db1", "root", &login);
+    let connects = lab.run("db5", "root", &format!("PGUSER=postgres PGPASSWORD={superuser} psql \"$URI\" -c ''")).0;
+    (reloads.contains("Reload request received") && !reloads.contains("401"), connects)
+}
+
+fn rotate_everything(lab: &mut Lab) {
+    let passwords =
+        |lab: &mut Lab| (setting(lab, "db2", "username: patroni$"), setting(lab, "db2", "username: postgres"));
+    let (old, failures) = (passwords(lab), writes(lab));
+    assert_eq!(log_in(lab, &old), (true, true));
+    lab.ok("db1", "patronictl rotate passwords --force");
+    let new = passwords(lab);
+    assert_eq!((log_in(lab, &old), log_in(lab, &new)), ((false, false), (true, true)));
+    for option in ["", "--authority"] {
+        lab.copy("db2", &format!("{DIR}/member.pem"), "db5", "before.pem");
+        assert_eq!(opens(lab, "db3", "before.pem"), (true, true));
+        let output = lab.ok("db2", &format!("patronictl rotate certificates {option} --force"));
+        assert!(!output.contains("ERROR") && !output.contains("WARNING"), "{output}");
+        assert_eq!(opens(lab, "db3", "before.pem"), (false, false));
+        lab.ok("db5", &format!("{} cmp -s ca.crt now.crt", if option.is_empty() { "" } else { "!" }));
+    }
+    assert_eq!(writes(lab), failures, "{}", lab.ok("db5", "cat errors"));
+}
+
+#[test]
+fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_load() {
+    let Some(mut lab) = Lab::new(&[]) else { return };
+    let lab = &mut lab;
+    lab.install("db5");
+    follow_readme(lab);
+    lab.is_healthy("db3");
+    lab.until("db1", "patronictl list | grep -c 'Quorum Standby' | grep -qx 2");
+    assert_eq!(lab.sql("db1", "SHOW data_checksums"), "on");
+    assert_eq!(
+        lab.ok(
+            "db2",
+            &format!(
+                "patroni --validate-config -i /etc/patroni/patroni.yml; find {DIR} /etc/patroni -type f ! -perm 600"
+            )
+        ),
+        ""
+    );
+    start_load(lab);
+
+    lab.copy("db1", &format!("{DIR}/member.pem"), "db5", "lost.pem");
+    assert_eq!(opens(lab, "db2", "lost.pem"), (true, true));
+    lab.replace("db1");
+    let leader = lab.leader("db2", "db1", 1);
+    writes(lab);
+    let join = lab.join_command("db2");
+    lab.refused("db1", &join, "run `patronictl member remove db1`");
+    lab.refused("db2", "patronictl rotate passwords --force", "the agent of db1 is not running");
+    lab.refused("db2", "patronictl member remove db3 --force", "would have no majority");
+    lab.ok("db2", "patronictl member remove db1 --force");
+    assert_eq!(opens(lab, "db2", "lost.pem"), (false, false));
+    lab.until("db2", "! patronictl raft | grep 10.0.0.1");
+    lab.until(&leader, "test ! -e /var/lib/postgresql/prod/data/pg_replslot/db1");
+    lab.ok("db1", &join);
+    lab.is_healthy("db1");
+
+    rotate_everything(lab);
+
+    // The leader leaves.
+    let leader = lab.leader("db1", "", 2);
+    lab.refused(&leader, &format!("patronictl member remove {leader} --force"), "run the command on another member");
+    assert!(lab.ok("db1", &format!("patronictl member remove {leader} --force")).contains("or a witness"));
+    lab.until(&leader, "! systemctl is-active patroni && test ! -e /var/lib/postgresql/prod/data/postmaster.pid");
+    assert!(lab.ok(&leader, "runuser -u postgres -- patroni /etc/patroni/patroni.yml").contains("was removed"));
+    writes(lab);
+    lab.until("db5", "touch stop; test -e stopped");
+    let missing = lab.ok("db5", "psql \"$URI\" -Atc 'SELECT n FROM t' | sort | comm -13 - <(sort written)");
+    assert_eq!(missing, "", "acknowledged rows are lost");
+}
+
+#[test]
+fn bad_input_changes_nothing_and_names_the_remedy() {
+    let Some(mut lab) = Lab::new(&["nft"]) else { return };
+    let lab = &mut lab;
+    ["db1", "db2"].into_iter().for_each(|host| lab.install(host));
+    let untouched = lab.ok("db1", FILES);
+    lab.ok("db1", "ip address add 10.0.1.1/24 dev eth0");
+    for (options, reason) in [
+        ("", "10.0.0.1, 10.0.1.1; choose one with --address"),
+        ("--address 10.0.0.2", "not an address of this host"),
+        ("--address 10.0.0.1 --port 5432", "port 5432 is in use"),
+        ("--address 10.0.0.1 --data-dir /etc", "must be outside the data directory"),
+        ("--address 10.0.0.1 --data-dir /var/lib/postgresql", "must be outside the data directory"),
+        ("--address 10.0.0.1 --data-dir /usr", "is not empty"),
+        ("--address 10.0.0.1 --dir /usr", "is not empty"),
+        ("--address 10.0.0.1 --config /etc/hosts", "exists and is not overwritten"),
+        ("--address 10.0.0.1 --bin-dir /bin", "has no postgres"),
+        ("--address 10.0.0.1 --dcs-url etcd3://10.0.0.1", "the DCS cannot be read"),
+        ("--address 10.0.0.1 --locale xx_XX", "is not installed"),
+        ("--member 'a b'", "use up to 63 letters"),
+    ] {
+        lab.refused("db1", &format!("patroni init --name prod {options}"), reason);
+    }
+    assert!(
+        lab.ok("db1", "patroni init --name prod --address 10.0.0.1 --dry-run").contains("synchronous_mode: quorum")
+    );
+    assert_eq!(lab.ok("db1", FILES), untouched);
+    // A run that was interrupted before its last file.
+    lab.ok("db1", "patroni init --name prod --address 10.0.0.1 --no-start; rm /etc/patroni/patroni.yml");
+    let token = token_in(&lab.ok("db1", "patroni init --name prod --address 10.0.0.1")).unwrap();
+    assert!(lab.ok("db1", "patroni init --name prod").contains("already"));
+    lab.refused("db1", "patroni init --name other", "is a member of prod");
+    lab.ok("db1", &format!("! grep -r {} {DIR}", token.split('.').nth(1).unwrap()));
+
+    let (untouched, members) =
+        (lab.ok("db2", FILES), lab.ok("db1", "patronictl member list; patronictl raft -f tsv | cut -f1"));
+    let expired = token_in(&lab.ok("db1", "patronictl token create --ttl 1s")).unwrap();
+    let revoked = token_in(&lab.ok("db1", "patronictl token create")).unwrap();
+    lab.ok("db1", &format!("patronictl token revoke {}; sleep 1; ! patronictl token list | grep {0}", &revoked[..8]));
+    lab.ok(
+        "db2",
+        "mkdir /tmp/16; for p in postgres initdb pg_ctl pg_basebackup pg_controldata pg_rewind; do
+        printf '#!/bin/sh\\necho postgres \\\\(PostgreSQL\\\\) 99.1\\n' >/tmp/16/$p; done; chmod -R 755 /tmp/16",
+    );
+    let zeros = "0".repeat(32);
+    let wrong = format!("{}.{zeros}.{}", &token[..8], &token[42..]);
+    for (arguments, reason) in [
+        (format!("db1 {}", &token[1..]), "incomplete or mistyped"),
+        (format!("db1 {}.{zeros}", &token[..41]), "the token was not sent"),
+        (format!("db1 {wrong}"), "the token is wrong"),
+        (format!("db1 {expired}"), "has expired"),
+        (format!("db1 {revoked}"), "was revoked"),
+        (format!("db3 {token}"), "check that the agent runs there"),
+        (format!("db1:5000 {token}"), "is not the port of its REST API"),
+        (format!("db1 {token} --member DB1"), "the name db1 is in use"),
+        (format!("db1 {token} --bin-dir /tmp/16"), "but this host has 99"),
+        (format!("db1 {token} --data-dir /usr"), "is not empty"),
+    ] {
+        lab.refused("db2", &format!("patroni join {arguments}"), reason);
+    }
+    for (host, port, reason) in [
+        ("db2", 2222, "db1 cannot connect to 10.0.0.2:2222"),
+        ("db1", 5433, "this host cannot connect to 10.0.0.1:5433"),
+    ] {
+        lab.ok(host, &format!("nft 'add table ip t; add chain t c {{ type filter hook input priority 0; }}; add rule t c iif eth0 tcp dport {port} drop'"));
+        lab.refused("db2", &format!("patroni join db1 {token}"), reason);
+        lab.ok(host, "nft delete table ip t");
+    }
+    assert!(lab.ok("db2", &format!("patroni join db1 {token} --dry-run")).contains("Nothing was changed"));
+    assert_eq!(
+        (lab.ok("db2", FILES), lab.ok("db1", "patronictl member list; patronictl raft -f tsv | cut -f1")),
+        (untouched, members)
+    );
+    lab.install("db4");
+    lab.refused(
+        "db4",
+        &format!("for n in 1 2 3 4 5; do ! patroni join db1 {wrong}; done; patroni join db1 {wrong}"),
+        "too many failed",
+    );
+    assert!(lab.logs().contains("Refused the join request from 10.0.0.4: the token is wrong"));
+
+    // Interrupted ever later, until one run gets through.
+    let script = format!(
+        "for n in $(seq 1 200); do timeout -s KILL $((n * 3))e-2 patroni join db1 {token} --no-start && exit; done; false"
+    );
+    lab.ok("db2", &format!("({script}) >/dev/null 2>&1; echo ' {}' | patroni join db1 -", token.to_uppercase()));
+    assert_eq!(lab.leader("db2", "", 1), "db1");
+}
+
+#[test]
+fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
+    let Some(mut lab) = Lab::new(&[]) else { return };
+    let lab = &mut lab;
+    ["db1", "db2", "db3"].into_iter().for_each(|host| lab.install(host));
+    let psql = |sql: &str| format!("cd /; runuser -u postgres -- psql -Atc \"{sql}\"");
+    let (major, kept) = (
+        lab.major,
+        "SELECT pg_postmaster_start_time(), slot_name FROM pg_replication_slots WHERE slot_name = 'backup'",
+    );
+    lab.ok(
+        "db1",
+        &format!(
+            "pg_conftool set work_mem 9MB; pg_conftool set listen_addresses '*'; pg_ctlcluster {major} main restart"
+        ),
+    );
+    lab.ok("db1", &psql("CREATE TABLE t AS SELECT 7; SELECT pg_create_physical_replication_slot('backup')"));
+    let before = lab.ok("db1", &psql(kept));
+    let token = token_in(&lab.ok("db1", "patroni init --name prod --adopt")).unwrap();
+    lab.ok("db1", &format!("grep -qx manual /etc/postgresql/{major}/main/start.conf"));
+    lab.ok("db2", &format!("patroni join db1 {token}"));
+    lab.ok("db3", &format!("pg_dropcluster --stop {major} main; sed -i /^postgres:/d /etc/passwd /etc/shadow /etc/group /etc/gshadow; chown root: /var/lib/postgresql"));
+    assert!(!lab.ok("db3", &format!("patroni join db2 {token} --witness")).contains("Add a third member"));
+    lab.ok(
+        "db3",
+        &format!("grep -c 'PRIVATE KEY' {DIR}/state.json | grep -qx 1; ! grep -E 'password\": \"' {DIR}/state.json"),
+    );
+    assert_eq!(lab.ok("db1", &psql(kept)), before);
+
+    // The witness is down, so the rotation stays in its first phase while the leader changes.
+    lab.power_off("db3");
+    lab.ok("db2", "patronictl rotate certificates --authority --force >/dev/null 2>&1 &");
+    lab.until("db2", "patronictl operation | grep distributing");
+    lab.ok("db2", "patronictl operation --abort");
+    lab.refused("db2", "patronictl rotate passwords --force", "run patronictl rotate certificates --authority first");
+    lab.power_on("db3");
+    lab.until("db2", "patronictl raft | grep -c running | grep -qx 3 && patronictl list | grep 'Quorum Standby'");
+    lab.power_off("db1");
+    assert_eq!(lab.leader("db2", "db1", 0), "db2");
+    assert_eq!(
+        lab.sql("db2", "INSERT INTO t VALUES (8); SELECT count(*), current_setting('work_mem') FROM t"),
+        "INSERT 0 1\n2|9MB"
+    );
+    lab.power_on("db1");
+    lab.leader("db2", "", 1);
+    lab.ok("db3", "patronictl list");
+    lab.ok("db1", "patronictl rotate certificates --authority --force; patronictl rotate passwords --force");
+    lab.is_healthy("db1");
+    lab.ok("db1", "patronictl member remove db3 --force");
+    lab.until("db3", "! systemctl is-active patroni");
+}
+
+#[test]
+fn an_existing_dcs_and_own_certificates_are_used() {
+    let Some(mut lab) = Lab::new(&["etcd", "openssl"]) else { return };
+    let lab = &mut lab;
+    lab.start_etcd();
+    ["db1", "db2"].into_iter().for_each(|host| lab.install(host));
+    lab.ok(
+        "db1",
+        "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt -days 99 2>/dev/null",
+    );
+    lab.copy("db1", "ca.key ca.crt", "db2", "ca.pem");
+    lab.ok("db1", "cat ca.key ca.crt >ca.pem");
+    let issue = |address: &str| {
+        format!(
+            "install -d -o postgres /etc/own; openssl x509 -in ca.pem >/etc/own/ca.crt
+            openssl req -x509 -CA ca.pem -newkey rsa:2048 -nodes -subj \"/CN=$HOSTNAME host\" -days 99 \
+                -addext subjectAltName=IP:{address} -addext basicConstraints=CA:false -keyout /etc/own/key -out /etc/own/crt 2>/dev/null
+            chown postgres /etc/own/*"
+        )
+    };
+    let own = "--cert-file /etc/own/crt --key-file /etc/own/key --ca-file /etc/own/ca.crt";
+    let init = format!("patroni init --name prod --dcs-url etcd3://10.0.0.11,10.0.0.12 {own}");
+    lab.refused("db1", &format!("{}\n{init}", issue("10.0.0.9")), "must be issued by the cluster's CA for 10.0.0.1");
+    let token = token_in(&lab.ok("db1", &format!("{}\n{init}", issue("10.0.0.1")))).unwrap();
+    lab.ok("db2", &issue("10.0.0.2"));
+    lab.refused("db2", &init, "has a cluster named prod already");
+    lab.refused("db2", &format!("patroni join 10.0.0.1 {token}"), "add --cert-file");
+    lab.refused("db2", &format!("patroni join 10.0.0.1 {token} {own} --witness"), "needs no witness");
+    assert!(!lab.ok("db2", &format!("patroni join 10.0.0.1 {token} {own}")).contains("witness"));
+    lab.refused("db2", "patronictl rotate certificates --force", "your own certificates");
+    lab.ok("db2", "patronictl rotate passwords --force");
+    lab.is_healthy("db2");
+    lab.ok("db2", "patronictl member remove db1 --force");
+    assert_eq!(lab.leader("db2", "", 0), "db2");
+}
