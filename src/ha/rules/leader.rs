@@ -8,7 +8,8 @@ use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Job, Level, Rule};
+use crate::ha::{Command, Job, JobKind, JobResult, Level, Rule};
+use std::time::Duration;
 
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.facts.has_lock {
@@ -113,6 +114,11 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
     }
     if cycle.role == Role::Promoted {
         return Ok(promotion::supervise(cycle)?.unwrap_or(Rule::PromotionUnfinished));
+    }
+    // The status was queried before the promotion ended. A second promotion would reserve another timeline.
+    if cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::Promote && end.result == JobResult::Done) {
+        cycle.wake_within(Duration::ZERO);
+        return Ok(Rule::PromotionUnfinished);
     }
     promote(cycle, promoted)
 }

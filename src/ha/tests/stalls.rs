@@ -5,7 +5,7 @@ use crate::cluster::*;
 use crate::config::settings::SynchronousMode::On;
 use crate::ha::memory::WalStall;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobPhase, Rule, View};
+use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Rule, View};
 use crate::types::Lsn;
 
 fn successor() -> World {
@@ -98,4 +98,12 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
     assert_eq!(run(&promoting(1000, 300), &world()).finish.rule, Rule::PromotionUnfinished);
     let sentence = "demoting self because WAL replay has stalled during the promotion";
     does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
+}
+
+#[test]
+fn a_status_from_before_the_end_of_a_promotion_starts_no_second_one() {
+    let standby = || view().member("b", 1000).leader("a").change(|v| v.server.role = Role::Primary);
+    assert!(matches!(run(&standby(), &world()).job(), Some(Job::Promote { .. })));
+    let course = run(&standby().ended(Job::Promote { wait: secs(10), timeline: None }, JobResult::Done), &world());
+    assert!(course.job().is_none() && course.finish.wake_in == Some(secs(0)));
 }
