@@ -181,7 +181,10 @@ pub fn is_healthy(node: usize) -> bool {
     if is_consul() {
         let ask = |path| call(node, STORE_PORT, "GET", path, None);
         let leads = ask("/v1/status/leader").as_str().is_some_and(|leader| !leader.is_empty());
-        return leads && ask("/v1/status/peers").as_array().is_some_and(|peers| peers.len() == NODES);
+        // Autopilot removes a server that is cut off, and gives it its vote back only some time after it has returned.
+        let configuration = ask("/v1/operator/raft/configuration");
+        let servers = configuration["Servers"].as_array().into_iter().flatten();
+        return leads && servers.filter(|server| server["Voter"] == true).count() == NODES;
     }
     if is_zookeeper() {
         return zookeeper_mode(node).is_some();
