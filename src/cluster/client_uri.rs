@@ -39,3 +39,20 @@ pub fn client_uri(cluster: &Cluster, target: Target) -> Option<String> {
     let uri = format!("postgresql://{}/postgres?target_session_attrs={wanted}&connect_timeout=5{tls}", hosts.join(","));
     (!hosts.is_empty()).then_some(uri)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{Keys, RawKey, Revision};
+
+    #[test]
+    fn any_cluster_has_a_uri_with_its_running_members() {
+        let members = [("/s/members/a", "postgres://db1:5433/postgres"), ("/s/members/b", "postgres://[fd00::2]/x")];
+        let raw =
+            members.map(|(key, url)| RawKey { key, value: url.as_bytes(), revision: Revision(1), own_session: false });
+        let uri = client_uri(&Cluster::from_keys(&Keys::new("", "s"), raw), Target::Standby);
+        let wanted =
+            "postgresql://db1:5433,[fd00::2]:5432/postgres?target_session_attrs=prefer-standby&connect_timeout=5";
+        assert_eq!((uri.as_deref(), client_uri(&Cluster::default(), Target::Primary)), (Some(wanted), None));
+    }
+}

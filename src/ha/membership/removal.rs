@@ -9,9 +9,6 @@ use crate::config::Global;
 use crate::config::settings::SynchronousMode;
 use std::time::Duration;
 
-/// A witness has no member key that shows whether it has stopped.
-const WITNESS_STOP: Duration = Duration::from_secs(5);
-
 /// The first state, or the reason for a refusal.
 pub(in crate::ha) fn plan(
     cluster: &Cluster,
@@ -40,7 +37,8 @@ pub(in crate::ha) fn plan(
              turn synchronous_mode_strict off"
         ));
     }
-    Ok(Removal { member: name.to_owned(), raft_address: member.raft_address(), step: RemovalStep::Switchover })
+    let step = if leads { RemovalStep::Switchover } else { RemovalStep::Vote };
+    Ok(Removal { member: name.to_owned(), raft_address: member.raft_address(), step })
 }
 
 pub(super) fn is_told_to_stop(cluster: &Cluster, me: &Me) -> bool {
@@ -85,7 +83,8 @@ pub(super) fn step(
         (RemovalStep::Stop, _) => {
             let limit = match cluster.member(name) {
                 Some(member) if member.data.state != Some(PgState::Stopped) => global(cluster).usual_ttl() * 2,
-                _ if entry.is_some_and(|entry| entry.is_witness()) => WITNESS_STOP,
+                // A witness has no member key that shows whether it has stopped.
+                _ if entry.is_some_and(|entry| entry.is_witness()) => global(cluster).usual_ttl(),
                 _ => Duration::ZERO,
             };
             let next = Task::Record(Box::new(at(RemovalStep::Revoke)));

@@ -86,7 +86,8 @@ fn obstacle(server: &Server, config_dir: &Path, has_own_certificate: bool) -> Op
     };
     let misplaced =
         AUTHENTICATION_FILES.iter().find(|(name, file)| Path::new(server.get(name)) != config_dir.join(file));
-    let has_certificate = server.get("ssl") == "on" && !server.get("ssl_cert_file").contains("snakeoil");
+    let is_debians = server.get("ssl_cert_file").contains("snakeoil") && server.get("ssl_ca_file").is_empty();
+    let has_certificate = server.get("ssl") == "on" && !is_debians;
     Some(if server.get("server_version_num").parse::<u32>().is_ok_and(|it| it < programs::OLDEST * 10_000) {
         format!("it is older than PostgreSQL {}; follow the manual's installation page", programs::OLDEST)
     } else if server.get("in_recovery") == "true" {
@@ -156,6 +157,8 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     let controlled = parameters::controlled_names().filter(|name| !["wal_log_hints", "wal_keep_size"].contains(name));
     let controlled = controlled.filter(|name| server.shown.contains_key(*name)).map(|name| (name, server.get(name)));
     let shared = written.chain(controlled).filter(|(name, _)| !NOT_SHARED.contains(name));
+    // A promoted standby may still have these.
+    let shared = shared.filter(|(name, _)| !name.starts_with("primary_") && !name.starts_with("recovery_target"));
     let shared: IndexMap<&str, &str> = shared.filter(|setting| *setting != ("wal_level", "minimal")).collect();
     // The agent drops the slots that it does not know.
     let slots: Vec<Value> = server.slots.iter().map(|name| json!({"name": name})).collect();

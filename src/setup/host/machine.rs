@@ -46,14 +46,22 @@ impl<'a> Machine<'a> {
         let home = sys::home(&user).or_else(|| std::env::home_dir().filter(|_| !is_root()));
         let home = home.unwrap_or_else(|| SERVICE_HOME.into());
         let dir = args.dir.clone().or_else(|| directory(&args.config)).unwrap_or_else(|| home.join("patroni"));
-        let writable = args.config.ancestors().skip(1).find(|folder| folder.exists());
+        let folder = args.config.ancestors().skip(1).find(|folder| folder.exists());
         if !args.config.exists()
             && !args.dry_run
-            && writable.is_some_and(|folder| !may(folder, rustix::fs::Access::WRITE_OK))
+            && folder.is_some_and(|folder| !may(folder, rustix::fs::Access::WRITE_OK))
         {
             return Err(format!("{user} cannot write {}; use sudo, or --config", args.config.display()));
         }
-        Ok(Self { args, name, account: sys::account(&user).filter(|_| is_root()), user, home, dir })
+        // The agent's user must be able to enter the directories that root creates.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        let machine = Self { args, name, account: sys::account(&user).filter(|_| is_root()), user, home, dir };
+        match folder.filter(|folder| machine.as_user(|| Ok(may(folder, rustix::fs::Access::EXEC_OK))) == Ok(false)) {
+            Some(folder) => {
+                Err(format!("{} cannot enter {}; allow that, or use --config", machine.user, folder.display()))
+            }
+            None => Ok(machine),
+        }
     }
 
     /// Runs `work` with the rights of the agent's user.

@@ -89,7 +89,9 @@ impl Reserved {
             }
         };
         if running.or(args.port).is_none() && port != POSTGRES_PORT {
-            say(format!("Port {POSTGRES_PORT} belongs to another server, which is left alone. This one uses {port}."));
+            say(format!(
+                "Port {POSTGRES_PORT} belongs to another server, which is left alone. This one uses {port}: `psql -p {port}`."
+            ));
         }
         self.ports.postgres = Some(port);
         Ok(self)
