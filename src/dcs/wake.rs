@@ -2,6 +2,10 @@
 
 use crate::cluster::{Cluster, Keys};
 
+/// The keys whose changes may start a cycle, besides those of the members.
+pub const WATCHED: [&str; 10] =
+    ["leader", "config", "failover", "sync", "initialize", "history", "timeline", "operation", "membership", "status"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     Created,
@@ -30,9 +34,8 @@ impl Wakes {
     pub fn wakes(&self, key: &str, change: Change, leading: bool) -> bool {
         let Some(name) = key.strip_prefix(&self.prefix) else { return false };
         match name {
-            "leader" | "config" | "failover" | "sync" | "initialize" | "history" | "timeline" | "operation" => true,
-            "membership" => true,
             "status" => !leading,
+            name if WATCHED.contains(&name) => true,
             member if member.starts_with("members/") => match change {
                 Change::Created => member != self.own_member,
                 Change::Modified => false,

@@ -5,16 +5,13 @@ use super::session::{Held, Session};
 use crate::cluster::Keys;
 use crate::dcs::key_value::IsNews;
 use crate::dcs::locked;
-use crate::dcs::wake::Change;
+use crate::dcs::wake::{Change, WATCHED};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
 
-/// The keys whose changes may start a cycle.
-const WATCHED: [&str; 9] =
-    ["leader", "config", "failover", "sync", "initialize", "history", "timeline", "operation", "status"];
 const MEMBERS: &str = "members";
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
