@@ -71,7 +71,9 @@ fn the_allow_list_admits_its_addresses() {
 #[test]
 fn pages_of_other_origins_change_nothing_unless_cors_allows_them() {
     const FOREIGN: &str = "Origin: http://other.example";
-    let fake = Fake::new(snapshot());
+    // This member has all routes.
+    let dir = tempfile::tempdir().unwrap();
+    let fake = super::join::founder(dir.path());
     let server = start(&fake);
     let address = server.addresses()[0];
     let changing = patroni::api::ROUTES.iter().filter(|(method, ..)| *method != "GET");
