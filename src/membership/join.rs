@@ -174,7 +174,7 @@ impl Reception<'_> {
 
     fn check_unique(&self, host: &Applicant, key: &str) -> Result<(), String> {
         if self.membership.revoked.contains_key(key) {
-            return Err("this key was revoked when its member was removed; use a new key".to_owned());
+            return Err("this key was revoked when its member was removed; delete the directory with join.key, or give a new --key-file".to_owned());
         }
         let is_repeat = |name: &str, member: &Enrolled| name == host.name && member.certificate.key == key;
         let others = self.membership.members.iter().filter(|(name, member)| !is_repeat(name, member));

@@ -304,6 +304,20 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
     );
     lab.ok("db2", &format!("({script}) >/dev/null 2>&1; echo ' {}' | patroni join db1 -", token.to_uppercase()));
     assert_eq!(lab.leader("db2", "", 1), "db1");
+
+    // One of two hosts is lost: the steps of docs/manual/members.md.
+    lab.sql("db1", "CREATE TABLE t AS SELECT 7");
+    lab.until("db2", "cd /; runuser -u postgres -- psql -p 5433 -c 'TABLE t'");
+    lab.replace("db1");
+    lab.ok("db2", "kill $(cat /run/patroni.pid)");
+    lab.until("db2", "! systemctl is-active patroni");
+    lab.ok("db2", &format!("mv {DIR}/raft /tmp; sed -i '/^raft:/a\\  partner_addrs: []' /etc/patroni/patroni.yml; systemctl start patroni"));
+    assert_eq!(lab.leader("db2", "", 0), "db2");
+    lab.until("db2", "patronictl member list");
+    lab.ok("db2", "patronictl member remove db1 --force; sed -i /partner_addrs/d /etc/patroni/patroni.yml; patronictl reload prod --force");
+    let join = lab.join_command("db2");
+    lab.ok("db1", &join);
+    assert_eq!(lab.sql("db1", "TABLE t"), "7");
 }
 
 #[test]
