@@ -191,7 +191,7 @@ fn beside(key: &str) -> Value {
     let mut tree = map(yaml::load(MINIMAL, "minimal").unwrap());
     let needed = match key {
         key if key.starts_with("pgbouncer.") => json!({"pgbouncer": {"databases": {"a": ""}, "databases_file": "/f"}}),
-        "restapi.authentication.username" | "restapi.authentication.password" => {
+        "restapi.authentication.username" | "restapi.authentication.password" | "restapi.alternate_password" => {
             json!({"restapi": {"authentication": {"username": "u", "password": "p"}}})
         }
         "ctl.authentication.username" | "ctl.authentication.password" => {

@@ -21,11 +21,16 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         section.problem("connect_address", &format!("expected <HOST>:<PORT>, but got \"{connect_address}\""));
         connect_address
     });
+    let authentication = authentication(section);
+    let alternate_password = section.text("alternate_password").filter(|text| !text.is_empty()).map(Secret::new);
+    if alternate_password.is_some() && authentication.is_none() {
+        section.problem("alternate_password", "requires restapi.authentication");
+    }
     RestApi {
         listen,
         connect_address: address,
-        authentication: authentication(section),
-        alternate_password: section.text("alternate_password").filter(|text| !text.is_empty()).map(Secret::new),
+        authentication,
+        alternate_password,
         certfile: section.path("certfile"),
         keyfile: section.path("keyfile"),
         keyfile_password: section.text("keyfile_password").map(Secret::new),

@@ -35,3 +35,14 @@ fn an_invalid_address_is_refused_with_its_key() {
         assert!(error.contains(&format!("{key}: ")), "{key}: {error}");
     }
 }
+
+#[test]
+fn a_revocation_or_a_second_password_that_has_no_effect_is_refused() {
+    let raft = json!({"self_addr": "a:1", "password": "p", "revoked_keys": ["ab"]});
+    for (changes, reason) in [
+        (json!({"etcd3": null, "raft": raft}), "requires raft.cacert"),
+        (json!({"restapi": {"alternate_password": "p"}}), "requires restapi.authentication"),
+    ] {
+        assert!(with(changes).is_err_and(|error| error.to_string().contains(reason)), "{reason}");
+    }
+}

@@ -28,7 +28,7 @@ pub enum MembershipError {
     Invalid(String),
 }
 
-/// Reads a text file.
+/// Reads a PEM, JSON or configuration file, which must be UTF-8.
 ///
 /// # Errors
 /// The message names the file.

@@ -52,13 +52,24 @@ pub(super) struct Keeper<H> {
     read_at: Option<Mono>,
     /// The operation's step, and since when it has been seen.
     step: Option<(String, Mono)>,
+    /// Members whose WAL senders are terminated after the next successful reload.
+    removed: Vec<String>,
     /// An error is logged once.
     last_error: String,
 }
 
 impl<H: Host> Keeper<H> {
     pub fn new(host: H, dir: PathBuf, clock: Clock) -> Self {
-        Self { host, dir, clock, me: Me::default(), read_at: None, step: None, last_error: String::new() }
+        Self {
+            host,
+            dir,
+            clock,
+            me: Me::default(),
+            read_at: None,
+            step: None,
+            removed: Vec::new(),
+            last_error: String::new(),
+        }
     }
 
     /// Returns only after this member was removed.
@@ -81,6 +92,7 @@ impl<H: Host> Keeper<H> {
     /// Runs tasks on fresh reads until none is left and no operation is running. Returns whether this member has left.
     async fn work(&mut self) -> bool {
         loop {
+            // The DCS client logs its errors.
             let cluster = self.host.load().await.ok();
             let Some((task, cluster)) = cluster.and_then(|cluster| Some((self.next_task(&cluster)?, cluster))) else {
                 if self.step.is_none() {
@@ -207,9 +219,10 @@ impl<H: Host> Keeper<H> {
             Ok(names.filter(|name| !membership.members.contains_key(name)).collect::<Vec<_>>())
         });
         let removed = follow.await?;
+        self.removed.extend(removed);
         self.host.reload(version).await?;
         // The server of a member whose agent is dead may still stream, and its slot could not be dropped.
-        for name in &removed {
+        for name in &std::mem::take(&mut self.removed) {
             if let Some(settings) = self.host.settings()
                 && let Err(error) = members::end_replication(&settings.postgresql, name).await
             {

@@ -103,6 +103,9 @@ impl RaftSettings {
         if raft.cert.is_none() && raft.key.is_some() {
             section.problem("key", "requires raft.cert");
         }
+        if raft.cacert.is_none() && !raft.revoked_keys.is_empty() {
+            section.problem("revoked_keys", "requires raft.cacert");
+        }
         raft
     }
 }

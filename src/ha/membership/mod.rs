@@ -94,6 +94,21 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     if removal::is_told_to_stop(cluster, me) {
         return Some(Task::Leave);
     }
+    let step = operation(cluster).and_then(|operation| match &operation.kind {
+        OperationKind::Rotate(rotate) => Some((operation, rotation::step(membership, operation, rotate, me))),
+        OperationKind::Remove(removal) => Some((operation, removal::step(cluster, membership, operation, removal, me))),
+        _ => None,
+    });
+    // This comes first, because the tasks below may be the ones that keep failing.
+    if let Some((operation, step)) = &step
+        && me.waited >= step_timeout(cluster)
+    {
+        let reason = step.as_ref().err().map_or("the step keeps failing; see the log of the leader", String::as_str);
+        let seconds = step_timeout(cluster).as_secs();
+        let error = abridged(&format!("{reason} (timeout: {seconds} s). Run the command again to continue"));
+        let failed = Operation { state: OperationState::Failed, error: Some(error), ..(*operation).clone() };
+        return Some(Task::Record(Box::new(failed)));
+    }
     if me.applied != membership.version {
         return Some(Task::Apply);
     }
@@ -101,31 +116,12 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
         return Some(Task::Write(Box::new(next)));
     }
     let orders = if me.leads { orders(membership, me.now) } else { Vec::new() };
-    if !orders.is_empty() {
-        return Some(Task::Issue(orders));
-    }
-    let operation = operation(cluster)?;
-    // Longer than a failover followed by the expiry of the failsafe entries.
-    let timeout = global(cluster).usual_ttl() * 4 + Duration::from_secs(60);
-    let step = match &operation.kind {
-        OperationKind::Rotate(rotate) => rotation::step(membership, operation, rotate, me),
-        OperationKind::Remove(removal) => removal::step(cluster, membership, operation, removal, me),
-        _ => return None,
-    };
-    match step {
-        _ if me.waited >= timeout => {
-            let reason = step.err().unwrap_or_else(|| "the step keeps failing; see the log of the leader".to_owned());
-            let error = format!("{reason} (timeout: {} s). Run the command again to continue", timeout.as_secs());
-            Some(Task::Record(Box::new(failed(operation, &error))))
-        }
-        step => step.ok(),
-    }
+    if orders.is_empty() { step?.1.ok() } else { Some(Task::Issue(orders)) }
 }
 
-/// The record of an operation that ends with this error.
-#[must_use]
-pub fn failed(operation: &Operation, error: &str) -> Operation {
-    Operation { state: OperationState::Failed, error: Some(abridged(error)), ..operation.clone() }
+/// Longer than a failover followed by the expiry of the failsafe entries.
+fn step_timeout(cluster: &Cluster) -> Duration {
+    global(cluster).usual_ttl() * 4 + Duration::from_secs(60)
 }
 
 /// The key with this member's entry brought up to date, if that changes it.

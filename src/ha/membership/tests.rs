@@ -116,6 +116,8 @@ fn any_member_ends_a_step_that_takes_too_long() {
     let after = |seconds| shown(next_task(&cluster, &Me { waited: Duration::from_secs(seconds), ..me("c") }));
     assert_eq!(after(179), "");
     assert!(after(180).starts_with("failed: no other member has taken over from a"), "{}", after(180));
+    let cannot_apply = Me { applied: 0, waited: Duration::from_secs(180), ..me("c") };
+    assert_eq!(shown(next_task(&cluster, &cannot_apply)), after(180));
 }
 
 #[test]

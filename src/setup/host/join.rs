@@ -165,10 +165,8 @@ fn enroll(
     let reserved = if args.witness { reserved } else { reserved.with_server(&args.host, None)? };
     // An interrupted run may have entered its key in the cluster already.
     let key_file = machine.dir.join(PENDING_KEY);
-    let key = own
-        .is_none()
-        .then(|| machine.as_user(|| membership::read(&key_file).or_else(|_| pki::new_key()).map_err(text)));
-    let key = key.transpose()?;
+    let read_or_new = || if key_file.exists() { membership::read(&key_file) } else { pki::new_key() }.map_err(text);
+    let key = own.is_none().then(|| machine.as_user(read_or_new)).transpose()?;
     let public = match &own {
         Some((_, _, chain)) => chain.clone(),
         None => pki::public_key(key.as_deref().unwrap_or_default()).map_err(text)?,
