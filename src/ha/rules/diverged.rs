@@ -1,6 +1,6 @@
 //! Runs the divergence check of `rewind.rs` and repairs a diverged data directory.
 
-use crate::cluster::{Member, NodeStatus, ReplicationFault, Role, Upstream, WalEnd};
+use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, Upstream, WalEnd};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, history_excerpt};
@@ -37,6 +37,17 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
 /// Whether the check is pending or has found a divergence, and a repair is possible.
 pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
     cycle.memory.rewind.is_needed() && cycle.facts.can_repair
+}
+
+/// Whether another member was promoted while this one was a primary, which was then not shut down cleanly. Started
+/// before pg_rewind, it would stream for a moment and confirm WAL that it does not have.
+pub(super) fn is_superseded(cycle: &Cycle<'_>) -> bool {
+    let (server, facts) = (&cycle.view.server, &cycle.facts);
+    let may_rewind = cycle.view.global.use_pg_rewind && facts.rewindable && server.pg_rewind_works != Some(false);
+    let is_behind = |control: &ControlData| {
+        control.state == ControlState::InProduction && control.timeline < facts.cluster_timeline
+    };
+    may_rewind && !facts.paused && !facts.has_lock && server.facts.control.as_ref().is_some_and(is_behind)
 }
 
 /// Whether the DCS shows that this running standby has left the cluster's history.
@@ -177,10 +188,9 @@ fn is_twin(cycle: &mut Cycle<'_>, timeline: Timeline, leader: &[(Timeline, Lsn)]
 }
 
 fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -> Maybe {
-    use crate::cluster::ControlState::InArchiveRecovery;
     let state = cycle.view.server.facts.control.as_ref().map(|c| c.state);
     if !cycle.facts.running
-        && state == Some(InArchiveRecovery)
+        && state == Some(ControlState::InArchiveRecovery)
         && let Some(rule) = crash_recovery(cycle)?
     {
         return Ok(Some(rule));

@@ -367,3 +367,18 @@ fn a_divergence_is_looked_for_though_it_was_not_known_yet_whether_pg_rewind_work
     assert_eq!(run(&standby(None), &diverged).job(), None);
     does(standby(Some(true)), diverged, "running pg_rewind from b", Some(JobKind::Rewind));
 }
+
+#[test]
+fn a_superseded_primary_is_not_started_before_it_is_rewound() {
+    let first = self::view().primary().leader("b").history(&[(1, 800)]).change(|v| v.global.use_pg_rewind = true);
+    let memory = run(&first, &world()).finish.memory;
+    let stopped = |memory: &Memory| {
+        let view = first.clone().down(crate::cluster::ControlState::InProduction);
+        view.change(|v| (v.memory, v.server.role) = (memory.clone(), Role::Demoted))
+    };
+    let course = run(&stopped(&memory), &world());
+    assert_eq!(course.job(), None);
+    assert_eq!(run(&stopped(&course.finish.memory), &world()).job(), Some(&Job::CrashRecovery));
+    let without_rewind = stopped(&memory).change(|v| v.global.use_pg_rewind = false);
+    assert_eq!(run(&without_rewind, &world()).job().map(Job::kind), Some(JobKind::Follow));
+}

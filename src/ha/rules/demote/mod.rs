@@ -295,6 +295,11 @@ fn follow(cycle: &mut Cycle<'_>) -> Step {
     cycle.memory.demotion = None;
     let mut whom = None;
     if !offline {
+        if diverged::is_superseded(cycle) {
+            // The next cycle runs crash recovery, without which the end of its WAL is unknown.
+            cycle.wake_within(Duration::ZERO);
+            return Ok(Rule::AwaitingNewLeader);
+        }
         if let Some(rule) = diverged::repair(cycle)? {
             return Ok(rule);
         }
