@@ -400,6 +400,7 @@ paths:
               properties:
                 leader: {type: string}
                 candidate: {type: string}
+                site: {type: string, description: 'The site of the new leader; ignored if there is a candidate'}
                 scheduled_at: {type: string, format: date-time, description: 'Must include a time zone'}
             example: {leader: postgresql0, candidate: postgresql1}
       responses:
@@ -832,6 +833,7 @@ components:
         failsafe_mode_is_active: {type: boolean}
         dcs_last_seen: {type: integer}
         tags: {type: object}
+        site: {type: string}
         database_system_identifier: {type: string}
         pending_restart: {type: boolean}
         pending_restart_reason: {type: object}
@@ -895,6 +897,7 @@ components:
               role: {type: string, enum: [leader, standby_leader, replica, sync_standby, quorum_standby]}
               state: {type: string}
               api_url: {type: string}
+              site: {type: string}
               host: {type: string}
               port: {type: integer}
               timeline: {type: integer}

@@ -121,3 +121,24 @@ tests:
             exp_annotations:
               summary: "The embedded store of three cannot lose another voter"
               description: If one more fails, no failover is possible. `patronictl raft` shows which voters are down.
+  - interval: 1m
+    input_series:
+      - {series: 'patroni_commits_cross_sites{scope="exposed",name="one"}', values: '1x5 0x15'}
+      - {series: 'patroni_commits_cross_sites{scope="recovered",name="one"}', values: '0x3 1x17'}
+      - {series: 'patroni_raft_depends_on_one_site{scope="exposed",name="one"}', values: '1x20'}
+      - {series: 'patroni_raft_depends_on_one_site{scope="recovered",name="one"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: PatroniCommitsInOneSite
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: exposed}
+            exp_annotations:
+              summary: "Commits of exposed do not wait for another site"
+              description: The loss of the leader's site could lose them. See `patronictl doctor`.
+      - eval_time: 16m
+        alertname: PatroniRaftDependsOnOneSite
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: exposed}
+            exp_annotations:
+              summary: "One site has half of the voters of exposed or more"
+              description: The loss of that site stops the cluster. See `patronictl doctor`.

@@ -182,6 +182,20 @@ groups:
         annotations:
           summary: "The embedded store of {{ $labels.scope }} cannot lose another voter"
           description: If one more fails, no failover is possible. `patronictl raft` shows which voters are down.
+      - alert: PatroniCommitsInOneSite
+        expr: max by (scope) (patroni_commits_cross_sites) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Commits of {{ $labels.scope }} do not wait for another site"
+          description: The loss of the leader's site could lose them. See `patronictl doctor`.
+      - alert: PatroniRaftDependsOnOneSite
+        expr: max by (scope) (patroni_raft_depends_on_one_site) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "One site has half of the voters of {{ $labels.scope }} or more"
+          description: The loss of that site stops the cluster. See `patronictl doctor`.
       - alert: PatroniLogLinesLost
         expr: increase(patroni_log_records_lost_total[15m]) > 0
         labels: {severity: info}

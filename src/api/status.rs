@@ -38,6 +38,9 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
     }
     let settings = &snapshot.settings;
     add("patroni", json!({"version": crate::PATRONI_VERSION, "scope": settings.scope, "name": settings.name}));
+    if let Some(site) = &settings.site {
+        add("site", json!(site));
+    }
     if let Some(restart) = &snapshot.scheduled_restart {
         let mut entry = Map::new();
         entry.insert("schedule".to_owned(), json!(restart.data.schedule));

@@ -23,6 +23,7 @@ pub struct Server {
     pub address: Option<(String, u16)>,
     /// Host and port of its `postgresql.proxy_address`.
     pub proxy_address: Option<(String, u16)>,
+    pub site: Option<String>,
 }
 
 impl Server {
@@ -32,8 +33,8 @@ impl Server {
             // The host comes from the DCS and goes into PgBouncer's configuration.
             host.filter(|host| host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))).zip(port)
         };
-        let name = member.name.as_str().to_owned();
-        Self { name, address: address(&member.data.conn_url), proxy_address: address(&member.data.proxy_url) }
+        let (name, site) = (member.name.as_str().to_owned(), member.data.site.clone());
+        Self { name, site, address: address(&member.data.conn_url), proxy_address: address(&member.data.proxy_url) }
     }
 }
 

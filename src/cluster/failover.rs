@@ -14,6 +14,9 @@ pub struct Failover {
     pub leader: Option<String>,
     /// The member to promote (`member` in the JSON).
     pub candidate: Option<String>,
+    /// The site of the next leader, in a switchover without a candidate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     pub scheduled_at: Option<Wall>,
     /// `scheduled_at` as written, including the time zone.
     pub scheduled_text: Option<String>,
@@ -46,10 +49,12 @@ impl Failover {
         if let Some(Err(_)) = scheduled_at {
             return Self { revision, scheduled_text, ..Self::default() };
         }
+        let candidate = text(fields.get("member"));
         Self {
             revision,
             leader: text(fields.get("leader")),
-            candidate: text(fields.get("member")),
+            site: text(fields.get("site")).filter(|_| candidate.is_none()),
+            candidate,
             scheduled_at: scheduled_at.and_then(Result::ok),
             scheduled_text,
         }
@@ -63,8 +68,13 @@ impl Failover {
 
     /// The value of the key; `{}` for no request. `scheduled_at` is ISO 8601 with a time zone.
     #[must_use]
-    pub fn to_json(leader: Option<&str>, candidate: Option<&str>, scheduled_at: Option<&str>) -> String {
-        let parts = [("leader", leader), ("member", candidate), ("scheduled_at", scheduled_at)];
+    pub fn to_json(
+        leader: Option<&str>,
+        candidate: Option<&str>,
+        site: Option<&str>,
+        scheduled_at: Option<&str>,
+    ) -> String {
+        let parts = [("leader", leader), ("member", candidate), ("site", site), ("scheduled_at", scheduled_at)];
         let given = parts.into_iter().filter_map(|(name, value)| {
             value.filter(|v| !v.is_empty()).map(|v| (name.to_owned(), Value::String(v.to_owned())))
         });
@@ -116,11 +126,15 @@ mod tests {
     #[test]
     fn requests_are_written_as_patroni_does() {
         assert_eq!(
-            Failover::to_json(Some("a"), Some("b"), Some("2026-01-14T10:09:57+00:00")),
+            Failover::to_json(Some("a"), Some("b"), None, Some("2026-01-14T10:09:57+00:00")),
             r#"{"leader":"a","member":"b","scheduled_at":"2026-01-14T10:09:57+00:00"}"#
         );
-        assert_eq!(Failover::to_json(None, Some("b"), None), r#"{"member":"b"}"#);
-        assert_eq!(Failover::to_json(None, Some(""), None), "{}");
+        assert_eq!(Failover::to_json(None, Some("b"), None, None), r#"{"member":"b"}"#);
+        assert_eq!(Failover::to_json(None, Some(""), None, None), "{}");
+        let to_site = Failover::to_json(Some("a"), None, Some("west"), None);
+        assert_eq!(to_site, r#"{"leader":"a","site":"west"}"#);
+        assert_eq!(Failover::parse(Revision(1), to_site.as_bytes()).site.as_deref(), Some("west"));
+        assert_eq!(Failover::parse(Revision(1), br#"{"member":"b","site":"west"}"#).site, None);
     }
 
     proptest::proptest! {
@@ -131,7 +145,7 @@ mod tests {
 
         #[test]
         fn what_is_written_reads_the_same(leader in "\\PC{0,9}", candidate in "\\PC{0,9}") {
-            let written = Failover::to_json(Some(&leader), Some(&candidate), None);
+            let written = Failover::to_json(Some(&leader), Some(&candidate), None, None);
             let read = Failover::parse(Revision(0), written.as_bytes());
             proptest::prop_assert_eq!(read.leader.unwrap_or_default(), leader);
             proptest::prop_assert_eq!(read.candidate.unwrap_or_default(), candidate);

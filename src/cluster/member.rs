@@ -231,6 +231,12 @@ pub struct MemberData {
     /// Why the standby cannot follow the leader. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_fault: Option<ReplicationFault>,
+    /// The data centre or zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The node of the embedded store that runs in this agent. Published only together with `site`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_address: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -53,6 +53,8 @@ impl MemberData {
             guard: typed(get("guard")),
             short_leases: get("short_leases").is_some_and(truth).then_some(true),
             replication_fault: typed(get("replication_fault")),
+            site: text(get("site")),
+            raft_address: text(get("raft_address")),
         }
     }
 

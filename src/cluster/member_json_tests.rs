@@ -42,6 +42,8 @@ fn full() -> MemberData {
         guard: None,
         short_leases: None,
         replication_fault: None,
+        site: None,
+        raft_address: None,
     }
 }
 

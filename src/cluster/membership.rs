@@ -50,6 +50,9 @@ pub struct Enrolled {
     /// Its host names.
     pub names: Vec<String>,
     pub ports: Ports,
+    /// The site that it joined with. A witness has no member key to publish it in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     pub certificate: Certificate,
     /// During a rotation: its new public key, and the certificate for it.
     pub next_key: Option<String>,

@@ -26,6 +26,7 @@ mod peer;
 mod progress;
 mod questions;
 mod schedule;
+mod sites;
 mod slot;
 mod slot_name;
 mod status;

@@ -302,6 +302,8 @@ pub struct PeerStatus {
     /// A former leader whose agent is down and whose server this member found writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfenced_primary: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 impl PeerStatus {
@@ -325,6 +327,7 @@ impl PeerStatus {
             newest_timeline: None,
             timeline_start: None,
             unfenced_primary: None,
+            site: None,
         }
     }
 

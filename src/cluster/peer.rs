@@ -42,6 +42,7 @@ impl PeerStatus {
             newest_timeline,
             timeline_start: answer.get("timeline_start").and_then(|start| serde_json::from_value(start.clone()).ok()),
             unfenced_primary: answer.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
+            site: answer.get("site").and_then(Value::as_str).map(str::to_owned),
         })
     }
 }

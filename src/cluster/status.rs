@@ -19,6 +19,9 @@ pub struct Status {
     /// In a synchronous mode, how far the synchronous standbys have confirmed the leader's WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed: Option<Confirmed>,
+    /// The site of the leader, or of the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_site: Option<String>,
 }
 
 /// A position that every member must have reached before it takes over in a synchronous mode.
@@ -50,7 +53,8 @@ impl Status {
             _ => None,
         });
         let confirmed = structure(fields.get("confirmed")).and_then(|value| Confirmed::deserialize(&*value).ok());
-        Self { optime: json::position(fields.get("optime")), slots, retain_slots, confirmed }
+        let current_site = json::text(fields.get("current_site"));
+        Self { optime: json::position(fields.get("optime")), slots, retain_slots, confirmed, current_site }
     }
 
     /// The value of the key. Absent and empty parts are omitted.
@@ -67,6 +71,12 @@ impl Status {
             slots: self.slots.clone().or_else(|| last.slots.clone()),
             retain_slots: self.retain_slots.clone().or_else(|| last.retain_slots.clone()),
             confirmed: self.confirmed.or(last.confirmed),
+            current_site: self
+                .current_site
+                .as_ref()
+                .or(last.current_site.as_ref())
+                .filter(|it| !it.is_empty())
+                .cloned(),
         }
     }
 }
@@ -109,6 +119,10 @@ mod tests {
         let last = Status::parse(br#"{"optime":5,"slots":{"a":5},"retain_slots":["a"]}"#);
         let update = Status { optime: Some(Lsn(6)), retain_slots: Some(Vec::new()), ..Status::default() };
         assert_eq!(update.over(&last).to_json(), r#"{"optime":6,"slots":{"a":5}}"#);
+        let last = Status::parse(br#"{"current_site":"east"}"#);
+        assert_eq!(update.over(&last).to_json(), r#"{"optime":6,"current_site":"east"}"#);
+        let update = Status { current_site: Some(String::new()), ..update };
+        assert_eq!(update.over(&last).to_json(), r#"{"optime":6}"#);
     }
 
     proptest::proptest! {

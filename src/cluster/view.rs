@@ -22,7 +22,7 @@ pub struct ScheduledSwitchover {
     pub at: String,
     /// The leader that steps down.
     pub from: Option<String>,
-    /// The member to promote.
+    /// The member to promote, or `site NAME`.
     pub to: Option<String>,
 }
 
@@ -34,6 +34,7 @@ pub struct MemberView {
     /// `replication_state` of a standby, else `state`.
     pub state: String,
     pub api_url: Option<String>,
+    pub site: Option<String>,
     /// Host of the server.
     pub host: Option<String>,
     /// Port of the server.
@@ -72,7 +73,7 @@ impl ClusterView {
         let scheduled = cluster.failover.as_ref().filter(|f| f.scheduled_at.is_some()).map(|f| ScheduledSwitchover {
             at: scheduled_text(f.scheduled_text.as_deref(), f.scheduled_at),
             from: f.leader.clone(),
-            to: f.candidate.clone(),
+            to: f.candidate.clone().or_else(|| f.site.as_ref().map(|site| format!("site {site}"))),
         });
         let operation = cluster.running_operation().map(super::Operation::summary);
         Self { members, pause: modes.paused, scheduled_switchover: scheduled, operation }
@@ -125,6 +126,7 @@ impl MemberView {
             ("scheduled_restart", json!(self.scheduled_restart)),
             ("replication_fault", json!(self.replication_fault)),
             ("tags", if self.tags.is_empty() { Value::Null } else { json!(self.tags) }),
+            ("site", json!(self.site)),
         ];
         out.extend(optional.into_iter().filter(|(_, v)| !v.is_null()).map(|(k, v)| (k.to_owned(), v)));
         if let Some(positions) = &self.positions {
@@ -176,6 +178,7 @@ fn member_view(cluster: &Cluster, modes: Modes, member: &Member) -> MemberView {
         role,
         state: replication_state.unwrap_or_else(|| data.state.map_or("", |s| s.as_str()).to_owned()),
         api_url: data.api_url.clone(),
+        site: data.site.clone(),
         port: host.as_ref().and(port),
         host,
         timeline: data.timeline,

@@ -61,6 +61,7 @@ pub(super) fn settings(
         scope,
         namespace: root.text_or_default("namespace"),
         name: root.text("name").unwrap_or_default(),
+        site: root.text("site").filter(|site| !site.is_empty()),
         global,
         ctl: sections::ctl(&root.section("ctl"), &restapi),
         restapi: sections::restapi(&restapi),

@@ -89,7 +89,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
         ..after.clone()
     };
     differing!(words, before, same, Settings {
-        "agent": scope namespace name citus;
+        "agent": scope namespace name site citus;
         "new": bootstrap;
         "reload": ctl tags watchdog log proxy pgbouncer membership;
         "done above": restapi global store postgresql;

@@ -37,6 +37,7 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         max_lag,
         replica_tags: section.section("replica_tags").maps().0,
         balance,
+        prefer_own_site: section.flag("prefer_own_site"),
         fallback_to_primary: section.flag("fallback_to_primary"),
         allow_loopback: section.flag("allow_loopback"),
         use_proxy_address: section.flag("use_proxy_address"),

@@ -7,7 +7,7 @@ use super::layers::Local;
 use super::loose::{parse_bool, parse_int};
 use super::python;
 use super::reader::{Problems, Section};
-use super::settings::{Global, SynchronousMode, Timing};
+use super::settings::{CrossSite, Global, SynchronousMode, Timing};
 use super::standby_cluster::StandbyCluster;
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -34,6 +34,11 @@ pub(super) fn read(
     let use_slots = reader.mapping("postgresql").and_then(|pg| pg.get("use_slots"));
     let use_slots = use_slots.is_none_or(|value| parse_bool(value).unwrap_or(false));
     let switch = |key: &str| postgresql.raw(key).is_some_and(|value| parse_bool(value).unwrap_or(python::truth(value)));
+    let synchronous_cross_site = reader.cross_site();
+    let strict_placeholder = match dynamic.get(STRICT_PLACEHOLDER.name) {
+        None | Some(Value::Null) => strict_placeholder,
+        Some(_) => reader.switch(STRICT_PLACEHOLDER.name),
+    };
     Global {
         ttl,
         loop_wait,
@@ -51,10 +56,9 @@ pub(super) fn read(
         failsafe_mode: reader.switch("failsafe_mode"),
         synchronous_mode: reader.synchronous_mode(),
         synchronous_mode_strict: reader.switch("synchronous_mode_strict"),
-        strict_placeholder: match dynamic.get(STRICT_PLACEHOLDER.name) {
-            None | Some(Value::Null) => strict_placeholder,
-            Some(_) => reader.switch(STRICT_PLACEHOLDER.name),
-        },
+        // `*` would accept a standby of any site.
+        strict_placeholder: strict_placeholder || synchronous_cross_site.is_exclusive(),
+        synchronous_cross_site,
         primary_race_backoff: seconds(reader.integer("primary_race_backoff")),
         synchronous_node_count: u32::try_from(reader.integer("synchronous_node_count")).unwrap_or(1),
         manage_synchronized_standby_slots: reader.switch("manage_synchronized_standby_slots"),
@@ -181,6 +185,20 @@ impl Reader<'_> {
         } else {
             SynchronousMode::Off
         }
+    }
+
+    fn cross_site(&mut self) -> CrossSite {
+        let Some(value) = self.dynamic.get("synchronous_cross_site").filter(|value| !value.is_null()) else {
+            return CrossSite::Any;
+        };
+        serde_json::from_value(python::text(value).trim().to_ascii_lowercase().into()).unwrap_or_else(|_| {
+            self.warnings.push(format!(
+                "synchronous_cross_site={} is not one of any, local_only, remote_only, prefer_local, prefer_remote, \
+                 balanced, defaulting to any",
+                python::repr(value)
+            ));
+            CrossSite::Any
+        })
     }
 
     fn mapping(&self, key: &str) -> Option<&Map<String, Value>> {

@@ -266,6 +266,9 @@ pub struct Failover {
     /// Member to promote
     #[arg(long)]
     pub candidate: Option<String>,
+    /// Offer only the members of this site as candidates
+    #[arg(long)]
+    pub site: Option<String>,
     /// Skip all prompts; requires --candidate
     #[arg(long)]
     pub force: bool,
@@ -282,6 +285,9 @@ pub struct Switchover {
     /// Member to promote. Default: the best available replica
     #[arg(long)]
     pub candidate: Option<String>,
+    /// Promote the best available replica of this site, instead of --candidate
+    #[arg(long)]
+    pub site: Option<String>,
     /// When to switch over: now, or an ISO 8601 time such as 2030-01-31T02:00+00:00
     #[arg(long)]
     pub scheduled: Option<String>,
@@ -324,6 +330,9 @@ pub struct List {
     /// Show the optional columns even if they are empty: pending restart, scheduled restart and tags
     #[arg(short, long)]
     pub extended: bool,
+    /// Show only the members of this site
+    #[arg(long)]
+    pub site: Option<String>,
     /// Print the current time above the table
     #[arg(short, long)]
     pub timestamp: bool,

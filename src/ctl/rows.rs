@@ -20,12 +20,19 @@ const REASON_LIMIT: usize = 50;
 /// The output of `patronictl list`, with the notes below the table.
 #[must_use]
 pub fn members(clusters: &Clusters, name: &str, extended: bool, format: Format) -> String {
-    members_at_work(clusters, name, extended, format, &AtWork::new())
+    members_at_work(clusters, name, extended, format, &AtWork::new(), None)
 }
 
-/// Like [`members`], with a Progress column if `at_work` is not empty.
+/// Like [`members`], with a Progress column if `at_work` is not empty, and optionally for one site only.
 #[must_use]
-pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: Format, at_work: &AtWork) -> String {
+pub fn members_at_work(
+    clusters: &Clusters,
+    name: &str,
+    extended: bool,
+    format: Format,
+    at_work: &AtWork,
+    site: Option<&str>,
+) -> String {
     let views: Vec<(u32, ClusterView)> = clusters.iter().map(|(group, c)| (group, ClusterView::of(c))).collect();
     let all: Vec<&MemberView> = views.iter().flat_map(|(_, view)| &view.members).collect();
     let anybody = |f: &dyn Fn(&MemberView) -> bool| all.iter().any(|m| m.host.is_some() && f(m));
@@ -39,6 +46,10 @@ pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: 
     let lag = if format.is_table() { ["Lag", "Lag"] } else { ["Receive Lag", "Replay Lag"] };
     let mut columns = vec!["Cluster"];
     columns.extend(has_groups.then_some("Group"));
+    let sites: HashSet<Option<String>> = all.iter().map(|m| m.site.clone()).collect();
+    let only_site = sites.iter().flatten().next().filter(|_| sites.len() == 1 && format.is_table());
+    let has_site_column = only_site.is_none() && sites.iter().any(Option::is_some);
+    columns.extend(has_site_column.then_some("Site"));
     columns.extend(["Member", "Host", "Role", "State", "TL", "Receive LSN", lag[0], "Replay LSN", lag[1]]);
     columns.extend(&extra);
     columns.extend((!at_work.is_empty()).then_some("Progress"));
@@ -50,9 +61,10 @@ pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: 
             notes_below += &(clusters.heading(group) + &notes);
         }
         let members = if format == Format::Topology { topology::sort(view.members) } else { view.members };
-        for member in &members {
+        for member in members.iter().filter(|m| site.is_none() || m.site.as_deref() == site) {
             let mut row = vec![json!(name)];
             row.extend(has_groups.then(|| json!(group)));
+            row.extend(has_site_column.then(|| json!(member.site.as_deref().unwrap_or_default())));
             row.extend(cells(member, format, with_port, &extra));
             if !at_work.is_empty() {
                 // Names are indented in the topology format.
@@ -63,6 +75,7 @@ pub fn members_at_work(clusters: &Clusters, name: &str, extended: bool, format: 
         }
     }
     let (title, in_title) = title(clusters, name);
+    let title = only_site.map(|site| format!(" Site: {site},")).unwrap_or_default() + &title;
     let rows = Rows { title, in_title, columns, right: &["Group", "Receive LSN", "Replay LSN", "Lag", "TL"], rows };
     format!("{}\n{notes_below}", rows.render(format))
 }

@@ -173,7 +173,7 @@ fn guards_are_shown_when_asked_for_and_when_one_is_broken() {
 fn work_under_way_has_a_column_of_its_own() {
     let at_work = AtWork::from([((0, "b".to_owned()), "base backup 1.0 MB of 4.0 MB (25%)".to_owned())]);
     for format in [Format::Pretty, Format::Topology] {
-        let text = members_at_work(&plain(sync()), "batman", false, format, &at_work);
+        let text = members_at_work(&plain(sync()), "batman", false, format, &at_work, None);
         let column = |name: &str| {
             text.lines().find(|l| l.contains(name)).unwrap().split('|').rev().nth(1).unwrap().trim().to_owned()
         };
@@ -181,7 +181,7 @@ fn work_under_way_has_a_column_of_its_own() {
         assert_eq!(column("Sync Standby"), "base backup 1.0 MB of 4.0 MB (25%)", "{text}");
     }
     let json: Value =
-        serde_json::from_str(&members_at_work(&plain(sync()), "batman", false, Format::Json, &at_work)).unwrap();
+        serde_json::from_str(&members_at_work(&plain(sync()), "batman", false, Format::Json, &at_work, None)).unwrap();
     assert_eq!(
         (&json[0]["Progress"], &json[1]["Progress"]),
         (&Value::Null, &json!("base backup 1.0 MB of 4.0 MB (25%)"))
@@ -195,4 +195,18 @@ fn a_replication_fault_is_named() {
     assert_eq!(ClusterView::of(&cluster).to_json()["members"][1]["replication_fault"], "missing_wal");
     let rows: Value = serde_json::from_str(&members(&plain(cluster), "batman", false, Format::Json)).unwrap();
     assert_eq!(rows[1]["Replication fault"], "missing WAL");
+}
+
+#[test]
+fn sites_are_a_column_or_part_of_the_title() {
+    let list = |sites: [&str; 2], format, only| {
+        let members = ["a", "b"].into_iter().zip(sites).map(|(name, site)| member(name, json!({"site": site})));
+        let cluster = plain(Cluster { members: members.collect(), ..Cluster::default() });
+        members_at_work(&cluster, "batman", false, format, &AtWork::new(), only)
+    };
+    let two = list(["east", "west"], Format::Pretty, Some("west"));
+    assert!(two.contains("| Site | Member |") && two.contains("| west | b ") && !two.contains("east"), "{two}");
+    assert!(list(["east", "east"], Format::Pretty, None).starts_with("+ Site: east, Cluster: batman ("));
+    assert!(list(["east", "east"], Format::Json, None).contains(r#""Site": "east""#));
+    assert!(!list(["", ""], Format::Json, None).contains("Site"));
 }

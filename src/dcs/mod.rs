@@ -74,6 +74,8 @@ pub struct FailoverRequest {
     pub leader: Option<String>,
     /// `member`: the member that takes over.
     pub candidate: Option<String>,
+    /// `site`: the site of the member that takes over, if there is no candidate.
+    pub site: Option<String>,
     /// `scheduled_at`: ISO 8601 with time zone.
     pub scheduled_at: Option<String>,
 }

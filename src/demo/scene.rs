@@ -179,6 +179,7 @@ mod tests {
             role,
             state: (*state).to_owned(),
             api_url: None,
+            site: None,
             host: None,
             port: None,
             timeline: None,

@@ -60,6 +60,7 @@ fn checkup() -> Checkup {
 fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
     let cluster = cluster();
     let mut report = ClusterReport {
+        sites: Vec::new(),
         cluster: &cluster,
         global: Global::default(),
         complaints: Vec::new(),
@@ -174,6 +175,7 @@ fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
             members: Vec::new(),
             expected: None,
             succession: w.succession.clone(),
+            sites: Vec::new(),
             global: Global::default(),
             complaints: Vec::new(),
             store: Duration::ZERO,
@@ -254,6 +256,7 @@ fn the_succession_is_examined() {
                 members: Vec::new(),
                 expected: None,
                 succession: w.succession.clone(),
+                sites: Vec::new(),
                 global: Global::default(),
                 complaints: Vec::new(),
                 store: Duration::ZERO,

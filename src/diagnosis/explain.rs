@@ -1,10 +1,12 @@
 //! The report of `patronictl explain`, built from the DCS and the members' responses.
 
+use super::succession::{loss, successor};
 use super::units::{bytes, span};
 use crate::cluster::{Cluster, ClusterView, Member, Operation};
 use crate::ha::election::Obstacle;
 use crate::ha::explanation::Explanation;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
+use crate::ha::site_loss::SiteLoss;
 use crate::types::Wall;
 use jiff::Zoned;
 use serde_json::{Map, Value, json};
@@ -29,6 +31,8 @@ pub struct ClusterExplanation<'a> {
     pub members: Vec<MemberExplanation<'a>>,
     /// What would happen if the leader failed.
     pub succession: Succession,
+    /// What the loss of each site would do.
+    pub sites: Vec<SiteLoss>,
     pub now: Zoned,
 }
 
@@ -51,6 +55,10 @@ impl ClusterExplanation<'_> {
             None => "Next leader:".to_owned(),
         });
         lines.extend(self.prospects().into_iter().map(|line| format!("  {line}")));
+        for site in &self.sites {
+            lines.extend([String::new(), format!("If site {} were lost now:", site.site)]);
+            lines.extend(self.site(site).into_iter().map(|line| format!("  {line}")));
+        }
         lines.join("\n") + "\n"
     }
 
@@ -67,14 +75,26 @@ impl ClusterExplanation<'_> {
                 "text": self.member(explained),
             })
         };
-        json!({
+        let site = |site: &SiteLoss| {
+            json!({"site": site.site, "votes": site.votes, "failover": site.failover,
+                "blocks_commits": site.blocks_commits, "text": self.site(site)})
+        };
+        let mut report = json!({
             "cluster": self.name,
             "leader": self.cluster.leader_name(),
             "operation": self.cluster.running_operation().map(Operation::summary),
             "members": self.members.iter().map(member).collect::<Vec<_>>(),
             "failover": self.succession,
             "text": self.prospects(),
-        })
+        });
+        if let Some(fields) = report.as_object_mut().filter(|_| !self.sites.is_empty()) {
+            fields.insert("sites".to_owned(), self.sites.iter().map(site).collect());
+        }
+        report
+    }
+
+    fn site(&self, site: &SiteLoss) -> Vec<String> {
+        super::sites::lines(site, self.cluster.leader_name().map(|name| name.as_str()))
     }
 
     fn role(&self, explained: &MemberExplanation<'_>) -> &'static str {
@@ -155,51 +175,6 @@ impl ClusterExplanation<'_> {
     fn moment(&self, at: Wall) -> String {
         at.to_zoned(self.now.time_zone().clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
-}
-
-/// Which member would take over, or why none would.
-#[must_use]
-pub fn successor(succession: &Succession) -> String {
-    let tied = Some(succession.tied.join(" or ")).filter(|names| !names.is_empty());
-    match (&succession.standstill, tied.as_ref().or(succession.next.as_ref())) {
-        (None, Some(next)) if tied.is_some() => {
-            format!("{next} would take over, whichever gets the leader lock first.")
-        }
-        (None, Some(next)) => format!("{next} would take over."),
-        (Some(Standstill::Paused), Some(next)) => {
-            format!("No member would take over: the cluster is paused. A manual failover to {next} is possible.")
-        }
-        (Some(Standstill::Alone), _) => "No member would take over: the cluster has no other member.".to_owned(),
-        (Some(Standstill::NoQuorum { votes, quorum }), _) => format!(
-            "No member would take over: the best candidate has {votes} of the {} required quorum votes.",
-            u64::from(*quorum) + 1
-        ),
-        (Some(Standstill::PrimaryAlive { member }), _) => format!(
-            "No member would take over while PostgreSQL on {member} accepts writes. \
-             Start its agent, or stop that server."
-        ),
-        (Some(Standstill::MemberStarting { member }), _) => format!(
-            "No member would take over for up to primary_start_timeout: {member} has a newer timeline and is starting."
-        ),
-        _ => "No member would take over: none is eligible.".to_owned(),
-    }
-}
-
-/// The data that a failover would lose.
-#[must_use]
-pub fn loss(succession: &Succession) -> Vec<String> {
-    let mut lines = Vec::new();
-    if succession.commits_are_safe {
-        lines.push("No acknowledged commit would be lost: commits wait for a synchronous standby.".to_owned());
-        if let Some(missing) = succession.missing {
-            lines.push(format!("Unacknowledged WAL that would be lost: {}.", bytes(missing)));
-        }
-    } else if succession.missing == Some(0) {
-        lines.push("No data would be lost. Replication is asynchronous, so this can change at any time.".to_owned());
-    } else if let Some(missing) = succession.missing {
-        lines.push(format!("About {} of WAL would be lost (replication is asynchronous).", bytes(missing)));
-    }
-    lines
 }
 
 /// One line for each notable fact.

@@ -69,6 +69,7 @@ fn explained(cluster: &Cluster, succession: Succession) -> ClusterExplanation<'_
         members: vec![leader, silent(None), unreachable],
         succession,
         now: "2026-05-01T13:00:00+00:00[UTC]".parse().unwrap(),
+        sites: Vec::new(),
     }
 }
 
@@ -182,4 +183,32 @@ fn the_reason_of_a_failed_start_is_shown() {
     let told = json!({"running": false, "start_failure": "FATAL:  could not load pg_hba.conf"});
     let lines = facts(told.as_object().unwrap());
     assert_eq!(lines[1], "The last start of PostgreSQL failed: FATAL:  could not load pg_hba.conf");
+}
+
+#[test]
+fn the_loss_of_a_site_is_described() {
+    use crate::ha::site_loss::Votes;
+    let cluster = cluster();
+    let mut explained = explained(&cluster, succession());
+    assert!(!explained.text().contains("site") && explained.json().get("sites").is_none());
+    let votes = |left| Some(Votes { total: 5, own: 2, left, without_site: 0 });
+    let safe = Succession { commits_are_safe: true, ..succession() };
+    explained.sites = vec![
+        SiteLoss { site: "east".into(), votes: votes(3), failover: Some(safe), blocks_commits: true },
+        SiteLoss { site: "west".into(), votes: votes(2), failover: None, blocks_commits: false },
+    ];
+    let wanted = "
+If site east were lost now:
+  The DCS would keep its majority: 3 of 5 voters would be left.
+  b would take over.
+  No acknowledged commit would be lost: commits wait for a synchronous standby.
+  Commits would block: no standby could confirm them (synchronous_mode_strict).
+
+If site west were lost now:
+  The DCS would lose its majority: 2 of 5 voters would be left.
+  No member could lead until the DCS has a majority again.
+  No data would be lost.
+";
+    assert!(explained.text().ends_with(wanted), "{}", explained.text());
+    assert_eq!(explained.json()["sites"][1]["votes"]["left"], 2);
 }

@@ -3,4 +3,6 @@
 pub mod answer;
 pub mod doctor;
 pub mod explain;
+pub mod sites;
+pub mod succession;
 pub mod units;

@@ -53,6 +53,8 @@ pub enum Command {
         leader: Option<String>,
         /// Stored as `member`.
         candidate: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        site: Option<String>,
         /// The original string.
         scheduled_at: Option<String>,
         /// Write only if the key still has this revision.

@@ -93,8 +93,8 @@ pub fn to_leader<'c>(view: &View, cluster: &'c Cluster) -> Option<(&'c Member, U
     to_member(member, view).map(|upstream| (member, Upstream { slot: None, ..upstream }))
 }
 
-/// The server to clone, and its description for the log: a running `clonefrom` member, or else the leader. New members
-/// start with different sources, and move to the next after each failure.
+/// The server to clone, and its description for the log: a running `clonefrom` member, or else the leader. Those
+/// of this member's site come first. New members start with different sources, and move to the next after each failure.
 #[must_use]
 pub fn to_clone(view: &View, cluster: &Cluster, from_leader: bool) -> Option<(String, Upstream)> {
     let leader = cluster.leader_name();
@@ -106,7 +106,11 @@ pub fn to_clone(view: &View, cluster: &Cluster, from_leader: bool) -> Option<(St
             && Some(&m.name) != leader
             && to_member(m, view).is_some()
     };
-    let offering: Vec<&Member> = if from_leader { Vec::new() } else { cluster.members.iter().filter(offers).collect() };
+    let mut offering: Vec<&Member> = cluster.members.iter().filter(|m| !from_leader && offers(m)).collect();
+    let is_near = |m: &Member| view.me.site.is_some() && m.data.site == view.me.site;
+    if offering.iter().copied().chain(cluster.leader_member()).any(is_near) {
+        offering.retain(|m| is_near(m));
+    }
     let first: usize = view.me.name.as_str().bytes().map(usize::from).sum();
     let next = first + view.memory.failed_starts as usize;
     let picked = next.checked_rem(offering.len()).and_then(|i| offering.get(i));

@@ -67,6 +67,12 @@ pub struct Me {
     /// The Citus group. No rule reads it; it is recorded for the journal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub citus_group: Option<u32>,
+    /// The data centre or zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The address of this agent's node of the embedded store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_address: Option<String>,
 }
 
 /// Why the DCS could not be read.

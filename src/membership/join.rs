@@ -43,6 +43,8 @@ pub struct Applicant {
     pub address: String,
     pub names: Vec<String>,
     pub ports: Ports,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// The major version of its PostgreSQL.
     pub major: Option<u32>,
     pub time: Wall,
@@ -119,7 +121,7 @@ impl Reception<'_> {
         let key = pki::digest_of(&host.key).map_err(|_| "the request has no valid public key")?;
         self.check_unique(host, &key)?;
         let (address, names) = (host.address.clone(), host.names.clone());
-        let mut entry = Enrolled { address, names, ports: host.ports, ..Enrolled::default() };
+        let mut entry = Enrolled { address, names, ports: host.ports, site: host.site.clone(), ..Enrolled::default() };
         entry.certificate = self.certificate(host, &entry).map_err(|error| format!("the certificate: {error}"))?;
         let secrets = if entry.is_witness() { self.state.secrets.for_witness() } else { self.state.secrets.clone() };
         let mut membership = self.membership.next_version();
@@ -154,7 +156,7 @@ impl Reception<'_> {
 
     fn check_host(&self, host: &Applicant) -> Result<(), String> {
         let has_hosts = host.names.len() <= MAX_NAMES && host.names.iter().chain([&host.address]).all(|n| is_host(n));
-        if !is_name(&host.name) || !has_hosts {
+        if !is_name(&host.name) || !host.site.as_deref().is_none_or(is_name) || !has_hosts {
             return Err("the request has an invalid name or address".to_owned());
         }
         let is_embedded = self.membership.members.values().any(|member| member.ports.raft.is_some());

@@ -20,7 +20,7 @@ const SERVER: Ports =
 fn applicant(number: usize, key: &str, now: Wall) -> Applicant {
     let (name, address) = (format!("db{number}"), format!("10.0.0.{number}"));
     let key = pki::public_key(key).unwrap();
-    Applicant { names: vec![name.clone()], name, address, ports: SERVER, major: Some(15), time: now, key }
+    Applicant { names: vec![name.clone()], name, address, ports: SERVER, site: None, major: Some(15), time: now, key }
 }
 
 struct World {

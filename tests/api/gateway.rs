@@ -180,6 +180,7 @@ impl Gateway for Fake {
                 revision: Revision(9),
                 leader: request.leader.clone(),
                 candidate: request.candidate.clone(),
+                site: request.site.clone(),
                 scheduled_at: request.scheduled_at.as_ref().and_then(|t| t.parse().ok()),
                 scheduled_text: request.scheduled_at.clone(),
             });

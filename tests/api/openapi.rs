@@ -167,6 +167,7 @@ fn agents() -> Vec<Arc<Fake>> {
                 revision: patroni::cluster::Revision(9),
                 leader: Some("a".into()),
                 candidate: None,
+                site: None,
                 scheduled_at: "2099-01-01T00:00:00+00:00".parse().ok(),
                 scheduled_text: Some("2099-01-01T00:00:00+00:00".into()),
             });

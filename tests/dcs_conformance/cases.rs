@@ -310,13 +310,11 @@ async fn config_keeps_the_order_of_its_keys(case: &Case<'_>) {
 
 async fn failover_is_written_emptied_and_protected(case: &Case<'_>) {
     let a = case.member("a");
-    let request = FailoverRequest {
-        leader: Some("a".into()),
-        candidate: Some("b".into()),
-        scheduled_at: Some("2030-01-01T00:00:00+00:00".into()),
-    };
+    let [leader, candidate, site, scheduled_at] =
+        ["a", "b", "s", "2030-01-01T00:00:00+00:00"].map(|it| Some(it.into()));
+    let request = FailoverRequest { leader, candidate, site, scheduled_at };
     a.write_failover(&request, None, BUDGET).await.unwrap();
-    let text = r#"{"leader":"a","member":"b","scheduled_at":"2030-01-01T00:00:00+00:00"}"#;
+    let text = r#"{"leader":"a","member":"b","site":"s","scheduled_at":"2030-01-01T00:00:00+00:00"}"#;
     assert_eq!(case.get("failover").await.as_deref(), Some(text));
     let failover = a.load(BUDGET).await.unwrap().failover.clone().unwrap();
     assert!(failover.scheduled_at.is_some() && failover.candidate.as_deref() == Some("b"));

@@ -64,12 +64,13 @@ async fn python_members_and_we_understand_each_other() {
         optime: Some(Lsn(5)),
         slots: Some([("s".to_owned(), Lsn(4))].into()),
         retain_slots: Some(vec!["s".into()]),
-        confirmed: None,
+        ..Status::default()
     };
     dcs.write_status(&status, BUDGET).await.unwrap();
     let request = FailoverRequest {
         leader: Some("a".into()),
         candidate: Some("py".into()),
+        site: None,
         scheduled_at: Some("2030-01-01T00:00:00+02:00".into()),
     };
     dcs.write_failover(&request, None, BUDGET).await.unwrap();

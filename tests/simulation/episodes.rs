@@ -140,7 +140,12 @@ impl Cluster {
             let candidate = named.then(|| candidates[world.rng.usize(0..candidates.len())].clone());
             world.switchover_from = Some(leader);
             world.must_have = None;
-            FailoverRequest { leader: Some(name), candidate, scheduled_at: delay.map(|delay| self.time_in(delay)) }
+            FailoverRequest {
+                leader: Some(name),
+                candidate,
+                site: None,
+                scheduled_at: delay.map(|delay| self.time_in(delay)),
+            }
         };
         self.world.log(format!("switchover asked for: {request:?}"));
         if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {

@@ -81,7 +81,7 @@ impl Cluster {
     pub async fn schedule_switchover(&self, candidate: usize, delay: Duration) {
         let Some(leader) = self.primary().filter(|leader| *leader != candidate) else { return };
         let [leader, candidate] = [leader, candidate].map(|node| Some(self.world.lock().name(node)));
-        self.request(FailoverRequest { leader, candidate, scheduled_at: Some(self.time_in(delay)) }).await;
+        self.request(FailoverRequest { leader, candidate, site: None, scheduled_at: Some(self.time_in(delay)) }).await;
     }
 
     /// A manual failover. There is at most one in an episode, so that the accepted loss is that of one candidate.
@@ -94,11 +94,11 @@ impl Cluster {
             world.promise.forced = Some(candidate);
             world.name(candidate)
         };
-        self.request(FailoverRequest { leader: None, candidate: Some(name), scheduled_at: None }).await;
+        self.request(FailoverRequest { leader: None, candidate: Some(name), site: None, scheduled_at: None }).await;
     }
 
     pub async fn withdraw_request(&self) {
-        self.request(FailoverRequest { leader: None, candidate: None, scheduled_at: None }).await;
+        self.request(FailoverRequest { leader: None, candidate: None, site: None, scheduled_at: None }).await;
     }
 
     async fn request(&self, request: FailoverRequest) {

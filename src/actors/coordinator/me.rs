@@ -4,6 +4,7 @@ use crate::cluster::MemberTags;
 use crate::config::Settings;
 use crate::config::python::truth;
 use crate::config::settings::Postgresql;
+use crate::dcs::raft::RaftSettings;
 use crate::ha::Me;
 use crate::postgres::connection::listening::Listening;
 use crate::types::address::{netloc, split_host_port};
@@ -26,6 +27,8 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         has_pre_promote: postgresql.pre_promote.is_some(),
         store: settings.store.name().to_owned(),
         citus_group: settings.citus.as_ref().map(|citus| citus.group),
+        site: settings.site.clone(),
+        raft_address: (settings.store.name() == "raft").then(|| RaftSettings::of(&settings.store).self_addr).flatten(),
     }
 }
 

@@ -59,6 +59,7 @@ impl Action {
 pub struct Wish {
     leader: Option<String>,
     candidate: Option<String>,
+    site: Option<String>,
     scheduled_at: Option<Value>,
 }
 
@@ -67,9 +68,11 @@ impl Wish {
     #[must_use]
     pub fn read(body: &Map<String, Value>) -> Self {
         let text = |key: &str| body.get(key).filter(|v| truth(v)).map(text);
+        let candidate = text("candidate").or_else(|| text("member"));
         Self {
             leader: text("leader"),
-            candidate: text("candidate").or_else(|| text("member")),
+            site: text("site").filter(|_| candidate.is_none()),
+            candidate,
             scheduled_at: body.get("scheduled_at").filter(|v| truth(v)).cloned(),
         }
     }
@@ -129,23 +132,36 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         action
     };
     let (leader, candidate) = (wish.leader.as_deref(), wish.candidate.as_deref());
+    let site = wish.site.as_deref();
+    if let Some(site) = site.filter(|site| !cluster.sites().contains(site)) {
+        return Ok(Reply::text(412, format!("{} is not possible: can not find members in site {site}", action.name())));
+    }
     if scheduled_at.is_none() {
-        let members = match good_members(&cluster, leader, candidate, action) {
+        let mut members = match good_members(&cluster, leader, candidate, action) {
             Ok(members) => members,
             Err(text) => return Ok(Reply::text(412, text)),
         };
+        // The election explains why the members of that site cannot take over.
+        let of_site = cluster.members.iter().filter(|m| site.is_some() && m.data.site.as_deref() == site);
+        let of_site = of_site.filter(|m| Some(m.name.as_str()) != leader);
+        members.extend(of_site.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default())));
         // Without a leader, any member may still be running as a primary.
         let others = cluster.members.iter().filter(|_| cluster.is_unlocked());
         let others = others.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default()));
         let asked: IndexMap<String, String> = members.into_iter().chain(others).collect();
         let answers = gateway.poll_peers(asked.into_iter().collect()).await;
-        let request = Request { leader, candidate };
+        let request = Request { leader, candidate, site };
         if let Some(text) = refusal(&cluster, &answers, request, action) {
             return Ok(Reply::text(412, text));
         }
     }
     let scheduled = scheduled_at.is_some();
-    let request = FailoverRequest { leader: wish.leader.clone(), candidate: wish.candidate.clone(), scheduled_at };
+    let request = FailoverRequest {
+        leader: wish.leader.clone(),
+        candidate: wish.candidate.clone(),
+        site: wish.site.clone(),
+        scheduled_at,
+    };
     if let Err(error) = gateway.write_failover(request, None).await {
         tracing::warn!("the failover key was not written: {error}");
         return Ok(Reply::text(503, "failed to write failover key into DCS"));
@@ -156,7 +172,7 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         return Ok(Reply::text(202, format!("{} scheduled", action.title())));
     }
     let old_leader = cluster.leader_name().map(ToString::to_string);
-    Ok(wait_for_result(call, Watch { old_leader, candidate: wish.candidate, action, written }).await)
+    Ok(wait_for_result(call, Watch { old_leader, candidate: wish.candidate, site: wish.site, action, written }).await)
 }
 
 /// DELETE: cancels a scheduled switchover.
@@ -221,7 +237,10 @@ fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, acti
         false => Occasion::Handover { reached: None },
     };
     let result = elect(&Election { cluster, global, answers, request: Some(request), occasion });
-    let is_requested = |name: &String| request.candidate.is_none_or(|candidate| candidate == name);
+    let is_requested = |name: &String| {
+        request.candidate.is_none_or(|candidate| candidate == name)
+            && request.site.is_none_or(|site| cluster.site_of(name) == Some(site))
+    };
     // An elected primary reacquires the lock and then hands over.
     let is_primary = |name: &String| answers.iter().any(|peer| peer.name == *name && peer.in_recovery == Some(false));
     let is_fit =
@@ -261,6 +280,7 @@ fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, acti
 struct Watch {
     old_leader: Option<String>,
     candidate: Option<String>,
+    site: Option<String>,
     action: Action,
     written: Mono,
 }
@@ -303,9 +323,12 @@ impl Watch {
         if let Some(leader) = cluster.leader_name()
             && Some(leader.as_str()) != self.old_leader.as_deref()
         {
-            return Some(match &self.candidate {
-                Some(candidate) if candidate != leader.as_str() => {
+            return Some(match (&self.candidate, &self.site) {
+                (Some(candidate), _) if candidate != leader.as_str() => {
                     Reply::text(200, format!("{title}ed over to \"{leader}\" instead of \"{candidate}\""))
+                }
+                (_, Some(site)) if cluster.site_of(leader.as_str()) != Some(site) => {
+                    Reply::text(200, format!("{title}ed over to \"{leader}\" instead of a member in site {site}"))
                 }
                 _ => Reply::text(200, format!("Successfully {verb}ed over to \"{leader}\"")),
             });

@@ -102,7 +102,7 @@ fn members_are_picked_by_what_the_store_says() {
 
 #[test]
 fn peers_say_whether_they_may_take_over() {
-    let request = Request { leader: None, candidate: Some("b") };
+    let request = Request { leader: None, candidate: Some("b"), site: None };
     let may_take_over = |peer: &PeerStatus| {
         refusal(&Cluster::default(), std::slice::from_ref(peer), request, Action::Failover).is_none()
     };
@@ -133,9 +133,10 @@ fn a_refusal_gives_the_reason_and_the_command_that_overrides_it() {
         |name: &str, body: Value| PeerStatus::parse(name, body.to_string().as_bytes(), Wall::UNIX_EPOCH).unwrap();
     let diverged = [answer("b", json!({"timeline": 1, "xlog": {"received_location": 200, "replayed_location": 200}}))];
     let text =
-        refusal(&led, &diverged, Request { leader: Some("a"), candidate: Some("b") }, Action::Switchover).unwrap();
+        refusal(&led, &diverged, Request { leader: Some("a"), candidate: Some("b"), site: None }, Action::Switchover)
+            .unwrap();
     assert!(text.contains("b: it has diverged") && text.contains("`patronictl failover --candidate b`"), "{text}");
-    let forced = Request { leader: None, candidate: Some("b") };
+    let forced = Request { leader: None, candidate: Some("b"), site: None };
     assert_eq!(refusal(&led, &diverged, forced, Action::Failover), None);
 
     let unlocked = Cluster { leader: None, ..led };
@@ -150,6 +151,7 @@ fn the_result_is_read_from_the_cluster() {
         old_leader: Some("a".into()),
         candidate: candidate.map(str::to_owned),
         action,
+        site: None,
         written: Mono::default(),
     };
     let cluster = |leader: Option<&str>, pending: bool| {

@@ -4,6 +4,7 @@ use super::cache::{Cache, Timing};
 use super::{origin, overview};
 use crate::api::{Facts, Gateway, MemberRequest, facts, status};
 use crate::cluster::{Cluster, Groups, Member};
+use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
 use crate::net::HttpResponse;
 use futures_util::future::join_all;
@@ -127,7 +128,7 @@ impl Collector {
         let now = self.gateway.clock().wall();
         let late = || Answer { result: Err("timed out".to_owned()), asked: now, answered: now };
         let statuses: Vec<Answer> = statuses.into_iter().map(|answer| answer.unwrap_or_else(late)).collect();
-        overview::group(group, cluster, &statuses, &checkups, now)
+        overview::group(group, cluster, &statuses, &checkups, &Quorum::latest().unwrap_or_default().states(), now)
     }
 
     /// The clusters by Citus group, and whether the list is complete. This member's group comes from the last cycle,

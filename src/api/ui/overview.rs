@@ -7,8 +7,10 @@ use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus};
 use crate::config::Global;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
-use crate::diagnosis::explain;
+use crate::diagnosis::succession::successor;
+use crate::diagnosis::{explain, sites};
 use crate::ha::forecast::{Succession, succession};
+use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
 use crate::ha::sync::{appearance, names};
 use crate::types::{Lsn, Wall};
 use serde_json::{Map, Value, json};
@@ -24,6 +26,7 @@ pub fn group(
     cluster: &Cluster,
     answers: &[Answer],
     checkups: &[Option<Answer>],
+    voters: &Voters,
     now: Wall,
 ) -> Value {
     let members: Vec<_> = cluster.members.iter().collect();
@@ -39,6 +42,7 @@ pub fn group(
     });
     let report = ClusterReport {
         succession: succession(cluster, &global, written, &peers),
+        sites: site_losses(cluster, &global, written, &peers, voters),
         members: reports.collect(),
         cluster,
         global,
@@ -71,16 +75,24 @@ pub fn group(
         "operation": view.operation,
         "commits": commits(leader),
         "next": report.succession.next,
-        "successor": explain::successor(&report.succession),
+        "successor": successor(&report.succession),
         "loss": loss(&report.succession, leader),
         "members": view.members.iter().map(shown).collect::<Vec<_>>(),
+        "sites": report.sites.iter().map(|site| site_loss(site, cluster, leader)).collect::<Vec<_>>(),
         "findings": findings,
     })
 }
 
 fn loss(succession: &Succession, leader: &Value) -> Vec<String> {
     let commits_are_safe = succession.commits_are_safe && local_commit(leader).is_none();
-    explain::loss(&Succession { commits_are_safe, ..succession.clone() })
+    crate::diagnosis::succession::loss(&Succession { commits_are_safe, ..succession.clone() })
+}
+
+fn site_loss(site: &SiteLoss, cluster: &Cluster, leader: &Value) -> Value {
+    let mut site = site.clone();
+    site.failover.iter_mut().for_each(|failover| failover.commits_are_safe &= local_commit(leader).is_none());
+    let text = sites::lines(&site, cluster.leader_name().map(|name| name.as_str()));
+    json!({"name": site.site, "grade": sites::grade(&site), "text": text})
 }
 
 fn member(
@@ -110,6 +122,7 @@ fn member(
         "state": status["replication_state"].as_str().or(status["state"].as_str()).unwrap_or(&view.state),
         "reachable": !status.is_null(),
         "origin": view.api_url.as_deref().and_then(origin::of_api_url),
+        "site": view.site,
         "host": view.host,
         "port": view.port,
         "timeline": status["timeline"].as_u64().or(view.timeline.map(|timeline| timeline.0.into())),

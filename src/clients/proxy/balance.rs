@@ -95,6 +95,7 @@ pub fn choose<'a>(
         // Rendezvous hashing: a replica that leaves moves only its own clients, and all members agree.
         let rank = (routes.settings.proxy.balance == Balance::Source)
             .then(|| BuildHasherDefault::<DefaultHasher>::default().hash_one((client.to_canonical(), &server.name)));
-        (failed, leads, rank, usage.connections, usage.chosen_at)
+        let is_far = routes.settings.proxy.prefer_own_site && server.site != routes.settings.site;
+        (failed, leads, is_far, rank, usage.connections, usage.chosen_at)
     })
 }

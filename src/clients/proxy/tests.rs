@@ -17,7 +17,8 @@ const CANCEL: &[u8] = b"\0\0\0\x10\x04\xd2\x16\x2epid_key_";
 /// `a` leads, `b` and `c` are replicas, and all are at one port.
 fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
     let address = Some(("127.0.0.1".to_owned(), port));
-    let server = |name: &str| Server { name: name.to_owned(), address: address.clone(), proxy_address: None };
+    let server =
+        |name: &str| Server { name: name.to_owned(), address: address.clone(), proxy_address: None, site: None };
     let settings = Arc::new(crate::test_settings::settings(|settings| {
         (settings.proxy.primary_listen, settings.proxy.replica_listen) = (address.clone(), address.clone());
         settings.proxy.connect_timeout = Duration::from_secs(60);
@@ -207,4 +208,17 @@ fn replicas_are_chosen_by_failures_connections_and_turn() {
     let source = routes(1, |proxy| proxy.balance = Balance::Source);
     assert!((0..32).all(|client| chosen(&source, busy, idle, client) == chosen(&source, idle, busy, client)));
     assert_eq!((0..32).map(|client| chosen(&source, idle, idle, client)).collect::<BTreeSet<_>>().len(), 2);
+}
+
+#[test]
+fn the_replica_port_can_prefer_its_own_site() {
+    for (prefers, failed, wanted) in [(true, false, "c"), (false, false, "b"), (true, true, "b")] {
+        let mut routes = routes(1, |proxy| proxy.prefer_own_site = prefers);
+        Arc::make_mut(&mut routes.settings).site = Some("west".to_owned());
+        routes.replicas[1].site = Some("west".to_owned());
+        let busy = Usage { connections: 9, failed_at: failed.then(Mono::default), ..Usage::default() };
+        let usage = HashMap::from([("c".to_owned(), busy)]);
+        let chosen = choose(Port::Replica, &routes, &usage, [10, 0, 0, 1].into(), Mono::default());
+        assert_eq!(chosen.unwrap().name, wanted);
+    }
 }

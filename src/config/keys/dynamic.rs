@@ -1,7 +1,9 @@
 //! The dynamic configuration.
 
 use super::postgresql;
-use super::row::rule::{Check, DICTIONARY, FLAG, PORT, Rule, Spelling, TEXT, TEXTS, at_least, bytes, seconds, spelled};
+use super::row::rule::{
+    Check, DICTIONARY, FLAG, PORT, Rule, Spelling, TEXT, TEXTS, at_least, bytes, one_of, seconds, spelled,
+};
 use super::row::{Change, Key, key};
 
 pub const KEYS: &[Key] = &[
@@ -90,6 +92,13 @@ pub const KEYS: &[Key] = &[
         .default("false"),
     STRICT_PLACEHOLDER,
     key("synchronous_node_count", at_least(1), "desired number of synchronous standbys").checked().default("1"),
+    key(
+        "synchronous_cross_site",
+        one_of(&["any", "local_only", "remote_only", "prefer_local", "prefer_remote", "balanced"]),
+        "the sites that synchronous standbys are chosen from; see [sites.md](sites.md#synchronous-standbys)",
+    )
+    .checked()
+    .default("any"),
     key(
         "manage_synchronized_standby_slots",
         FLAG,

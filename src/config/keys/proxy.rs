@@ -34,6 +34,14 @@ pub const KEYS: &[Key] = &[
     .env()
     .checked()
     .default("least_connections"),
+    key(
+        "prefer_own_site",
+        FLAG,
+        "the replica port uses replicas of other sites only while none of this site qualifies",
+    )
+    .env()
+    .checked()
+    .default("false"),
     key("fallback_to_primary", FLAG, "the replica port forwards to the primary while no replica qualifies")
         .env()
         .checked()

@@ -35,6 +35,10 @@ pub const ROOT: &[Key] = &[
         .shared()
         .default("service")
         .takes(Change::Agent),
+    key("site", TEXT, "the data centre or zone of this member; see [sites.md](sites.md)")
+        .env()
+        .checked()
+        .takes(Change::Agent),
     key("thread_pool_size", strictly(at_least(5)), "").checked().env_as(Form::Text).no_effect(),
     key("thread_stack_size", STACK, "").checked().env_as(Form::Text).no_effect(),
     dynamic::STRICT_PLACEHOLDER.env_as(Form::Text),

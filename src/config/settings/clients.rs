@@ -20,6 +20,7 @@ pub struct Proxy {
     pub max_lag: Option<u64>,
     pub replica_tags: Map<String, Value>,
     pub balance: Balance,
+    pub prefer_own_site: bool,
     pub fallback_to_primary: bool,
     pub allow_loopback: bool,
     pub use_proxy_address: bool,

@@ -37,6 +37,8 @@ pub struct Global {
     pub strict_placeholder: bool,
     pub synchronous_node_count: u32,
     #[serde(default)]
+    pub synchronous_cross_site: CrossSite,
+    #[serde(default)]
     pub manage_synchronized_standby_slots: bool,
     /// How long standbys that still receive WAL wait before they compete for a free leader lock.
     pub primary_race_backoff: Duration,
@@ -105,4 +107,26 @@ pub enum SynchronousMode {
     /// Priority-based.
     On,
     Quorum,
+}
+
+/// `synchronous_cross_site`: the sites that synchronous standbys are chosen from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CrossSite {
+    #[default]
+    Any,
+    LocalOnly,
+    RemoteOnly,
+    PreferLocal,
+    PreferRemote,
+    /// One from each other site, then one from the primary's, in turns.
+    Balanced,
+}
+
+impl CrossSite {
+    /// Whether some sites are never used.
+    #[must_use]
+    pub fn is_exclusive(self) -> bool {
+        matches!(self, Self::LocalOnly | Self::RemoteOnly)
+    }
 }

@@ -8,7 +8,7 @@ mod global;
 mod postgresql;
 
 pub use clients::{Balance, PgBouncer, Proxy, ProxyProtocol};
-pub use global::{Global, STRICT_PLACEHOLDER_NAME, SynchronousMode, Timing};
+pub use global::{CrossSite, Global, STRICT_PLACEHOLDER_NAME, SynchronousMode, Timing};
 pub use postgresql::{Bootstrap, ByRole, CustomMethod, PgRole, PgUser, Postgresql, RoleSettings};
 
 use super::store::Store;
@@ -25,6 +25,8 @@ pub struct Settings {
     pub name: String,
     /// Dynamic settings that the rules read.
     pub global: Global,
+    /// The data centre or zone of this member.
+    pub site: Option<String>,
     pub restapi: RestApi,
     /// How members and `patronictl` call the REST API.
     pub ctl: Ctl,

@@ -12,6 +12,7 @@ use crate::diagnosis::doctor::{
     ClusterReport, DcsReport, Grade, MemberReport, examine, no_report, report, text, worst,
 };
 use crate::ha::forecast::succession;
+use crate::ha::site_loss::site_losses;
 use crate::net::tls::{Holds, expiry, shown_expiry};
 use futures_util::future::join_all;
 use serde_json::Map;
@@ -32,8 +33,7 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     let dcs = check_dcs(context, &name).await?;
     let mut examined = Vec::new();
     for (group, cluster) in clusters.iter() {
-        let gathered = gather(context, cluster, store).await;
-        let report = ClusterReport { expected: args.expect, dcs: dcs.clone(), ..gathered };
+        let report = ClusterReport { expected: args.expect, ..gather(context, cluster, store, &dcs).await };
         examined.push((group, examine(&report)));
     }
     let grade = worst(examined.iter().flat_map(|(_, findings)| findings));
@@ -71,7 +71,12 @@ async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport
     Ok(DcsReport { server, write, quorum })
 }
 
-async fn gather<'c>(context: &Context<'_>, cluster: &'c Cluster, store: Duration) -> ClusterReport<'c> {
+async fn gather<'c>(
+    context: &Context<'_>,
+    cluster: &'c Cluster,
+    store: Duration,
+    dcs: &DcsReport,
+) -> ClusterReport<'c> {
     let members: Vec<_> = cluster.members.iter().collect();
     let (statuses, checkups, shown) = tokio::join!(
         ask::all(context, &members, "patroni", TIMEOUT),
@@ -87,13 +92,14 @@ async fn gather<'c>(context: &Context<'_>, cluster: &'c Cluster, store: Duration
     };
     ClusterReport {
         succession: succession(cluster, &global, None, &peers),
+        sites: site_losses(cluster, &global, None, &peers, &dcs.quorum.clone().unwrap_or_default().states()),
         members: members.iter().copied().zip(statuses.iter().zip(&checkups).zip(shown)).map(member_report).collect(),
         cluster,
         expected: None,
         global,
         complaints,
         store,
-        dcs: DcsReport::default(),
+        dcs: dcs.clone(),
         own_certificates: own_certificates(context),
         now: context.clock.wall(),
     }

@@ -11,6 +11,7 @@ use crate::ctl::output::ReportFormat;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
 use crate::ha::forecast::succession;
+use crate::ha::site_loss::site_losses;
 use serde_json::{Map, Value};
 
 /// The cluster to explain and, optionally, a single member.
@@ -77,6 +78,10 @@ async fn explain<'a>(
     let position = leader.and_then(|at| statuses.get(at)).and_then(Answer::location);
     let nothing = Map::new();
     let (global, _) = Global::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
+    let voters = match context.nodes() {
+        Ok(nodes) if !cluster.sites().is_empty() => nodes.quorum(TIMEOUT).await.unwrap_or_default().states(),
+        _ => Vec::new(),
+    };
     let chosen = |explained: &MemberExplanation<'_>| wanted.is_none_or(|name| explained.member.name == name);
     let stories =
         members.iter().zip(statuses.iter().zip(&explanations)).map(|(member, (status, told))| MemberExplanation {
@@ -90,6 +95,7 @@ async fn explain<'a>(
         cluster,
         members: stories.filter(chosen).collect(),
         succession: succession(cluster, &global, position, &peers),
+        sites: site_losses(cluster, &global, position, &peers, &voters),
         now: context.local_now(),
     }
 }

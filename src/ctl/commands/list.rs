@@ -10,20 +10,23 @@ use crate::ctl::{CtlError, progress, rows};
 struct Show<'a> {
     names: &'a [String],
     extended: bool,
+    site: Option<&'a str>,
     timestamp: bool,
     format: Format,
     watch: Watch,
 }
 
 pub async fn list(context: &mut Context<'_>, args: &List) -> Result<(), CtlError> {
-    let List { cluster_names: names, extended, timestamp, format, watch } = args;
-    let show = Show { names, extended: *extended, timestamp: *timestamp, format: *format, watch: *watch };
+    let List { cluster_names: names, extended, site, timestamp, format, watch } = args;
+    let site = site.as_deref();
+    let show = Show { names, extended: *extended, site, timestamp: *timestamp, format: *format, watch: *watch };
     repeat(context, &show).await
 }
 
 pub async fn topology(context: &mut Context<'_>, args: &Topology) -> Result<(), CtlError> {
     let (names, watch) = (&args.cluster_names, args.watch);
-    repeat(context, &Show { names, extended: false, timestamp: false, format: Format::Topology, watch }).await
+    repeat(context, &Show { names, extended: false, site: None, timestamp: false, format: Format::Topology, watch })
+        .await
 }
 
 async fn repeat(context: &mut Context<'_>, show: &Show<'_>) -> Result<(), CtlError> {
@@ -50,8 +53,11 @@ async fn once(context: &mut Context<'_>, show: &Show<'_>, names: &[String]) -> R
     }
     for name in names {
         let clusters = context.load_all(name).await?;
+        if let Some(site) = show.site {
+            super::require_site(clusters.members().any(|m| m.data.site.as_deref() == Some(site)), site, name)?;
+        }
         let at_work = progress::of_members(context, &clusters).await;
-        context.console.write(&rows::members_at_work(&clusters, name, show.extended, show.format, &at_work));
+        context.console.write(&rows::members_at_work(&clusters, name, show.extended, show.format, &at_work, show.site));
     }
     Ok(())
 }

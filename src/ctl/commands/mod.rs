@@ -69,6 +69,11 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
     }
 }
 
+/// Refuses a site that no member has.
+fn require_site(exists: bool, site: &str, cluster: &str) -> Result<(), CtlError> {
+    exists.then_some(()).ok_or_else(|| CtlError::message(format!("Site {site} does not exist in cluster {cluster}")))
+}
+
 /// Prints the result of a request to a member and returns whether it was accepted.
 fn report(context: &mut Context<'_>, answer: &HttpResponse, member: &str, action: &str, quiet: bool) -> bool {
     if answer.status >= 400 {

@@ -17,6 +17,7 @@ struct Wish<'a> {
     switchover: bool,
     leader: Option<&'a str>,
     candidate: Option<&'a str>,
+    site: Option<&'a str>,
     scheduled: Option<&'a str>,
     force: bool,
 }
@@ -30,19 +31,22 @@ impl Wish<'_> {
 pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
     let (leader, candidate) = (args.leader.as_deref(), args.candidate.as_deref());
-    let scheduled = args.scheduled.as_deref();
-    run(context, &Wish { cluster, switchover: true, leader, candidate, scheduled, force: args.force }).await
+    let (site, scheduled) = (args.site.as_deref(), args.scheduled.as_deref());
+    run(context, &Wish { cluster, switchover: true, leader, candidate, site, scheduled, force: args.force }).await
 }
 
 pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
-    let candidate = args.candidate.as_deref();
-    let wish = Wish { cluster, switchover: false, leader: None, candidate, scheduled: None, force: args.force };
+    let (candidate, site) = (args.candidate.as_deref(), args.site.as_deref());
+    let wish = Wish { cluster, switchover: false, leader: None, candidate, site, scheduled: None, force: args.force };
     run(context, &wish).await
 }
 
 async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError> {
     let (name, action) = (wish.cluster, wish.action());
+    if wish.candidate.is_some() && wish.site.is_some() {
+        return Err(CtlError::message("--candidate and --site are mutually exclusive options"));
+    }
     let mut clusters = context.load_all(name).await?;
     context.console.line("Current cluster topology");
     context.console.write(&rows::members(&clusters, name, false, Format::Pretty));
@@ -85,6 +89,7 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
 /// Validates the request and prompts for missing values.
 fn complete(context: &mut Context<'_>, cluster: &Cluster, wish: &Wish<'_>) -> Result<FailoverRequest, CtlError> {
     let modes = Modes::of(cluster);
+    wish.site.map_or(Ok(()), |site| super::require_site(cluster.sites().contains(site), site, wish.cluster))?;
     let current = cluster.leader_name().map(|n| n.as_str());
     let leader = if wish.switchover { Some(ask_leader(context, current, modes, wish)?) } else { None };
     let candidate = ask_candidate(context, cluster, current, wish)?;
@@ -99,7 +104,8 @@ fn complete(context: &mut Context<'_>, cluster: &Cluster, wish: &Wish<'_>) -> Re
     if !wish.force {
         confirm(context, wish, current, scheduled_at.as_deref())?;
     }
-    Ok(FailoverRequest { leader, candidate, scheduled_at })
+    let site = wish.site.filter(|_| candidate.is_none()).map(str::to_owned);
+    Ok(FailoverRequest { leader, candidate, site, scheduled_at })
 }
 
 fn ask_leader(
@@ -130,12 +136,14 @@ fn ask_candidate(
     wish: &Wish<'_>,
 ) -> Result<Option<String>, CtlError> {
     let fit = |m: &&Member| Some(m.name.as_str()) != current && !m.data.tags.nofailover();
-    let mut names: Vec<&str> = cluster.members.iter().filter(fit).map(|m| m.name.as_str()).collect();
+    let in_site = |m: &&Member| wish.site.is_none() || m.data.site.as_deref() == wish.site;
+    let mut names: Vec<&str> = cluster.members.iter().filter(fit).filter(in_site).map(|m| m.name.as_str()).collect();
     names.sort_unstable();
     if names.is_empty() {
         return Err(CtlError::message(format!("No candidates found to {} to", wish.action())));
     }
     let candidate = match wish.candidate {
+        None if wish.switchover && wish.site.is_some() => String::new(),
         None if !wish.force => {
             let list = crate::config::python::repr(&json!(names));
             context.console.prompt(&format!("Candidate {list}"), Some(""))?
@@ -155,7 +163,8 @@ fn ask_candidate(
     Err(CtlError::message(if Some(candidate.as_str()) == current {
         format!("Member {candidate} is already the leader of cluster {name}")
     } else {
-        format!("Member {candidate} does not exist in cluster {name} or is tagged as nofailover")
+        let site = wish.site.map(|site| format!("site {site} of ")).unwrap_or_default();
+        format!("Member {candidate} does not exist in {site}cluster {name} or is tagged as nofailover")
     }))
 }
 
@@ -182,6 +191,7 @@ fn confirm(
 ) -> Result<(), CtlError> {
     let (name, action) = (wish.cluster, wish.action());
     let demoting = current.map(|c| format!(", demoting current leader {c}")).unwrap_or_default();
+    let demoting = demoting + &wish.site.map(|site| format!(" and switching to site {site}")).unwrap_or_default();
     let (question, refusal) = match scheduled_at {
         Some(at) => (
             format!("Are you sure you want to schedule switchover of cluster {name} at {at}{demoting}?"),
@@ -210,7 +220,8 @@ async fn send(
     // As in Patroni, an empty answer to the prompt is sent as an empty string.
     let nobody = if wish.force && wish.candidate.is_none() { Value::Null } else { json!("") };
     body.insert("candidate".to_owned(), request.candidate.as_ref().map_or(nobody, |c| json!(c)));
-    for (key, value) in [("leader", &request.leader), ("scheduled_at", &request.scheduled_at)] {
+    for (key, value) in [("leader", &request.leader), ("site", &request.site), ("scheduled_at", &request.scheduled_at)]
+    {
         if let Some(value) = value {
             body.insert(key.to_owned(), json!(value));
         }

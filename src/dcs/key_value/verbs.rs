@@ -176,8 +176,9 @@ impl Dcs for KeyValueDcs {
         expect: Option<Revision>,
         budget: Duration,
     ) -> Result<(), DcsError> {
-        let FailoverRequest { leader, candidate, scheduled_at } = request;
-        let value = Failover::to_json(leader.as_deref(), candidate.as_deref(), scheduled_at.as_deref());
+        let FailoverRequest { leader, candidate, site, scheduled_at } = request;
+        let value =
+            Failover::to_json(leader.as_deref(), candidate.as_deref(), site.as_deref(), scheduled_at.as_deref());
         self.put("failover", &value, over(expect), Retries::OneRound, budget).await.map(|_| ())
     }
 

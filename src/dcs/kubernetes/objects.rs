@@ -148,8 +148,8 @@ impl ObjectKind {
 /// The annotations that hold the fields of a key. Empty if the key is a single annotation.
 const fn fields(key: &str) -> &'static [&'static str] {
     match key.as_bytes() {
-        b"status" => &["optime", "slots", "retain_slots", "confirmed"],
-        b"failover" => &["leader", "member", "scheduled_at"],
+        b"status" => &["optime", "slots", "retain_slots", "confirmed", "current_site"],
+        b"failover" => &["leader", "member", "site", "scheduled_at"],
         b"sync" => &["leader", "sync_standby", "quorum"],
         _ => &[],
     }
@@ -215,15 +215,15 @@ mod tests {
             (
                 "status",
                 status,
-                json!({"optime": "5", "slots": "{\"a\":1}", "retain_slots": "[\"a\"]", "confirmed": null}),
+                json!({"optime": "5", "slots": "{\"a\":1}", "retain_slots": "[\"a\"]", "confirmed": null, "current_site": null}),
             ),
             (
                 "status",
                 r#"{"optime":5}"#,
-                json!({"optime": "5", "slots": null, "retain_slots": null, "confirmed": null}),
+                json!({"optime": "5", "slots": null, "retain_slots": null, "confirmed": null, "current_site": null}),
             ),
             ("sync", sync, json!({"leader": "a", "sync_standby": null, "quorum": "0"})),
-            ("failover", "{}", json!({"leader": null, "member": null, "scheduled_at": null})),
+            ("failover", "{}", json!({"leader": null, "member": null, "site": null, "scheduled_at": null})),
             ("config", r#"{"ttl":30}"#, json!({"config": "{\"ttl\":30}"})),
             ("initialize", "", json!({"initialize": ""})),
         ] {

@@ -1,16 +1,22 @@
 //! Which voters of the embedded store are healthy, and how many more can fail.
 
 use super::protocol::{NodeStatus, StoreMember};
+use crate::dcs::locked;
+use std::sync::Mutex;
 
 /// Gauge: the number of unhealthy voters.
 pub const VOTERS_DOWN: &str = "patroni_raft_voters_down";
 /// Gauge: see [`Quorum::failure_tolerance`].
 pub const FAILURE_TOLERANCE: &str = "patroni_raft_failure_tolerance";
 
+static LATEST: Mutex<Option<Quorum>> = Mutex::new(None);
+
 /// The state of the voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quorum {
     pub voters: usize,
+    /// The addresses of all voters.
+    pub addresses: Vec<String>,
     /// The address of each unhealthy voter, and the reason.
     pub down: Vec<(String, String)>,
 }
@@ -21,6 +27,7 @@ impl Quorum {
         let mut quorum = Self::default();
         for (member, status) in members.filter(|(member, _)| member.voter) {
             quorum.voters += 1;
+            quorum.addresses.push(member.address.clone());
             let reason = match status {
                 Err(reason) => reason,
                 Ok(status) if status.node != member.node => "another node responds at its address",
@@ -43,7 +50,21 @@ impl Quorum {
         self.working().saturating_sub(self.voters / 2 + 1)
     }
 
+    /// The address of each voter, and whether it is healthy.
+    #[must_use]
+    pub fn states(&self) -> Vec<(String, bool)> {
+        let is_up = |address: &String| self.down.iter().all(|(down, _)| down != address);
+        self.addresses.iter().map(|address| (address.clone(), is_up(address))).collect()
+    }
+
+    /// The result of the last check by this process's node; `None` if it runs none.
+    #[must_use]
+    pub fn latest() -> Option<Self> {
+        locked(&LATEST).clone()
+    }
+
     pub(super) fn export(&self) {
+        *locked(&LATEST) = Some(self.clone());
         for (name, count) in [(VOTERS_DOWN, self.down.len()), (FAILURE_TOLERANCE, self.failure_tolerance())] {
             metrics::gauge!(name).set(u32::try_from(count).unwrap_or(u32::MAX));
         }

@@ -7,6 +7,7 @@ mod machines;
 mod members;
 mod membership;
 mod settings;
+mod sites;
 
 pub use dcs::DcsReport;
 
@@ -14,6 +15,7 @@ use super::answer::{Answer, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
 use crate::config::Global;
 use crate::ha::forecast::Succession;
+use crate::ha::site_loss::SiteLoss;
 use crate::types::Wall;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -135,6 +137,8 @@ pub struct ClusterReport<'a> {
     /// The minimum number of members, if given.
     pub expected: Option<usize>,
     pub succession: Succession,
+    /// What the loss of each site would do.
+    pub sites: Vec<SiteLoss>,
     /// How long the local read of the DCS took.
     pub store: Duration,
     /// The state of the DCS itself.
@@ -154,6 +158,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     dcs::examine(&report.dcs, &mut findings);
     membership::examine(report, &mut findings);
     leases::examine(report, &mut findings);
+    sites::examine(report, &mut findings);
     settings::examine(report, &mut findings);
     let mut all = findings.0;
     all.sort_by_key(|finding| std::cmp::Reverse(finding.grade));

@@ -6,7 +6,7 @@ mod verdict;
 
 pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
 
-use crate::cluster::{Branch, Cluster, PeerStatus, WalPosition};
+use crate::cluster::{Branch, Cluster, Failover, PeerStatus, WalPosition};
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Wall};
@@ -20,15 +20,30 @@ pub struct Request<'a> {
     pub leader: Option<&'a str>,
     /// The member that is to take over.
     pub candidate: Option<&'a str>,
+    /// In a switchover without a candidate, the site whose members are to take over.
+    pub site: Option<&'a str>,
 }
 
 impl<'a> Request<'a> {
+    /// The request in the `failover` key.
+    #[must_use]
+    pub fn of(key: &'a Failover) -> Self {
+        Self { leader: key.leader.as_deref(), candidate: key.candidate.as_deref(), site: key.site.as_deref() }
+    }
+
     /// The request in the `failover` key, if it is due. A scheduled one is never due in maintenance mode.
     #[must_use]
     pub fn due(cluster: &'a Cluster, global: &Global, now: Wall) -> Option<Self> {
         let key = cluster.failover.as_ref().filter(|key| !key.is_empty())?;
         let is_due = key.scheduled_at.is_none_or(|at| at <= now && !global.pause);
-        is_due.then_some(Self { leader: key.leader.as_deref(), candidate: key.candidate.as_deref() })
+        is_due.then(|| Self::of(key))
+    }
+
+    /// Whether it names this member, or the site of this member.
+    #[must_use]
+    pub fn selects(self, peer: &PeerStatus) -> bool {
+        let name = Some(peer.name.as_str());
+        self.candidate == name || self.site.is_some() && self.site == peer.site.as_deref() && self.leader != name
     }
 
     /// `switchover` or `manual failover`, as in the log.
@@ -104,6 +119,7 @@ pub fn elect(election: &Election<'_>) -> ElectionResult {
             name: entry.peer.name.clone(),
             votes: election.votes(entry, &entries).map(|voter| voter.peer.name.clone()).collect(),
             source: source.map(|source| source.peer.name.clone()),
+            ahead: entries.iter().filter(is_ahead).map(|other| other.peer.name.clone()).collect(),
             verdict,
         }
     };
@@ -133,7 +149,7 @@ impl<'a> Election<'a> {
     }
 
     fn is_requested(&self, entry: &Entry<'_>) -> bool {
-        self.request.is_some_and(|request| request.candidate == Some(entry.peer.name.as_str()))
+        self.request.is_some_and(|request| request.selects(entry.peer))
     }
 
     /// What is left of a wait of this length.
@@ -207,7 +223,8 @@ impl<'a> Election<'a> {
     fn rank(&self, entry: &Entry<'_>, verdict: &Verdict) -> Option<Rank> {
         let is_vacancy = matches!(self.occasion, Occasion::Vacancy { .. });
         // A leader steps down for the requested candidate or not at all.
-        let only_requested = self.global.pause || !is_vacancy && self.request.is_some_and(|r| r.candidate.is_some());
+        let is_selective = self.request.is_some_and(|r| r.candidate.or(r.site).is_some());
+        let only_requested = self.global.pause || !is_vacancy && is_selective;
         // The member that a request prefers may answer its peers and still be unable to reach the DCS.
         let is_overdue = is_vacancy && self.left_of(self.global.usual_ttl()).is_none();
         let is_absent = is_overdue && self.cluster.member(&entry.peer.name).is_none();
@@ -226,7 +243,9 @@ impl<'a> Election<'a> {
     /// The verdict for `entry` if `rival` comes before it.
     fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
         let (member, is_former) = (rival.peer.name.clone(), self.is_former_leader(&rival.peer.name));
-        let preference = |entry: &Entry<'_>| (entry.peer.tags.failover_priority(), entry.peer.replayed);
+        let preference = |Entry { peer, .. }: &Entry<'_>| {
+            (self.is_in_preferred_site(peer), peer.tags.failover_priority(), peer.replayed)
+        };
         let is_synchronous = self.mode() != SynchronousMode::Off;
         match rival.compare(entry)? {
             Ordering::Greater if is_synchronous && is_former => None,
@@ -242,6 +261,14 @@ impl<'a> Election<'a> {
             }
             _ => None,
         }
+    }
+
+    /// Among equals the last leader's site comes first, or last in a switchover that is meant to leave it.
+    #[must_use]
+    pub fn is_in_preferred_site(&self, peer: &PeerStatus) -> bool {
+        let Some(current) = self.cluster.status.current_site.as_deref() else { return false };
+        let leaves = self.request.and_then(|request| request.site).is_some_and(|site| site != current);
+        (peer.site.as_deref() == Some(current)) != leaves
     }
 
     /// Whether `other` cannot report its position yet, and has a newer timeline on disk than `winner` has reached.

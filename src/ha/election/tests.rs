@@ -185,8 +185,8 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
         (SynchronousMode::Quorum, Some((&["b", "c"], 0))),
         (SynchronousMode::Quorum, Some((&["b", "c"], 1))),
     ];
-    let switchover = Request { leader: Some("a"), candidate: Some("b") };
-    let failover = Request { leader: None, candidate: Some("c") };
+    let switchover = Request { leader: Some("a"), candidate: Some("b"), site: None };
+    let failover = Request { leader: None, candidate: Some("c"), site: None };
     for (synchronous_mode, key) in keys {
         let (cluster, global) =
             (cluster(key), Global { synchronous_mode, maximum_lag_on_failover: MAX_LAG, ..Global::default() });
@@ -206,8 +206,10 @@ fn a_request_waits_one_ttl_for_a_member_without_a_key() {
     let (mut cluster, global) = (cluster(None), Global::default());
     cluster.members.retain(|member| member.name != "b");
     let answers = ["a", "b"].map(|name| State::At(OPTIME).answer(name));
-    for request in [Request { leader: Some("a"), candidate: None }, Request { leader: Some("c"), candidate: Some("b") }]
-    {
+    for request in [
+        Request { leader: Some("a"), candidate: None, site: None },
+        Request { leader: Some("c"), candidate: Some("b"), site: None },
+    ] {
         for (elapsed, may_lead) in [(Duration::ZERO, false), (global.usual_ttl(), true)] {
             let occasion = Occasion::Vacancy { former_leader: request.leader, elapsed };
             let election =

@@ -1,5 +1,6 @@
 //! The result of an election. The log, the REST API, `explain` and `doctor` only format it.
 
+use crate::cluster::NameSet;
 use crate::types::Timeline;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -54,7 +55,7 @@ pub enum Verdict {
     Behind { member: String, bytes: u64 },
     /// It could take over, but `member` is on a newer timeline.
     OnOlderTimeline { member: String },
-    /// It could take over, but `member` has the same WAL and a higher priority, or has replayed more.
+    /// It could take over, but `member` has the same WAL and a better site or priority, or has replayed more.
     Outranked { member: String },
     /// A running primary that waits for `member` to report its timeline, for `left` at most.
     Undecided { member: String, left: Duration },
@@ -81,6 +82,8 @@ pub struct Candidate {
     pub votes: Vec<String>,
     /// The standby that is furthest ahead of it, from which it can catch up.
     pub source: Option<String>,
+    /// The standbys that have WAL that it lacks. They diverge if it is promoted.
+    pub ahead: Vec<String>,
 }
 
 /// The next leader.
@@ -128,6 +131,12 @@ impl ElectionResult {
             Choice::Tie(names) => names,
             Choice::Wait { .. } | Choice::Nobody => &[],
         }
+    }
+
+    /// The standbys that diverge if this member is promoted.
+    #[must_use]
+    pub fn ahead_of(&self, name: &str) -> NameSet {
+        self.candidate(name).into_iter().flat_map(|candidate| &candidate.ahead).collect()
     }
 
     #[must_use]

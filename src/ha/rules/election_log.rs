@@ -2,7 +2,7 @@
 
 use crate::cluster::PeerStatus;
 use crate::ha::cycle::Cycle;
-use crate::ha::election::{Candidate, Choice, Election, ElectionResult, Obstacle, Verdict, WaitReason};
+use crate::ha::election::{Candidate, Choice, Election, ElectionResult, Obstacle, Request, Verdict, WaitReason};
 
 /// For a member in the leader race.
 pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &ElectionResult) {
@@ -19,6 +19,11 @@ pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &Elec
     match (&result.choice, election.request) {
         (Choice::One(name), Some(request)) if name != me && request.candidate == Some(name) => {
             cycle.info(format!("{}: to {name}, i am {me}", request.action()));
+        }
+        (Choice::One(_) | Choice::Tie(_), Some(request @ Request { site: Some(site), .. }))
+            if !request.selects(answer) && !result.winners().iter().any(|name| name == me) =>
+        {
+            cycle.info(format!("{}: to site {site}, i am {me}", request.action()));
         }
         (Choice::Wait { member, .. }, _) if member == me => {}
         (Choice::Wait { member, reason: WaitReason::StillPrimary }, _) => {
@@ -84,9 +89,12 @@ fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict
         }
         Verdict::Outranked { member } => {
             let mine = answer.tags.failover_priority();
-            let theirs =
-                election.answers.iter().find(|p| p.name == *member).map_or(mine, |p| p.tags.failover_priority());
+            let rival = election.answers.iter().find(|p| p.name == *member).unwrap_or(answer);
+            let theirs = rival.tags.failover_priority();
             cycle.info(match theirs > mine {
+                _ if election.is_in_preferred_site(rival) && !election.is_in_preferred_site(answer) => {
+                    format!("{member} has the same WAL position and is in the preferred site")
+                }
                 true => format!(
                     "{member} has equally tolerable WAL position and priority {theirs}, while this node has priority {mine}"
                 ),

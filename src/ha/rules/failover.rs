@@ -1,7 +1,7 @@
 //! Manual failover and switchover.
 
 use super::{candidates, demote, election_log, restart};
-use crate::cluster::Failover;
+use crate::cluster::{Failover, MemberData};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::election::Request;
 use crate::ha::memory::DemoteMode;
@@ -19,7 +19,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.facts.paused && !cycle.facts.is_primary {
         return Ok(None);
     }
-    let action = Request { leader: key.leader.as_deref(), candidate: key.candidate.as_deref() }.action();
+    let action = Request::of(&key).action();
     let bare = action.strip_prefix("manual ").unwrap_or(action);
     if let Some(at) = key.scheduled_at {
         let text = key.scheduled_text.clone();
@@ -39,8 +39,8 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     if begin(cycle, &key, action, bare)? {
         if key.scheduled_at.is_some() {
             // A member whose clock is behind the leader's must also see the request as due.
-            let (leader, candidate, expect) = (key.leader, key.candidate, Some(key.revision));
-            cycle.tail(Command::WriteFailover { leader, candidate, scheduled_at: None, expect });
+            let (leader, candidate, site, expect) = (key.leader, key.candidate, key.site, Some(key.revision));
+            cycle.tail(Command::WriteFailover { leader, candidate, site, scheduled_at: None, expect });
         }
         return Ok(Some(Rule::DemotingFor(action.to_owned())));
     }
@@ -55,9 +55,10 @@ fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
     let view = cycle.view;
     let Some(status) = view.status.as_ref().filter(|status| !status.in_recovery) else { return false };
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
+    let fits = |data: &MemberData| !data.tags.nofailover() && (key.site.is_none() || key.site == data.site);
     let is_successor = |name: &str| match key.candidate.as_deref() {
         Some(candidate) => name == candidate,
-        None => cycle.cluster.member(name).is_some_and(|member| !member.data.tags.nofailover()),
+        None => cycle.cluster.member(name).is_some_and(|member| fits(&member.data)),
     };
     let mut streaming = status.replication.iter().filter(|row| row.state == "streaming");
     view.now.since(view.server.state_since) < RECONNECT_TIMEOUT
@@ -85,5 +86,5 @@ fn begin(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Res
 
 fn clear(cycle: &mut Cycle<'_>, key: &Failover) {
     let expect = Some(key.revision);
-    cycle.tail(Command::WriteFailover { leader: None, candidate: None, scheduled_at: None, expect });
+    cycle.tail(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
 }

@@ -36,6 +36,8 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         guard: Some(view.watchdog.guard).filter(|guard| *guard != GuardState::Off),
         short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
         replication_fault: cycle.memory.replication_fault,
+        site: view.me.site.clone(),
+        raft_address: view.me.raft_address.clone().filter(|_| view.me.site.is_some()),
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {

@@ -104,6 +104,7 @@ pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[Pe
         timeline_start: end.start,
         newest_timeline,
         tags: view.me.tags.clone(),
+        site: view.me.site.clone(),
         watchdog_failed: view.watchdog.required && !view.watchdog.healthy && !cycle.facts.paused,
         disk_full: view.server.facts.disk_full,
         replays_own_wal: status.replays_own_wal,

@@ -122,6 +122,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
     }
     let source = catch_up_source(cycle, &election, &result, &members, elapsed);
     if has_won && source.is_none() && failsafe::may_race(cycle, &answers) && !finds_unfenced_primary(cycle, &answers)? {
+        cycle.memory.sync.ahead = result.ahead_of(me);
         return Ok(Action::TakeLock);
     }
     // A vacancy that lasts is checked at the usual interval.
@@ -183,7 +184,7 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Resu
 fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let global = &cycle.view.global;
     let wanted = global.primary_race_backoff;
-    let chosen = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
+    let chosen = candidates::request(cycle).is_some_and(|request| request.candidate.or(request.site).is_some());
     let before = cycle.view.memory.position?;
     if wanted.is_zero() || chosen || cycle.facts.paused || cycle.facts.is_primary || global.standby_cluster.is_some() {
         return None;
@@ -239,8 +240,8 @@ fn settle_request(cycle: &mut Cycle<'_>) {
         cycle.info("Updating failover key after acquiring leader lock...");
         // Without its time a scheduled request would be due at once.
         let (candidate, scheduled_at) = (key.candidate, key.scheduled_text);
-        return cycle.tail(Command::WriteFailover { leader: None, candidate, scheduled_at, expect });
+        return cycle.tail(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at, expect });
     }
     cycle.info("Cleaning up failover key after acquiring leader lock...");
-    cycle.tail(Command::WriteFailover { leader: None, candidate: None, scheduled_at: None, expect });
+    cycle.tail(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
 }

@@ -31,6 +31,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         slots: Some(slots),
         retain_slots: Some(retain_slots),
         confirmed: confirmed(cycle),
+        current_site: cycle.view.me.site.clone().or(cycle.cluster.status.current_site.as_ref().map(|_| String::new())),
     };
     cycle.tail(Command::WriteStatus(status));
 }

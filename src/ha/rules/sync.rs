@@ -8,7 +8,7 @@ use crate::ha::cycle::{Cycle, Stop, describe};
 use crate::ha::memory::ServerClaim;
 use crate::ha::sync::names::Filler;
 use crate::ha::sync::senders::Context;
-use crate::ha::sync::{NameSet, Observed, Tracker, Wanted};
+use crate::ha::sync::{NameSet, Observed, SitePolicy, SyncMemory, Tracker, Wanted};
 use crate::ha::{Command, Level, MAX_ROUNDS, Outcome, Request};
 use crate::types::Mono;
 use std::sync::Arc;
@@ -58,6 +58,15 @@ pub(super) fn voters(state: &SyncState) -> NameSet {
     state.sync_standby.iter().collect()
 }
 
+fn site_policy<'a>(cycle: &Cycle<'a>) -> SitePolicy<'a> {
+    SitePolicy::new(cycle.view.global.synchronous_cross_site, cycle.view.me.site.as_deref())
+}
+
+/// The members that must not confirm this primary's commits, although the key may name them.
+pub(super) fn unfit(cycle: &Cycle<'_>) -> NameSet {
+    site_policy(cycle).excluded(&cycle.cluster).union(&cycle.memory.sync.ahead)
+}
+
 // --- steps of a primary ---
 
 /// What the list contains in strict mode when there is no standby to name.
@@ -72,9 +81,8 @@ pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Re
         cycle.memory.sync.holding = false;
         return Ok(false);
     }
-    if !observed.untrusted.intersection(&voters(&cycle.cluster.sync)).is_empty() {
-        // An untrusted connection confirms commits under a name that would be kept. The next cycle derives the list
-        // from the new key.
+    if !observed.untrusted.union(&unfit(cycle)).intersection(&voters(&cycle.cluster.sync)).is_empty() {
+        // A name that would be kept must not confirm commits. The next cycle derives the list from the new key.
         let alone = alone(cycle);
         if write(cycle, alone)? {
             cycle.wake_within(Duration::ZERO);
@@ -181,11 +189,15 @@ pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
         max_lag: global.maximum_lag_on_syncnode,
         knows_any: cycle.facts.version_at_least(100_000),
         version: cycle.facts.version,
+        sites: site_policy(cycle),
     };
     let cluster = Arc::clone(&cycle.cluster);
     let context = Context { cluster: &cluster, global, version: wanted.version, me: wanted.me, now: cycle.view.now };
-    let tracker = &mut cycle.memory.sync.tracker;
+    let SyncMemory { tracker, ahead, .. } = &mut cycle.memory.sync;
     let findings = tracker.senders.examine(&status.replication, status.write_lsn, context);
+    let has_followed = |name: &str| cluster.member(name).is_some_and(|m| m.data.timeline == Some(status.timeline));
+    *ahead = ahead.iter().filter(|name| !has_followed(name)).collect();
+    tracker.senders.pending = tracker.senders.pending.union(ahead);
     let (observed, changed, error) = tracker.observe(&status, &cluster, wanted);
     cycle.latest_status = Some(status);
     for warning in findings.warnings.into_iter().chain(error) {
@@ -212,6 +224,9 @@ pub(super) fn may_go_on(cycle: &mut Cycle<'_>) -> bool {
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     if !cycle.facts.is_primary || !cycle.facts.has_lock && cycle.view.cluster.is_ok() {
         forget(cycle);
+    }
+    if !cycle.facts.has_lock && !cycle.facts.unlocked {
+        cycle.memory.sync.ahead = NameSet::default();
     }
     // Standbys cannot reconnect while the primary does not respond.
     if cycle.view.status.is_none() {

@@ -99,7 +99,7 @@ fn kept_standbys(cycle: &Cycle<'_>) -> NameSet {
     if !cycle.view.global.keeps_sync_names() && !state.leader_matches(cycle.me()) {
         return NameSet::default();
     }
-    let others = sync::members(state).without(cycle.me());
+    let others = sync::members(state).without(cycle.me()).difference(&sync::unfit(cycle));
     // Before 9.6 a server waits for one standby only.
     if cycle.facts.version_at_least(90_600) || others.len() < 2 {
         return others;

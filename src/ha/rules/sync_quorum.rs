@@ -183,13 +183,16 @@ pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<Strin
     let was_waiting = state.leader_matches(cycle.me()) && !others.is_empty();
     // The members stay the same, so commit sets and votes still overlap. A leader from outside the key adds one vote.
     let quorum = state.quorum + u32::from(!members.contains(cycle.me()));
-    let mine = SyncState { sync_standby: others.to_vec(), quorum, ..sync::alone(cycle) };
-    if !sync::write(cycle, mine)? {
-        return Ok(None);
-    }
     let num = i64::try_from(others.len()).unwrap_or(i64::MAX) - i64::from(quorum);
     let strict = cycle.view.global.synchronous_mode_strict;
     let least = i64::from(was_waiting || strict && (others.is_empty() || cycle.view.global.strict_placeholder));
     let num = usize::try_from(num.max(least)).unwrap_or(0);
-    Ok(Some(names::any_of(num, &others, cycle.facts.version, sync::filler(cycle))))
+    // A shorter list keeps that overlap. If too few names are left, no other member may take over.
+    let listed = others.difference(&sync::unfit(cycle));
+    let (key, num, listed) = match listed == others || listed.len() >= num.max(1) {
+        true => (SyncState { sync_standby: others.to_vec(), quorum, ..sync::alone(cycle) }, num, listed),
+        false => (sync::alone(cycle), usize::from(strict), NameSet::default()),
+    };
+    let text = names::any_of(num, &listed, cycle.facts.version, sync::filler(cycle));
+    Ok(sync::write(cycle, key)?.then_some(text))
 }

@@ -6,10 +6,12 @@
 pub mod appearance;
 pub mod names;
 pub mod senders;
+mod sites;
 pub mod stalls;
 mod tracker;
 
 pub use crate::cluster::NameSet;
+pub use sites::SitePolicy;
 pub use tracker::{Observed, Tracker, Wanted};
 
 use crate::types::Mono;
@@ -39,4 +41,8 @@ pub struct SyncMemory {
     pub missing_since: Option<Mono>,
     /// Until when a standby that is about to stop or restart waits to be released.
     pub leaving_until: Option<Mono>,
+    /// Standbys that had more WAL than this member when it won the election, and are not on its timeline yet. They
+    /// report their own end of WAL, which would confirm commits that they do not have.
+    #[serde(default, skip_serializing_if = "NameSet::is_empty")]
+    pub ahead: NameSet,
 }

@@ -64,8 +64,8 @@ pub struct Senders {
     pub foreign: NameSet,
     /// Members with a replication fault that can confirm commits.
     pub(super) faulty: NameSet,
-    /// Members without a slot whose keys do not say yet that they stream.
-    pub(super) pending: NameSet,
+    /// Members whose keys do not show yet that they stream from this primary.
+    pub pending: NameSet,
     /// WAL senders that use a member's name but cannot be its standby.
     pub(super) ignored: Vec<i32>,
 }

@@ -2,7 +2,7 @@
 
 use super::appearance::Changed;
 use super::senders::Senders;
-use super::{NameSet, names};
+use super::{NameSet, SitePolicy, names};
 use crate::cluster::{Cluster, Member, NodeStatus, PgState, ReplicationConnection};
 use crate::types::{Lsn, PgVersion};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,8 @@ pub struct Wanted<'a> {
     /// The server supports `ANY`.
     pub knows_any: bool,
     pub version: Option<PgVersion>,
+    /// `synchronous_cross_site`.
+    pub sites: SitePolicy<'a>,
 }
 
 /// A snapshot of the primary's synchronous replication.
@@ -68,6 +70,7 @@ struct Standby<'a> {
     lsn: Lsn,
     nofailover: bool,
     priority: i64,
+    site: Option<&'a str>,
 }
 
 impl Tracker {
@@ -165,12 +168,19 @@ impl Tracker {
             |s: &Standby<'_>| is_stalled(s) && standbys.iter().any(|other| !is_stalled(other) && other.lsn > s.lsn);
         let mut ordered: Vec<_> = standbys.iter().filter(near).collect();
         ordered.sort_by_key(|standby| (is_overtaken(standby), standby.nofailover));
+        let mut ordered = wanted.sites.arrange(ordered, |standby| standby.site);
+        ordered.sort_by_key(|standby| is_overtaken(standby));
+        let mut others = 0;
         for standby in ordered {
-            let full = active.len() >= wanted.count;
-            // A `nofailover` member adds nothing to a quorum that already has enough members.
-            if if wanted.quorum { standby.nofailover && full } else { full } {
+            let is_other = !wanted.sites.prefers(standby.site);
+            // `ANY` knows no sites, so standbys of another kind are left out. A `nofailover` member adds nothing to a
+            // quorum that already has enough members.
+            let has_room = !is_other || others < wanted.sites.others_in_quorum(wanted.count);
+            let joins_quorum = wanted.quorum && !standby.nofailover && has_room;
+            if active.len() >= wanted.count && !joins_quorum {
                 continue;
             }
+            others += usize::from(is_other);
             let name = standby.name;
             active.insert(name);
             if self.ready.contains(name) && (wanted.quorum || standby.row.sync_state == "sync") {
@@ -213,7 +223,7 @@ fn standbys<'a>(
             let nofailover = member.data.tags.nofailover();
             let priority = member.data.tags.sync_priority();
             let name = renamed.member(&row.application_name);
-            let standby = Standby { row, name, lsn: *lsn, nofailover, priority };
+            let standby = Standby { row, name, lsn: *lsn, nofailover, priority, site: member.data.site.as_deref() };
             (!cascades(&members, &rows, member)).then_some(standby)
         })
         .collect();

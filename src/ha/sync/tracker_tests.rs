@@ -6,7 +6,7 @@ use crate::ha::testing::{member, tags};
 use serde_json::json;
 
 const BY_PRIORITY: Wanted<'static> =
-    Wanted { me: "a", quorum: false, count: 1, max_lag: None, knows_any: true, version: None };
+    Wanted { me: "a", quorum: false, count: 1, max_lag: None, knows_any: true, version: None, sites: SitePolicy::ANY };
 const QUORUM: Wanted<'static> = Wanted { quorum: true, ..BY_PRIORITY };
 
 fn row(name: &str, state: &str, lsn: u64) -> ReplicationConnection {

@@ -37,6 +37,8 @@ pub(in crate::ha) fn view() -> View {
         has_pre_promote: false,
         store: "etcd3".to_owned(),
         citus_group: None,
+        site: None,
+        raft_address: None,
     };
     let view = View {
         cycle: 7,

@@ -120,3 +120,24 @@ fn without_slots_a_member_is_chosen_once_it_says_that_it_streams() {
         assert_eq!(run(&view, &world()).asked.contains(&list), chosen, "{state:?}");
     }
 }
+
+#[test]
+fn a_standby_that_a_forced_failover_leaves_behind_confirms_nothing_until_it_has_followed() {
+    let forced = |quorum: u32| {
+        let view = view().member("b", 2000).member("c", 1000).failover(None, Some("a"));
+        key(view, "b", quorum, &["a", "c"]).change(|v| v.global.synchronous_mode = SynchronousMode::Quorum)
+    };
+    let ahead = world().peer(peer("b", 2000)).peer(peer("c", 1000));
+    let course = run(&forced(1), &ahead);
+    assert_eq!(super::sync::steps(&course), ["key a 1 b,c", "list ANY 1 (c)"]);
+    assert_eq!(super::sync::steps(&run(&forced(0), &ahead)), ["key a 0 ", "list "], "too few are left");
+
+    let promoted = streams(leading(SynchronousMode::On), &[("b", "async", 2000)]).change(|v| {
+        v.memory.sync.ahead = course.finish.memory.sync.ahead.clone();
+        v.status.as_mut().unwrap().timeline = crate::types::Timeline(2);
+    });
+    let list = Command::SetSyncNames(SyncNames::Own("b".into()));
+    assert!(!run(&promoted, &world()).asked.contains(&list));
+    let rewound = promoted.member_with("b", |m| m.data.timeline = Some(crate::types::Timeline(2)));
+    assert!(run(&rewound, &world()).asked.contains(&list));
+}

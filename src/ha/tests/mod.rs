@@ -15,6 +15,7 @@ mod publish;
 mod race;
 mod requests;
 mod returning;
+mod sites;
 mod slots;
 mod stalls;
 mod standby_cluster;

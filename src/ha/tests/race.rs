@@ -307,6 +307,7 @@ fn a_failover_key_decides_who_may_race() {
     assert!(course.finish.commands.contains(&Command::WriteFailover {
         leader: None,
         candidate: None,
+        site: None,
         scheduled_at: None,
         expect: Some(Revision(3))
     }));
@@ -340,6 +341,7 @@ fn in_pause_only_a_named_candidate_takes_over() {
     assert!(course.finish.commands.contains(&Command::WriteFailover {
         leader: None,
         candidate: Some("a".to_owned()),
+        site: None,
         scheduled_at: None,
         expect: Some(Revision(3))
     }));
@@ -365,6 +367,7 @@ fn a_request_for_later_keeps_its_time_in_pause() {
     assert!(course.finish.commands.contains(&Command::WriteFailover {
         leader: None,
         candidate: Some("b".to_owned()),
+        site: None,
         scheduled_at: Some("2026-05-01T14:00+02".to_owned()),
         expect: Some(Revision(3))
     }));

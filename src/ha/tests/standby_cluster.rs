@@ -132,8 +132,13 @@ fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
     let chosen = standby().paused().failover(Some("b"), Some("a"));
     let w = world().change(|w| w.reload = won.ok());
     let course = run(&chosen, &w);
-    let emptied =
-        Command::WriteFailover { leader: None, candidate: None, scheduled_at: None, expect: Some(Revision(3)) };
+    let emptied = Command::WriteFailover {
+        leader: None,
+        candidate: None,
+        site: None,
+        scheduled_at: None,
+        expect: Some(Revision(3)),
+    };
     assert!(course.all().any(|c| *c == emptied), "{:?}", course.finish.commands);
 }
 

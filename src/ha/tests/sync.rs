@@ -36,8 +36,16 @@ pub(super) fn listed(view: View, names: &str) -> View {
         }
         // As after an earlier cycle.
         let status = v.status.clone().unwrap_or_default();
-        let wanted =
-            crate::ha::sync::Wanted { me: "a", quorum: false, count: 1, max_lag: None, knows_any: true, version: None };
+        let sites = crate::ha::sync::SitePolicy::ANY;
+        let wanted = crate::ha::sync::Wanted {
+            me: "a",
+            quorum: false,
+            count: 1,
+            max_lag: None,
+            knows_any: true,
+            version: None,
+            sites,
+        };
         v.memory.sync.tracker.observe(&NodeStatus { write_lsn: Lsn(500), ..status }, &Cluster::default(), wanted);
     })
 }

@@ -55,6 +55,9 @@ pub struct HostArguments {
     /// Name of this member. Default: the host name up to its first dot
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub member: Option<String>,
+    /// The data centre or zone of this host
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub site: Option<String>,
     /// The address of this host that members and clients connect to. Default: detected
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub address: Option<String>,

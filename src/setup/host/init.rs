@@ -83,7 +83,8 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         return Ok(None);
     }
     let _lock = files::lock(machine)?;
-    let entry = Enrolled { address, names: machine.host_names(), ports, ..Enrolled::default() };
+    let entry =
+        Enrolled { address, names: machine.host_names(), ports, site: args.host.site.clone(), ..Enrolled::default() };
     let state =
         first_state(args, machine, entry, own.map(|(files, certificate, _)| (files, certificate))).map_err(text)?;
     files::save_state(machine, &state)?;

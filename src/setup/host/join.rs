@@ -173,8 +173,8 @@ fn enroll(
     };
     let (name, names, ports) = (machine.name.clone(), machine.host_names(), reserved.ports);
     let major = server.as_ref().map(|(found, _)| found.major);
-    let host =
-        Applicant { name, address: address.clone(), names, ports, major, time: Clock::system().wall(), key: public };
+    let (site, time) = (machine.args.site.clone(), Clock::system().wall());
+    let host = Applicant { name, address: address.clone(), names, ports, site, major, time, key: public };
     peer.ask::<serde_json::Value>(Step::Check { host: host.clone() })?;
     let mut template = Template::new(machine, &cluster.scope, &address, &reserved.release(), dcs.as_ref());
     if let Some((found, data_dir)) = &server {

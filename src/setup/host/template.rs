@@ -37,6 +37,7 @@ impl Template {
                 json!({"membership": {"dir": machine.dir}}),
             ),
         ];
+        sections.extend(machine.args.site.as_ref().map(|site| ("The data centre or zone.", json!({"site": site}))));
         sections.extend(dcs.map(|dcs| ("The DCS.", dcs.tree())));
         sections.extend(ports.raft.map(|port| {
             let raft = json!({"self_addr": join(address, port), "data_dir": machine.dir.join("raft")});

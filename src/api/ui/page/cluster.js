@@ -65,6 +65,12 @@ function tiles(group) {
       : tile(label, 'warning', 'No automatic failover', [group.successor, ...group.loss].join(' ')));
 }
 
+function siteTiles(group) {
+  return group.sites.length > 0 && h('div.tiles.sites', {}, group.sites.map(site => h('div.panel', {},
+    h('h2.muted', {}, `If site ${site.name} were lost now`), iconed(site.grade, strong(site.text[1].slice(0, -1))),
+    h('p', {}, [...site.text.slice(2), site.text[0]].join(' ')))));
+}
+
 function memberTone(group, member) {
   if (!member.reachable || member.replication_fault || /failed|crashed|stopped|unknown/.test(member.state)) return 'critical';
   const isFit = member.role === 'leader' ? member.state === 'running' : /streaming|archive/.test(member.state);
@@ -121,9 +127,10 @@ function depth(group, member, limit = MAX_DEPTH) {
 
 function topology(group) {
   const members = [...group.members, ...absentMembers(group)].sort((a, b) => depth(group, a) - depth(group, b));
-  const tags = [...new Set(members.flatMap(member => Object.keys(member.tags)))];
+  const tagsOf = member => (member.site ? { ...member.tags, site: member.site } : member.tags);
+  const tags = [...new Set(members.flatMap(member => Object.keys(tagsOf(member))))];
   const tag = (chosenTag === null ? SITE_TAGS : [chosenTag]).find(name => tags.includes(name));
-  const siteOf = member => tag && (Object.hasOwn(member.tags, tag) ? `${tag}: ${tagText(member.tags[tag])}` : `${tag} unknown`);
+  const siteOf = member => tag && (Object.hasOwn(tagsOf(member), tag) ? `${tag}: ${tagText(tagsOf(member)[tag])}` : `${tag} unknown`);
   const levels = [...Array(Math.max(0, ...members.map(member => depth(group, member))) + 1).keys()];
   const cards = (site, level) => members.filter(member => siteOf(member) === site && depth(group, member) === level)
     .map(member => memberCard(group, member, tag));
@@ -172,7 +179,7 @@ function renderCluster(state) {
       group.group !== null && h('h2', {}, groupName(group)),
       group.operation && h('aside', {}, banner('unknown', `Operation: ${group.operation}.`)),
       planned && h('aside', {}, banner('unknown', `A switchover to ${planned.to ?? 'the best candidate'} is scheduled for ${planned.at}.`)),
-      tiles(group), h('div.columns', {}, topology(group), findings(group)));
+      tiles(group), siteTiles(group), h('div.columns', {}, topology(group), findings(group)));
   }));
   document.querySelectorAll('.topology').forEach((container, index) => drawEdges(state.groups[index], container));
 }

@@ -105,7 +105,7 @@ fn restart(cycle: &mut Cycle<'_>, state: &RollingRestart, turn: &Turn) -> Maybe 
         let key = cycle.cluster.failover.clone();
         if key.as_ref().is_none_or(|key| key.is_empty()) && candidates::exists(cycle, None)? {
             let (leader, expect) = (Some(cycle.me().to_owned()), key.map(|key| key.revision));
-            cycle.tail(Command::WriteFailover { leader, candidate: None, scheduled_at: None, expect });
+            cycle.tail(Command::WriteFailover { leader, candidate: None, site: None, scheduled_at: None, expect });
         }
         return Ok(None);
     }

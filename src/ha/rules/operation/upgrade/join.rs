@@ -90,6 +90,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
         slots: Some(IndexMap::new()),
         retain_slots: Some(Vec::new()),
         confirmed: Some(Confirmed { timeline: Timeline(0), lsn: Lsn(0) }),
+        current_site: None,
     };
     let mut resets = vec![Command::WriteHistory(History::default()), Command::WriteStatus(status.clone())];
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.
