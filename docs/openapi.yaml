@@ -516,7 +516,7 @@ paths:
         '503': {description: The DCS is unreachable}
     post:
       tags: [operations]
-      summary: Begins a rolling restart, a major upgrade, a rotation or the removal of a member
+      summary: Begins a rolling restart, a major upgrade, a rotation, the removal of a member, or one side of a switch
       requestBody:
         required: true
         content:
@@ -525,15 +525,19 @@ paths:
               type: object
               required: [kind]
               properties:
-                kind: {type: string, enum: [restart, upgrade, rotate, remove]}
+                kind: {type: string, enum: [restart, upgrade, rotate, remove, switch]}
                 requested_by: {type: string}
                 pending: {type: boolean, description: 'restart: only members with a pending restart'}
                 timeout: {description: 'restart: how long a member may take to stream again, such as 60 or 2min'}
                 to: {type: integer, description: 'upgrade: the new major version'}
-                check: {type: boolean, description: 'upgrade: only look for obstacles'}
+                check: {type: boolean, description: 'upgrade, switch: only look for obstacles'}
                 keep: {type: string, description: 'upgrade: the standby that stays on the old version'}
                 what: {type: string, enum: [passwords, certificates, authority], description: 'rotate: the secrets to replace'}
                 member: {type: string, description: 'remove: the member or witness'}
+                side: {type: string, enum: [source, target], description: 'switch: the part of this cluster. Send the request to its leader, and to the target first'}
+                other: {type: object, description: 'switch: the other cluster: `name`, and `servers`, a list of `host`, `port` and `api_url`'}
+                slot: {type: string, description: 'switch: the permanent slot on the target that the source will stream from'}
+                id: {type: string, description: 'switch: for the source, the `id` of the record of the target'}
             example: {kind: restart, pending: true}
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
@@ -542,6 +546,7 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
+        '200': {description: 'The check of a switch has found no obstacle. `lost_slots` lists the logical slots that would not move'}
         '202': {$ref: '#/components/responses/Operation'}
         '409': {description: The record was changed concurrently}
         '412': {description: 'Refused; the body gives the reason'}
@@ -576,6 +581,48 @@ paths:
         '409': {description: The record was changed concurrently}
         '412': {description: 'Refused; the body gives the reason'}
         '503': {description: The DCS is unreachable}
+  /probe:
+    post:
+      tags: [operations]
+      summary: Logs in to servers of another cluster as the replication user and the rewind user
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                host: {type: string, description: 'One host, or up to 32 separated by commas'}
+                port: {type: integer}
+                configured: {type: boolean, description: 'Probe the servers of `standby_cluster` instead'}
+            example: {host: 10.0.1.1, port: 5432}
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '400': {$ref: '#/components/responses/BadBody'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '200':
+          description: What was found
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [position, servers]
+                properties:
+                  position: {type: integer, nullable: true, description: The WAL position of this member}
+                  servers:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        host: {type: string}
+                        port: {type: integer}
+                        identity: {description: '`system_id`, `timeline` and `lsn`, or null if the replication user cannot log in'}
+                        state: {description: '`accepts_writes`, `physical_slots` and `logical_slots`, or null if the rewind user cannot log in'}
+                        error: {type: string, nullable: true}
+        default: {description: The agent did not respond in time}
   /join:
     get:
       tags: [operations]

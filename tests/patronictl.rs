@@ -92,6 +92,10 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
             // Ours also queries busy members for their progress.
             ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": GET /patroni "));
         }
+        if play.arguments.contains("mote-cluster") {
+            // Ours also asks the leader to check the remote servers.
+            ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": POST /probe "));
+        }
         if let Some(difference) = difference(&wanted, &ours) {
             wrong.push(format!("{} < {:?}: {difference}", play.arguments, play.answers));
         }

@@ -32,6 +32,7 @@ mod simulation {
     pub mod replication;
     pub mod server;
     pub mod service;
+    pub mod sites;
     pub mod standby;
     pub mod stories;
     pub mod successor;
@@ -88,6 +89,7 @@ fn options(seed: u64, length: Duration) -> Options {
         synchronous: seed % 2 == 1,
         returns_only: false,
         short_leases: false,
+        sites: false,
         wipes: seed % 5 == 4,
         story: None,
     }
@@ -157,6 +159,11 @@ fn clusters_with_guards_never_have_two_servers_that_accept_writes() {
 fn clusters_with_short_leases_keep_the_same_promises() {
     let totals = survive(30, |seed, length| Options { short_leases: true, ..guarded(seed, length) });
     assert!(totals.guarded > 0, "no guard had anything to do");
+}
+
+#[test]
+fn clusters_with_sites_survive_the_loss_of_one() {
+    survive(12, |seed, length| Options { sites: true, synchronous: seed % 8 != 6, ..options(seed, length) });
 }
 
 #[test]

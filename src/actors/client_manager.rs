@@ -18,10 +18,13 @@ use tokio::time::timeout;
 /// The supervisor's new state reaches the snapshot within one message.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sent by a supervisor job before this member's server stops. Completes within `pgbouncer.pause_timeout`.
+/// Sent by the supervisor before a planned stop of the primary. Completes within `pgbouncer.pause_timeout`.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct PauseAllPools;
+pub struct PauseAllPools {
+    /// This member's server stops, and not that of another cluster.
+    pub is_own_stop: bool,
+}
 
 /// Sets the recipient of the supervisor's [`PauseAllPools`] messages.
 #[derive(Debug, Message)]
@@ -70,12 +73,13 @@ impl Actor for ClientManager {
 impl Handler<PauseAllPools> for ClientManager {
     type Result = ResponseFuture<()>;
 
-    fn handle(&mut self, _: PauseAllPools, _: &mut Self::Context) -> Self::Result {
-        Box::pin(pause_all(self.snapshots.clone(), Arc::clone(&self.transport), self.clients.clone()))
+    fn handle(&mut self, message: PauseAllPools, _: &mut Self::Context) -> Self::Result {
+        Box::pin(pause_all(message, self.snapshots.clone(), Arc::clone(&self.transport), self.clients.clone()))
     }
 }
 
 async fn pause_all(
+    message: PauseAllPools,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     transport: Arc<dyn PeerTransport>,
     own: Option<Clients>,
@@ -89,7 +93,9 @@ async fn pause_all(
         return;
     }
     // Members resume as soon as a leader reports `running`, so wait until this one no longer does.
-    drop(timeout(SNAPSHOT_TIMEOUT, snapshots.wait_for(|now| now.server.state != PgState::Running)).await);
+    if message.is_own_stop {
+        drop(timeout(SNAPSHOT_TIMEOUT, snapshots.wait_for(|now| now.server.state != PgState::Running)).await);
+    }
     let warn = |name: &str, result: Result<(), String>| {
         if let Err(error) = result {
             tracing::warn!("The pools of {name} are not idle, their clients may see errors: {error}");

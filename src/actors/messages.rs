@@ -185,3 +185,8 @@ pub struct RoleSettingsChanged;
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct SettingsChanged(pub Arc<Settings>);
+
+/// Logs in to these servers of another cluster, by host and port.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<crate::cluster::ServerProbe>")]
+pub struct ProbeServers(pub Vec<(String, u16)>);

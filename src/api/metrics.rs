@@ -5,7 +5,7 @@ use super::status::dcs_last_seen;
 use crate::cluster::{PgState, ReplicationFault, Role, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use crate::dcs::raft::quorum::Quorum;
-use crate::ha::site_loss::{commits_are_protected, dcs_depends_on_one_site};
+use crate::ha::site_loss::{Voters, commits_are_protected, dcs_depends_on_one_site};
 use std::fmt::Write as _;
 
 struct Page {
@@ -139,17 +139,17 @@ fn own(page: &mut Page, facts: &Facts) {
     if let Some(citus) = &facts.snapshot.settings.citus {
         page.gauge("patroni_citus_group", "Citus group of this member; 0 is the coordinator.", citus.group);
     }
-    sites(page, facts);
+    sites(page, facts, &Quorum::latest().unwrap_or_default().states());
 }
 
 /// Series that exist only in a cluster with sites.
-fn sites(page: &mut Page, facts: &Facts) {
+fn sites(page: &mut Page, facts: &Facts, voters: &Voters) {
     let Some(cluster) = &facts.cluster else { return };
     if let Some(protected) = commits_are_protected(cluster, &facts.snapshot.settings.global) {
         let help = "1 if every acknowledged commit is on a standby outside the leader's site, else 0.";
         page.gauge("patroni_commits_cross_sites", help, u8::from(protected));
     }
-    if let Some(depends) = dcs_depends_on_one_site(cluster, &Quorum::latest().unwrap_or_default().states()) {
+    if let Some(depends) = dcs_depends_on_one_site(cluster, voters) {
         let help = "1 if one site has half of the voters of the embedded store or more, else 0.";
         page.gauge("patroni_raft_depends_on_one_site", help, u8::from(depends));
     }

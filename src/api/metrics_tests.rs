@@ -91,7 +91,15 @@ fn the_manual_names_all_series_of_our_own() {
     let mut facts = leader();
     let settings = &mut Arc::make_mut(&mut facts.snapshot).settings;
     Arc::make_mut(settings).citus = Some(Citus { group: 0, database: "postgres".to_owned() });
-    let own = without_help(&render(&facts)).split_off(golden.len());
+    let mut own = without_help(&render(&facts)).split_off(golden.len());
+    let settings = &mut Arc::make_mut(&mut facts.snapshot).settings;
+    Arc::make_mut(settings).global.synchronous_mode = SynchronousMode::On;
+    for member in &mut Arc::make_mut(facts.cluster.as_mut().unwrap()).members {
+        member.data.site = Some(member.name.to_string());
+    }
+    let mut page = Page { text: String::new(), labels: String::new() };
+    sites(&mut page, &facts, &[("voter:2222".to_owned(), true)]);
+    own += &page.text;
     let lines = own.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let mut shown: Vec<(&str, &str)> = lines.collect();
     for family in crate::api::own_metrics::families() {

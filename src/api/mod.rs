@@ -28,7 +28,8 @@ pub use snapshot::Snapshot;
 
 use crate::cluster::membership::Membership;
 use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, WorkerEvent,
+    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, ServerProbe,
+    WorkerEvent,
 };
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::ha::explanation::Explanation;
@@ -82,6 +83,11 @@ pub trait Gateway: Send + Sync {
     /// are not.
     async fn pause_pools(&self, _leader: String) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Logs in to servers of another cluster, by host and port. `None` if the agent does not respond.
+    async fn probe_servers(&self, _servers: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
+        Some(Vec::new())
     }
 
     /// Writes the `failover` key.

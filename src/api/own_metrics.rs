@@ -71,8 +71,9 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 42] = [
+const ENDPOINTS: [&str; 43] = [
     "join",
+    "probe",
     "operation",
     "parcel",
     "patroni",

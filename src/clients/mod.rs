@@ -6,6 +6,7 @@
 mod metrics;
 mod pgbouncer;
 mod proxy;
+mod remote;
 mod report;
 mod router;
 mod routes;

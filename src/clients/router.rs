@@ -3,6 +3,7 @@
 //! While the DCS names a running primary, snapshots are enough. Otherwise members are polled with GET /leader, because
 //! a changed member key wakes no cycle, the DCS may be unreachable, and Python Patroni announces nothing.
 
+use super::remote;
 use super::report::Report;
 use super::routes::{Handover, Knowledge, Routes};
 use crate::api::Snapshot;
@@ -23,9 +24,14 @@ use tokio::sync::{Notify, watch};
 /// The minimum polling intervals for a leader that is being promoted, and for any other member.
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
 const MEMBER_PAUSE: Duration = Duration::from_millis(200);
+/// The same for any member while an operation holds the clients.
+const HELD_PAUSE: Duration = Duration::from_millis(50);
 /// Pauses grow to this while nothing changes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The name of a member or of a remote server, when it was polled, and the status code and body of its response.
+type Answer = (String, Mono, Option<(u16, serde_json::Value)>);
 
 pub struct Router {
     clock: Clock,
@@ -44,7 +50,7 @@ pub struct Router {
     recheck_at: Option<Mono>,
     asked_at: HashMap<String, Mono>,
     awaited: HashSet<String>,
-    answers: FuturesUnordered<LocalBoxFuture<'static, (String, Option<Report>)>>,
+    answers: FuturesUnordered<LocalBoxFuture<'static, Answer>>,
 }
 
 impl Router {
@@ -86,12 +92,20 @@ impl Router {
                 Ok(()) = self.snapshots.changed() => {}
                 Ok(()) = self.announced.changed() => {}
                 () = recheck.notified() => self.recheck_at = Some(self.clock.mono()),
-                Some((name, report)) = self.answers.next() => {
-                    self.awaited.remove(&name);
-                    self.knowledge.reports.extend(report.map(|report| (name, report)));
-                }
+                Some(answer) = self.answers.next() => self.hear(answer),
                 () = tokio::time::sleep(next.map_or(LONGEST_PAUSE, |at| at.since(known.now))) => {}
             }
+        }
+    }
+
+    fn hear(&mut self, (name, at, answer): Answer) {
+        self.awaited.remove(&name);
+        let (Some((code, body)), known) = (answer, &mut self.knowledge) else { return };
+        if known.remote.servers.iter().any(|server| remote::name(server) == name) {
+            let system_id = known.snapshot.cluster.as_ref().and_then(|(cluster, _)| cluster.initialize.as_deref());
+            known.remote.hear(&name, (code, &body), system_id, at);
+        } else if let Some(report) = Report::parse(code, &body, &known.snapshot.settings.scope, &name, at) {
+            known.reports.insert(name, report);
         }
     }
 
@@ -125,27 +139,33 @@ impl Router {
     fn ask_who_is_due(&mut self, routes: &Routes) -> Option<Mono> {
         let now = self.knowledge.now;
         let settled = routes.ready && self.knowledge.store_agrees();
+        let members = self.knowledge.members.iter().filter(|member| member.name != routes.settings.name.as_str());
+        let members = members.filter_map(|member| Some((member.name.to_string(), member.data.api_url.clone()?, false)));
+        let remote = self.knowledge.remote.servers.iter().map(|it| (remote::name(it), it.api_url.clone(), true));
         let mut later = Vec::new();
-        for name in routes.members.iter().map(|member| &member.name).filter(|name| **name != routes.settings.name) {
-            let asked_at = self.asked_at.get(name).copied();
-            if self.awaited.contains(name) || settled && asked_at >= self.recheck_at {
+        for (name, api_url, is_remote) in members.chain(remote).collect::<Vec<_>>() {
+            let (asked_at, leads) = (self.asked_at.get(&name).copied(), routes.leader_name() == Some(&name));
+            // No DCS reports a change of the remote primary.
+            if self.awaited.contains(&name) || settled && asked_at >= self.recheck_at && !(is_remote && leads) {
                 continue;
             }
-            let stops = routes.handover.as_ref().is_some_and(|handover| handover.leader == *name);
-            let is_next = !routes.ready && !stops && routes.leader_name() == Some(name);
-            let shortest = if is_next { LEADER_PAUSE } else { MEMBER_PAUSE };
+            let stops = routes.handover.as_ref().is_some_and(|handover| handover.leader == name);
+            let shortest = match () {
+                () if !routes.ready && !stops && leads => LEADER_PAUSE,
+                () if routes.is_held => HELD_PAUSE,
+                () => MEMBER_PAUSE,
+            };
             let pause = (now.since(self.changed_at) / 20).clamp(shortest, LONGEST_PAUSE);
             match asked_at.map(|at| at + pause).filter(|due| *due > now) {
                 Some(due) => later.push(due),
-                None => self.ask(name.clone()),
+                None => self.ask(name, &api_url),
             }
         }
         later.into_iter().min()
     }
 
-    fn ask(&mut self, name: String) {
-        let member = self.knowledge.members.iter().find(|member| member.name.as_str() == name);
-        let Some(api) = member.and_then(|member| UrlParts::of(member.data.api_url.as_deref()?)) else { return };
+    fn ask(&mut self, name: String, api_url: &str) {
+        let Some(api) = UrlParts::of(api_url) else { return };
         let url = format!("{}://{}/leader", api.scheme, api.address);
         let (settings, now) = (Arc::clone(&self.knowledge.snapshot.settings), self.knowledge.now);
         let http = Rc::clone(self.http.get_or_insert_with(|| Rc::new(HttpClient::new((self.http_options)(&settings)))));
@@ -154,8 +174,7 @@ impl Router {
         self.answers.push(Box::pin(async move {
             let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: ANSWER_TIMEOUT };
             let answer = http.send(request).await.inspect_err(|error| tracing::debug!("GET {url}: {error}")).ok();
-            let report = answer.and_then(|a| Report::parse(a.status, &a.json()?, &settings.scope, &name, now));
-            (name, report)
+            (name, now, answer.and_then(|answer| Some((answer.status, answer.json()?))))
         }));
     }
 }

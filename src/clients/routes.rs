@@ -1,8 +1,10 @@
 //! Derives the servers for clients from the DCS view and the members' reports. Pure.
 
+use super::remote::{self, Remote};
 use super::report::Report;
 use crate::api::Snapshot;
-use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
+use crate::cluster::operation::{RemoteServer, Side};
+use crate::cluster::{Member, MemberData, Operation, PgState, Role, host_and_port};
 use crate::config::settings::Proxy;
 use crate::config::{Settings, python};
 use crate::types::{Lsn, Mono};
@@ -30,12 +32,21 @@ impl Server {
     fn of(member: &Member) -> Self {
         let address = |url: &Option<String>| {
             let (host, port) = host_and_port(url.as_deref()?);
-            // The host comes from the DCS and goes into PgBouncer's configuration.
-            host.filter(|host| host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))).zip(port)
+            host.filter(|host| is_plain(host)).zip(port)
         };
         let (name, site) = (member.name.as_str().to_owned(), member.data.site.clone());
         Self { name, site, address: address(&member.data.conn_url), proxy_address: address(&member.data.proxy_url) }
     }
+
+    fn remote(server: &RemoteServer) -> Self {
+        let address = is_plain(&server.host).then(|| (server.host.clone(), server.port));
+        Self { name: remote::name(server), site: None, proxy_address: address.clone(), address }
+    }
+}
+
+/// A host comes from the DCS and goes into PgBouncer's configuration.
+fn is_plain(host: &str) -> bool {
+    host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))
 }
 
 /// A planned stop of the primary, for which pools are paused.
@@ -89,19 +100,30 @@ impl Routes {
     }
 }
 
+/// The server of the primary port.
+#[derive(Default)]
+struct Destination {
+    server: Option<Server>,
+    is_ready: bool,
+    /// It was reported as ready after the handover began.
+    ends_handover: bool,
+}
+
 /// Everything that routes are derived from.
 pub struct Knowledge {
     pub snapshot: Arc<Snapshot>,
     pub now: Mono,
     pub members: Vec<Member>,
     pub reports: BTreeMap<String, Report>,
+    pub remote: Remote,
     pub handover: Option<Handover>,
     last_leader: Option<String>,
 }
 
 impl Knowledge {
     pub fn new(snapshot: Arc<Snapshot>, now: Mono) -> Self {
-        Self { snapshot, now, members: Vec::new(), reports: BTreeMap::new(), handover: None, last_leader: None }
+        let (members, reports, remote) = (Vec::new(), BTreeMap::new(), Remote::default());
+        Self { snapshot, now, members, reports, remote, handover: None, last_leader: None }
     }
 
     /// Processes a snapshot and derives the routes.
@@ -113,13 +135,13 @@ impl Knowledge {
         self.reports.retain(|_, report| report.at + READ_DELAY > read_at && now.since(report.at) < settings.global.ttl);
         self.last_leader = self.leader().map(str::to_owned);
         self.update_members();
+        let operation = self.operation();
+        self.remote.configure(&settings.global, operation.as_deref().and_then(Operation::switch));
 
         let leader = self.members.iter().find(|member| Some(member.name.as_str()) == self.last_leader.as_deref());
-        let primary = leader.filter(|leader| self.is_ready(leader));
-        let goes_on =
-            |handover: &&Handover| now < handover.until && !primary.is_some_and(|p| self.completes(p, handover));
-        self.handover = self.handover.as_ref().filter(goes_on).cloned();
-        let is_held = primary.is_none() && self.operation_holds_clients();
+        let destination = self.destination(leader, operation.as_deref());
+        self.handover.take_if(|handover| now >= handover.until || destination.ends_handover);
+        let is_held = !destination.is_ready && operation.is_some_and(|operation| operation.holds_clients());
         if let Some(config) = settings.pgbouncer.as_ref().filter(|_| is_held && self.handover.is_none()) {
             // Each renewal postpones the resumer, so the pools do not stay paused if this agent is killed.
             let (leader, until) =
@@ -134,8 +156,8 @@ impl Knowledge {
             self.members.iter().filter(|member| !bootstraps && leader.is_none_or(|leader| leader.name != member.name));
         Routes {
             members: self.members.iter().map(Server::of).collect(),
-            leader: leader.map(Server::of),
-            ready: primary.is_some() && self.handover.is_none(),
+            leader: destination.server,
+            ready: destination.is_ready && self.handover.is_none(),
             replicas: others.filter(|m| qualifies(self.data(m), position, &settings.proxy)).map(Server::of).collect(),
             handover: self.handover.clone(),
             is_held,
@@ -154,10 +176,36 @@ impl Knowledge {
         self.read_at() + global.loop_wait + OVERDUE.min(global.ttl.saturating_sub(global.loop_wait) / 2)
     }
 
-    fn operation_holds_clients(&self) -> bool {
+    fn operation(&self) -> Option<Arc<Operation>> {
         let recent =
             self.snapshot.cluster.as_ref().filter(|(_, at)| self.now.since(*at) < self.snapshot.settings.global.ttl);
-        recent.is_some_and(|(cluster, _)| cluster.operation.as_ref().is_some_and(|operation| operation.holds_clients()))
+        recent?.0.operation.clone().filter(|operation| operation.is_running())
+    }
+
+    /// This cluster's primary, else the remote one, else the standby leader.
+    fn destination(&self, leader: Option<&Member>, operation: Option<&Operation>) -> Destination {
+        let handover = self.handover.as_ref();
+        let own = leader.filter(|leader| self.is_ready(leader));
+        let is_writable = own.is_some_and(|leader| self.data(leader).role == Some(Role::Primary));
+        let keeps_sessions = leader.is_some_and(|leader| self.data(leader).role == Some(Role::Primary));
+        let found = match self.remote.leader(self.now).filter(|_| !is_writable) {
+            Some((server, ready_at)) => Destination {
+                server: Some(Server::remote(server)),
+                is_ready: ready_at.is_some(),
+                ends_handover: ready_at.zip(handover).is_some_and(|(at, handover)| at >= handover.since),
+            },
+            None if !self.remote.servers.is_empty() && !keeps_sessions => Destination::default(),
+            None => Destination {
+                server: leader.map(Server::of),
+                is_ready: own.is_some(),
+                ends_handover: own.zip(handover).is_some_and(|(primary, handover)| self.completes(primary, handover)),
+            },
+        };
+        // The target of a switch pauses its pools before the source stops, and waits for its own primary.
+        match operation.filter(|it| !is_writable && it.switch().is_some_and(|switch| switch.side == Side::Target)) {
+            Some(it) => Destination { is_ready: found.is_ready && !it.holds_clients(), ends_handover: false, ..found },
+            None => found,
+        }
     }
 
     fn read_at(&self) -> Mono {
@@ -202,7 +250,9 @@ impl Knowledge {
 
     fn has_leading_role(&self, data: &MemberData) -> bool {
         let is_standby_cluster = self.snapshot.settings.global.standby_cluster.is_some();
-        data.role == Some(if is_standby_cluster { Role::StandbyLeader } else { Role::Primary })
+        // During a switch, the promotion can be reported before this member has read the new configuration.
+        let is_promoted = data.role == Some(Role::Primary) && self.operation().is_some_and(|it| it.switch().is_some());
+        is_promoted || data.role == Some(if is_standby_cluster { Role::StandbyLeader } else { Role::Primary })
     }
 
     fn is_ready(&self, leader: &Member) -> bool {

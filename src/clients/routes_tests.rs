@@ -190,3 +190,27 @@ fn a_member_whose_agent_hangs_gets_no_readers_from_its_own_proxy() {
     assert!(gets_readers(case.after(19)));
     assert!(!gets_readers(case.after(1)));
 }
+
+#[test]
+fn a_standby_cluster_with_api_urls_leads_to_the_remote_primary() {
+    let mut case = Case::new();
+    case.read().members[0].data.role = Some(Role::StandbyLeader);
+    let section = crate::config::StandbyCluster { host: Some("x,y".to_owned()), ..Default::default() };
+    case.settings().global.standby_cluster = Some(section);
+    assert_eq!(case.leader(), "a");
+    case.settings().global.standby_cluster.as_mut().unwrap().api_urls = vec!["http://x".into(), "http://y".into()];
+    assert_eq!(case.leader(), "()");
+    let mut hear = |host: &str, code: u16, role: &str, system_id: &str, seconds: u64| {
+        let body = json!({"role": role, "state": "running", "database_system_identifier": system_id});
+        case.knowledge.remote.hear(&format!("remote {host}:5432"), (code, &body), Some("7"), case.now);
+        case.after(seconds).read();
+        case.leader()
+    };
+    assert_eq!(hear("x", 200, "standby_leader", "7", 0), "()");
+    assert_eq!(hear("x", 200, "primary", "8", 0), "()", "another cluster has the address");
+    assert_eq!(hear("x", 200, "primary", "7", 0), "remote x:5432");
+    assert_eq!(hear("y", 503, "replica", "7", 5), "(remote x:5432)", "it has not responded for long");
+    assert_eq!(hear("x", 503, "primary", "7", 0), "(remote x:5432)");
+    assert_eq!(hear("y", 200, "primary", "7", 0), "remote y:5432");
+    assert_eq!(hear("y", 503, "replica", "7", 0), "()");
+}

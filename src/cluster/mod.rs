@@ -23,6 +23,7 @@ mod name_set;
 mod node;
 pub mod operation;
 mod peer;
+mod probe;
 mod progress;
 mod questions;
 mod schedule;
@@ -61,6 +62,7 @@ pub use node::{
     WalReceiver,
 };
 pub use operation::Operation;
+pub use probe::{ServerIdentity, ServerProbe, ServerState};
 pub use progress::{Progress, Work};
 pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotKind, SlotPlan, SlotProof, SlotReport, WantedSlot};

@@ -16,6 +16,12 @@ const MIN_LOOP_WAIT: i64 = 1;
 /// Names of the permanent slots key. The first non-empty one is used.
 const PERMANENT_SLOTS: [&str; 3] = ["permanent_replication_slots", "permanent_slots", "slots"];
 
+/// The key from which the permanent slots of this dynamic configuration are read.
+#[must_use]
+pub fn permanent_slots_key(dynamic: &Map<String, Value>) -> &'static str {
+    PERMANENT_SLOTS.into_iter().find(|key| dynamic.get(*key).is_some_and(super::python::truth)).unwrap_or("slots")
+}
+
 /// `postgresql` is the merged section, because the pg_rewind options may also be local. `strict_placeholder` is the
 /// local value, used unless the dynamic configuration sets one.
 pub(super) fn read(

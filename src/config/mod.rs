@@ -42,6 +42,7 @@ pub use ctl::{CtlConfig, for_editing};
 pub use decode::{decode, read_text};
 pub use error::ConfigError;
 pub use global::complaints;
+pub use global::permanent_slots_key;
 pub use patch::{patch, same};
 pub use reader::Section;
 pub use settings::{ByRole, Citus, Global, PgRole, RoleSettings, Settings};

@@ -20,6 +20,9 @@ pub struct StandbyCluster {
     pub archive_cleanup_command: Option<String>,
     /// Applies to the standby leader only.
     pub recovery_min_apply_delay: Option<String>,
+    /// The REST API of each host. With it, `proxy` and `pgbouncer` lead to the remote primary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub api_urls: Vec<String>,
 }
 
 impl StandbyCluster {
@@ -49,7 +52,23 @@ impl StandbyCluster {
         if !bad_host && !bad_port {
             (found.host, found.port) = (host, port);
         }
+        found.api_urls = words(section, "api_urls", warnings);
+        if !found.api_urls.is_empty() && found.api_urls.len() != found.addresses().len() {
+            warn("api_urls", section.get("api_urls"), "a list with one URL for each host", warnings);
+            found.api_urls.clear();
+        }
         Some(found)
+    }
+
+    /// The host and port of each remote server.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<(String, u16)> {
+        let ports: Vec<u16> =
+            self.port.iter().flat_map(|all| all.split(',')).flat_map(|it| it.trim().parse()).collect();
+        let default = self.port.as_ref().map(|_| "localhost");
+        let hosts = self.host.as_deref().or(default).into_iter().flat_map(|all| all.split(','));
+        let port = |at: usize| ports.get(at).or(ports.first()).copied().unwrap_or(5432);
+        hosts.enumerate().map(|(at, host)| (host.trim().to_owned(), port(at))).collect()
     }
 }
 
@@ -114,12 +133,23 @@ mod tests {
             restore_command: text("cp %f %p"),
             archive_cleanup_command: text("clean %r"),
             recovery_min_apply_delay: text("5min"),
+            api_urls: Vec::new(),
         };
         assert_eq!(read(all), (Some(expected), vec![]));
         let port = StandbyCluster { port: text("1,2"), ..StandbyCluster::default() };
         assert_eq!(read(json!({"port": "1,2"})), (Some(port), vec![]));
         let archive = StandbyCluster { restore_command: text("x"), ..StandbyCluster::default() };
         assert_eq!(read(json!({"restore_command": "x", "host": ""})), (Some(archive), vec![]));
+    }
+
+    #[test]
+    fn api_urls_must_match_the_hosts() {
+        let (found, warnings) = read(json!({"host": "a, b", "port": 5433, "api_urls": ["http://a", "http://b"]}));
+        let found = found.unwrap();
+        assert_eq!(found.addresses(), [("a".to_owned(), 5433), ("b".to_owned(), 5433)]);
+        assert_eq!((found.api_urls.len(), warnings.len()), (2, 0));
+        let (found, warnings) = read(json!({"host": "a,b", "api_urls": ["http://a"]}));
+        assert_eq!((found.unwrap().api_urls.len(), warnings.len()), (0, 1));
     }
 
     #[test]

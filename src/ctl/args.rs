@@ -2,7 +2,7 @@
 
 use super::complete::Completion;
 use super::member_args::{Member, Rotate, Token};
-use super::operation_args::{Operation, Upgrade};
+use super::operation_args::{Operation, SwitchCluster, Upgrade};
 use super::output::{Format, ReportFormat};
 use super::query_args::{Query, Watch};
 use super::select::RoleChoice;
@@ -85,7 +85,7 @@ impl Cli {
 fn with_group(command: clap::Command) -> clap::Command {
     if matches!(
         command.get_name(),
-        "raft" | "member" | "rotate" | "token" | "completion" | "demote-cluster" | "promote-cluster"
+        "raft" | "member" | "rotate" | "token" | "completion" | "demote-cluster" | "promote-cluster" | "switch-cluster"
     ) {
         return command;
     }
@@ -113,7 +113,7 @@ pub enum Command {
     List(List),
     /// List the members of a cluster that `patroni init` created, or remove one completely
     Member(Member),
-    /// Show, wait for or abort the current rolling restart, upgrade, rotation or removal
+    /// Show, wait for or abort the current rolling restart, upgrade, switch, rotation or removal
     Operation(Operation),
     /// Enter maintenance mode, in which there is no automatic failover
     Pause(Pause),
@@ -139,6 +139,8 @@ pub enum Command {
     Rotate(Rotate),
     /// Print the dynamic configuration as YAML
     ShowConfig(OneCluster),
+    /// Move the primary to a standby cluster without data loss; the old cluster follows it
+    SwitchCluster(SwitchCluster),
     /// Hand the leader role to a replica cleanly, now or at a scheduled time
     Switchover(Switchover),
     /// List, create or revoke the tokens for `patroni join`

@@ -1,4 +1,4 @@
-//! The options of `operation` and `upgrade`.
+//! The options of `operation`, `upgrade` and `switch-cluster`.
 
 use super::output::ReportFormat;
 use clap::Args;
@@ -11,7 +11,7 @@ pub struct Operation {
     /// Show the progress until the operation ends or needs a decision; exits with 1 if it fails
     #[arg(long)]
     pub wait: bool,
-    /// Stop a rolling restart, or return to the old version if the new one has not been started
+    /// Stop it. An upgrade or a switch is reverted if that is still possible
     #[arg(long)]
     pub abort: bool,
     /// Output format
@@ -39,6 +39,27 @@ pub struct Upgrade {
     /// Return to the kept standby, which loses all commits since the upgrade
     #[arg(long)]
     pub rollback: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct SwitchCluster {
+    /// The cluster that has the primary now
+    pub source: String,
+    /// Its standby cluster, which gets the primary
+    pub target: String,
+    /// Configuration of the target, if it has another DCS or other credentials. Environment variables do not apply to it
+    #[arg(long, value_name = "FILE")]
+    pub target_config_file: Option<std::path::PathBuf>,
+    /// The permanent slot on the target that the source will stream from. Default: the source's name
+    #[arg(long, value_name = "NAME")]
+    pub slot: Option<String>,
+    /// Only report obstacles; exits with 1 if there is one
+    #[arg(long)]
+    pub check: bool,
     /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,

@@ -33,6 +33,21 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
     let file = file.or_else(|| of_member().map(|_| CONFIG_FILE.into()));
     let config = CtlConfig::load(file.as_deref().map(Path::new), text_variables(), url.as_deref(), dcs::STORES);
     let config = config.map_err(|e| CtlError::message(e.to_string()))?;
+    let extent = extent(cli, config.citus.as_ref().map(|citus| citus.group));
+    Ok(of_config(config, extent, cli.insecure))
+}
+
+/// Reads the configuration of a second cluster. The environment describes the first, so it does not apply.
+///
+/// # Errors
+/// The configuration is unreadable or invalid.
+pub fn of_file(file: &Path, insecure: bool) -> Result<Setup, CtlError> {
+    let config = CtlConfig::load(Some(file), [], None, dcs::STORES).map_err(|e| CtlError::message(e.to_string()))?;
+    let extent = config.citus.as_ref().map_or(Extent::NoGroups, |citus| Extent::One(citus.group));
+    Ok(of_config(config, extent, insecure))
+}
+
+fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -42,12 +57,12 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
         Duration::from_secs(value.unwrap_or(10))
     };
     let mut ctl = config.ctl.clone();
-    ctl.insecure |= cli.insecure;
+    ctl.insecure |= insecure;
     let (budget, loop_wait) = (seconds("retry_timeout"), seconds("loop_wait"));
     let config = Rc::new(config);
     let (of_groups, of_nodes) = (Rc::clone(&config), Rc::clone(&config));
-    Ok(Setup {
-        extent: extent(cli, config.citus.as_ref().map(|citus| citus.group)),
+    Setup {
+        extent,
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
         name: config.tree.get("name").filter(|v| !v.is_null()).map(scope_text),
         ctl,
@@ -64,7 +79,7 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
             }
             other => Err(CtlError::message(format!("The configured DCS is {}, not raft", other.name()))),
         }),
-    })
+    }
 }
 
 /// `--group` implies a Citus cluster, even without a `citus` section.

@@ -93,6 +93,12 @@ pub enum Command {
         ttl: Duration,
         members: Vec<(String, String)>,
     },
+    /// GET /operation on the members of another cluster, within 2 s. [`Outcome::Operation`] is the first response that
+    /// has this `id`.
+    ReadOperation {
+        id: String,
+        api_urls: Vec<String>,
+    },
 
     // --- PostgreSQL ---
     /// Start a job. [`Outcome::JobStarted`], or [`Outcome::Conflict`] if another job is running. An immediate
@@ -166,6 +172,8 @@ pub enum Command {
         event: CallbackEvent,
         role: Role,
     },
+    /// Pause the PgBouncer pools of all members, and wait until they are idle or `pause_timeout` has passed.
+    PausePools,
     /// Activate the watchdog. Fails if it is required and cannot be activated. Feeding needs no command: it follows
     /// every renewal of the right to lead.
     WatchdogActivate,
@@ -234,6 +242,8 @@ pub enum Outcome {
     Status(Box<NodeStatus>),
     Slots(SlotReport),
     Task(TaskState),
+    /// The record of another cluster.
+    Operation(Box<Operation>),
 }
 
 impl Outcome {

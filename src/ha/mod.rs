@@ -28,6 +28,7 @@ pub mod sentence;
 pub mod short_leases;
 pub mod site_loss;
 mod slot_plan;
+pub mod switch;
 pub mod sync;
 pub mod upstream;
 pub mod view;

@@ -2,9 +2,11 @@
 //! refused. The members advance the record in `rules::operation`.
 
 use super::membership::{plan_removal, plan_rotation};
+use super::switch::{self, SwitchWish};
 use crate::cluster::membership::Rotated;
 use crate::cluster::operation::{
-    Direction, OperationKind, OperationState, Participant, RemovalStep, RollingRestart, Turn, Upgrade, UpgradeStep,
+    Direction, OperationKind, OperationState, Participant, RemovalStep, RollingRestart, Switch, SwitchStep, Turn,
+    Upgrade, UpgradeStep,
 };
 use crate::cluster::{Cluster, Member, Operation};
 use crate::config::Global;
@@ -31,6 +33,7 @@ pub enum Wish {
     Upgrade { to: u32, check_only: bool, keep: Option<String> },
     Rotate(Rotated),
     Remove { member: String },
+    Switch(SwitchWish),
 }
 
 impl Wish {
@@ -42,6 +45,7 @@ impl Wish {
             Self::Upgrade { .. } => "upgrade",
             Self::Rotate(_) => "rotate",
             Self::Remove { .. } => "remove",
+            Self::Switch(_) => "switch",
         }
     }
 }
@@ -76,7 +80,7 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
     }
     let leader = cluster.leader_member().ok_or("the cluster has no leader; see patronictl explain")?;
     // A rotation and a removal restart no server, and are needed when a member is broken.
-    let restarts = matches!(wish, Wish::Restart { .. } | Wish::Upgrade { .. });
+    let restarts = matches!(wish, Wish::Restart { .. } | Wish::Upgrade { .. } | Wish::Switch(_));
     for member in cluster.members.iter().filter(|_| restarts) {
         let name = &member.name;
         if member.data.scheduled_restart.is_some() {
@@ -110,6 +114,12 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
         }
         Wish::Remove { member } => {
             OperationKind::Remove(plan_removal(cluster, global, cluster.require_enrolled()?, member)?)
+        }
+        Wish::Switch(_) if situation.is_citus => {
+            return Err("the groups of a Citus cluster cannot be switched together".to_owned());
+        }
+        Wish::Switch(wish) => {
+            OperationKind::Switch(Box::new(switch::plan(cluster, global, &leader.name.to_string(), wish)?))
         }
     };
     let revision = cluster.operation.as_ref().and_then(|last| last.revision);
@@ -231,10 +241,25 @@ pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, String> {
             next.state = OperationState::Aborted
         }
         (OperationKind::Upgrade(upgrade), _) => next.state = act_on_upgrade(cluster, upgrade, action)?,
+        (OperationKind::Switch(switch), Action::Abort) => next.state = abort_switch(cluster, switch)?,
         (OperationKind::Unknown, _) => return Err("a newer agent began this operation; ask such a member".to_owned()),
         _ => return Err(format!("no upgrade is under way, but a {summary}")),
     }
     Ok(next)
+}
+
+/// Once the source has stopped, only the target can decide to go back. The source then stays a standby cluster.
+fn abort_switch(cluster: &Cluster, switch: &mut Switch) -> Result<OperationState, String> {
+    use SwitchStep::{Follow, Promote, Stopped};
+    let is_standby_cluster = cluster.config.as_ref().is_some_and(|config| config.data.contains_key("standby_cluster"));
+    match switch.step {
+        Stopped | Follow if !is_standby_cluster => Err("standby_cluster is being restored; try again".to_owned()),
+        Stopped | Follow | Promote => Ok(OperationState::Aborted),
+        _ => {
+            switch.step = SwitchStep::Revert;
+            Ok(OperationState::Running)
+        }
+    }
 }
 
 fn act_on_upgrade(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> Result<OperationState, String> {

@@ -27,7 +27,7 @@ pub use server::Server;
 use crate::cluster::operation::{TaskReport, UpgradeTask};
 use crate::cluster::{
     CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role, ServerCheckup,
-    ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
 };
 use crate::config::Settings;
 use crate::net::HttpOptions;
@@ -309,6 +309,11 @@ pub trait PostgresControl {
 
     /// Whether another member's server can be reached and is not in recovery.
     async fn accepts_writes(&self, server: &Upstream) -> bool;
+
+    /// Logs in to a server of another cluster.
+    async fn probe_remote(&self, host: &str, port: u16) -> ServerProbe {
+        ServerProbe::failed(host, port, "this kind of server cannot be probed".to_owned())
+    }
 
     /// Whether a server that is ahead on the same history has removed the WAL that this standby is waiting for.
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {

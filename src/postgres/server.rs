@@ -410,6 +410,10 @@ impl PostgresControl for Server {
         replication::accepts_writes(&self.instance, server).await
     }
 
+    async fn probe_remote(&self, host: &str, port: u16) -> crate::cluster::ServerProbe {
+        super::connection::remote_probe::probe(&self.instance, host, port).await
+    }
+
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
         super::connection::wal_probe::is_removed(&self.connection, upstream, from).await
     }

@@ -118,8 +118,10 @@ impl Gateway for Fake {
     }
 
     async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String> {
+        // Only the members of another cluster take part in operations.
+        let body = if request.url == "http://far:8008/operation" { r#"{"kinds":["switch"]}"# } else { "{}" }.into();
         self.with(|s| s.member_requests.push(request));
-        Ok(HttpResponse { status: 200, headers: Vec::new(), body: b"{}".to_vec() })
+        Ok(HttpResponse { status: 200, headers: Vec::new(), body })
     }
 
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {

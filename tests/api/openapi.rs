@@ -192,6 +192,9 @@ fn bodies(operation: &Operation, document: &Value) -> Vec<Option<String>> {
     if let Some(example) = operation.example(document) {
         bodies.extend([Some(example), Some("[]".into())]);
     }
+    if operation.name() == "POST /operation" {
+        bodies.push(Some(super::operation::switch(&json!({})).to_string()));
+    }
     if operation.name() == "POST /join" {
         let requests = [("", 15), ("", 16), ("x", 15), ("x", 15), ("x", 15), ("x", 15)];
         bodies.extend(requests.map(|(token, major)| Some(super::join::request(token, major).to_string())));

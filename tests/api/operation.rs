@@ -15,6 +15,15 @@ pub fn upgrade_at(state: &mut State, step: &str) {
     state.cluster.as_mut().unwrap().operation = Some(Arc::new(serde_json::from_value(record).unwrap()));
 }
 
+/// The check of a switch, with these changes.
+pub fn switch(changes: &Value) -> Value {
+    let servers = [json!({"host": "far", "port": 5432, "api_url": "http://far:8008/patroni"})];
+    let mut body =
+        json!({"kind": "switch", "side": "source", "check": true, "other": {"name": "far", "servers": servers}});
+    body.as_object_mut().unwrap().extend(changes.as_object().cloned().unwrap());
+    body
+}
+
 #[test]
 fn a_request_that_is_refused_writes_nothing() {
     let fake = Fake::new(snapshot());
@@ -28,6 +37,17 @@ fn a_request_that_is_refused_writes_nothing() {
         (json!({"kind": ["restart"]}), 400, "kind must be"),
         (json!({"kind": "upgrade", "to": "14"}), 412, "must be 16 or later"),
         (json!({"kind": "restart"}), 412, "b cannot take part"),
+        (switch(&json!({"side": "both"})), 400, "side must be"),
+        (switch(&json!({"check": false})), 400, "begin the switch on the target first"),
+        (switch(&json!({"id": "../x"})), 400, "id must be"),
+        (switch(&json!({"other": {"name": "far", "servers": []}})), 400, "other must have"),
+        (
+            switch(&json!({"other": {"name": "far", "servers": [{"host": "a,b", "port": 1, "api_url": "http://a"}]}})),
+            400,
+            "other must have",
+        ),
+        (switch(&json!({"side": "target"})), 412, "not a standby cluster"),
+        (switch(&json!({})), 412, "b cannot take part"),
     ] {
         let reply = ask(&server, "POST", "/operation", Some(body));
         assert!(reply.code == code && reply.body.contains(text), "{} {}", reply.code, reply.body);

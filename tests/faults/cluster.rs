@@ -439,7 +439,7 @@ pub fn call(node: usize, port: u16, method: &str, path: &str, body: Option<&Valu
     reply.map(|reply| reply.json()).unwrap_or_default()
 }
 
-fn signal_all(pids: &[u32], signal: &str) {
+pub fn signal_all(pids: &[u32], signal: &str) {
     if !pids.is_empty() {
         let mut command = Command::new("kill");
         command.arg(format!("-{signal}")).args(pids.iter().map(u32::to_string));

@@ -22,6 +22,7 @@ mod http;
 #[path = "../common/kube_api.rs"]
 #[allow(dead_code, reason = "shared with other tests")]
 mod kube_api;
+mod links;
 mod mix;
 mod net;
 mod prober;
@@ -32,6 +33,7 @@ mod record;
 mod runs;
 mod scenario;
 mod servers;
+mod sites;
 mod soak;
 mod store;
 mod workload;

@@ -72,6 +72,8 @@ pub enum Cut {
     Nodes,
     /// Between a node and one other node.
     Peer(usize),
+    /// Between a node and all nodes except these two. The clients in the hub still reach it.
+    Beyond([usize; 2]),
     /// This percentage of incoming packets is dropped.
     Lossy(u32),
 }
@@ -161,6 +163,10 @@ impl Network {
             Cut::Peer(other) => {
                 (format!("ip saddr {} drop", address(other)), format!("ip daddr {} drop", address(other)))
             }
+            Cut::Beyond([one, other]) => {
+                let near = format!("{{ {}, {}, {} }}", hub_address(), address(one), address(other));
+                (format!("iif != lo ip saddr != {near} drop"), format!("oif != lo ip daddr != {near} drop"))
+            }
             Cut::Lossy(percent) => (format!("iif != lo numgen random mod 100 < {percent} drop"), String::new()),
         };
         self.rules(
@@ -228,7 +234,7 @@ fn hub_address() -> IpAddr {
 }
 
 /// Runs a program with this input. The error contains its standard error.
-fn run(program: &str, arguments: &[&str], input: &str) -> Result<(), String> {
+pub fn run(program: &str, arguments: &[&str], input: &str) -> Result<(), String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| format!("{program}: {error}"))?;

@@ -14,6 +14,9 @@ impl Cluster {
         if self.options.failsafe && self.world.lock().rng.bool() {
             return self.outage().await;
         }
+        if self.options.sites && self.world.lock().rng.u32(0..4) == 0 {
+            return self.lose_site().await;
+        }
         let synchronous = self.options.synchronous.then(|| self.world.lock().rng.u32(0..6));
         match synchronous {
             Some(0) => return self.change_sync().await,

@@ -2,7 +2,6 @@
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND};
-use super::model_config::SyncWish;
 use super::service::TAKEOVER_BOUND;
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;
@@ -50,7 +49,7 @@ impl Cluster {
             (1, _) => drop(self.ask_for_switchover(None).await),
             (2, _) => self.fail_over(node).await,
             (3 | 4, _) if self.options.synchronous => {
-                let wish = SyncWish::draw(&mut self.world.lock().rng);
+                let wish = self.draw_sync();
                 self.set_sync(wish).await;
             }
             (5 | 6, _) if self.options.wipes => self.wipe().await,

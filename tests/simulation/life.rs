@@ -52,6 +52,8 @@ pub struct Options {
     pub returns_only: bool,
     /// Short leases are switched on and off.
     pub short_leases: bool,
+    /// The members are in several sites, which are lost at times.
+    pub sites: bool,
     /// The DCS is wiped at times, and members replace data directories that pg_rewind cannot repair.
     pub wipes: bool,
     /// A fixed sequence of events instead of random episodes.
@@ -125,6 +127,10 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
         let world = World::new(clock, options.seed, &names[..count]);
         world.lock().guards = options.guard != GuardLife::Absent;
         world.lock().failsafe.begin(options.failsafe, options.forgets);
+        if options.sites {
+            let layout = world.lock().rng.choice(super::sites::LAYOUTS).unwrap();
+            world.lock().sites = layout;
+        }
         let agents = (0..3).map(|_| None).collect();
         let cluster = Rc::new(Cluster {
             agents: RefCell::new(agents),

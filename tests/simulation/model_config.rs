@@ -49,9 +49,11 @@ pub struct SyncWish {
     pub mode: SynchronousMode,
     pub strict: bool,
     pub count: u32,
+    /// `synchronous_cross_site`.
+    pub sites: &'static str,
 }
 
-pub const NO_SYNC: SyncWish = SyncWish { mode: SynchronousMode::Off, strict: false, count: 1 };
+pub const NO_SYNC: SyncWish = SyncWish { mode: SynchronousMode::Off, strict: false, count: 1, sites: "any" };
 
 impl Default for SyncWish {
     fn default() -> Self {
@@ -66,7 +68,7 @@ impl SyncWish {
             3..6 => SynchronousMode::Quorum,
             _ => SynchronousMode::Off,
         };
-        Self { mode, strict: rng.u32(0..3) == 0, count: rng.u32(1..=2) }
+        Self { mode, strict: rng.u32(0..3) == 0, count: rng.u32(1..=2), ..NO_SYNC }
     }
 
     pub fn on(self) -> bool {
@@ -83,6 +85,7 @@ impl SyncWish {
         data.insert("synchronous_mode".to_owned(), mode);
         data.insert("synchronous_mode_strict".to_owned(), self.strict.into());
         data.insert("synchronous_node_count".to_owned(), self.count.into());
+        data.insert("synchronous_cross_site".to_owned(), self.sites.into());
     }
 
     fn of(data: &Map<String, Value>) -> Self {
@@ -93,18 +96,21 @@ impl SyncWish {
         };
         let count = data.get("synchronous_node_count").and_then(Value::as_u64).unwrap_or(1);
         let strict = data.get("synchronous_mode_strict").and_then(Value::as_bool).unwrap_or(false);
-        Self { mode, strict, count: u32::try_from(count).unwrap() }
+        Self { mode, strict, count: u32::try_from(count).unwrap(), ..NO_SYNC }
     }
 }
 
 fn global(data: &Map<String, Value>) -> Global {
     let sync = SyncWish::of(data);
-    let Global { ttl, loop_wait, retry_timeout, short_leases, .. } = Global::of_dynamic(data).0;
+    let Global { ttl, loop_wait, retry_timeout, short_leases, synchronous_cross_site, strict_placeholder, .. } =
+        Global::of_dynamic(data).0;
     Global {
         ttl,
         loop_wait,
         retry_timeout,
         short_leases,
+        synchronous_cross_site,
+        strict_placeholder,
         failsafe_mode: data.get("failsafe_mode").and_then(Value::as_bool).unwrap_or(false),
         pause: data.get("pause").and_then(Value::as_bool).unwrap_or(false),
         use_pg_rewind: true,
@@ -165,10 +171,11 @@ impl ConfigSource for ModelConfig {
 }
 
 /// The settings of a member.
-pub fn settings(name: &str, node: usize, dynamic: Map<String, Value>) -> Arc<Settings> {
+pub fn settings(name: &str, node: usize, site: Option<&str>, dynamic: Map<String, Value>) -> Arc<Settings> {
     Arc::new(test_settings::settings(|s| {
         name.clone_into(&mut s.name);
         s.scope = "sim".to_owned();
+        s.site = site.map(str::to_owned);
         s.global = global(&dynamic);
         s.restapi.connect_address = api_address(node);
         s.bootstrap = Some(Bootstrap { dcs: dynamic.clone(), ..Bootstrap::default() });

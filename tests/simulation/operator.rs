@@ -3,7 +3,6 @@
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP};
 use super::model_config::{REMOVE_DIVERGED, SyncWish, dynamic_for, failsafe};
-use patroni::config::settings::SynchronousMode;
 use patroni::ha::sync::names;
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -103,7 +102,7 @@ impl Cluster {
 
     /// Changes the synchronous mode at run time.
     pub async fn change_sync(&self) {
-        let wish = SyncWish::draw(&mut self.world.lock().rng);
+        let wish = self.draw_sync();
         self.set_sync(wish).await;
         self.heal("another synchronous mode", HEAL_BOUND).await;
     }
@@ -140,16 +139,13 @@ impl Cluster {
         let world = self.world.lock();
         let list = world.nodes[leader].server.data.as_ref().map(|d| d.sync_names.clone()).unwrap_or_default();
         let Ok(listed) = names::parse(&list) else { return Err(format!("an unreadable list {list}")) };
-        let all = world.members() - 1;
-        let count = (wish.count as usize).min(all);
-        let (voters, quorum) = match wish.mode {
-            SynchronousMode::Off => (0, 0),
-            SynchronousMode::On => (count, 0),
-            SynchronousMode::Quorum => (all, all - count),
-        };
+        let (waits, voters, preferred) = world.expected_standbys(wish, leader);
+        let chosen = preferred.iter().filter(|name| state.sync_standby.contains(name)).count();
+        if chosen < voters.min(preferred.len()) {
+            return Err(format!("the sync key names {:?} although {preferred:?} are preferred", state.sync_standby));
+        }
         let key = (state.leader, state.sync_standby.len(), state.quorum as usize);
-        let wanted = (wish.on().then(|| world.name(leader)), voters, quorum);
-        let waits = if wish.on() { count } else { 0 };
+        let wanted = (wish.on().then(|| world.name(leader)), voters, voters - waits);
         let same = listed.names == state.sync_standby.iter().collect();
         if (key.clone(), listed.num, same) == (wanted.clone(), waits, true) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! What `patronictl explain` predicts for the loss of the leader is what happens.
+//! What `patronictl explain` predicts for the loss of the leader, with its site, is what happens.
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND};
@@ -6,6 +6,7 @@ use super::model_peers::answer;
 use super::service::TAKEOVER_BOUND;
 use patroni::cluster::PeerStatus;
 use patroni::ha::forecast::succession;
+use patroni::ha::site_loss::site_losses;
 use std::time::Duration;
 
 impl Cluster {
@@ -20,7 +21,9 @@ impl Cluster {
         let world = self.world.lock();
         let settings = world.nodes[leader].snapshot.as_ref().unwrap().borrow().settings.clone();
         let position = world.nodes[leader].server.end().map(|end| end.lsn);
-        let forecast = succession(&cluster, &settings.global, position, &peers);
+        let losses = site_losses(&cluster, &settings.global, position, &peers, &[]);
+        let of_site = losses.into_iter().find_map(|loss| loss.failover);
+        let forecast = of_site.unwrap_or_else(|| succession(&cluster, &settings.global, position, &peers));
         if forecast.tied.is_empty() { forecast.next.into_iter().collect() } else { forecast.tied }
     }
 
@@ -41,14 +44,14 @@ impl Cluster {
         self.world.lock().idle = false;
         if let Some((leader, predicted)) = prediction {
             self.world.log(format!("explain predicts {predicted:?}"));
-            let lost = Fault::NodeLost(leader);
-            lost.begin(self);
+            let lost: Vec<Fault> = self.world.lock().site_of(leader).into_iter().map(Fault::NodeLost).collect();
+            lost.iter().for_each(|fault| fault.begin(self));
             let next = self.wait_for(TAKEOVER_BOUND + Duration::from_secs(30), || self.primary()).await;
             let next = next.map(|node| self.world.lock().name(node));
             if next.as_ref().map_or(!predicted.is_empty(), |name| !predicted.contains(name)) {
                 self.violate(format!("explain predicted {predicted:?}, but the next primary is {next:?}"));
             }
-            lost.end(self);
+            lost.iter().for_each(|fault| fault.end(self));
         }
         self.heal("a predicted failover", HEAL_BOUND).await;
     }

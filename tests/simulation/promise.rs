@@ -132,7 +132,10 @@ impl Inner {
     pub(super) fn note_protection(&mut self, now: Mono) {
         let leader = self.holder(now).filter(|_| self.promise.level == Level::NoLoss);
         for node in 0..self.members() {
-            let healthy = |leader: &usize| self.could_replicate(node, *leader, now - HEALTHY);
+            let healthy = |leader: &usize| {
+                self.could_replicate(node, *leader, now - HEALTHY)
+                    && self.may_be_synchronous(self.promise.wish.sites, node, *leader)
+            };
             let term = leader.filter(healthy).map(|leader| (leader, self.nodes[leader].acquired));
             // A key that is written ahead of a promotion, or needs the votes of all, says nothing about commits yet.
             let key = &self.published;

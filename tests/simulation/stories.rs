@@ -8,7 +8,7 @@ use patroni::config::settings::SynchronousMode;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const SYNC: SyncWish = SyncWish { mode: SynchronousMode::On, strict: false, count: 1 };
+const SYNC: SyncWish = SyncWish { mode: SynchronousMode::On, strict: false, count: 1, sites: "any" };
 /// The time for the leader key to expire and for a standby to take over.
 const FAILOVER: Duration = Duration::from_secs(120);
 

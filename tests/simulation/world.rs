@@ -87,6 +87,7 @@ pub struct Inner {
     pub switchovers: u64,
     pub published: Published,
     pub foreign: Option<Foreign>,
+    pub sites: super::sites::Layout,
     /// Clients write nothing.
     pub idle: bool,
     /// Since when there has been no primary although a member is fit to lead.
@@ -157,6 +158,7 @@ impl World {
             published: Published::default(),
             foreign: None,
             idle: false,
+            sites: [None; 3],
             leaderless_since: None,
             standby: Standby { remote: names.iter().position(|name| *name == REMOTE), ..Standby::default() },
             fenced: 0,

@@ -48,7 +48,10 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::WriteTimeline(_)
         | Command::WriteOperation(_)
         | Command::DeleteSync(_) => Route::Store,
-        Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::CallFailsafe { .. } => Route::Peers,
+        Command::PollPeers(_)
+        | Command::PollPeersAndLost { .. }
+        | Command::CallFailsafe { .. }
+        | Command::ReadOperation { .. } => Route::Peers,
         Command::StartJob(_)
         | Command::CancelJob
         | Command::SetRole(_)
@@ -65,6 +68,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::QueryCheckpointEnd { .. }
         | Command::ReadHistory(_)
         | Command::RunTask(_)
+        | Command::PausePools
         | Command::QueryArchiving => Route::Server,
         Command::SyncSlots(_) => Route::Slots,
         Command::SetSyncNames(_) | Command::ProduceWal => Route::Sync,
@@ -92,7 +96,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::WriteTimeline(_)
         | Command::WriteOperation(_)
         | Command::DeleteSync(_) => one_try(global),
-        Command::PollPeers(_) | Command::PollPeersAndLost { .. } => PEER_BUDGET,
+        Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::ReadOperation { .. } => PEER_BUDGET,
         Command::CallFailsafe { .. } => FAILSAFE_BUDGET,
         Command::QueryLeader(_) | Command::QueryCheckpointEnd { .. } => LONG_STEP_BUDGET,
         Command::StartJob(_)
@@ -110,6 +114,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::ReadHistory(_)
         | Command::RunTask(_)
         | Command::QueryArchiving
+        | Command::PausePools
         | Command::SyncSlots(_)
         | Command::SetSyncNames(_)
         | Command::ProduceWal => STEP_BUDGET,

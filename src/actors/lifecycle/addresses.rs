@@ -173,6 +173,7 @@ impl Addresses {
     /// The recipients of the REST API's requests.
     pub(super) fn rest_lines(
         session: &Addr<DcsSession>,
+        supervisor: &Addr<PostgresSupervisor>,
         helpers: &Helpers,
         coordinator: &Addr<Coordinator>,
         config: &Addr<ConfigStore>,
@@ -188,6 +189,7 @@ impl Addresses {
             checkup: helpers.monitor.clone().recipient(),
             peers: helpers.peers.clone().recipient(),
             pools: clients.clone().recipient(),
+            probe: supervisor.clone().recipient(),
             reload: config.clone().recipient(),
             groups: helpers.citus.as_ref().map(|manager| manager.clone().recipient()),
             citus: helpers.citus.as_ref().map(|manager| manager.clone().recipient()),
@@ -198,7 +200,14 @@ impl Addresses {
     pub(super) fn connect(&self) {
         let (session, helpers) = (&self.session, &self.helpers);
         self.coordinator.do_send(Self::partners(session, &self.supervisor, helpers, &self.config));
-        self.lines.send_replace(Self::rest_lines(session, helpers, &self.coordinator, &self.config, &self.clients));
+        self.lines.send_replace(Self::rest_lines(
+            session,
+            &self.supervisor,
+            helpers,
+            &self.coordinator,
+            &self.config,
+            &self.clients,
+        ));
         self.supervisor.do_send(PausePoolsBy(self.clients.clone().recipient()));
         session.do_send(WatchStore(self.coordinator.clone().recipient()));
         if let Some(manager) = &helpers.citus {

@@ -253,7 +253,8 @@ fn assemble(
         &supervisor,
         &snapshots,
     );
-    let (lines, line_ends) = watch::channel(Addresses::rest_lines(&session, &helpers, &coordinator, &config, &clients));
+    let (lines, line_ends) =
+        watch::channel(Addresses::rest_lines(&session, &supervisor, &helpers, &coordinator, &config, &clients));
     let (journal, history) = journal.with_history(snapshots.clone());
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
     let stop = lifecycle.clone();

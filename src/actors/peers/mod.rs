@@ -1,15 +1,16 @@
-//! Concurrent requests to the REST API of other members: status polls and failsafe calls.
+//! Concurrent requests to the REST API of other members: status polls, failsafe calls and the record of a switch.
 
 pub mod http;
 
 use super::messages::{Execute, Executed};
 use crate::clock::Clock;
-use crate::cluster::{FailsafeAnswer, PeerStatus};
+use crate::cluster::{FailsafeAnswer, Operation, PeerStatus};
 use crate::ha::{Command, Outcome};
 use crate::types::Lsn;
 use actix::{Actor, Context, Handler, Message};
 use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde_json::Value;
 use std::pin::pin;
 use std::sync::Arc;
@@ -93,6 +94,7 @@ impl Handler<Execute> for Peers {
                     let answers = call_all(transport.as_ref(), &call.to_json(), members, msg.budget).await;
                     Outcome::Failsafe { until, answers }
                 }
+                Command::ReadOperation { id, api_urls } => read_operation(transport.as_ref(), id, api_urls).await,
                 other => Outcome::Failed(format!("not a command for peers: {other:?}")),
             };
             msg.reply.do_send(Executed { ticket: msg.ticket, outcome });
@@ -177,6 +179,24 @@ async fn ask(transport: &dyn PeerTransport, clock: &Clock, name: &str, url: &str
             PeerStatus::unreachable(name)
         }
     }
+}
+
+async fn read_operation(transport: &dyn PeerTransport, id: &str, api_urls: &[String]) -> Outcome {
+    let read = async |url: String| {
+        let body = transport.get(&url, POLL_TIMEOUT).await.map_err(|error| format!("GET {url}: {error}"))?;
+        let mut body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let record = body.get_mut("operation").and_then(|it| serde_json::from_value::<Operation>(it.take()).ok());
+        record.filter(|record| record.id == id).ok_or(format!("{url} does not show the operation"))
+    };
+    let mut reads: FuturesUnordered<_> = api_urls.iter().map(|url| read(endpoint(url, "operation"))).collect();
+    let mut error = String::new();
+    while let Some(result) = reads.next().await {
+        match result {
+            Ok(record) => return Outcome::Operation(Box::new(record)),
+            Err(text) => error = text,
+        }
+    }
+    Outcome::Unreachable(error)
 }
 
 /// Calls all members concurrently, with two attempts each within the budget.

@@ -10,7 +10,7 @@ use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{ReadStore, StoreWrite, WriteStore};
 use crate::actors::journal::explain;
 use crate::actors::journal::recorder::Recorder;
-use crate::actors::messages::{Ask, AskStatus, HearPrimary, Told};
+use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, Told};
 use crate::actors::monitor::checkup::AskCheckup;
 use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
 use crate::api::ui::history::{Event, History, Latest};
@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
-    WorkerChange, WorkerEvent,
+    ServerProbe, WorkerChange, WorkerEvent,
 };
 use crate::config::Global;
 use crate::config::settings::WatchdogMode;
@@ -50,6 +50,8 @@ const CHECKUP_STORE_TIMEOUT: Duration = Duration::from_secs(4);
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The coordinator handles a failsafe call between two steps of a cycle. The caller waits 2 s.
 const HEAR_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Two login attempts and two queries.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 const PARCEL_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -72,6 +74,8 @@ pub struct Lines {
     pub peers: Recipient<AskPeers>,
     pub reload: Recipient<ReloadLocal>,
     pub pools: Recipient<PausePools>,
+    /// Supervisor: logins to another cluster.
+    pub probe: Recipient<ProbeServers>,
     /// Citus manager, in a Citus cluster.
     pub citus: Option<Recipient<HearWorker>>,
     /// Citus manager: the clusters of all groups.
@@ -298,6 +302,10 @@ impl Gateway for RestGateway {
         let answer = self.lines().pools.send(PausePools(leader));
         let answer = tokio::time::timeout(limit + HEAR_TIMEOUT, answer).await.ok().and_then(Result::ok);
         answer.unwrap_or_else(|| Err(SILENT_AGENT.to_owned()))
+    }
+
+    async fn probe_servers(&self, servers: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
+        tokio::time::timeout(PROBE_TIMEOUT, self.lines().probe.send(ProbeServers(servers))).await.ok()?.ok()
     }
 
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError> {

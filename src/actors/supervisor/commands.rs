@@ -2,6 +2,7 @@
 
 use super::server::{Server, bounded};
 use super::{jobs, tasks};
+use crate::actors::client_manager::PauseAllPools;
 use crate::actors::messages::Wake;
 use crate::cluster::{Role, StopMode, Upstream};
 use crate::ha::{Command, Job, Outcome};
@@ -62,6 +63,13 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         Command::QueryCheckpointEnd { timeline, lsn } => answer(control.record_end(timeline, lsn).await, Outcome::Lsn),
         Command::ReadHistory(timeline) => answer(control.history(timeline).await, Outcome::History),
         Command::QueryArchiving => Outcome::Archiving(control.archives().await),
+        Command::PausePools => {
+            let manager = server.pools.borrow().clone();
+            if let Some(manager) = manager {
+                manager.send(PauseAllPools { is_own_stop: false }).await.ok();
+            }
+            Outcome::Ok
+        }
         other => Outcome::Failed(format!("not a command for the postgres supervisor: {other:?}")),
     }
 }

@@ -14,17 +14,18 @@ mod tests;
 use super::citus::AnnounceTo;
 use super::client_manager::PausePoolsBy;
 use super::messages::{
-    Execute, Executed, LocalReread, Observe, Observed, RoleSettingsChanged, ServerMoved, SettingsChanged, StatusSeen,
-    Wake,
+    Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved, SettingsChanged,
+    StatusSeen, Wake,
 };
 use super::supervisor::commands::{AFTER_RELOAD, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
 use crate::clock::Clock;
-use crate::cluster::{CallbackEvent, DataDir, PgState, Role, ServerFacts};
+use crate::cluster::{CallbackEvent, DataDir, PgState, Role, ServerFacts, ServerProbe};
 use crate::config::Settings;
 use crate::ha::{Command, Outcome};
 use crate::postgres::{PgError, PostgresControl};
-use actix::{Actor, AsyncContext, Context, Handler, Recipient};
+use actix::{Actor, AsyncContext, Context, Handler, Recipient, ResponseFuture};
+use futures_util::future::join_all;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -152,6 +153,15 @@ impl Handler<Execute> for PostgresSupervisor {
             let outcome = execute(&server, message.command, message.budget).await;
             message.reply.do_send(Executed { ticket: message.ticket, outcome });
         });
+    }
+}
+
+impl Handler<ProbeServers> for PostgresSupervisor {
+    type Result = ResponseFuture<Vec<ServerProbe>>;
+
+    fn handle(&mut self, message: ProbeServers, _: &mut Self::Context) -> Self::Result {
+        let control = Rc::clone(&self.server.control);
+        Box::pin(async move { join_all(message.0.iter().map(|(host, port)| control.probe_remote(host, *port))).await })
     }
 }
 

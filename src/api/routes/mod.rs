@@ -8,6 +8,7 @@ mod operation;
 mod pgbouncer;
 mod reinitialize;
 mod restart;
+mod switch;
 mod switchover;
 mod table;
 mod ui;
@@ -180,6 +181,7 @@ impl Call<'_> {
             Route::Operation => Box::pin(operation::handle(self, payload)).await,
             Route::Join => Box::pin(join::handle(self, payload)).await,
             Route::Parcel => operation::parcel(self, payload).await,
+            Route::Probe => Box::pin(switch::probe(self, payload)).await,
             // As in Patroni, this has no effect on a platform with signals.
             Route::Sigterm => {
                 self.authorize(MembersCount::AsConfigured).await?;

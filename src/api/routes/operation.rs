@@ -1,6 +1,6 @@
 //! The stored operation: GET, POST, PATCH and DELETE /operation, and POST /parcel.
 
-use super::{Call, Refusal, info, refusal};
+use super::{Call, Refusal, info, refusal, switch};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
@@ -80,7 +80,8 @@ pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
             let member = given("member").and_then(Value::as_str).ok_or("member must be a member's name")?;
             (Wish::Remove { member: abridged(member) }, ["member"].as_slice())
         }
-        _ => return Err("kind must be restart, upgrade, rotate or remove".to_owned()),
+        Some("switch") => (Wish::Switch(switch::wish(body, flag("check")?)?), switch::KEYS.as_slice()),
+        _ => return Err("kind must be restart, upgrade, rotate, remove or switch".to_owned()),
     };
     // A misspelt `check` must not start an upgrade.
     match body.keys().find(|key| !keys.contains(&key.as_str()) && !["kind", "requested_by"].contains(&key.as_str())) {
@@ -104,22 +105,31 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         .get("requested_by")
         .and_then(Value::as_str)
         .map_or(address.clone(), |name| format!("{} from {address}", abridged(name)));
-    let id = format!("{:016x}", fastrand::u64(..));
+    let of_switch = if let Wish::Switch(wish) = &wish { Some(wish) } else { None };
+    let id = of_switch.and_then(|wish| wish.id.clone()).unwrap_or_else(|| format!("{:016x}", fastrand::u64(..)));
     let operation = operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason))?;
     // A removal must work while members are unreachable.
     let must_ask = |member: &&Member| member.name != settings.name.as_str() && operation.removal().is_none();
     let others = cluster.members.iter().filter(must_ask);
-    let answers = join_all(others.map(|member| can_take_part(call, member, wish.kind()))).await;
+    let others = others.map(|member| (member.name.as_str(), member.data.api_url.as_deref().unwrap_or_default()));
+    let remote =
+        of_switch.iter().flat_map(|wish| &wish.other.servers).map(|it| (it.api_url.as_str(), it.api_url.as_str()));
+    let answers = join_all(others.chain(remote).map(|(name, url)| can_take_part(call, name, url, wish.kind()))).await;
     answers.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
+    if let Some(wish) = of_switch {
+        let lost_slots = switch::check(call, &cluster, wish).await?;
+        if wish.check_only {
+            return Ok(Reply::json(200, &json!({"lost_slots": lost_slots})));
+        }
+    }
     match write(call, &operation).await? {
         Some(reply) => Ok(reply),
         None => Err(refusal(409, "another operation has just begun; see patronictl operation")),
     }
 }
 
-async fn can_take_part(call: &Call<'_>, member: &Member, kind: &str) -> Result<(), String> {
-    let name = &member.name;
-    let url = format!("{}/operation", member.data.api_url.as_deref().and_then(origin::of_api_url).unwrap_or_default());
+async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -> Result<(), String> {
+    let url = format!("{}/operation", origin::of_api_url(api_url).unwrap_or_default());
     let request = MemberRequest { method: "GET", url, timeout: MEMBER_TIMEOUT, ..MemberRequest::default() };
     let answer =
         call.app.gateway.ask_member(request).await.map_err(|error| format!("{name} does not respond: {error}"))?;

@@ -56,6 +56,8 @@ pub enum Route {
     Operation,
     /// POST /parcel
     Parcel,
+    /// POST /probe
+    Probe,
     /// GET and POST /join
     Join,
     /// The page and its data.
@@ -80,7 +82,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the whole path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 37] = [
+pub const ROUTES: [(&str, &str, Route); 38] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -110,6 +112,7 @@ pub const ROUTES: [(&str, &str, Route); 37] = [
     ("PATCH", "operation", Route::Operation),
     ("DELETE", "operation", Route::Operation),
     ("POST", "parcel", Route::Parcel),
+    ("POST", "probe", Route::Probe),
     ("GET", "join", Route::Join),
     ("POST", "join", Route::Join),
     ("GET", "ui", Route::Ui(Ui::Page)),

@@ -3,11 +3,13 @@
 
 mod members;
 mod restart;
+mod switch;
 mod task;
 mod upgrade;
 
 pub use members::{Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
+pub use switch::{OtherCluster, RemoteServer, Side, StopPoint, Switch, SwitchStep};
 pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
 pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest};
 
@@ -16,7 +18,7 @@ use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
 /// The kinds that this agent can take part in.
-pub const OPERATION_KINDS: [&str; 4] = ["restart", "upgrade", "rotate", "remove"];
+pub const OPERATION_KINDS: [&str; 5] = ["restart", "upgrade", "rotate", "remove", "switch"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -51,6 +53,7 @@ pub enum OperationKind {
     Upgrade(Box<Upgrade>),
     Rotate(Rotate),
     Remove(Removal),
+    Switch(Box<Switch>),
     /// Written by a newer agent. This one does not change it.
     #[serde(other)]
     Unknown,
@@ -113,10 +116,20 @@ impl Operation {
         }
     }
 
+    /// The state of the switch between two clusters, if this is one.
+    #[must_use]
+    pub fn switch(&self) -> Option<&Switch> {
+        match &self.kind {
+            OperationKind::Switch(switch) => Some(switch),
+            _ => None,
+        }
+    }
+
     /// Whether the primary is stopped on purpose, so that clients should wait for it.
     #[must_use]
     pub fn holds_clients(&self) -> bool {
-        self.is_running() && self.upgrade().is_some_and(|upgrade| upgrade.step.has_no_primary())
+        let is_upgrading = self.upgrade().is_some_and(|upgrade| upgrade.step.has_no_primary());
+        self.is_running() && (is_upgrading || self.switch().is_some_and(Switch::holds_clients))
     }
 
     /// Such as `rolling restart`.
@@ -127,6 +140,7 @@ impl Operation {
             OperationKind::Upgrade(upgrade) => upgrade.title(),
             OperationKind::Rotate(rotate) => rotate.title().to_owned(),
             OperationKind::Remove(removal) => format!("removal of {}", removal.member),
+            OperationKind::Switch(switch) => switch.title(),
             OperationKind::Unknown => "operation of an unknown kind".to_owned(),
         }
     }
@@ -146,6 +160,7 @@ impl Operation {
             (OperationState::Running, OperationKind::Upgrade(upgrade)) => upgrade.progress(),
             (OperationState::Running, OperationKind::Rotate(rotate)) => rotate.progress().to_owned(),
             (OperationState::Running, OperationKind::Remove(removal)) => removal.progress().to_owned(),
+            (OperationState::Running, OperationKind::Switch(switch)) => switch.progress(),
             (OperationState::Running, OperationKind::Unknown) => "running".to_owned(),
         }
     }

@@ -152,6 +152,8 @@ const STANDBY_CLUSTER: &[Key] = &[
     key("create_replica_methods", TEXTS, "how the standby leader is cloned; `basebackup` if unset")
         .checked()
         .takes(Change::Next),
+    key("api_urls", TEXTS, "the REST API of each host; `proxy` and `pgbouncer` then lead to the remote primary")
+        .checked(),
     key("archive_cleanup_command", TEXT, "as in PostgreSQL").checked(),
     key("recovery_min_apply_delay", TEXT, "as in PostgreSQL; applies to the standby leader only").checked(),
 ];

@@ -62,8 +62,14 @@ async fn change(context: &mut Context<'_>, name: &str, force: bool, aim: &Aim) -
     if member.and_then(|m| m.data.role) == Some(aim.role()) {
         return Err(CtlError::message("Cluster is already in the required state"));
     }
+    if let Some(switch) = cluster.running_operation().filter(|operation| operation.switch().is_some()) {
+        let summary = switch.summary();
+        return Err(CtlError::message(format!("a switch is under way ({summary}); see patronictl operation")));
+    }
     context.console.line("Current cluster topology");
     context.console.write(&rows::members(&clusters, name, false, Format::Pretty));
+    let section = if let Aim::Standby(section) = aim { Some(section) } else { None };
+    super::probe::report(context, cluster, section).await;
     if !force && !context.console.confirm(&format!("Are you sure you want to {stem}e {name} cluster?"))? {
         return Err(CtlError::message(format!("Aborted cluster {stem}ion")));
     }

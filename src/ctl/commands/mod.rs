@@ -10,12 +10,14 @@ mod list;
 mod member;
 mod operation;
 mod pause;
+mod probe;
 mod query;
 mod raft;
 mod reinit;
 mod reload;
 mod remove;
 mod restart;
+mod switch_cluster;
 mod switchover;
 mod token;
 mod upgrade;
@@ -62,6 +64,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Restart(args) => restart::run(context, args).await,
         Command::Resume(args) => pause::run(context, args, false).await,
         Command::ShowConfig(args) => config::show(context, args).await,
+        Command::SwitchCluster(args) => switch_cluster::run(context, args).await,
         Command::Switchover(args) => switchover::switchover(context, args).await,
         Command::Topology(args) => list::topology(context, args).await,
         Command::Upgrade(args) => upgrade::run(context, args).await,

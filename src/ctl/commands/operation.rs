@@ -76,13 +76,25 @@ pub(super) async fn begin(context: &mut Context<'_>, name: &str, mut body: Value
     send(context, name, Method::POST, Some(&body)).await
 }
 
-/// Sends a request to the first member that can be reached, and returns the record after it.
+/// Sends a request, and returns the record after it.
 pub(super) async fn send(
     context: &mut Context<'_>,
     name: &str,
     method: Method,
     body: Option<&Value>,
 ) -> Result<Operation, CtlError> {
+    let answer = request(context, name, method, body).await?;
+    let record = answer.get("operation").and_then(|record| serde_json::from_value(record.clone()).ok());
+    record.ok_or_else(|| CtlError::message("the response has no operation; see patronictl operation"))
+}
+
+/// Sends a request to the first member that can be reached, and returns the response if it was accepted.
+pub(super) async fn request(
+    context: &mut Context<'_>,
+    name: &str,
+    method: Method,
+    body: Option<&Value>,
+) -> Result<Value, CtlError> {
     let cluster = context.load(name).await?;
     for member in select::leader_first(&cluster) {
         let answer = match context.request(member, method.clone(), "operation", body, QUICK).await {
@@ -92,8 +104,7 @@ pub(super) async fn send(
                 continue;
             }
         };
-        let record = answer.json().and_then(|body| serde_json::from_value(body.get("operation")?.clone()).ok());
-        return record.filter(|_| answer.status == 202).ok_or_else(|| {
+        return answer.json().filter(|_| matches!(answer.status, 200 | 202)).ok_or_else(|| {
             CtlError::message(match answer.status {
                 400 | 409 | 412 => answer.text(),
                 501 => format!(

@@ -75,7 +75,7 @@ const STAGES: [Stage; 17] = [
         says: "a newly started agent that sees no other member delays the leader race",
         run: race::await_members,
     },
-    Stage { name: "operation", says: "do this member's part of a rolling restart or an upgrade", run: operation::rule },
+    Stage { name: "operation", says: "do this member's part of a stored operation", run: operation::rule },
     Stage { name: "demotion", says: "continue a demotion (stop, release the lock, wait, follow)", run: demote::rule },
     Stage {
         name: "job in progress",

@@ -32,6 +32,10 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) write_timeline: Option<Outcome>,
     /// The state of any task. By default it is running.
     pub(in crate::ha) task: Option<operation::TaskState>,
+    /// The record of the other cluster in a switch. By default it is unreachable.
+    pub(in crate::ha) other_record: Option<Operation>,
+    pub(in crate::ha) write_operation: Option<Outcome>,
+    pub(in crate::ha) write_config: Option<Outcome>,
     /// The server of the former leader accepts writes.
     pub(in crate::ha) writable: bool,
     pub(in crate::ha) set_names: Option<Outcome>,
@@ -166,7 +170,12 @@ impl World {
             },
             Command::WriteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Written(Revision(77))),
             Command::WriteTimeline(_) => self.write_timeline.clone().unwrap_or(Outcome::Written(Revision(78))),
-            Command::WriteOperation(_) => Outcome::Written(Revision(79)),
+            Command::WriteOperation(_) => self.write_operation.clone().unwrap_or(Outcome::Written(Revision(79))),
+            Command::WriteConfig { .. } => self.write_config.clone().unwrap_or(Outcome::Ok),
+            Command::ReadOperation { .. } => match &self.other_record {
+                Some(record) => Outcome::Operation(Box::new(record.clone())),
+                None => Outcome::Unreachable("no".to_owned()),
+            },
             Command::RunTask(_) => Outcome::Task(self.task.clone().unwrap_or(operation::TaskState::Running)),
             Command::ProbeServer(_) => Outcome::Writable(self.writable),
             Command::DeleteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Ok),

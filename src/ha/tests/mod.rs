@@ -22,6 +22,7 @@ mod standby_cluster;
 mod standby_demotion;
 mod steady;
 mod strict_names;
+mod switch;
 mod sync;
 mod sync_takeover;
 mod together;

@@ -8,6 +8,7 @@ pub mod options;
 pub mod passfile;
 pub mod pgpass;
 pub mod readiness;
+pub mod remote_probe;
 pub mod replication;
 pub mod session;
 pub(super) mod session_defaults;

@@ -281,7 +281,7 @@ pub fn member_connection(instance: &Instance, member: &Upstream, user: &crate::c
 
 /// The user for queries on the leader, normally the rewind user. Before 11 that is the superuser, so without
 /// `use_pg_rewind` the replication user is used, to avoid requiring remote superuser access.
-fn leader_login(instance: &Instance) -> crate::config::settings::PgUser {
+pub(super) fn leader_login(instance: &Instance) -> crate::config::settings::PgUser {
     let settings = instance.settings();
     let old = instance.major_version().is_some_and(|v| !v.at_least(110_000));
     let global = &settings.global;

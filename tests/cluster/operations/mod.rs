@@ -1,8 +1,10 @@
-//! Stored operations: the rolling restart and the major upgrade.
+//! Stored operations: the rolling restart, the major upgrade and the switch between two clusters.
 
 mod clients;
 mod kills;
 mod restart;
+mod switch;
+mod switch_kills;
 mod upgrade;
 mod versions;
 

@@ -113,7 +113,7 @@ async fn checkpoint(context: &JobContext, limit: Option<Duration>) -> Result<(),
 async fn pause_pools(context: &JobContext) {
     let Some(manager) = context.server.pools.borrow().clone() else { return };
     tokio::select! {
-        _ = manager.send(PauseAllPools) => {}
+        _ = manager.send(PauseAllPools { is_own_stop: true }) => {}
         () = context.cancelled() => {}
     }
 }

@@ -2,6 +2,7 @@
 //! server. It changes the record by compare-and-swap, and each of its steps can be repeated.
 
 mod restart;
+mod switch;
 mod upgrade;
 
 use crate::cluster::Operation;
@@ -31,6 +32,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     match &operation.kind {
         OperationKind::Restart(state) => restart::advance(cycle, &operation, state),
         OperationKind::Upgrade(state) => upgrade::advance(cycle, &operation, state),
+        OperationKind::Switch(state) => switch::advance(cycle, &operation, state),
         // See `ha::membership`.
         OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => Ok(None),
     }

@@ -1,0 +1,148 @@
+//! A switch between two clusters. docs/operations.md describes its steps.
+//!
+//! Only a compare-and-swap of the target's record leads to `Promote` or to `Revert`. The target chooses `Promote` only
+//! after it has read `Stopped` from the source, and the source leaves `Stopped` for `Revert` only after it has read
+//! `Revert` from the target. So at most one of the two has a primary.
+
+mod source;
+mod target;
+
+use super::{POLL, RETRY, time_in};
+use crate::cluster::Operation;
+use crate::cluster::operation::{OperationKind, OperationState, Side, Switch, SwitchStep};
+use crate::config::{patch, permanent_slots_key};
+use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
+use crate::ha::memory::{DemoteMode, ServerClaim};
+use crate::ha::rules::demote;
+use crate::ha::{Command, Outcome, Rule};
+use serde_json::{Map, Value};
+use std::time::Duration;
+
+/// How often a leader checks the other cluster while clients wait.
+const QUICK_POLL: Duration = Duration::from_millis(50);
+/// For a checkpoint, and for the stop of the primary.
+const LONG_TIMEOUT: Duration = Duration::from_mins(15);
+
+/// The record as this cycle has read it.
+#[derive(Clone, Copy)]
+struct Record<'r> {
+    operation: &'r Operation,
+    switch: &'r Switch,
+}
+
+/// The record of the other cluster.
+struct Other {
+    switch: Switch,
+    is_running: bool,
+    error: Option<String>,
+}
+
+pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, switch: &Switch) -> Maybe {
+    let record = Record { operation, switch };
+    if record.operation.holds_clients() {
+        // The routes of every member depend on the step.
+        cycle.wake_within(POLL);
+    }
+    match switch.side {
+        Side::Source => source::rule(cycle, record),
+        Side::Target => target::rule(cycle, record),
+    }
+}
+
+impl Record<'_> {
+    fn other_name(&self) -> &str {
+        &self.switch.other.name
+    }
+
+    /// For how long this member has seen this step in this situation.
+    fn elapsed(&self, cycle: &mut Cycle<'_>, situation: &str) -> Duration {
+        time_in(cycle, self.operation, &format!("{:?} {situation}", self.switch.step))
+    }
+
+    fn read_other(&self, cycle: &mut Cycle<'_>) -> Result<Result<Other, String>, Stop> {
+        let api_urls = self.switch.other.servers.iter().map(|server| server.api_url.clone()).collect();
+        Ok(match cycle.ask(Command::ReadOperation { id: self.operation.id.clone(), api_urls })? {
+            Outcome::Operation(found) => match found.switch().filter(|other| other.side != self.switch.side) {
+                Some(switch) => {
+                    Ok(Other { switch: switch.clone(), is_running: found.is_running(), error: found.error.clone() })
+                }
+                None => Err("its record is not that of the other side".to_owned()),
+            },
+            failure => Err(describe(&failure)),
+        })
+    }
+
+    /// Writes the record with this change. Returns whether that succeeded.
+    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Switch)) -> Result<bool, Stop> {
+        self.write_as(cycle, self.operation.clone(), change)
+    }
+
+    fn write_as(&self, cycle: &mut Cycle<'_>, head: Operation, change: impl FnOnce(&mut Switch)) -> Result<bool, Stop> {
+        let mut next = self.switch.clone();
+        change(&mut next);
+        super::write(cycle, Operation { kind: OperationKind::Switch(Box::new(next)), ..head })
+    }
+
+    fn revert(&self, cycle: &mut Cycle<'_>, error: String) -> Result<bool, Stop> {
+        let head = Operation { error: Some(error), ..self.operation.clone() };
+        self.write_as(cycle, head, |next| next.step = SwitchStep::Revert)
+    }
+
+    fn end(&self, cycle: &mut Cycle<'_>, error: Option<String>) -> Result<bool, Stop> {
+        let state = match (&error, self.switch.step) {
+            (Some(_), _) => OperationState::Failed,
+            (None, SwitchStep::Revert) => OperationState::Aborted,
+            (None, _) => OperationState::Done,
+        };
+        self.write_as(cycle, Operation { state, error, ..self.operation.clone() }, |_| ())
+    }
+
+    /// Ends the cycle without the usual rules, so no server is started or promoted and no election is held.
+    fn hold(&self, cycle: &mut Cycle<'_>) -> Maybe {
+        let leads = cycle.facts.has_lock && cycle.renew()?.is_some();
+        let may_write = leads && !matches!(self.switch.step, SwitchStep::Stopped | SwitchStep::Follow);
+        if cycle.facts.is_primary && !may_write && !cycle.facts.paused {
+            demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+            return Ok(Some(Rule::LostLockDemoted));
+        }
+        Ok(Some(self.held(cycle)))
+    }
+
+    fn held(&self, cycle: &mut Cycle<'_>) -> Rule {
+        cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
+        Rule::Operation(cycle.cluster.operation.as_deref().unwrap_or(self.operation).summary())
+    }
+}
+
+impl Other {
+    /// Why the other cluster has gone back, if it has.
+    fn refusal(&self, name: &str) -> Option<String> {
+        let reason = self.error.as_deref().unwrap_or("it was aborted there");
+        (self.switch.step == SwitchStep::Revert).then(|| format!("{name} has reverted the switch: {reason}"))
+    }
+}
+
+/// Compare-and-swaps the dynamic configuration, and returns whether that succeeded. The settings of this cycle are out
+/// of date afterwards.
+fn write_config(cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Map<String, Value>)) -> Result<bool, Stop> {
+    let Some(config) = cycle.cluster.config.clone() else { return Ok(false) };
+    let mut data = (*config.data).clone();
+    change(&mut data);
+    let outcome = cycle.ask(Command::WriteConfig { data, expect: Some(config.revision) })?;
+    if !matches!(outcome, Outcome::Ok | Outcome::Conflict) {
+        cycle.warn(format!("Could not write the dynamic configuration: {}", describe(&outcome)));
+    }
+    cycle.wake_within(if outcome.is_silence() { RETRY } else { Duration::ZERO });
+    Ok(outcome == Outcome::Ok)
+}
+
+/// Sets a permanent slot, or removes it if `value` is null.
+fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
+    let slot = Map::from_iter([(name.to_owned(), value)]);
+    let key = permanent_slots_key(config);
+    match config.get_mut(key).and_then(Value::as_object_mut) {
+        Some(slots) => drop(patch(slots, &slot)),
+        None if slot.values().all(Value::is_null) => {}
+        None => drop(config.insert(key.to_owned(), slot.into())),
+    }
+}

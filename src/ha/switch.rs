@@ -1,0 +1,131 @@
+//! The checks before a switch between two clusters, and its first record. The steps are in `rules::operation::switch`.
+
+use super::permanent_slots::{fits_cluster, is_valid_name, kind};
+use crate::cluster::operation::{OtherCluster, Side, Switch, SwitchStep};
+use crate::cluster::{Cluster, NodeStatus, ServerProbe, SlotKind, slot_name};
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
+
+/// The most WAL that the target may have left to replay. Writes stop for as long as that takes.
+const MAX_LAG: u64 = 16 << 20;
+
+/// The request to one of the two clusters.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SwitchWish {
+    pub side: Side,
+    pub other: OtherCluster,
+    pub slot: Option<String>,
+    /// The `id` of the target's record, for the source.
+    pub id: Option<String>,
+    pub check_only: bool,
+}
+
+/// The first record.
+///
+/// # Errors
+/// This cluster cannot take that side.
+pub(super) fn plan(cluster: &Cluster, global: &Global, leader: &str, wish: &SwitchWish) -> Result<Switch, String> {
+    let remote = global.standby_cluster.as_ref();
+    match (wish.side, remote) {
+        (Side::Source, Some(_)) => {
+            return Err("it is a standby cluster; name the cluster with the primary first".into());
+        }
+        (Side::Target, None) => return Err("it is not a standby cluster".to_owned()),
+        (_, Some(section)) if section.recovery_min_apply_delay.is_some() => {
+            return Err("its replay is delayed; remove standby_cluster.recovery_min_apply_delay".to_owned());
+        }
+        _ => {}
+    }
+    let is_strict = global.synchronous_mode != SynchronousMode::Off && global.synchronous_mode_strict;
+    if remote.is_some() && is_strict && cluster.members.len() < 2 {
+        return Err("it has no standby, so synchronous_mode_strict would block commits; add one".to_owned());
+    }
+    if let Some(slot) = &wish.slot {
+        check_slot(cluster, global, wish.side, slot)?;
+    }
+    Ok(Switch {
+        side: wish.side,
+        step: SwitchStep::Prepare,
+        other: wish.other.clone(),
+        leader: leader.to_owned(),
+        slot: wish.slot.clone(),
+        adds_slot: remote.is_some() && wish.slot.as_ref().is_some_and(|slot| !global.slots.contains_key(slot)),
+        old_slot: remote.and_then(|it| it.primary_slot_name.as_deref()).filter(|_| global.use_slots).map(slot_name),
+        position: None,
+        stop: None,
+    })
+}
+
+fn check_slot(cluster: &Cluster, global: &Global, side: Side, slot: &str) -> Result<(), String> {
+    let is_of_member = cluster.members.iter().any(|member| slot_name(member.name.as_str()) == slot);
+    let is_unfit = |value| kind(value) != Some(SlotKind::Physical) || !fits_cluster(value, false);
+    if !global.use_slots {
+        Err("it has use_slots off, so no slot can be used".to_owned())
+    } else if !is_valid_name(slot) {
+        Err("a slot name has up to 63 lower case letters, digits and underscores".to_owned())
+    } else if side == Side::Target && (is_of_member || global.slots.get(slot).is_some_and(is_unfit)) {
+        Err(format!("the slot {slot} has another use; choose a name with --slot"))
+    } else {
+        Ok(())
+    }
+}
+
+/// What the leader has found on its own server and on those of the other cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Evidence<'a> {
+    pub system_id: Option<&'a str>,
+    pub status: Option<&'a NodeStatus>,
+    pub probes: &'a [ServerProbe],
+    /// The rules will log in as the rewind user.
+    pub checks_divergence: bool,
+}
+
+/// The reasons against the switch, each with its remedy.
+#[must_use]
+pub fn obstacles(side: Side, evidence: Evidence<'_>) -> Vec<String> {
+    let of_server = |probe: &ServerProbe| {
+        let (address, error) = (probe.address(), probe.error.as_deref().unwrap_or_default());
+        let advice = "check the network, pg_hba.conf and the password";
+        match &probe.identity {
+            None => Some(format!("the replication user cannot log in to {address} ({error}); {advice}")),
+            Some(found) if Some(found.system_id.as_str()) != evidence.system_id => Some(format!(
+                "{address} has the system identifier {}, not {}, so it is no copy of this cluster",
+                found.system_id,
+                evidence.system_id.unwrap_or("none")
+            )),
+            _ if probe.state.is_none() && evidence.checks_divergence => {
+                Some(format!("the rewind user cannot log in to {address} ({error}); {advice}"))
+            }
+            _ if side == Side::Source && probe.accepts_writes() => {
+                Some(format!("{address} accepts writes too; decide which data to keep, and use demote-cluster"))
+            }
+            _ => None,
+        }
+    };
+    let found: Vec<String> = evidence.probes.iter().filter_map(of_server).collect();
+    if found.is_empty() { of_own_server(side, evidence).into_iter().collect() } else { found }
+}
+
+fn of_own_server(side: Side, evidence: Evidence<'_>) -> Option<String> {
+    let Some(status) = evidence.status.filter(|status| status.in_recovery == (side == Side::Target)) else {
+        return Some("its leader does not run in its role; see patronictl explain".to_owned());
+    };
+    let newest = evidence.probes.iter().filter_map(|probe| Some(probe.identity.as_ref()?.lsn)).max();
+    let lag = newest.unwrap_or_default().ahead_of(status.replay_lsn.unwrap_or_default());
+    if side == Side::Source {
+        None
+    } else if status.receiver.as_ref().is_none_or(|receiver| receiver.status != "streaming") {
+        Some("its leader does not stream; check standby_cluster.host and primary_slot_name".to_owned())
+    } else if status.replay_paused {
+        Some("its leader has paused replay; run SELECT pg_wal_replay_resume() there".to_owned())
+    } else {
+        (lag > MAX_LAG).then(|| format!("its leader is {} MB behind; wait until it has caught up", lag >> 20))
+    }
+}
+
+/// The logical slots of the source, as the target has found them. They do not exist on the target.
+#[must_use]
+pub fn lost_slots(side: Side, probes: &[ServerProbe]) -> Vec<String> {
+    let of_primary = probes.iter().filter(|probe| side == Side::Target && probe.accepts_writes());
+    of_primary.flat_map(|probe| probe.state.iter().flat_map(|state| state.logical_slots.clone())).collect()
+}

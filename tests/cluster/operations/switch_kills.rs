@@ -1,0 +1,146 @@
+//! A switch between two clusters during which patronictl and one other process are killed.
+
+use super::in_background;
+use super::switch::{SCOPES, fill, key, wait_whole};
+use crate::harness::process::{self, Program, deadline};
+use crate::harness::{Cluster, as_postgres};
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+/// The steps in their order, each with its side: 0 is the source.
+const STEPS: [(usize, &str); 8] = [
+    (1, "prepare"),
+    (0, "checkpoint"),
+    (0, "ready"),
+    (1, "hold"),
+    (0, "stop"),
+    (0, "stopped"),
+    (1, "promote"),
+    (0, "follow"),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Victim {
+    /// The agent of the leader of this side.
+    Agent(usize),
+    /// Its server too.
+    Host(usize),
+    Dcs,
+}
+
+struct Trial {
+    cluster: Cluster,
+    /// The cluster that has the primary.
+    source: usize,
+    /// One for each server, so a second primary would acknowledge rows that are missing afterwards.
+    _writers: Vec<Program>,
+}
+
+impl Trial {
+    fn new(test: &str) -> Option<Self> {
+        let mut cluster = Cluster::new(test)?;
+        fill(&mut cluster, |_, _| json!({"bootstrap": {"dcs": {"synchronous_mode": true}}}));
+        cluster.nodes[0].sql("CREATE TABLE acknowledged (id bigint)").unwrap();
+        let writers = cluster.nodes.iter().map(|node| {
+            let script = format!(
+                "n={port}000000; while :; do n=$((n + 1)); sleep 0.25; out=$(psql -XAtq -h {} -p {port} -U postgres \
+                 -c \"INSERT INTO acknowledged VALUES ($n)\" 2>&1) && [ -z \"$out\" ] && echo $n; done",
+                cluster.dir.display(),
+                port = node.pg_port
+            );
+            let mut command = as_postgres("sh");
+            command.args(["-c", &script]).current_dir(&cluster.dir);
+            Program::start(command, &cluster.dir.join(format!("rows-{}", node.name)))
+        });
+        Some(Self { _writers: writers.collect(), cluster, source: 0 })
+    }
+
+    fn leader(&self, scope: usize) -> usize {
+        let name = key(&self.cluster, scope, "leader");
+        self.cluster.nodes.iter().position(|node| name == node.name).unwrap()
+    }
+
+    /// Starts a switch, and kills patronictl and the victim once it has reached the step.
+    fn kill_at(&mut self, step: usize, victim: Victim) {
+        let scopes = [self.source, 1 - self.source];
+        let leaders = scopes.map(|scope| self.leader(scope));
+        let (before, end) = (scopes.map(|scope| key(&self.cluster, scope, "operation")), deadline(120));
+        let arguments = ["switch-cluster", SCOPES[scopes[0]], SCOPES[scopes[1]], "--force"];
+        let patronictl = in_background(&self.cluster, &arguments);
+        loop {
+            let now = scopes.map(|scope| key(&self.cluster, scope, "operation"));
+            let is_at =
+                |(side, name): &(usize, &str)| now[*side]["id"] != before[*side]["id"] && now[*side]["step"] == *name;
+            if STEPS[step..].iter().any(is_at) {
+                eprintln!("killing {victim:?} at {} and {}", now[0]["step"], now[1]["step"]);
+                break;
+            }
+            let log = || process::tail(&self.cluster.dir.join("patronictl.log"), 20);
+            assert!(Instant::now() < end, "{now:?}\n{}\n{}", log(), self.cluster.logs());
+            std::thread::sleep(Duration::from_millis(3));
+        }
+        let (Victim::Agent(side) | Victim::Host(side)) = victim else {
+            self.cluster.kill_store();
+            drop(patronictl);
+            std::thread::sleep(Duration::from_secs(2));
+            return self.cluster.store.start_again();
+        };
+        let node = &mut self.cluster.nodes[leaders[side]];
+        node.kill_agent();
+        drop(patronictl);
+        if victim == Victim::Host(side) {
+            node.postmaster().into_iter().for_each(|pid| process::kill("KILL", pid));
+            std::thread::sleep(Duration::from_secs(4));
+        }
+        node.start();
+    }
+
+    /// Whichever way the switch goes, it ends with one primary that has every acknowledged row.
+    fn switch(&mut self, step: usize, victim: Victim) {
+        self.kill_at(step, victim);
+        let (cluster, target) = (&self.cluster, 1 - self.source);
+        cluster.wait("the end on the target", 120, || key(cluster, target, "operation")["state"] != "running");
+        let primary = wait_whole(cluster);
+        let record = key(cluster, target, "operation");
+        eprintln!("  {} {} {}", record["state"], record["step"], record["error"]);
+        assert_eq!(record["step"], if primary == target { "promote" } else { "revert" }, "{}", cluster.logs());
+        assert_eq!(key(cluster, 1 - primary, "config")["slots"].as_object().map_or(0, |slots| slots.len()), 0);
+        self.source = primary;
+
+        let of_node = |name: &str| std::fs::read_to_string(cluster.dir.join(format!("rows-{name}"))).unwrap();
+        let rows: String = cluster.nodes.iter().map(|node| of_node(&node.name)).collect();
+        let rows: Vec<&str> = rows.lines().collect();
+        let count = format!("SELECT count(*) FROM acknowledged WHERE id = ANY('{{{}}}')", rows.join(","));
+        assert_eq!(cluster.nodes[self.leader(primary)].sql(&count), Ok(rows.len().to_string()), "{}", cluster.logs());
+    }
+}
+
+#[test]
+fn a_switch_survives_a_few_kills() {
+    let Some(mut trial) = Trial::new("switch-kills") else { return };
+    for (step, victim) in [(4, Victim::Host(0)), (5, Victim::Host(1)), (5, Victim::Dcs)] {
+        trial.switch(step, victim);
+    }
+}
+
+fn at_every_step(test: &str, victims: &[Victim]) {
+    let Some(mut trial) = std::env::var_os("PATRONI_TEST_FULL").and_then(|_| Trial::new(test)) else { return };
+    for victim in victims {
+        (0..STEPS.len()).for_each(|step| trial.switch(step, *victim));
+    }
+}
+
+#[test]
+fn the_leader_of_the_source_is_killed_at_every_step() {
+    at_every_step("switch-source", &[Victim::Agent(0), Victim::Host(0)]);
+}
+
+#[test]
+fn the_leader_of_the_target_is_killed_at_every_step() {
+    at_every_step("switch-target", &[Victim::Agent(1), Victim::Host(1)]);
+}
+
+#[test]
+fn the_dcs_is_killed_at_every_step_of_a_switch() {
+    at_every_step("switch-dcs", &[Victim::Dcs]);
+}
