@@ -178,6 +178,44 @@ paths:
             application/json:
               schema: {type: array, items: {type: array, items: {}}}
         '503': {$ref: '#/components/responses/NoStore'}
+  /incidents:
+    get:
+      tags: [status]
+      summary: Changes of leader and outages, oldest first
+      responses:
+        '200': &incidents
+          description: The incidents that this member knows, and the notes from which they are built
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [scope, incidents, notes]
+                properties:
+                  scope: {type: string}
+                  incidents: {type: array, items: {$ref: '#/components/schemas/Incident'}}
+                  notes: {type: array, items: {type: object}, description: Internal}
+    post:
+      tags: [operations]
+      summary: Adds the notes of another member
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [scope, notes]
+              properties:
+                scope: {type: string}
+                notes: {type: array, items: {type: object}}
+            example: {scope: batman, notes: []}
+      responses:
+        '200': *incidents
+        '400': {$ref: '#/components/responses/BadBody'}
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
   /config:
     get:
       tags: [status]
@@ -304,6 +342,7 @@ paths:
                         held: {type: integer, nullable: true, description: Bytes of WAL that the slot retains}
                         wal_status: {type: string, nullable: true}
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
+                  dropped_parameters: {type: array, items: {type: string}, description: Parameters that the agent has left out or limited}
                   wal_bytes: {type: integer, nullable: true}
                   max_wal_size: {type: integer, nullable: true, description: Bytes}
                   archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}
@@ -731,6 +770,7 @@ paths:
                   store_failed: {type: boolean}
                   store_seen: {description: Time of the last DCS read or null}
                   groups: {type: array, items: {type: object}, description: One entry without Citus}
+                  incidents: {type: array, items: {$ref: '#/components/schemas/Incident'}, description: 'The last five, newest first'}
         default: {description: '429: too many requests are open'}
   /ui/member:
     get:
@@ -844,6 +884,35 @@ components:
     NoLength: {description: 'Content-Length is missing'}
     LargeBody: {description: 'The body is larger than 4 MiB'}
   schemas:
+    Incident:
+      type: object
+      description: docs/manual/incidents.md describes the fields and the causes
+      required: [began_at, planned, cause, summary, downtime_is_estimate, wal_lost, others]
+      properties:
+        began_at: {type: string, format: date-time}
+        ended_at: {type: string, format: date-time, nullable: true}
+        planned: {type: boolean}
+        cause: {type: string}
+        summary: {type: string}
+        requested_by: {type: string, nullable: true}
+        old_leader: {type: string, nullable: true}
+        new_leader: {type: string, nullable: true}
+        timeline: {type: integer, nullable: true}
+        writes_stopped_at: {type: string, format: date-time, nullable: true}
+        writes_resumed_at: {type: string, format: date-time, nullable: true}
+        downtime_seconds: {type: number, nullable: true}
+        downtime_is_estimate: {type: boolean}
+        wal_lost:
+          type: object
+          properties:
+            text: {type: string}
+            min_bytes: {type: integer}
+            max_bytes: {type: integer, nullable: true}
+            synchronous: {type: boolean}
+        others:
+          type: array
+          items: {type: object, properties: {member: {type: string}, reason: {type: string}}}
+        redundant_at: {type: string, format: date-time, nullable: true}
     Status:
       type: object
       required: [state, role, dcs_last_seen, patroni]

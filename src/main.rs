@@ -39,7 +39,7 @@ const BLOCKING_THREADS: usize = 4;
 
 #[derive(Parser)]
 #[command(name = "patroni", about = "High-availability agent for PostgreSQL", disable_version_flag = true)]
-#[command(infer_long_args = true)]
+#[command(infer_long_args = true, max_term_width = 80)]
 #[command(
     after_help = "`patroni init` creates a cluster on this host, and `patroni join` adds a host; see `patroni init --help`.\n\
     `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
@@ -78,7 +78,7 @@ struct Arguments {
 
 /// Run the cycles in a journal through the HA rules again and compare the decisions.
 #[derive(Parser)]
-#[command(name = "patroni replay", bin_name = "patroni replay")]
+#[command(name = "patroni replay", bin_name = "patroni replay", max_term_width = 80)]
 struct ReplayArguments {
     /// Journal file (JSON lines) from PATRONI_JOURNAL_DIR
     file: PathBuf,
@@ -89,7 +89,7 @@ struct ReplayArguments {
 
 /// Check that the local agent is alive. Exits with 0 if its /liveness endpoint returns 200.
 #[derive(Parser)]
-#[command(name = "patroni health", bin_name = "patroni health")]
+#[command(name = "patroni health", bin_name = "patroni health", max_term_width = 80)]
 struct HealthArguments {
     /// The configuration that the agent was started with
     configfile: Option<PathBuf>,

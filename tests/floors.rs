@@ -43,6 +43,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "fencing",
             "api",
             "clients",
+            "diagnosis",
             "membership",
         ],
     ),

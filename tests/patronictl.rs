@@ -88,8 +88,8 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
         }
         let wanted = wanted.unwrap_or(kept);
         let mut ours = stage.perform(OURS, play);
-        if ["list", "topology"].iter().any(|command| play.arguments.starts_with(command)) {
-            // Ours also queries busy members for their progress.
+        if ["list", "topology", "edit-config"].iter().any(|command| play.arguments.starts_with(command)) {
+            // Ours also queries busy members for their progress, and the leader for its version of PostgreSQL.
             ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": GET /patroni "));
         }
         if play.arguments.contains("mote-cluster") {
@@ -322,10 +322,11 @@ fn help_and_shell_completion_are_complete() {
         let (code, text, _) = run(&[command, "--help"]);
         assert_eq!(code, Some(0), "{command}");
         assert!(scripts.iter().all(|s| s.contains(command)), "{command}");
+        assert!(help.lines().chain(text.lines()).all(|line| line.chars().count() <= 80), "{help}{text}");
         // Every argument and option has a description, on the same line or the next.
         let lines: Vec<&str> = text.lines().collect();
         for (index, line) in lines.iter().enumerate().filter(|(_, l)| l.starts_with("  ")) {
-            let names = line.trim_start().starts_with(['-', '<', '[']) && !line.contains("Possible");
+            let names = line.trim_start().starts_with(['-', '<', '[']) && !line.starts_with("       ");
             let told =
                 line.trim().contains("  ") || lines.get(index + 1).is_some_and(|next| next.starts_with("          "));
             assert!(!names || told, "{command}: {line}\n{text}");

@@ -7,6 +7,7 @@ pub mod client_manager;
 pub mod config_store;
 pub mod coordinator;
 pub mod dcs_session;
+pub mod incidents;
 pub mod journal;
 pub mod lifecycle;
 pub mod membership;

@@ -32,6 +32,7 @@ use crate::cluster::{
     WorkerEvent,
 };
 use crate::dcs::{DcsError, FailoverRequest};
+use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, Request};
 use crate::net::HttpResponse;
@@ -124,6 +125,14 @@ pub trait Gateway: Send + Sync {
 
     /// Adds an event to the history.
     fn record(&self, _event: Event) {}
+
+    /// The notes from which incidents are put together. Never blocks.
+    fn notes(&self) -> Vec<Note> {
+        Vec::new()
+    }
+
+    /// Adds notes. This member's own are passed on to the others.
+    fn add_notes(&self, _notes: Vec<Note>, _are_own: bool) {}
 
     /// Reads all groups of a Citus cluster. `None` without Citus or if the DCS does not respond.
     async fn load_groups(&self) -> Option<Groups> {

@@ -26,9 +26,14 @@ pub const REST_REQUESTS: &str = "patroni_rest_requests_total";
 pub const REST_DURATION: &str = "patroni_rest_request_duration_seconds";
 /// Whether the guard process is enforcing the lease deadline.
 pub const GUARD_ARMED: &str = "patroni_guard_armed";
+/// Changes of the leader to this member, by `cause`.
+pub const FAILOVERS: &str = "patroni_failovers_total";
+/// The write downtime of the last incident.
+pub const LAST_DOWNTIME: &str = "patroni_last_write_downtime_seconds";
 
 /// Names and help texts of the gauges.
-const GAUGES: [(&str, &str); 3] = [
+const GAUGES: [(&str, &str); 4] = [
+    (LAST_DOWNTIME, "Write downtime of the last incident in seconds; 0 if none is known."),
     (GUARD_ARMED, "1 if the guard process is enforcing the lease deadline, else 0."),
     (quorum::VOTERS_DOWN, "Voters of the embedded store that are down; 0 if this agent runs no Raft node."),
     (quorum::FAILURE_TOLERANCE, "Further voters the embedded store can lose; 0 if this agent runs no Raft node."),
@@ -44,7 +49,8 @@ const COUNTERS: [(&str, &str); 6] = [
     (crate::logging::RECORDS_LOST, "Log records lost because the queue was full."),
 ];
 
-const LABELLED: [(&str, &str); 3] = [
+const LABELLED: [(&str, &str); 4] = [
+    (FAILOVERS, "Failovers and switchovers that made this member the leader, by cause."),
     (DECISIONS, "HA cycles by the rule that ended them."),
     (measured::REQUESTS, "Requests to the DCS by operation and result."),
     (REST_REQUESTS, "Completed REST requests by method, endpoint and status code."),
@@ -71,7 +77,8 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 43] = [
+const ENDPOINTS: [&str; 44] = [
+    "incidents",
     "join",
     "probe",
     "operation",
@@ -150,6 +157,10 @@ pub fn install(scope: &str, name: &str) -> Result<(), BuildError> {
     }
     for (name, meaning) in LABELLED {
         metrics::describe_counter!(name, meaning);
+    }
+    // `increase` does not see the first increment of a new series.
+    for (_, cause, _) in crate::diagnosis::incident::Cause::ALL {
+        metrics::counter!(FAILOVERS, "cause" => cause).increment(0);
     }
     for (name, meaning, _) in HISTOGRAMS {
         metrics::describe_histogram!(name, meaning);

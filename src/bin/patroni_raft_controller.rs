@@ -21,7 +21,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Parser)]
 #[command(name = "patroni_raft_controller", about = "A voter of Patroni's embedded store, without PostgreSQL")]
-#[command(disable_version_flag = true, infer_long_args = true)]
+#[command(disable_version_flag = true, infer_long_args = true, max_term_width = 80)]
 struct Arguments {
     /// YAML file or directory with a raft section. Default: the YAML in PATRONI_CONFIGURATION, then the PATRONI_*
     /// variables

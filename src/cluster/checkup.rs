@@ -40,6 +40,9 @@ pub struct ServerCheckup {
     pub archiver_fails_at: Option<String>,
     /// Parameters that checks read, by name, and `data_checksums`.
     pub settings: IndexMap<String, String>,
+    /// The configured parameters that the agent has left out or limited, in the words of its log.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped_parameters: Vec<String>,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
 }

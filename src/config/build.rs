@@ -72,6 +72,7 @@ pub(super) fn settings(
         log: sections::log(&root.section("log")),
         proxy: clients::proxy(&root.section("proxy")),
         pgbouncer: clients::pgbouncer(&root.section("pgbouncer")),
+        webhook: clients::webhook(&root.section("webhook")),
         tags,
     };
     clients::check_proxy(&root.section("proxy"), &settings);

@@ -91,7 +91,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     differing!(words, before, same, Settings {
         "agent": scope namespace name site citus;
         "new": bootstrap;
-        "reload": ctl tags watchdog log proxy pgbouncer membership;
+        "reload": ctl tags watchdog log proxy pgbouncer webhook membership;
         "done above": restapi global store postgresql;
     });
     words
@@ -145,6 +145,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "bootstrap.initdb" => json!(["data-checksums"]),
         "bootstrap.dcs" => json!({"ttl": 50}),
         "log.loggers" => json!({"other": "DEBUG"}),
+        "webhook.url" => json!("https://other/hook"),
         "proxy.max_lag" => json!("1MB"),
         "log.mode" => json!("0600"),
         "log.dir" => json!("/other"),

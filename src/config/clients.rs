@@ -1,9 +1,9 @@
-//! `proxy` and `pgbouncer` as typed settings.
+//! `proxy`, `pgbouncer` and `webhook` as typed settings.
 
 use super::loose::{Bytes, Words};
 use super::reader::Section;
-use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings};
-use crate::types::address::{is_one_host, split_host_port};
+use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings, Webhook};
+use crate::types::address::{UrlParts, is_one_host, split_host_port};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -47,6 +47,19 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         section.problem("proxy_protocol", "PostgreSQL cannot read the header: set proxy.use_proxy_address, too");
     }
     proxy
+}
+
+pub(super) fn webhook(section: &Section<'_>) -> Webhook {
+    let url = section.text("url").filter(|url| !url.is_empty());
+    let is_valid = |url: &str| {
+        let is_http =
+            |parts: UrlParts<'_>| matches!(parts.scheme.as_str(), "http" | "https") && !parts.address.is_empty();
+        UrlParts::of(url).is_some_and(is_http) && !url.trim().contains(char::is_whitespace)
+    };
+    if url.as_deref().is_some_and(|url| !is_valid(url)) {
+        section.problem("url", "expected a URL that starts with http:// or https://");
+    }
+    Webhook { url: url.map(Secret::new), cacert: section.text("cacert").map(Into::into) }
 }
 
 fn number<T: TryFrom<i64> + Default>(section: &Section<'_>, key: &str) -> T {

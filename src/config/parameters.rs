@@ -165,6 +165,14 @@ pub(super) fn merge(
     merged
 }
 
+/// Why this dynamic value of a controlled parameter is ignored, if it is.
+#[must_use]
+pub fn complaint(name: &str, value: &Value) -> Option<String> {
+    let mut warnings = Vec::new();
+    merge(Some(&Map::from_iter([(name.to_owned(), value.clone())])), None, &mut warnings);
+    warnings.pop()
+}
+
 fn checked(parameter: &Controlled, value: &Value) -> Option<Value> {
     let accepted = || Some(value.clone());
     match parameter.check {

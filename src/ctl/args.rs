@@ -3,8 +3,9 @@
 use super::complete::Completion;
 use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, SwitchCluster, Upgrade};
-use super::output::{Format, ReportFormat};
-use super::query_args::{Query, Watch};
+use super::output::Format;
+use super::query_args::Query;
+use super::report_args::{Doctor, Dsn, Explain, History, Incidents, List, ShowConfig, Topology, Version};
 use super::select::RoleChoice;
 use super::usage;
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
@@ -15,7 +16,8 @@ use std::path::PathBuf;
 #[derive(Debug, Parser)]
 #[command(
     name = "patronictl",
-    disable_version_flag = true,
+    version = crate::PATRONI_VERSION,
+    max_term_width = 80,
     disable_help_subcommand = true,
     arg_required_else_help = true,
     after_help = "LOGLEVEL, PATRONI_LOGLEVEL or PATRONI_LOG_LEVEL sets the log level on standard error. The default is WARNING."
@@ -31,6 +33,9 @@ pub struct Cli {
     /// Do not verify the TLS certificates of the members' REST APIs
     #[arg(short = 'k', long)]
     pub insecure: bool,
+    /// Exit with 1 if an action is refused or fails. Default: PATRONICTL_STRICT
+    #[arg(long, global = true)]
+    pub strict: bool,
     #[command(subcommand)]
     pub command: Command,
     /// The command's `--group` option.
@@ -109,6 +114,8 @@ pub enum Command {
     Flush(Flush),
     /// List past timeline changes with their position, time and new leader
     History(History),
+    /// List changes of leader and outages with their cause, downtime and data loss
+    Incidents(Incidents),
     /// Show each member's role, state, timeline and lag
     List(List),
     /// List the members of a cluster that `patroni init` created, or remove one completely
@@ -137,8 +144,8 @@ pub enum Command {
     Resume(Pause),
     /// Replace the passwords or certificates of a cluster that `patroni init` created, without downtime
     Rotate(Rotate),
-    /// Print the dynamic configuration as YAML
-    ShowConfig(OneCluster),
+    /// Print the dynamic configuration
+    ShowConfig(ShowConfig),
     /// Move the primary to a standby cluster without data loss; the old cluster follows it
     SwitchCluster(SwitchCluster),
     /// Hand the leader role to a replica cleanly, now or at a scheduled time
@@ -153,29 +160,6 @@ pub enum Command {
     Version(Version),
     /// Print a shell completion script
     Completion(Completion),
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct OneCluster {
-    /// Cluster name. Default: the configured scope
-    pub cluster_name: Option<String>,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct Dsn {
-    /// Cluster name. Default: the configured scope
-    pub cluster_name: Option<String>,
-    /// Use the first member that has this role
-    #[arg(short, long)]
-    pub role: Option<RoleChoice>,
-    /// Use this member
-    #[arg(short, long)]
-    pub member: Option<String>,
-    /// Print a URI for applications instead. It names all members, and leads to the primary or to --role
-    #[arg(long)]
-    pub uri: bool,
 }
 
 #[derive(Debug, Args)]
@@ -212,31 +196,6 @@ pub struct PromoteCluster {
 
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
-pub struct Explain {
-    /// Cluster name. A single argument that matches no cluster is taken as a member of the configured cluster
-    pub cluster_name: Option<String>,
-    /// Explain this member only
-    pub member_name: Option<String>,
-    /// Output format
-    #[arg(short, long, default_value = "pretty")]
-    pub format: ReportFormat,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct Doctor {
-    /// Cluster name. Default: the configured scope
-    pub cluster_name: Option<String>,
-    /// Warn when the cluster has fewer members
-    #[arg(long, value_name = "NUMBER")]
-    pub expect: Option<usize>,
-    /// Output format
-    #[arg(short, long, default_value = "pretty")]
-    pub format: ReportFormat,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct EditConfig {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -255,6 +214,9 @@ pub struct EditConfig {
     /// Replace the whole configuration with this YAML file; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub replace: Option<PathBuf>,
+    /// Only show and check the change; exits with 1 if it has a problem
+    #[arg(long)]
+    pub dry_run: bool,
     /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
@@ -271,6 +233,9 @@ pub struct Failover {
     /// Offer only the members of this site as candidates
     #[arg(long)]
     pub site: Option<String>,
+    /// Only show who would take over and what would be lost; exits with 1 if no member would
+    #[arg(long)]
+    pub dry_run: bool,
     /// Skip all prompts; requires --candidate
     #[arg(long)]
     pub force: bool,
@@ -293,6 +258,9 @@ pub struct Switchover {
     /// When to switch over: now, or an ISO 8601 time such as 2030-01-31T02:00+00:00
     #[arg(long)]
     pub scheduled: Option<String>,
+    /// Only show who would take over and what would be lost; exits with 1 if no member would
+    #[arg(long)]
+    pub dry_run: bool,
     /// Skip all prompts
     #[arg(long)]
     pub force: bool,
@@ -312,46 +280,6 @@ pub struct Flush {
     /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct History {
-    /// Cluster name. Default: the configured scope
-    pub cluster_name: Option<String>,
-    /// Output format
-    #[arg(short, long, default_value = "pretty")]
-    pub format: Format,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct List {
-    /// Cluster names. Default: the configured scope
-    pub cluster_names: Vec<String>,
-    /// Show the optional columns even if they are empty: pending restart, scheduled restart and tags
-    #[arg(short, long)]
-    pub extended: bool,
-    /// Show only the members of this site
-    #[arg(long)]
-    pub site: Option<String>,
-    /// Print the current time above the table
-    #[arg(short, long)]
-    pub timestamp: bool,
-    /// Output format
-    #[arg(short, long, default_value = "pretty")]
-    pub format: Format,
-    #[command(flatten)]
-    pub watch: Watch,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct Topology {
-    /// Cluster names. Default: the configured scope
-    pub cluster_names: Vec<String>,
-    #[command(flatten)]
-    pub watch: Watch,
 }
 
 #[derive(Debug, Args)]
@@ -463,13 +391,4 @@ pub struct Restart {
     /// Skip all prompts and replace a restart that is already scheduled
     #[arg(long)]
     pub force: bool,
-}
-
-#[derive(Debug, Args)]
-#[allow(missing_docs)]
-pub struct Version {
-    /// Also print the versions of this cluster's members
-    pub cluster_name: Option<String>,
-    /// Member names. Default: all
-    pub member_names: Vec<String>,
 }

@@ -11,6 +11,9 @@ pub struct Console {
     output: Box<dyn Write>,
     error: Box<dyn Write>,
     terminal: bool,
+    /// `--strict`.
+    pub is_strict: bool,
+    has_failed: bool,
 }
 
 impl Console {
@@ -22,6 +25,8 @@ impl Console {
             output: Box::new(std::io::stdout()),
             error: Box::new(std::io::stderr()),
             terminal: std::io::stdout().is_terminal(),
+            is_strict: false,
+            has_failed: false,
         }
     }
 
@@ -33,6 +38,8 @@ impl Console {
             output: Box::new(output),
             error: Box::new(std::io::sink()),
             terminal: false,
+            is_strict: false,
+            has_failed: false,
         }
     }
 
@@ -43,6 +50,23 @@ impl Console {
 
     pub fn line(&mut self, text: &str) {
         self.write(&format!("{text}\n"));
+    }
+
+    /// Prints why an action was refused or has failed.
+    pub fn failure(&mut self, text: &str) {
+        self.line(text);
+        self.fail();
+    }
+
+    /// Records that an action was not carried out. As in Patroni, the exit code is still 0, except with `--strict`.
+    pub fn fail(&mut self) {
+        self.has_failed = true;
+    }
+
+    /// # Errors
+    /// An action has failed, and `--strict` is set.
+    pub fn verdict(&self) -> Result<(), CtlError> {
+        if self.is_strict && self.has_failed { Err(CtlError::Verdict(1)) } else { Ok(()) }
     }
 
     /// Prints without adding a newline. A closed pipe (`patronictl list | head`) is not an error.

@@ -5,6 +5,7 @@ mod args;
 mod ask;
 mod commands;
 mod complete;
+mod config_check;
 mod console;
 mod context;
 mod diff;
@@ -18,6 +19,7 @@ mod output;
 mod pairs;
 mod progress;
 mod query_args;
+mod report_args;
 mod rows;
 mod select;
 mod setup;
@@ -38,14 +40,12 @@ use args::{Cli, Command};
 use clap::error::ErrorKind;
 use console::Console;
 use context::Context;
-use groups::{Clusters, Extent};
-use output::Format;
 use std::ffi::OsString;
 
-/// The members of a cluster as `patronictl list` shows them, with notes below the table.
+/// The members of a cluster in a table that fits 80 columns, with notes below it.
 #[must_use]
 pub fn member_table(cluster: &Cluster, name: &str) -> String {
-    rows::members(&Clusters::only(Extent::NoGroups, cluster.clone()), name, false, Format::Pretty)
+    rows::brief(cluster, name)
 }
 
 /// Runs the tool with the arguments of this process; returns its exit code.
@@ -83,7 +83,7 @@ pub fn main() -> u8 {
 /// Requested help goes to standard output and is not an error.
 fn wrong_arguments(console: &mut Console, error: &clap::Error, definition: &clap::Command, texts: &[String]) -> u8 {
     match error.kind() {
-        ErrorKind::DisplayHelp => {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             console.write(&error.render().to_string());
             return 0;
         }
@@ -98,8 +98,16 @@ fn run(cli: &Cli, console: &mut Console) -> Result<(), CtlError> {
         console.write(&complete::script(args.shell, Cli::definition()));
         return Ok(());
     }
+    console.is_strict = cli.strict || strict_by_default()?;
     let setup = setup::load(cli)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| CtlError::message(format!("the runtime cannot be started: {e}")))?;
-    runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)))
+    runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)))?;
+    console.verdict()
+}
+
+fn strict_by_default() -> Result<bool, CtlError> {
+    let Some(text) = std::env::var_os("PATRONICTL_STRICT").filter(|text| !text.is_empty()) else { return Ok(false) };
+    let value = crate::types::quantity::parse_bool(text.to_string_lossy().trim());
+    value.ok_or_else(|| CtlError::Usage("PATRONICTL_STRICT must be true or false".to_owned()))
 }

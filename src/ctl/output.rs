@@ -18,6 +18,9 @@ pub enum Format {
     /// Used only by the `topology` command.
     #[value(skip)]
     Topology,
+    /// JSON with each member's upstream.
+    #[value(skip)]
+    TopologyJson,
 }
 
 /// `--format` of reports.
@@ -53,7 +56,7 @@ impl Rows {
     #[must_use]
     pub fn render(&self, format: Format) -> String {
         match format {
-            Format::Json => json_text(&self.objects()),
+            Format::Json | Format::TopologyJson => json_text(&self.objects()),
             Format::Yaml => yaml::dump(&Value::Array(self.objects()), true),
             Format::Tsv => {
                 let head = self.columns.join("\t");

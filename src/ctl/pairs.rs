@@ -7,7 +7,7 @@ use crate::postgres::configuration::catalogue;
 use serde_json::{Map, Value};
 
 /// The sections of `postgresql` that hold server parameters, whose names may contain dots.
-const PARAMETERS: [&str; 5] =
+pub const PARAMETERS: [&str; 5] =
     ["parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader", "recovery_conf"];
 /// Keys of `standby_cluster` that become recovery parameters.
 const STANDBY_CLUSTER: [&str; 3] = ["restore_command", "archive_cleanup_command", "recovery_min_apply_delay"];

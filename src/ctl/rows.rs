@@ -53,6 +53,7 @@ pub fn members_at_work(
     columns.extend(["Member", "Host", "Role", "State", "TL", "Receive LSN", lag[0], "Replay LSN", lag[1]]);
     columns.extend(&extra);
     columns.extend((!at_work.is_empty()).then_some("Progress"));
+    columns.extend((format == Format::TopologyJson).then_some("Upstream"));
     let mut rows: Vec<Vec<Value>> = Vec::new();
     let mut notes_below = String::new();
     for (group, view) in views {
@@ -71,6 +72,9 @@ pub fn members_at_work(
                 let own = member.name.trim_start_matches([' ', '+']).to_owned();
                 row.push(json!(at_work.get(&(group, own)).map_or("", String::as_str)));
             }
+            if format == Format::TopologyJson {
+                row.push(json!(topology::upstream(member, &members)));
+            }
             rows.push(row);
         }
     }
@@ -78,6 +82,21 @@ pub fn members_at_work(
     let title = only_site.map(|site| format!(" Site: {site},")).unwrap_or_default() + &title;
     let rows = Rows { title, in_title, columns, right: &["Group", "Receive LSN", "Replay LSN", "Lag", "TL"], rows };
     format!("{}\n{notes_below}", rows.render(format))
+}
+
+/// The members without their positions.
+#[must_use]
+pub fn brief(cluster: &Cluster, name: &str) -> String {
+    let view = ClusterView::of(cluster);
+    let row = |member: &MemberView| {
+        let [_, [_, lag]] = positions(member);
+        let timeline = member.timeline.map_or_else(|| json!(""), |timeline| json!(timeline));
+        vec![json!(member.name), json!(member.port), json!(title_case(member.role)), json!(member.state), timeline, lag]
+    };
+    let (title, rows) = (format!(" Cluster: {name} "), view.members.iter().map(row).collect());
+    let columns = vec!["Member", "Port", "Role", "State", "TL", "Lag"];
+    let table = Rows { title, in_title: 0, columns, right: &["Port", "TL", "Lag"], rows };
+    format!("{}\n{}", table.render(Format::Pretty), notes(&view))
 }
 
 /// The table title, and the number of leading columns that it replaces.

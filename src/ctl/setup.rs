@@ -88,7 +88,12 @@ pub fn extent(cli: &Cli, configured: Option<u32>) -> Extent {
     // Each group has its own history and configuration.
     let is_for_one = matches!(
         cli.command,
-        Command::Pause(_) | Command::Resume(_) | Command::EditConfig(_) | Command::ShowConfig(_) | Command::History(_)
+        Command::Pause(_)
+            | Command::Resume(_)
+            | Command::EditConfig(_)
+            | Command::ShowConfig(_)
+            | Command::History(_)
+            | Command::Incidents(_)
     );
     match (cli.group, configured) {
         (Some(group), _) => Extent::One(group),

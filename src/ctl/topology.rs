@@ -1,28 +1,28 @@
 //! Orders members as a replication tree.
 
 use crate::cluster::MemberView;
-use std::collections::HashSet;
 
 /// Puts each member below its upstream and indents its name. A member with an unknown upstream goes below the leader.
 /// Members in a replication cycle are omitted.
 #[must_use]
 pub fn sort(members: Vec<MemberView>) -> Vec<MemberView> {
     let leader = members.iter().find(|m| m.is_leader()).cloned();
-    let replicas: HashSet<String> = members.iter().filter(|m| !m.is_leader()).map(|m| m.name.clone()).collect();
-    let parents: Vec<(Option<String>, MemberView)> = members
-        .into_iter()
-        .filter(|m| !m.is_leader())
-        .map(|member| {
-            let upstream = member.tags.get("replicatefrom").and_then(|v| v.as_str());
-            let upstream = upstream.filter(|u| *u != member.name && replicas.contains(*u)).map(str::to_owned);
-            (upstream.or_else(|| leader.as_ref().map(|l| l.name.clone())), member)
-        })
-        .collect();
+    let replicas = members.iter().filter(|m| !m.is_leader());
+    let parents: Vec<_> = replicas.map(|m| (upstream(m, &members).map(str::to_owned), m.clone())).collect();
     let mut out = Vec::new();
     let root = leader.as_ref().map(|l| l.name.clone());
     out.extend(leader);
     add_children(&mut out, root.as_deref(), 1, &parents);
     out
+}
+
+/// The replica that `replicatefrom` names, else the leader. `None` for the leader.
+#[must_use]
+pub fn upstream<'m>(member: &MemberView, members: &'m [MemberView]) -> Option<&'m str> {
+    let wanted = member.tags.get("replicatefrom").and_then(|name| name.as_str());
+    let others = || members.iter().filter(|other| other.name != member.name && !member.is_leader());
+    let named = others().find(|other| Some(other.name.as_str()) == wanted);
+    named.or_else(|| others().find(|other| other.is_leader())).map(|other| other.name.as_str())
 }
 
 fn add_children(

@@ -26,7 +26,7 @@ use crate::dcs::{self, Dcs};
 use cleaner::Cleaner;
 use error::DemoError;
 use members::Members;
-use plan::{Plan, SCOPE};
+use plan::{LOGIN, Plan, SCOPE};
 use ports::Ports;
 use process::Standing;
 use scene::Scene;
@@ -184,8 +184,13 @@ fn patronictl(program: &Path, workspace: &Workspace, plan: &Plan) -> Result<Stri
 
 fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
     let api = first_api(plan);
+    let login = if plan.has_login {
+        format!("    (log in as {LOGIN}, password {LOGIN}, for the buttons)")
+    } else {
+        String::new()
+    };
     format!(
-        "\nConnect:\n  {api}/ui\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\nLogs: {}/*.log. Ctrl-C stops everything.\n",
+        "\nConnect:\n  {api}/ui{login}\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\nLogs: {}/*.log. Ctrl-C stops everything.\n",
         plan.primary_url(),
         workspace.dir.display()
     )

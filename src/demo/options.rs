@@ -12,6 +12,7 @@ use std::str::FromStr;
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "patroni demo",
+    max_term_width = 80,
     after_help = "Ctrl-C or SIGTERM stops everything cleanly; a second signal kills it.\n\
     The exit code is 0, or 1 if the cluster could not be started or a member exited unexpectedly."
 )]

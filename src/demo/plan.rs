@@ -8,6 +8,8 @@ use std::path::PathBuf;
 
 /// Name of the cluster.
 pub const SCOPE: &str = "demo";
+/// The user name and the password of the REST API.
+pub const LOGIN: &str = "demo";
 /// The leader lease in seconds.
 pub const TTL: u64 = 20;
 
@@ -41,6 +43,8 @@ pub struct Plan {
     pub members: Vec<Member>,
     pub store: Store,
     mode: Mode,
+    /// Whether the REST API has a login. Scripts that read `--json` send none.
+    pub has_login: bool,
 }
 
 impl Plan {
@@ -68,7 +72,7 @@ impl Plan {
                 Store::Raft((0..nodes).map(address).collect::<Result<_, _>>()?)
             }
         };
-        Ok(Self { data, bin_dir, members, store, mode: options.mode })
+        Ok(Self { data, bin_dir, members, store, mode: options.mode, has_login: !options.json })
     }
 
     /// The configuration of a member.
@@ -80,6 +84,9 @@ impl Plan {
             "name": name,
             "restapi": {"listen": format!("127.0.0.1:{api}"), "connect_address": format!("127.0.0.1:{api}")},
         });
+        if self.has_login {
+            config["restapi"]["authentication"] = json!({"username": LOGIN, "password": LOGIN});
+        }
         let (key, section) = self.store(number);
         config[key] = section;
         config["bootstrap"] = json!({

@@ -27,6 +27,7 @@ enum Kind {
 
 /// The height of a terminal that does not report its size.
 const USUAL_HEIGHT: u16 = 24;
+const WIDTH: usize = 80;
 
 impl Screen {
     /// Writes to standard output, or with `json` only messages to standard error.
@@ -112,10 +113,24 @@ impl Screen {
     }
 }
 
+/// Breaks the text between words, so that no line is cut off. `mark` continues a line of a command.
+fn wrapped(text: &str, indent: usize, mark: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ').filter(|_| !text.is_empty()) {
+        match lines.last_mut().filter(|line| indent + line.len() + 1 + word.len() + mark.len() < WIDTH) {
+            Some(line) => *line += &format!(" {word}"),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    let margin = " ".repeat(indent);
+    if lines.is_empty() { String::new() } else { format!("{margin}{}\n", lines.join(&format!("{mark}\n{margin}"))) }
+}
+
 fn listed(hints: &[Hint]) -> String {
     let mut text = String::new();
     for Hint { command, then } in hints {
-        text += &if command.is_empty() { format!("  {then}\n") } else { format!("  {command}\n      {then}\n") };
+        text += &wrapped(command, 2, " \\");
+        text += &wrapped(then, if command.is_empty() { 2 } else { 6 }, "");
     }
     if text.is_empty() { text } else { format!("Try in another terminal:\n{text}") }
 }
@@ -149,6 +164,14 @@ mod tests {
     }
 
     const SHOWN: &str = "Try in another terminal:\n  kill 1\n      it ends\n";
+
+    #[test]
+    fn long_hints_are_wrapped_and_their_commands_can_still_be_pasted() {
+        let (command, then) = (format!("ctl {}", "--option ".repeat(12).trim()), "a word ".repeat(30));
+        let text = listed(&[Hint { command: command.clone(), then }]);
+        assert!(text.lines().all(|line| line.len() < WIDTH), "{text}");
+        assert!(text.replace("\\\n  ", "").contains(&command), "{text}");
+    }
 
     #[test]
     fn a_log_gets_each_change_once() {

@@ -47,6 +47,7 @@ fn checkup() -> Checkup {
         watchdog_unstoppable: false,
         watchdog_failed: false,
         server: ServerCheckup {
+            dropped_parameters: Vec::new(),
             disks: vec![Disk { holds: "data and WAL".into(), path: "/d".into(), total: 100 * GB, free: 50 * GB }],
             wal_bytes: Some(GB / 2),
             max_wal_size: Some(GB),
@@ -456,4 +457,19 @@ fn short_leases_are_checked_against_members_and_store() {
         assert!(has("WARNING ttl a: the member does not support short_leases, so ttl is 20"), "{found:?}");
         assert_eq!(has("took 1.200 s, which allows a ttl of 5 or more"), is_too_short, "{found:?}");
     }
+}
+
+#[test]
+fn a_long_series_of_like_findings_is_grouped() {
+    let finding = |number: usize| Finding {
+        check: "slot",
+        member: Some(format!("m{}", number % 30)),
+        grade: if number == 0 { Grade::Critical } else { Grade::Ok },
+        text: format!("slot {number}"),
+        advice: String::new(),
+    };
+    let report = text("c", &[(String::new(), (0..9000).map(finding).collect())]);
+    assert!(report.starts_with("CRITICAL: cluster c: 9000 checks, 1 critical") && report.contains("m0: slot 0\n"));
+    assert!(report.lines().count() == 6 && report.contains("slot: 8996 more like these on 30 members"), "{report}");
+    assert_eq!(text("c", &[(String::new(), (0..12).map(finding).collect())]).lines().count(), 13);
 }

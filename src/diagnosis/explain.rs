@@ -1,9 +1,8 @@
 //! The report of `patronictl explain`, built from the DCS and the members' responses.
 
-use super::succession::{loss, successor};
-use super::units::{bytes, span};
+use super::succession::{loss, reason, successor};
+use super::units::span;
 use crate::cluster::{Cluster, ClusterView, Member, Operation};
-use crate::ha::election::Obstacle;
 use crate::ha::explanation::Explanation;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
 use crate::ha::site_loss::SiteLoss;
@@ -226,43 +225,6 @@ fn facts(facts: &Map<String, Value>) -> Vec<String> {
         lines.push("The watchdog cannot be used.".to_owned());
     }
     lines
-}
-
-/// Why a member cannot take over.
-#[must_use]
-pub fn reason(obstacle: Obstacle) -> String {
-    match obstacle {
-        Obstacle::NotReachable => "its REST API is unreachable from here".to_owned(),
-        Obstacle::NoServer => "its PostgreSQL is not running or does not respond".to_owned(),
-        Obstacle::NoFailover => "its tags exclude it from failover (nofailover, or failover_priority 0)".to_owned(),
-        Obstacle::NoWatchdog => "its required watchdog is not usable".to_owned(),
-        Obstacle::DiskFull => "its disk is full".to_owned(),
-        Obstacle::Lagging { behind, allowed } => {
-            format!("it is {} behind, and maximum_lag_on_failover allows {}", bytes(behind), bytes(allowed))
-        }
-        Obstacle::NotCaughtUp => "it has not received all of the leader's WAL".to_owned(),
-        Obstacle::OldTimeline { own, cluster } if own.0 == 0 => {
-            format!("its timeline is unknown, and check_timeline requires timeline {cluster}")
-        }
-        Obstacle::OldTimeline { own, cluster } => {
-            format!("it is on timeline {own}, but the cluster is on timeline {cluster}")
-        }
-        Obstacle::NotSynchronous => {
-            "it is not in the sync key and may lack acknowledged commits (synchronous_mode)".to_owned()
-        }
-        Obstacle::NotStandby => "it runs as a primary without the leader lock".to_owned(),
-        Obstacle::NotInFailsafeMap => "it is not in the failsafe key (failsafe_mode)".to_owned(),
-        Obstacle::StillReplaying => {
-            "it is still replaying WAL of an earlier timeline, and may have diverged".to_owned()
-        }
-        Obstacle::Diverged => "it has diverged from the cluster's timeline history".to_owned(),
-        Obstacle::LacksConfirmedCommits { behind } => {
-            format!("it lacks {} of WAL that synchronous standbys have confirmed", bytes(behind))
-        }
-        Obstacle::NoQuorum { votes, quorum } => {
-            format!("it has {votes} of the {} votes that prove it has every acknowledged commit", u64::from(quorum) + 1)
-        }
-    }
 }
 
 #[cfg(test)]

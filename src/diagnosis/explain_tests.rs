@@ -1,5 +1,7 @@
 use super::*;
 use crate::cluster::{Leader, MemberData, PgState, Revision, Role};
+use crate::diagnosis::succession::reason;
+use crate::ha::election::Obstacle;
 use crate::ha::explanation::Past;
 use crate::types::{Lsn, Timeline};
 

@@ -3,6 +3,7 @@
 pub mod answer;
 pub mod doctor;
 pub mod explain;
+pub mod incident;
 pub mod sites;
 pub mod succession;
 pub mod units;

@@ -1,6 +1,7 @@
-//! The forecast of a failover in words.
+//! Elections and their forecasts in words.
 
 use super::units::bytes;
+use crate::ha::election::{Obstacle, Verdict};
 use crate::ha::forecast::{Standstill, Succession};
 
 /// Which member would take over, or why none would.
@@ -46,4 +47,57 @@ pub fn loss(succession: &Succession) -> Vec<String> {
         lines.push(format!("About {} of WAL would be lost (replication is asynchronous).", bytes(missing)));
     }
     lines
+}
+
+/// Why a member cannot take over.
+#[must_use]
+pub fn reason(obstacle: Obstacle) -> String {
+    match obstacle {
+        Obstacle::NotReachable => "its REST API is unreachable from here".to_owned(),
+        Obstacle::NoServer => "its PostgreSQL is not running or does not respond".to_owned(),
+        Obstacle::NoFailover => "its tags exclude it from failover (nofailover, or failover_priority 0)".to_owned(),
+        Obstacle::NoWatchdog => "its required watchdog is not usable".to_owned(),
+        Obstacle::DiskFull => "its disk is full".to_owned(),
+        Obstacle::Lagging { behind, allowed } => {
+            format!("it is {} behind, and maximum_lag_on_failover allows {}", bytes(behind), bytes(allowed))
+        }
+        Obstacle::NotCaughtUp => "it has not received all of the leader's WAL".to_owned(),
+        Obstacle::OldTimeline { own, cluster } if own.0 == 0 => {
+            format!("its timeline is unknown, and check_timeline requires timeline {cluster}")
+        }
+        Obstacle::OldTimeline { own, cluster } => {
+            format!("it is on timeline {own}, but the cluster is on timeline {cluster}")
+        }
+        Obstacle::NotSynchronous => {
+            "it is not in the sync key and may lack acknowledged commits (synchronous_mode)".to_owned()
+        }
+        Obstacle::NotStandby => "it runs as a primary without the leader lock".to_owned(),
+        Obstacle::NotInFailsafeMap => "it is not in the failsafe key (failsafe_mode)".to_owned(),
+        Obstacle::StillReplaying => {
+            "it is still replaying WAL of an earlier timeline, and may have diverged".to_owned()
+        }
+        Obstacle::Diverged => "it has diverged from the cluster's timeline history".to_owned(),
+        Obstacle::LacksConfirmedCommits { behind } => {
+            format!("it lacks {} of WAL that synchronous standbys have confirmed", bytes(behind))
+        }
+        Obstacle::NoQuorum { votes, quorum } => {
+            format!("it has {votes} of the {} votes that prove it has every acknowledged commit", u64::from(quorum) + 1)
+        }
+    }
+}
+
+/// Why a member does not win an election.
+#[must_use]
+pub fn verdict(verdict: &Verdict) -> String {
+    match verdict {
+        Verdict::Eligible => "it is eligible".to_owned(),
+        Verdict::Behind { member, bytes: behind } => format!("it is {} behind {member}", bytes(*behind)),
+        Verdict::OnOlderTimeline { member } => format!("{member} is on a newer timeline"),
+        Verdict::Outranked { member } => {
+            format!("{member} has the same WAL, and a better site or priority, or has replayed more")
+        }
+        Verdict::Undecided { member, .. } => format!("it waits for the timeline of {member}"),
+        Verdict::Superseded { member, newer, .. } => format!("{member} has seen the newer timeline {newer}"),
+        Verdict::Ineligible(obstacle) => reason(*obstacle),
+    }
 }

@@ -3,6 +3,7 @@
 //! The n-th command of a pass gets its outcome from the n-th entry of [`View::done`]. A command without an outcome ends
 //! the pass with [`Stop::Need`]. The next pass reaches the same command and finds the outcome.
 
+use super::election::Victory;
 use super::facts::Facts;
 use super::failsafe::with_caller;
 use super::memory::StopEvent;
@@ -66,6 +67,8 @@ pub(super) struct Cycle<'a> {
     pub slots_done: bool,
     /// Logical slots that must be copied from the leader.
     pub slots_to_copy: Vec<WantedSlot>,
+    /// The election that this member has won as a standby.
+    pub victory: Option<Victory>,
     log: Vec<LogLine>,
     tail: Vec<Command>,
     answers: Vec<(RequestId, Answer)>,
@@ -92,6 +95,7 @@ impl<'a> Cycle<'a> {
             latest_status: None,
             slots_done: false,
             slots_to_copy: Vec::new(),
+            victory: None,
             log: Vec::new(),
             tail: Vec::new(),
             answers: Vec::new(),

@@ -57,6 +57,12 @@ pub fn decide(view: &View) -> Round {
     rules::walk(view)
 }
 
+/// The election that a finished cycle has won as a standby, if any. It runs the rules on the cycle's last view again.
+#[must_use]
+pub fn victory(view: &View) -> Option<election::Victory> {
+    rules::victory(view)
+}
+
 /// The name and description of each stage of a cycle, in order of precedence.
 pub fn precedence() -> impl Iterator<Item = (&'static str, &'static str)> {
     rules::precedence()

@@ -108,6 +108,12 @@ pub struct ServerReport {
     pub pg_rewind_works: Option<bool>,
     /// Only the agent is still connected. This is the safe point of a shutdown, and is meaningful only while stopping.
     pub no_clients: bool,
+    /// The postmaster that was last told to stop or has exited, and when.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_stop: Option<(crate::cluster::Postmaster, Mono)>,
+    /// After crash recovery in single-user mode: the WAL switch or the shutdown checkpoint with which it ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_until: Option<crate::types::Lsn>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

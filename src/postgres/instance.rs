@@ -29,6 +29,8 @@ pub struct Instance {
     pub copying_to: Cell<Option<u64>>,
     status: RefCell<Option<NodeStatus>>,
     pub claim: Claim,
+    /// The warnings about the parameters that were last written.
+    pub dropped_parameters: RefCell<Vec<String>>,
 }
 
 /// Where the binaries of a major version are.
@@ -53,6 +55,7 @@ impl Instance {
             copying_to: Cell::default(),
             status: RefCell::default(),
             claim: Claim::default(),
+            dropped_parameters: RefCell::default(),
         }
     }
 

@@ -80,6 +80,8 @@ pub fn snapshot() -> Snapshot {
             ended: Vec::new(),
             pg_rewind_works: Some(true),
             no_clients: false,
+            last_stop: None,
+            recovered_until: None,
         },
         status: None,
         replica_timeline: Some(Timeline(2)),

@@ -33,7 +33,7 @@ fn wait_armed(cluster: &Cluster, node: usize) {
     cluster.wait("the guard to be armed", 15, || state(cluster, node) == "armed");
 }
 
-fn guards(cluster: &Cluster, node: usize) -> Vec<u32> {
+pub fn guards(cluster: &Cluster, node: usize) -> Vec<u32> {
     let data_dir = patroni::sys::guarding::escape_argument(cluster.nodes[node].data_dir.as_os_str());
     let pids = std::fs::read_dir("/proc").unwrap().flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());

@@ -20,6 +20,7 @@ mod guard;
 mod harness;
 mod histories;
 mod idle_api;
+mod incidents;
 mod insight;
 #[path = "../common/kube_api.rs"]
 mod kube_api;
@@ -35,6 +36,7 @@ mod replication_faults;
 mod rest;
 mod rest_sweep;
 mod roles;
+mod scripts;
 mod secrets;
 mod service;
 mod shared_volume;

@@ -67,6 +67,8 @@ mod tests {
             ended: Vec::new(),
             pg_rewind_works: None,
             no_clients: false,
+            last_stop: None,
+            recovered_until: None,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::history_file::{self, Line};
 use super::{Record, events};
+use crate::actors::incidents::IncidentLog;
 use crate::api::Snapshot;
 use crate::api::ui::history::{Event, History, Latest};
 use crate::cluster::Cluster;
@@ -17,6 +18,7 @@ const MAX_UNWRITTEN: usize = 256;
 
 #[derive(Debug)]
 pub struct Recorder {
+    pub incidents: Arc<IncidentLog>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     path: Option<PathBuf>,
     /// Never held during I/O.
@@ -38,7 +40,8 @@ impl Recorder {
     pub(super) fn open(journal_dir: Option<&Path>, snapshots: watch::Receiver<Arc<Snapshot>>) -> Arc<Self> {
         let path = history_file::path(journal_dir, &snapshots.borrow().settings.postgresql.data_dir);
         let history = path.as_deref().and_then(|path| history_file::load(path).ok()).unwrap_or_default();
-        Arc::new(Self { snapshots, path, state: Mutex::new(State { history, ..State::default() }) })
+        let incidents = Arc::new(IncidentLog::open(path.as_ref().map(|path| path.with_extension("incidents"))));
+        Arc::new(Self { incidents, snapshots, path, state: Mutex::new(State { history, ..State::default() }) })
     }
 
     /// Events and samples of the last day.
@@ -59,6 +62,7 @@ impl Recorder {
 
     pub(super) fn cycle(self: &Arc<Self>, before: Option<&Record>, record: &Record) {
         let view = &record.view;
+        self.incidents.cycle(view, &record.finish);
         let mut found = Vec::new();
         let mut state = self.state();
         if let Ok(cluster) = &view.cluster

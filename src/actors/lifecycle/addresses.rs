@@ -55,6 +55,7 @@ pub(super) struct Addresses {
     pub guard: GuardLine,
     pub lines: watch::Sender<Lines>,
     /// Only in a cluster that `patroni init` created.
+    pub incidents: crate::actors::incidents::Keeper,
     pub membership: Option<(Addr<MembershipActor>, Agent)>,
 }
 

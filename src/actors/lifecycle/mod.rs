@@ -231,7 +231,9 @@ impl Handler<AgentDone> for Lifecycle {
         let released = self.addresses.clients.send(ReleasePools);
         let (done, saved) = oneshot::channel();
         self.addresses.config.do_send(Flush(done));
+        let incidents = self.addresses.incidents.clone();
         let stopped = async move {
+            incidents.finish().await;
             if let Err(error) = released.await {
                 tracing::warn!("the client manager has failed: {error}");
             }

@@ -7,6 +7,7 @@ use crate::actors::client_manager::ClientManager;
 use crate::actors::config_store::{ConfigSource, ConfigStore};
 use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
+use crate::actors::incidents::Keeper;
 use crate::actors::journal::Journal;
 use crate::actors::membership;
 use crate::actors::peers::PeerTransport;
@@ -256,9 +257,10 @@ fn assemble(
     let (lines, line_ends) =
         watch::channel(Addresses::rest_lines(&session, &supervisor, &helpers, &coordinator, &config, &clients));
     let (journal, history) = journal.with_history(snapshots.clone());
+    let log = Arc::clone(&history.incidents);
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
-    let stop = lifecycle.clone();
-    let stop = Rc::new(move || stop.do_send(Signal::Stop));
+    let incidents = Keeper { log, gateway: gateway.clone(), transport }.start();
+    let stop = Rc::new(stopper(lifecycle.clone()));
     let agent = membership::Agent { gateway: gateway.clone(), snapshots: snapshots.clone(), stop };
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
@@ -294,10 +296,15 @@ fn assemble(
         watchdog,
         guard,
         lines,
+        incidents,
         membership: agent.start().map(|actor| (actor, agent)),
     };
     addresses.connect();
     let (end, ended) = oneshot::channel();
     lifecycle_context.run(Lifecycle::new(clock, addresses, local_change, end));
     Ok((lifecycle, ended))
+}
+
+fn stopper(lifecycle: Addr<Lifecycle>) -> impl Fn() {
+    move || lifecycle.do_send(Signal::Stop)
 }

@@ -24,6 +24,7 @@ use crate::cluster::{
 use crate::config::Global;
 use crate::config::settings::WatchdogMode;
 use crate::dcs::{DcsError, FailoverRequest};
+use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, AnswerKind, Request};
 use crate::net::HttpResponse;
@@ -246,6 +247,14 @@ impl Gateway for RestGateway {
         let (answer, groups) = oneshot::channel();
         self.lines().groups?.do_send(ReadGroups { answer });
         within(self.global().retry_timeout + SLACK, groups).await
+    }
+
+    fn notes(&self) -> Vec<Note> {
+        self.recorder.incidents.notes()
+    }
+
+    fn add_notes(&self, notes: Vec<Note>, are_own: bool) {
+        if are_own { self.recorder.incidents.add(notes) } else { self.recorder.incidents.merge(notes) }
     }
 
     async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String> {

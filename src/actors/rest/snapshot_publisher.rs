@@ -164,5 +164,7 @@ fn nothing_known(now: Mono) -> ServerReport {
         ended: Vec::new(),
         pg_rewind_works: None,
         no_clients: false,
+        last_stop: None,
+        recovered_until: None,
     }
 }

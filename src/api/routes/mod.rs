@@ -2,6 +2,7 @@
 
 mod config;
 mod failsafe;
+mod incidents;
 mod info;
 mod join;
 mod operation;
@@ -76,6 +77,9 @@ pub struct Call<'a> {
     request: &'a HttpRequest,
     target: Target,
     snapshot: Arc<Snapshot>,
+    is_authorized: std::cell::Cell<bool>,
+    /// Whether the caller has been logged.
+    is_logged: std::cell::Cell<bool>,
 }
 
 /// An error reply that ends a handler early.
@@ -95,6 +99,8 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<
         request,
         target: Target::new(request.uri().path(), request.query_string()),
         snapshot: Arc::clone(&snapshot),
+        is_authorized: false.into(),
+        is_logged: false.into(),
     };
     let reply = call.dispatch(payload).await.unwrap_or_else(|refusal| *refusal);
     let seconds = app.gateway.clock().mono().since(started).as_secs_f64();
@@ -144,6 +150,7 @@ impl Call<'_> {
     }
 
     async fn handle(&self, route: Route, payload: web::Payload) -> Result<Reply, Refusal> {
+        let received_at = self.app.gateway.clock().wall();
         let reply = match route {
             Route::Ui(route) => Ok(Box::pin(ui::handle(self, route, payload)).await),
             Route::Liveness => Ok(Reply::bare(health::liveness(&self.snapshot, self.now()))),
@@ -181,6 +188,7 @@ impl Call<'_> {
             Route::Operation => Box::pin(operation::handle(self, payload)).await,
             Route::Join => Box::pin(join::handle(self, payload)).await,
             Route::Parcel => operation::parcel(self, payload).await,
+            Route::Incidents => incidents::handle(self, payload).await,
             Route::Probe => Box::pin(switch::probe(self, payload)).await,
             // As in Patroni, this has no effect on a platform with signals.
             Route::Sigterm => {
@@ -192,7 +200,9 @@ impl Call<'_> {
                 self.worker_event(payload).await
             }
         }?;
+        incidents::log_caller(self);
         ui::record_refusal(self, route, &reply);
+        incidents::note_request(self, route, &reply, received_at);
         Ok(reply)
     }
 
@@ -273,6 +283,16 @@ impl Call<'_> {
     }
 
     async fn authorize(&self, members: MembersCount) -> Result<(), Refusal> {
+        self.check_access(members).await?;
+        self.is_authorized.set(true);
+        // A chunked request is usually malformed, so it is logged only after it has been handled.
+        if self.header("transfer-encoding").is_none() {
+            incidents::log_caller(self);
+        }
+        Ok(())
+    }
+
+    async fn check_access(&self, members: MembersCount) -> Result<(), Refusal> {
         self.check_origin()?;
         let client = self.client();
         access::check(&client, &self.app.allowlist, &self.snapshot, members).await?;

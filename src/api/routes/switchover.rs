@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Modes, PeerStatus};
 use crate::config::Global;
 use crate::config::python::{text, truth};
 use crate::dcs::FailoverRequest;
-use crate::diagnosis::explain::reason;
+use crate::diagnosis::succession::reason;
 use crate::ha::election::{Choice, Election, Obstacle, Occasion, Request, WaitReason, elect};
 use crate::types::{Mono, Wall};
 use actix_web::web::Payload;

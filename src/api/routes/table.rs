@@ -58,6 +58,8 @@ pub enum Route {
     Parcel,
     /// POST /probe
     Probe,
+    /// GET and POST /incidents
+    Incidents,
     /// GET and POST /join
     Join,
     /// The page and its data.
@@ -82,7 +84,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the whole path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 38] = [
+pub const ROUTES: [(&str, &str, Route); 40] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -113,6 +115,8 @@ pub const ROUTES: [(&str, &str, Route); 38] = [
     ("DELETE", "operation", Route::Operation),
     ("POST", "parcel", Route::Parcel),
     ("POST", "probe", Route::Probe),
+    ("GET", "incidents", Route::Incidents),
+    ("POST", "incidents", Route::Incidents),
     ("GET", "join", Route::Join),
     ("POST", "join", Route::Join),
     ("GET", "ui", Route::Ui(Ui::Page)),

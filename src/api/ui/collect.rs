@@ -1,4 +1,4 @@
-//! Queries the members for the data of the page. Only a viewer's request starts any work here.
+//! Queries the members for the data of the page. Only a viewer's request or the webhook starts any work here.
 
 use super::cache::{Cache, Timing};
 use super::{origin, overview};
@@ -6,6 +6,7 @@ use crate::api::{Facts, Gateway, MemberRequest, facts, status};
 use crate::cluster::{Cluster, Groups, Member};
 use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
+use crate::diagnosis::incident::incidents;
 use crate::net::HttpResponse;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -22,6 +23,8 @@ const SERVER_AGE: Duration = Duration::from_millis(100);
 const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Keeps the status requests of a large cluster to 40 a second.
 const AGE_PER_MEMBER: Duration = Duration::from_millis(25);
+
+const MAX_INCIDENTS: usize = 5;
 
 const OVERVIEW: Timing = timing(200, 4000, 4000);
 const STATUS: Timing = timing(200, 2200, 150);
@@ -84,6 +87,20 @@ impl Collector {
         self.overview.get("", OVERVIEW, async move { this.collect().await.to_string() }).await
     }
 
+    /// The critical findings of this member's cluster or Citus group.
+    pub async fn critical_findings(&self) -> Option<Vec<Value>> {
+        if self.gateway.latest().store_failed {
+            let text = "the DCS does not respond";
+            return Some(vec![
+                json!({"check": "store", "member": null, "grade": "critical", "text": text, "advice": ""}),
+            ]);
+        }
+        let cluster = Arc::clone(&self.gateway.snapshot().cluster.as_ref()?.0);
+        // The checks are far apart, so a cached status would be out of date.
+        let group = self.group(self.own_group(), &cluster, Timing { wait: STATUS.first_wait, ..STATUS }).await;
+        Some(group.get("findings")?.as_array()?.iter().filter(|it| it["grade"] == "critical").cloned().collect())
+    }
+
     /// A member's response to GET /ui/history.
     pub async fn history(&self, destination: Destination) -> Option<Answer> {
         self.ask(destination, Question::History, HISTORY).await
@@ -117,6 +134,7 @@ impl Collector {
             "store_failed": is_expired || !complete || self.gateway.latest().store_failed,
             "store_seen": snapshot.dcs_last_seen.map(|at| at.as_millisecond()),
             "groups": groups,
+            "incidents": incidents(&self.gateway.notes()).iter().rev().take(MAX_INCIDENTS).collect::<Vec<_>>(),
         })
     }
 

@@ -2,7 +2,7 @@
 //! others.
 
 mod cache;
-pub(super) mod collect;
+pub mod collect;
 pub mod history;
 pub(super) mod origin;
 mod overview;

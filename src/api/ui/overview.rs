@@ -3,12 +3,12 @@
 //! Fields are picked one by one: connection strings and the values of parameters may hold passwords.
 
 use super::origin;
-use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus};
+use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus, Target, client_uri};
 use crate::config::Global;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
-use crate::diagnosis::succession::successor;
-use crate::diagnosis::{explain, sites};
+use crate::diagnosis::sites;
+use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Succession, succession};
 use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
 use crate::ha::sync::{appearance, names};
@@ -67,6 +67,7 @@ pub fn group(
         "group": number,
         "leader": cluster.leader_name(),
         "position": position.0,
+        "uri": client_uri(cluster, Target::Primary),
         "paused": view.pause,
         "ttl": crate::ha::short_leases::ttl_in_force(report.cluster, &report.global).as_secs(),
         "loop_wait": report.global.loop_wait.as_secs(),
@@ -131,7 +132,7 @@ fn member(
         "lag_seconds": lag_seconds,
         "upstream": upstream.filter(|_| !view.is_leader()),
         "sync_state": sender.and_then(|(_, row)| row["sync_state"].as_str()),
-        "obstacle": candidate.and_then(|candidate| candidate.obstacle).map(explain::reason),
+        "obstacle": candidate.and_then(|candidate| candidate.obstacle).map(reason),
         "replication_fault": status["replication_fault"].as_str(),
         "pending_restart": status["pending_restart"] == true,
         "scheduled_restart": view.scheduled_restart.as_ref().map(|restart| &restart.schedule),

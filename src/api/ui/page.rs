@@ -10,6 +10,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/dom.js"),
     include_str!("page/cluster.js"),
     include_str!("page/history.js"),
+    include_str!("page/incidents.js"),
     include_str!("page/actions.js"),
     include_str!("page/main.js"),
 );

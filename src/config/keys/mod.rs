@@ -20,6 +20,7 @@ mod root;
 mod row;
 pub mod tags;
 pub mod watchdog;
+pub mod webhook;
 pub mod zookeeper;
 
 use super::yaml;

@@ -40,8 +40,15 @@ pub struct Settings {
     pub watchdog: Watchdog,
     pub proxy: Proxy,
     pub pgbouncer: Option<PgBouncer>,
+    pub webhook: Webhook,
     pub log: Log,
     pub membership: MembershipSettings,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Webhook {
+    pub url: Option<Secret>,
+    pub cacert: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

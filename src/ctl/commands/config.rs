@@ -1,21 +1,26 @@
 //! `patronictl show-config` and `patronictl edit-config`.
 
-use crate::config;
-use crate::ctl::args::{EditConfig, OneCluster};
+use crate::cluster::{Cluster, json_text};
+use crate::ctl::args::EditConfig;
 use crate::ctl::context::{Context, store_error};
-use crate::ctl::{CtlError, diff, edit, pairs};
+use crate::ctl::output::ReportFormat;
+use crate::ctl::report_args::ShowConfig;
+use crate::ctl::{CtlError, ask, config_check, diff, edit, pairs};
 use crate::dcs::DcsError;
 use crate::sys::find_program;
 use crate::sys::terminal::Foreign;
+use crate::types::PgVersion;
 use serde_json::{Map, Value};
 use std::io::Write as _;
 use std::path::Path;
 
-/// Prints the dynamic configuration as YAML; nothing when there is none.
-pub async fn show(context: &mut Context<'_>, args: &OneCluster) -> Result<(), CtlError> {
+/// Prints the dynamic configuration. Without one, YAML is empty and JSON is null.
+pub async fn show(context: &mut Context<'_>, args: &ShowConfig) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    if let Some(config) = context.load(&name).await?.config {
-        context.console.line(&edit::text(&config.data));
+    match (context.load(&name).await?.config, args.format) {
+        (config, ReportFormat::Json) => context.console.line(&json_text(&serde_json::json!(config.map(|it| it.data)))),
+        (Some(config), ReportFormat::Pretty) => context.console.line(&edit::text(&config.data)),
+        (None, ReportFormat::Pretty) => context.console.fail(),
     }
     Ok(())
 }
@@ -25,7 +30,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
     let missing = || CtlError::message(format!("The config key does not exist in the cluster {name}"));
-    let stored = cluster.config.ok_or_else(missing)?;
+    let stored = cluster.config.clone().ok_or_else(missing)?;
     let before = edit::text(&stored.data);
     let (after, data) = match changed(context, args, &stored.data)? {
         Some(data) => (edit::text(&data), data),
@@ -39,16 +44,20 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
         return Ok(());
     }
     pairs::check_parameters(&stored.data, &data)?;
-    let known = config::complaints(&stored.data);
-    for complaint in config::complaints(&data).iter().filter(|complaint| !known.contains(complaint)) {
-        tracing::warn!("{complaint}");
-    }
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
+    let has_problems = check(context, &cluster, &stored.data, &data).await;
+    if has_problems && (args.dry_run || context.console.is_strict) {
+        return Err(CtlError::message("The configuration was not changed; correct the problems above"));
+    }
+    if args.dry_run {
+        context.console.line("No problem was found. Dry run: the configuration was not changed");
+        return Ok(());
+    }
     let from_stdin = [&args.apply, &args.replace].into_iter().flatten().any(|f| is_stdin(f));
     if from_stdin && !args.force {
-        context.console.line("Use --force option to apply changes");
+        context.console.failure("Use --force option to apply changes");
         return Ok(());
     }
     if args.force || context.console.confirm("Apply these changes?")? {
@@ -58,8 +67,30 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
             other => store_error(other),
         })?;
         context.console.line("Configuration changed");
+    } else {
+        context.console.fail();
     }
     Ok(())
+}
+
+/// Warns of the problems and of the restart that a change needs. Returns whether there is a problem.
+async fn check(
+    context: &Context<'_>,
+    cluster: &Cluster,
+    before: &Map<String, Value>,
+    after: &Map<String, Value>,
+) -> bool {
+    let changed = config_check::changed_parameters(before, after);
+    let leader: Vec<_> = cluster.leader_member().filter(|_| !changed.is_empty()).into_iter().collect();
+    let status = ask::all(context, &leader, "patroni", ask::TIMEOUT).await.first().and_then(|it| it.read::<Value>());
+    let version = status.and_then(|status| u32::try_from(status.get("server_version")?.as_u64()?).ok()).map(PgVersion);
+    let problems = config_check::problems(before, after, version);
+    problems.iter().for_each(|problem| tracing::warn!("{problem}"));
+    let restarts = config_check::restarts(&changed, version).join(", ");
+    if !restarts.is_empty() {
+        tracing::warn!("A restart is needed for {restarts}: run patronictl restart --rolling --pending afterwards");
+    }
+    !problems.is_empty()
 }
 
 /// The configuration with the command-line changes applied; `None` if no option changes it.

@@ -3,11 +3,11 @@
 use crate::cluster::{CertificateFile, Cluster, Member};
 use crate::config::Global;
 use crate::ctl::CtlError;
-use crate::ctl::args::Doctor;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
 use crate::ctl::output::ReportFormat;
+use crate::ctl::report_args::Doctor;
 use crate::diagnosis::doctor::{
     ClusterReport, DcsReport, Grade, MemberReport, examine, no_report, report, text, worst,
 };

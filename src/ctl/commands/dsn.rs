@@ -2,8 +2,8 @@
 
 use crate::cluster::{Target, client_uri, host_and_port};
 use crate::ctl::CtlError;
-use crate::ctl::args::Dsn;
 use crate::ctl::context::Context;
+use crate::ctl::report_args::Dsn;
 use crate::ctl::select::{self, RoleChoice};
 
 /// Prints host and port of a member.

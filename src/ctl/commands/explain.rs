@@ -3,11 +3,11 @@
 use crate::cluster::Cluster;
 use crate::config::Global;
 use crate::ctl::CtlError;
-use crate::ctl::args::Explain;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
 use crate::ctl::groups::Clusters;
 use crate::ctl::output::ReportFormat;
+use crate::ctl::report_args::Explain;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
 use crate::ha::forecast::succession;

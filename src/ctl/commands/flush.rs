@@ -40,7 +40,9 @@ async fn restarts(
     for member in members {
         if member.data.scheduled_restart.is_some() {
             let answer = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
-            report(context, &answer, member.name.as_str(), "flush scheduled restart", false);
+            if !report(context, &answer, member.name.as_str(), "flush scheduled restart", false) {
+                context.console.fail();
+            }
         } else {
             context.console.line(&format!("No scheduled restart for member {}", member.name));
         }
@@ -58,6 +60,9 @@ async fn switchover(context: &mut Context<'_>, args: &Flush, cluster: &Cluster) 
             Ok(answer) if matches!(answer.status, 200 | 404) => {
                 let prefix = if answer.status == 200 { "Success" } else { "Failed" };
                 context.console.line(&format!("{prefix}: {}", answer.text()));
+                if answer.status == 404 {
+                    context.console.fail();
+                }
                 return Ok(());
             }
             Ok(answer) => {

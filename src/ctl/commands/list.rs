@@ -1,9 +1,9 @@
 //! `patronictl list` and `patronictl topology`.
 
-use crate::ctl::args::{List, Topology};
 use crate::ctl::context::Context;
-use crate::ctl::output::Format;
+use crate::ctl::output::{Format, ReportFormat};
 use crate::ctl::query_args::Watch;
+use crate::ctl::report_args::{List, Topology};
 use crate::ctl::watch::Repeat;
 use crate::ctl::{CtlError, progress, rows};
 
@@ -25,8 +25,8 @@ pub async fn list(context: &mut Context<'_>, args: &List) -> Result<(), CtlError
 
 pub async fn topology(context: &mut Context<'_>, args: &Topology) -> Result<(), CtlError> {
     let (names, watch) = (&args.cluster_names, args.watch);
-    repeat(context, &Show { names, extended: false, site: None, timestamp: false, format: Format::Topology, watch })
-        .await
+    let format = if args.format == ReportFormat::Json { Format::TopologyJson } else { Format::Topology };
+    repeat(context, &Show { names, extended: false, site: None, timestamp: false, format, watch }).await
 }
 
 async fn repeat(context: &mut Context<'_>, show: &Show<'_>) -> Result<(), CtlError> {

@@ -3,9 +3,11 @@
 mod cluster_role;
 mod config;
 pub mod doctor;
+mod dry_run;
 mod dsn;
 mod explain;
 mod flush;
+mod incidents;
 mod list;
 mod member;
 mod operation;
@@ -46,6 +48,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
             context.console.line(&text);
             Ok(())
         }
+        Command::Incidents(args) => incidents::run(context, args).await,
         Command::List(args) => list::list(context, args).await,
         Command::Member(args) => member::run(context, args).await,
         Command::Rotate(args) => member::rotate(context, args).await,

@@ -27,7 +27,7 @@ pub async fn run(context: &mut Context<'_>, args: &Pause, pause: bool) -> Result
             Ok(answer) if answer.status == 200 => success(context, pause),
             Ok(answer) => {
                 let (word, status, text) = (if pause { "pause" } else { "resume" }, answer.status, answer.text());
-                context.console.line(&format!("Failed: {word} cluster management status code={status}, ({text})"));
+                context.console.failure(&format!("Failed: {word} cluster management status code={status}, ({text})"));
             }
             Err(error) => {
                 tracing::warn!("{error}");
@@ -67,7 +67,7 @@ async fn wait(context: &mut Context<'_>, name: &str, before: &Cluster, pause: bo
                 break;
             }
             let (names, seconds) = (select::names(&late), loop_wait.as_secs());
-            context.console.line(&format!("{names} members didn't recognized pause state after {seconds} seconds"));
+            context.console.failure(&format!("{names} members didn't recognized pause state after {seconds} seconds"));
             return Ok(());
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -42,6 +42,8 @@ struct Outcome {
     /// `None`: the only row is a timestamp and a message.
     columns: Option<Vec<String>>,
     rows: Vec<Vec<SqlValue>>,
+    /// Why the SQL was not run, or has failed.
+    error: Option<String>,
 }
 
 /// Runs SQL on a member, once or repeatedly.
@@ -63,8 +65,11 @@ pub async fn run(context: &mut Context<'_>, args: &Query) -> Result<(), CtlError
     while repeat.again(context).await {
         let outcome = match member {
             Some(member) => ask(context, member, args, password.as_deref(), &sql).await?,
-            None => message(context, no_connection(args)),
+            None => failure(context, no_connection(args)),
         };
+        if let Some(error) = outcome.error.as_ref().filter(|_| context.console.is_strict) {
+            return Err(CtlError::message(error));
+        }
         print(context, &outcome, args);
     }
     Ok(())
@@ -83,7 +88,11 @@ fn read(context: &mut Context<'_>, path: &Path) -> Result<String, CtlError> {
 
 fn message(context: &Context<'_>, text: String) -> Outcome {
     let row = [context.timestamp(false), text].map(|text| SqlValue::Plain(Value::String(text)));
-    Outcome { columns: None, rows: vec![row.to_vec()] }
+    Outcome { columns: None, rows: vec![row.to_vec()], error: None }
+}
+
+fn failure(context: &Context<'_>, text: String) -> Outcome {
+    Outcome { error: Some(text.clone()), ..message(context, text) }
 }
 
 fn no_connection(args: &Query) -> String {
@@ -114,11 +123,14 @@ async fn ask(
     let asked = asked.await;
     Ok(match asked {
         Ok(Some(answer)) => table(answer).unwrap_or_else(|text| message(context, refused(&text))),
-        Ok(None) => message(context, no_connection(args)),
+        Ok(None) => failure(context, no_connection(args)),
         Err(SqlError { message: text, .. }) if connect_failed => {
-            message(context, refused(&format!("connection failed: {text}")))
+            failure(context, refused(&format!("connection failed: {text}")))
         }
-        Err(SqlError { code, message: text, .. }) => message(context, refused(&code.unwrap_or(text))),
+        Err(SqlError { code, message: text, .. }) => {
+            let error = code.as_ref().map_or(text.clone(), |code| format!("{text} (SQLSTATE {code})"));
+            Outcome { error: Some(error), ..message(context, refused(&code.unwrap_or(text))) }
+        }
     })
 }
 
@@ -183,13 +195,13 @@ fn table(answer: Answer) -> Result<Outcome, String> {
         values.map(|((_, oid), value)| SqlValue::read(*oid, value.as_deref())).collect::<Result<Vec<_>, _>>()
     };
     let rows = rows.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    Ok(Outcome { columns: Some(columns.into_iter().map(|(name, _)| name).collect()), rows })
+    Ok(Outcome { error: None, columns: Some(columns.into_iter().map(|(name, _)| name).collect()), rows })
 }
 
 fn print(context: &mut Context<'_>, outcome: &Outcome, args: &Query) {
     let columns = outcome.columns.as_deref().unwrap_or_default();
     let text = match args.format {
-        Format::Json => json_text(&objects(columns, outcome)),
+        Format::Json | Format::TopologyJson => json_text(&objects(columns, outcome)),
         Format::Yaml => yaml::dump(&Value::Array(objects(columns, outcome)), true),
         Format::Tsv => {
             let head = (!columns.is_empty()).then(|| columns.join(&args.delimiter));

@@ -48,6 +48,7 @@ async fn start(context: &mut Context<'_>, args: &Reinit, member: &Member) -> Res
         }
         let busy = answer.text().ends_with(" already in progress");
         if force || !busy || !context.console.confirm("Do you want to cancel it and reinitialize anyway?")? {
+            context.console.fail();
             return Ok(false);
         }
         force = true;
@@ -83,6 +84,9 @@ async fn wait(context: &mut Context<'_>, mut members: Vec<&Member>) -> Result<()
                 left.push(member);
             } else {
                 context.console.line(&format!("Reinitialize is completed on: {}", member.name));
+                if state.is_some_and(|state| state == PgState::Stopped.as_str() || state.ends_with("failed")) {
+                    context.console.fail();
+                }
             }
         }
         members = left;

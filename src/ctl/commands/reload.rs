@@ -37,6 +37,9 @@ pub async fn run(context: &mut Context<'_>, args: &Reload) -> Result<(), CtlErro
             status => format!("Failed: reload for member {name}, status code={status}, ({})", answer.text()),
         };
         context.console.line(&line);
+        if !matches!(answer.status, 200 | 202) {
+            context.console.fail();
+        }
     }
     failed.map_or(Ok(()), Err)
 }

@@ -132,5 +132,8 @@ async fn one(context: &mut Context<'_>, args: &Restart, member: &Member, body: &
         status => format!("Failed: restart for member {name}, status code={status}, ({})", answer.text()),
     };
     context.console.line(&line);
+    if !matches!(answer.status, 200 | 202) {
+        context.console.fail();
+    }
     Ok(())
 }

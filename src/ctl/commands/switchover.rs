@@ -19,6 +19,7 @@ struct Wish<'a> {
     candidate: Option<&'a str>,
     site: Option<&'a str>,
     scheduled: Option<&'a str>,
+    dry_run: bool,
     force: bool,
 }
 
@@ -32,13 +33,15 @@ pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
     let (leader, candidate) = (args.leader.as_deref(), args.candidate.as_deref());
     let (site, scheduled) = (args.site.as_deref(), args.scheduled.as_deref());
-    run(context, &Wish { cluster, switchover: true, leader, candidate, site, scheduled, force: args.force }).await
+    let (dry_run, force) = (args.dry_run, args.force || args.dry_run);
+    run(context, &Wish { cluster, switchover: true, leader, candidate, site, scheduled, dry_run, force }).await
 }
 
 pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
     let (candidate, site) = (args.candidate.as_deref(), args.site.as_deref());
-    let wish = Wish { cluster, switchover: false, leader: None, candidate, site, scheduled: None, force: args.force };
+    let (dry_run, force) = (args.dry_run, args.force || args.dry_run);
+    let wish = Wish { cluster, switchover: false, leader: None, candidate, site, scheduled: None, dry_run, force };
     run(context, &wish).await
 }
 
@@ -59,6 +62,9 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
         clusters = context.load_all(name).await?;
     }
     let request = complete(context, &clusters.main, wish)?;
+    if wish.dry_run {
+        return super::dry_run::run(context, &clusters.main, &request).await;
+    }
     // After a fallback to the DCS, the table shows the previous state.
     let clusters = match send(context, &clusters.main, wish, &request).await {
         Ok(answer) if matches!(answer.status, 200 | 202) => {
@@ -69,7 +75,7 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
         }
         Ok(answer) => {
             let title = if wish.switchover { "Switchover" } else { "Failover" };
-            context.console.line(&format!("{title} failed, details: {}, {}", answer.status, answer.text()));
+            context.console.failure(&format!("{title} failed, details: {}, {}", answer.status, answer.text()));
             return Ok(());
         }
         Err(reason) => {
@@ -151,7 +157,7 @@ fn ask_candidate(
         given => given.unwrap_or_default().to_owned(),
     };
     if candidate.is_empty() {
-        if wish.switchover {
+        if wish.switchover || wish.dry_run {
             return Ok(None);
         }
         return Err(CtlError::message("Failover could be performed only to a specific candidate"));

@@ -1,8 +1,8 @@
 //! `patronictl version`.
 
 use crate::ctl::CtlError;
-use crate::ctl::args::Version;
 use crate::ctl::context::{Context, QUICK};
+use crate::ctl::report_args::Version;
 use crate::diagnosis::units::server_version;
 use hyper::Method;
 use serde_json::Value;
@@ -17,7 +17,10 @@ pub async fn run(context: &mut Context<'_>, args: &Version) -> Result<(), CtlErr
     for member in clusters.members().filter(|m| m.data.api_url.is_some() && asked(m.name.as_str())) {
         let line = match context.request(member, Method::GET, "patroni", None, QUICK).await {
             Ok(answer) => versions(&answer.json().unwrap_or_default()),
-            Err(error) => format!("failed to get version: {error}"),
+            Err(error) => {
+                context.console.fail();
+                format!("failed to get version: {error}")
+            }
         };
         context.console.line(&format!("{}: {line}", member.name));
     }

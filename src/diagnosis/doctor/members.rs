@@ -2,7 +2,7 @@
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::ReplicationFault;
-use crate::diagnosis::explain::reason;
+use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::{bytes, server_version};
 use crate::ha::forecast::Standstill;
 use serde::Deserialize;

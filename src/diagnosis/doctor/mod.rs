@@ -17,6 +17,7 @@ use crate::config::Global;
 use crate::ha::forecast::Succession;
 use crate::ha::site_loss::SiteLoss;
 use crate::types::Wall;
+use indexmap::{IndexMap, IndexSet};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -170,6 +171,38 @@ pub fn worst<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> Grade {
     findings.into_iter().map(|f| f.grade).max().unwrap_or(Grade::Unknown)
 }
 
+/// Replaces each long series of findings with the same grade, check and advice by its first few and a count.
+#[must_use]
+pub fn grouped(findings: &[Finding]) -> Vec<Finding> {
+    const LONG: usize = 12;
+    const EXAMPLES: usize = 3;
+    let mut series: IndexMap<_, Vec<&Finding>> = IndexMap::new();
+    for finding in findings {
+        series.entry((finding.grade.code(), finding.check, &finding.advice)).or_default().push(finding);
+    }
+    let (mut out, mut seen) = (Vec::new(), IndexSet::new());
+    for finding in findings {
+        let key = (finding.grade.code(), finding.check, &finding.advice);
+        let Some(like) = series.get(&key).filter(|like| like.len() > LONG) else {
+            out.push(finding.clone());
+            continue;
+        };
+        if seen.insert(key) {
+            let (examples, rest) = like.split_at(EXAMPLES);
+            let members: IndexSet<&str> = rest.iter().filter_map(|it| it.member.as_deref()).collect();
+            let on = match members.len() {
+                0 => String::new(),
+                1..=4 => format!(" on {}", members.into_iter().collect::<Vec<_>>().join(", ")),
+                count => format!(" on {count} members"),
+            };
+            let text = format!("{} more like these{on}; `patronictl doctor -f json` lists all", rest.len());
+            out.extend(examples.iter().map(|it| Finding { advice: String::new(), ..(*it).clone() }));
+            out.push(Finding { member: None, text, ..finding.clone() });
+        }
+    }
+    out
+}
+
 /// The text report. Its first line is a summary for monitoring. Each part has a heading, which may be empty.
 #[must_use]
 pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
@@ -185,7 +218,7 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
     );
     for (heading, findings) in parts {
         out += heading;
-        for Finding { check, member, grade, text, advice } in findings {
+        for Finding { check, member, grade, text, advice } in &grouped(findings) {
             let subject = member.as_ref().map_or_else(|| (*check).to_owned(), |name| format!("{check} of {name}"));
             let advice = if advice.is_empty() { String::new() } else { format!("\n{:9} {advice}", "") };
             out += &format!("{:<9} {subject}: {text}{advice}\n", grade.name());

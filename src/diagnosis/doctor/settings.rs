@@ -64,6 +64,10 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
 /// Checks the parameters of one server.
 fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
+    for complaint in member_report.checkup.iter().flat_map(|checkup| &checkup.server.dropped_parameters) {
+        let advice = "Correct it with `patronictl edit-config`, or in the member's file.";
+        out.add(Grade::Warning, "parameters", name, complaint.clone(), advice);
+    }
     let is = |setting: &str, value: &str| member_report.setting(setting) == Some(value);
     if report.global.use_pg_rewind && is("wal_log_hints", "off") && is("data_checksums", "off") {
         let text =

@@ -4,7 +4,7 @@
 mod eligibility;
 mod verdict;
 
-pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
+pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, Victory, WaitReason};
 
 use crate::cluster::{Branch, Cluster, Failover, PeerStatus, WalPosition};
 use crate::config::Global;

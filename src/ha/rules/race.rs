@@ -4,7 +4,7 @@ use super::{candidates, election_log, failsafe, leader, poll, replica};
 use crate::cluster::{Member, NodeStatus, PeerStatus, Upstream};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
-use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, elect};
+use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, Victory, elect};
 use crate::ha::memory::RaceMemory;
 use crate::ha::{Command, Outcome, Rule, upstream};
 use crate::types::lease::scaled;
@@ -123,6 +123,15 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
     let source = catch_up_source(cycle, &election, &result, &members, elapsed);
     if has_won && source.is_none() && failsafe::may_race(cycle, &answers) && !finds_unfenced_primary(cycle, &answers)? {
         cycle.memory.sync.ahead = result.ahead_of(me);
+        let is_on_history = |peer: &&PeerStatus| cluster.lineage().locate(peer.wal_end()).is_some();
+        let is_manual_failover = request.is_some_and(|request| request.leader.is_none());
+        cycle.victory = Some(Victory {
+            is_switchover: request.is_some_and(|request| request.leader.is_some()),
+            is_manual_failover,
+            is_synchronous: election.mode() != SynchronousMode::Off && !is_manual_failover,
+            furthest: answers.iter().filter(is_on_history).map(|peer| peer.position).max(),
+            result,
+        });
         return Ok(Action::TakeLock);
     }
     // A vacancy that lasts is checked at the usual interval.

@@ -104,6 +104,8 @@ fn server() -> ServerReport {
         ended: Vec::new(),
         pg_rewind_works: Some(true),
         no_clients: false,
+        last_stop: None,
+        recovered_until: None,
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 const TEXT: &str = include_str!("catalogue.txt");
 /// A parameter of this major version is assumed to exist in later ones, with any value.
-const NEWEST: PgVersion = PgVersion(180_000);
+pub const NEWEST: PgVersion = PgVersion(180_000);
 
 /// The result of validating a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +65,19 @@ pub fn covers(version: PgVersion) -> bool {
 #[must_use]
 pub fn has(name: &str, version: PgVersion) -> bool {
     rule(name, version).is_some()
+}
+
+/// The parameters of this version.
+pub fn names(version: PgVersion) -> impl Iterator<Item = &'static str> {
+    TEXT.lines().filter_map(|line| Some(line.split_once(' ')?.0)).filter(move |name| has(name, version))
+}
+
+/// The values of a boolean or an enumeration; empty for any other parameter.
+#[must_use]
+pub fn choices(name: &str, version: PgVersion) -> Vec<&'static str> {
+    let words = rule(name, version).and_then(|rule| rule.strip_prefix("enum ").or((rule == "bool").then_some(rule)));
+    let spelled = |word| if word == "bool" { vec!["on", "off", "true", "false"] } else { vec![word] };
+    words.into_iter().flat_map(|words| words.split('|')).flat_map(spelled).collect()
 }
 
 /// The type that a parameter has in the newest version that has it: bool, enum, integer, real or string.

@@ -64,6 +64,10 @@ pub(crate) async fn fitted_parameters(configuration: &Configuration, version: Pg
         parameters::set(&mut parameters, "hot_standby_feedback", "on".to_owned());
     }
     let complaints = known::fit(instance, &mut parameters, version).await;
+    // An upgrade also asks about the next version.
+    if instance.major_version() == Some(version.major()) {
+        instance.dropped_parameters.replace(complaints.clone());
+    }
     (parameters, complaints)
 }
 

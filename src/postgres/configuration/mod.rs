@@ -5,6 +5,7 @@ pub mod catalogue;
 pub mod conf_file;
 pub mod config_files;
 pub mod config_writer;
+pub mod contexts;
 pub mod guc;
 pub mod hba;
 pub(super) mod known;

@@ -78,7 +78,13 @@ pub async fn look(
     slots: &Slots,
     looking: &Arc<AtomicBool>,
 ) -> ServerCheckup {
-    let mut found = ServerCheckup::default();
+    // The response needs no login, and the value of a misspelt parameter may be a secret.
+    let without_value = |text: &String| match text.split_once(" value=") {
+        Some((start, _)) if text.contains("unexpected parameter") => start.to_owned(),
+        _ => text.clone(),
+    };
+    let dropped_parameters = instance.dropped_parameters.borrow().iter().map(without_value).collect();
+    let mut found = ServerCheckup { dropped_parameters, ..ServerCheckup::default() };
     let asked = tokio::time::timeout(SQL_TIMEOUT, ask(instance, &mut found)).await;
     let late = || SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
     if let Err(error) = asked.unwrap_or_else(|_| Err(late())) {

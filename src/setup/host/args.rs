@@ -9,7 +9,7 @@ use std::path::PathBuf;
 ///
 /// Run it as root, and then `patroni join` on the other hosts. It overwrites nothing, and can be run again.
 #[derive(Parser)]
-#[command(name = "patroni init", bin_name = "patroni init")]
+#[command(name = "patroni init", bin_name = "patroni init", max_term_width = 80)]
 pub struct InitArguments {
     /// Name of the cluster
     #[arg(long, value_parser = name)]
@@ -37,7 +37,7 @@ pub struct InitArguments {
 ///
 /// Run it as root. It overwrites nothing, and can be run again.
 #[derive(Parser)]
-#[command(name = "patroni join", bin_name = "patroni join")]
+#[command(name = "patroni join", bin_name = "patroni join", max_term_width = 80)]
 pub struct JoinArguments {
     /// Any running member, as HOST or HOST:PORT of its REST API
     pub peer: String,

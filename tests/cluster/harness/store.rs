@@ -190,6 +190,13 @@ impl Store {
         }
     }
 
+    /// Writes a key to etcd v3. Returns false for any other DCS.
+    pub fn put(&self, key: &str, value: &str) -> bool {
+        let (Endpoint::Etcd(client, _), false) = (&self.place, self.version_2) else { return false };
+        let body = json!({"key": BASE64.encode(key), "value": BASE64.encode(value)});
+        request(*client, "POST", "/v3/kv/put", Some(&body)).unwrap().code == 200
+    }
+
     /// Deletes all keys with this prefix.
     pub fn delete(&self, prefix: &str) {
         match &self.place {

@@ -48,6 +48,7 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     browser.see(".findings", "Check for a slow network or disk");
     browser.see("#curves", " MB");
     browser.see("#curves", "Lowest lease");
+    browser.see(".uri", "target_session_attrs=read-write");
     browser.check_layout("ui", "light");
 
     cluster.nodes[0].kill_agent();
@@ -55,12 +56,16 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     browser.see("#alerts", "postgres-0 stopped responding");
     browser.see(".member.leader", "postgres-1");
     browser.see(".member.down", "postgres-0");
-    browser.see("#events", "postgres-1 is being promoted: ");
-    browser.see("#events", "postgres-1 is the leader");
+    browser.see(".incident", "postgres-1 took over.");
+    browser.see(".incident", "postgres-2 did not win: it is not in the sync key");
     browser.check_layout("ui", "dark");
+    assert_eq!(browser.count(".incident"), 1);
+    browser.press(".incident summary");
+    browser.see(".incident .events", "postgres-1 is being promoted: ");
+    browser.see(".incident .events", "postgres-1 is the leader");
 
     // Open the link on the member that was killed, which has reloaded its history.
-    browser.press("#events [data-key$='postgres-1 is being promoted'] a");
+    browser.press(".incident [data-key$='postgres-1 is being promoted'] a");
     browser.see("#ranges", "Link to");
     let moment = browser.eval("location.hash");
     cluster.nodes[0].start();
@@ -74,6 +79,24 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     cluster.thaw_store();
     cluster.nodes.iter_mut().rev().for_each(Node::kill_agent);
     browser.see("#alerts", "no longer responds");
+    assert_eq!(browser.errors, [""; 0]);
+}
+
+#[test]
+fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
+    let Some((cluster, mut browser)) = start("ui-many", &[json!({}), json!({})]) else { return };
+    cluster.wait_streaming(1, 60);
+    let member = json!({"role": "replica", "state": "running", "timeline": 1, "tags": {"nostream": true}}).to_string();
+    if !(2..30).all(|number| cluster.store.put(&format!("/service/{}/members/m{number}", cluster.scope), &member)) {
+        return eprintln!("skipped: this test needs etcd v3");
+    }
+    browser.open(&page(&cluster.nodes[1]));
+    browser.wait("document.querySelectorAll('.many tbody tr').length === 30");
+    browser.see("tr[data-key=postgres-1]", "Streaming");
+    cluster.nodes[0].agent.signal("STOP");
+    browser.see(".tiles", "Its lease ends in");
+    browser.check_layout("many", "light");
+    cluster.nodes[0].agent.signal("CONT");
     assert_eq!(browser.errors, [""; 0]);
 }
 
@@ -134,7 +157,10 @@ fn actions_need_the_login_and_names_stay_text() {
         (if text.contains("Successfully") { 200 } else { 503 }, text)
     });
     browser.see(".member.leader h3", name);
-    browser.see("#events", "postgres-0 is handing over to another member");
+    browser.see(".incident", &format!("postgres-0 handed over in a switchover. {name} took over."));
+    browser.see(".incident", "admin from 127.0.0.1");
+    browser.press(".incident summary");
+    browser.see(".incident .events", "postgres-0 is handing over to another member");
     assert_eq!(browser.count("img, b"), 0);
     browser.check_layout("actions", "light");
 

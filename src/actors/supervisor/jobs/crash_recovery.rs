@@ -14,6 +14,7 @@ pub(super) async fn run(context: &JobContext) -> Result<JobResult, PgError> {
     }
     let step = context.control().crash_recovery(context.cancel.clone());
     let end = context.program("crash recovery in single-user mode", step).await?;
+    context.server.note_recovered(context.control().shutdown_point().await.map(|point| point.release));
     context.server.look().await;
     end.map(|()| JobResult::Done)
 }

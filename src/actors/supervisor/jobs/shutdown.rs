@@ -139,6 +139,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
     let is_clean = plan.mode == StopMode::Fast && was_running;
     let senders = if is_clean { logical_senders(context).await } else { Vec::new() };
     context.phase(JobPhase::Stopping);
+    context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
     let watched = async {
         tokio::select! {

@@ -122,6 +122,8 @@ impl Server {
             ended: Vec::new(),
             pg_rewind_works: None,
             no_clients: false,
+            last_stop: None,
+            recovered_until: None,
         };
         control.configure(Arc::clone(&settings));
         let inner = Inner {

@@ -38,8 +38,21 @@ impl Server {
         });
     }
 
+    /// Records when the current postmaster began to stop, which is when writes end.
+    pub fn note_stop(&self, postmaster: Postmaster) {
+        let mut inner = self.inner_mut();
+        if inner.known == Some(postmaster) && inner.report.last_stop.is_none_or(|(known, _)| known != postmaster) {
+            inner.report.last_stop = Some((postmaster, self.clock.mono()));
+        }
+    }
+
+    pub fn note_recovered(&self, until: Option<crate::types::Lsn>) {
+        self.inner_mut().report.recovered_until = until;
+    }
+
     /// Records the postmaster's exit. Updates the state, unless a job that stops or starts the server does that.
     pub fn postmaster_exited(&self, postmaster: Postmaster) {
+        self.note_stop(postmaster);
         let state = {
             let mut inner = self.inner_mut();
             if inner.known != Some(postmaster) {

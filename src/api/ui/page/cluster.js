@@ -4,8 +4,12 @@ const SITE_TAGS = ['site', 'dc', 'datacenter', 'zone', 'az', 'region', 'location
 const FAULTS = { diverged: 'Has diverged from the leader', missing_wal: 'The WAL that it needs has been removed' };
 const MAX_DEPTH = 3;
 const MAX_POSITIONS = 600;
+// A cluster with more members is shown as a table.
+const MAX_CARDS = 8;
+const MAX_FINDINGS = 40;
 let chosenTag = null;
 const leaderPositions = new Map();
+const leaseEnds = new Map();
 
 const groupName = group => (group.group ? `Worker group ${group.group}` : 'Coordinator');
 const tagText = value => (typeof value === 'string' ? value : JSON.stringify(value));
@@ -49,12 +53,25 @@ function verdict(state) {
     ?? ['ok', 'Healthy', `${members}, led by ${leaders}.`];
 }
 
+// The lease that the leader reported last. If this page has seen none, the lease ends within ttl.
+function trackLease(group, time) {
+  const leader = group.members.find(member => member.name === group.leader), known = leaseEnds.get(group.group);
+  if (leader?.reachable || known?.leader !== group.leader) {
+    const isKnown = leader?.lease != null;
+    leaseEnds.set(group.group, { leader: group.leader, isKnown, at: time + 1000 * (isKnown ? leader.lease + 1 : group.ttl) });
+  }
+  const { at, isKnown } = leaseEnds.get(group.group), left = Math.ceil((at - time) / 1000);
+  group.lease_text = left > 0
+    ? `Its lease ends ${isKnown ? 'in' : 'within'} ${duration(left)} unless it is renewed.`
+    : 'It may still be renewing its lease.';
+}
+
 function tiles(group) {
   const tile = (label, tone, title, text) =>
     h('div.panel', {}, h('h2.muted', {}, label), iconed(tone, strong(title)), h('p', {}, text));
   const leader = group.members.find(member => member.name === group.leader);
   const decision = leader?.latest?.decision;
-  let about = group.leader ? 'It holds the leader key, but its agent does not respond.' : 'No member holds the leader key.';
+  let about = group.leader ? `It holds the leader key, but its agent does not respond. ${group.lease_text}` : 'No member holds the leader key.';
   if (leader?.reachable) about = decision ? `It ${decision.what}: ${decision.why}.` : 'It holds the leader key.';
   const isAutomatic = group.next && !group.paused, label = group.leader ? 'If the leader failed now' : 'Next leader';
   return h('div.tiles', {},
@@ -125,8 +142,28 @@ function depth(group, member, limit = MAX_DEPTH) {
   return 1 + (upstream ? depth(group, upstream, limit - 1) : 0);
 }
 
+function memberRow(group, member, hasSites) {
+  const isUnusual = note => note && note.dataset.key !== 'ok';
+  return h('tr', { 'data-key': member.name }, h('th', { scope: 'row' }, member.name),
+    [hasSites && (member.site ?? ''), capital(member.role.replace('_', ' ')),
+      iconed(memberTone(group, member), member.reachable ? capital(member.state) : 'No response'),
+      member.upstream ?? '', member.lag == null ? '' : lagText(member), member.timeline ?? '',
+    ].filter(cell => cell !== false).map(cell => h('td', {}, cell)),
+    h('td.notes', {}, memberNotes(group, member).filter(isUnusual)), h('td', {}, h('div.controls', {}, memberButtons(group, member))));
+}
+
+function memberTable(group, members) {
+  const hasSites = members.some(member => member.site);
+  const titles = present(['Member', hasSites && 'Site', 'Role', 'State', 'Upstream', 'Replay lag', 'Timeline', 'Notes']);
+  return h('section.panel.deep', {}, h('header', {}, h('h2', {}, 'Members'), h('div.controls', {}, groupButtons(group))),
+    h('div.many', { tabindex: 0, role: 'region', 'aria-label': 'Members' }, h('table', {},
+      h('thead', {}, h('tr', {}, titles.map(title => h('th', { scope: 'col' }, title)), h('td', {}))),
+      h('tbody', {}, members.map(member => memberRow(group, member, hasSites))))));
+}
+
 function topology(group) {
   const members = [...group.members, ...absentMembers(group)].sort((a, b) => depth(group, a) - depth(group, b));
+  if (members.length > MAX_CARDS) return memberTable(group, members);
   const tagsOf = member => (member.site ? { ...member.tags, site: member.site } : member.tags);
   const tags = [...new Set(members.flatMap(member => Object.keys(tagsOf(member))))];
   const tag = (chosenTag === null ? SITE_TAGS : [chosenTag]).find(name => tags.includes(name));
@@ -164,10 +201,11 @@ function drawEdges(group, container) {
 function findings(group) {
   const list = all => h('ul', {}, all.map(found => h('li', {},
     iconed(found.grade, strong(subject(found)), h('p', {}, withCode(found.text)), h('small', {}, withCode(found.advice))))));
+  const more = all => all.length > MAX_FINDINGS && h('p.muted', {}, `${all.length - MAX_FINDINGS} more.`);
   const open = group.findings.filter(found => found.grade !== 'ok'), passed = group.findings.filter(found => found.grade === 'ok');
   return h('section.panel.findings', {}, h('header', {}, h('h2', {}, 'Findings'), h('code.muted', {}, 'patronictl doctor')),
-    open.length ? list(open) : iconed('ok', 'Nothing needs attention.'),
-    h('details', {}, h('summary', {}, `${count(passed.length, 'check')} passed`), list(passed)));
+    open.length ? [list(open.slice(0, MAX_FINDINGS)), more(open)] : iconed('ok', 'Nothing needs attention.'),
+    h('details', {}, h('summary', {}, `${count(passed.length, 'check')} passed`), list(passed.slice(0, MAX_FINDINGS)), more(passed)));
 }
 
 function renderCluster(state) {
@@ -179,8 +217,13 @@ function renderCluster(state) {
       group.group !== null && h('h2', {}, groupName(group)),
       group.operation && h('aside', {}, banner('unknown', `Operation: ${group.operation}.`)),
       planned && h('aside', {}, banner('unknown', `A switchover to ${planned.to ?? 'the best candidate'} is scheduled for ${planned.at}.`)),
-      tiles(group), siteTiles(group), h('div.columns', {}, topology(group), findings(group)));
+      tiles(group), siteTiles(group),
+      group.uri && h('p.muted.uri', {}, 'Connection string: ', h('code', {}, group.uri)),
+      h('div.columns', {}, topology(group), findings(group)));
   }));
-  document.querySelectorAll('.topology').forEach((container, index) => drawEdges(state.groups[index], container));
+  [...$('groups').children].forEach((section, index) => {
+    const container = section.querySelector('.topology');
+    if (container) drawEdges(state.groups[index], container);
+  });
 }
 

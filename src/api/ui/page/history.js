@@ -125,8 +125,8 @@ function renderEvents(events, { moment, end }) {
   const distance = event => Math.abs(event.at - (moment ?? end));
   const nearest = [...events].sort((a, b) => distance(a) - distance(b)).slice(0, MAX_LISTED);
   const listed = events.filter(event => nearest.includes(event)).reverse();
-  patch($('events'), h('ol', {}, listed.map(event => eventItem(event, moment && event.at === nearest[0].at))),
-    !events.length && h('p.muted', {}, 'Nothing is recorded for this period. Members keep one day.'),
+  patch($('events'), h('ol.events', {}, listed.map(event => eventItem(event, moment && event.at === nearest[0].at))),
+    !events.length && h('p.muted', {}, 'Nothing else is recorded for this period. Members keep one day.'),
     events.length > listed.length && h('p.muted', {}, `${events.length - listed.length} more. Click a curve to see that time.`));
   const chosen = $('events').querySelector('[aria-current]');
   if (chosen && scrolledTo !== moment && ![...histories.values()].some(entry => entry.loading)) {
@@ -146,11 +146,15 @@ function renderHistory(state) {
   patch($('ranges'),
     shown.moment && [h('a', { href: linkTo(shown.moment) }, `Link to ${clock(shown.moment)}`), button('now', 'Back to now')],
     RANGES.map(range => button('range', duration(range / 1000), { 'data-range': range, 'aria-pressed': range === shown.length })));
-  patch($('curves'), [...lanes.keys()].sort().map(key => lane(lanes.get(key), events, shown)),
+  const charts = [...lanes.keys()].sort().map(key => lane(lanes.get(key), events, shown));
+  patch($('curves'), charts.slice(0, MAX_CARDS),
+    charts.length > MAX_CARDS && h('details', {}, h('summary', {}, `${charts.length - MAX_CARDS} more members`), charts.slice(MAX_CARDS)),
     h('div.track.muted', {}, TIME.resolvedOptions().timeZone,
       h('div.axis', {}, [0, 0.5, 1].map(part => h('time', {}, clock(shown.start + part * shown.length))))),
     h('p.muted.legend.controls', { 'aria-hidden': true },
       ['role', 'restart', 'lease', 'refusal'].map(kind => h('span', {}, icon(kind), ` ${ICONS[kind][0]}\u2002`))));
-  renderEvents(events, shown);
+  // A link to a moment may lead to any event.
+  const unfolded = renderIncidents(state, all);
+  renderEvents(shown.moment ? events : events.filter(event => unfolded.has(event)), shown);
 }
 

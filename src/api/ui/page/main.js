@@ -78,7 +78,10 @@ async function refresh() {
   }
   [state, failure] = [fresh, null];
   if (!state.login) authorization = null;
-  state.groups.forEach(group => refineLag(group, state.time));
+  for (const group of state.groups) {
+    refineLag(group, state.time);
+    trackLease(group, state.time);
+  }
   loadHistories(state, () => renderHistory(state));
   renderState();
   // Only a reload brings a policy with members that have joined since.

@@ -1,0 +1,121 @@
+//! This member's copy of the notes of all members, in memory and in a file.
+
+use super::witness::Witness;
+use crate::api::own_metrics;
+use crate::diagnosis::incident::{Note, incidents, merge, parse_notes};
+use crate::ha::{Finish, View};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::{oneshot, watch};
+
+const MAX_FILE_BYTES: u64 = 2 << 20;
+
+#[derive(Debug)]
+pub struct IncidentLog {
+    path: Option<PathBuf>,
+    /// Never held during I/O.
+    state: Mutex<State>,
+    /// Changes with the notes.
+    pub(super) changed: watch::Sender<()>,
+    /// Changes when other members may lack notes, or may have some.
+    pub(super) to_exchange: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    notes: Vec<Note>,
+    witness: Witness,
+    /// The leader as of the last cycle; `None` if that could not read the DCS.
+    leader: Option<Option<String>>,
+    is_writing: bool,
+}
+
+/// The directory may be shared with other users, so do not follow symbolic links or block on a FIFO.
+fn open(path: &Path, writes: bool) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(!writes).write(writes).create(writes).truncate(writes);
+    options.mode(0o600).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
+}
+
+fn write(path: &Path, notes: &[Note]) -> io::Result<()> {
+    let temporary = path.with_extension("incidents.new");
+    let mut file = open(&temporary, true)?;
+    file.write_all(&serde_json::to_vec(notes)?)?;
+    file.sync_data()?;
+    std::fs::rename(temporary, path)
+}
+
+impl IncidentLog {
+    /// Starts with the notes in this file. One that is damaged counts as empty, and the other members refill it.
+    #[must_use]
+    pub fn open(path: Option<PathBuf>) -> Self {
+        let read = |path: &PathBuf| {
+            serde_json::from_reader(io::BufReader::new(open(path, false).ok()?.take(MAX_FILE_BYTES))).ok()
+        };
+        let stored = path.as_ref().and_then(read).unwrap_or_default();
+        let log = Self {
+            path,
+            state: Mutex::default(),
+            changed: watch::Sender::default(),
+            to_exchange: watch::Sender::default(),
+        };
+        log.merge(parse_notes(&stored));
+        log
+    }
+
+    #[must_use]
+    pub fn notes(&self) -> Vec<Note> {
+        self.state().notes.clone()
+    }
+
+    pub fn cycle(&self, view: &View, finish: &Finish) {
+        let leader = view.cluster.as_ref().ok().map(|cluster| cluster.leader_name().map(ToString::to_string));
+        let mut state = self.state();
+        let notes = state.witness.cycle(view, finish);
+        // After a start or a network partition, this member may have missed notes.
+        let has_moved = std::mem::replace(&mut state.leader, leader.clone()) != leader && leader.flatten().is_some();
+        drop(state);
+        if has_moved || !notes.is_empty() {
+            self.add(notes);
+        }
+    }
+
+    /// Adds notes of this member.
+    pub fn add(&self, notes: Vec<Note>) {
+        self.merge(notes);
+        self.to_exchange.send_replace(());
+    }
+
+    /// Adds notes that another member has.
+    pub fn merge(&self, notes: Vec<Note>) {
+        let mut state = self.state();
+        if merge(&mut state.notes, notes) {
+            let last = incidents(&state.notes).iter().rev().find_map(|incident| incident.downtime_seconds);
+            metrics::gauge!(own_metrics::LAST_DOWNTIME).set(last.unwrap_or_default());
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Writes the file on a separate thread, because the disk may hang. There is at most one such thread.
+    pub(super) async fn save(self: &std::sync::Arc<Self>) -> io::Result<()> {
+        let Some(path) = self.path.clone() else { return Ok(()) };
+        if std::mem::replace(&mut self.state().is_writing, true) {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let (this, (done, result)) = (std::sync::Arc::clone(self), oneshot::channel());
+        let spawned = std::thread::Builder::new().name("incidents".to_owned()).spawn(move || {
+            let written = write(&path, &this.notes());
+            this.state().is_writing = false;
+            done.send(written).ok();
+        });
+        spawned.inspect_err(|_| self.state().is_writing = false)?;
+        result.await.map_err(io::Error::other)?
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

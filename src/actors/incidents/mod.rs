@@ -1,0 +1,106 @@
+//! Keeps the notes from which incidents are put together, and exchanges them with the other members. The DCS is not
+//! involved, and no cycle waits for any of this.
+
+mod log;
+mod webhook;
+mod witness;
+
+pub use log::IncidentLog;
+
+use super::peers::{POLL_TIMEOUT, PeerTransport, endpoint};
+use crate::api::Gateway;
+use crate::config::Settings;
+use crate::diagnosis::incident::parse_notes;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Collects the notes of one failover, and leaves the disk and the network to the failover itself.
+const SETTLE: Duration = Duration::from_millis(500);
+/// The pauses after an exchange that did not reach every member. One that stays away asks when it is back.
+const RETRIES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
+/// How long an exiting agent tries to pass on why it stopped.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub struct Keeper {
+    pub log: Arc<IncidentLog>,
+    pub gateway: Arc<dyn Gateway>,
+    pub transport: fn(&Settings) -> Arc<dyn PeerTransport>,
+}
+
+impl Keeper {
+    /// Starts the tasks, which run as long as the agent.
+    #[must_use]
+    pub fn start(self) -> Self {
+        actix::spawn(self.clone().keep_saved());
+        actix::spawn(self.clone().keep_exchanging());
+        actix::spawn(webhook::report_incidents(Arc::clone(&self.log), Arc::clone(&self.gateway)));
+        actix::spawn(webhook::report_findings(Arc::clone(&self.gateway)));
+        self
+    }
+
+    /// Called when the agent exits.
+    pub async fn finish(&self) {
+        let is_recent = |at| self.gateway.clock().wall().duration_since(at).as_secs() < 60;
+        if self.log.notes().last().is_some_and(|note| is_recent(note.at)) {
+            drop(timeout(EXIT_TIMEOUT, async { tokio::join!(self.log.save(), self.exchange()) }).await);
+        }
+    }
+
+    async fn keep_saved(self) {
+        let (mut changed, mut has_warned) = (self.log.changed.subscribe(), false);
+        while changed.changed().await.is_ok() {
+            sleep(SETTLE).await;
+            changed.mark_unchanged();
+            if let Err(error) = self.log.save().await
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::info!(
+                    "incidents are not saved on this member: {error}; set PATRONI_JOURNAL_DIR to a writable directory"
+                );
+            }
+        }
+    }
+
+    async fn keep_exchanging(self) {
+        let mut due = self.log.to_exchange.subscribe();
+        while due.changed().await.is_ok() {
+            sleep(SETTLE).await;
+            for pause in RETRIES.map(Some).into_iter().chain([None]) {
+                due.mark_unchanged();
+                let is_complete = self.exchange().await;
+                let Some(pause) = pause.filter(|_| !is_complete) else { break };
+                if timeout(pause, due.changed()).await.is_ok() {
+                    due.mark_changed();
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Sends all notes to each member and takes its notes. Returns whether all have responded.
+    async fn exchange(&self) -> bool {
+        let snapshot = self.gateway.snapshot();
+        let (settings, transport) = (&snapshot.settings, (self.transport)(&snapshot.settings));
+        let body = json!({"scope": settings.scope, "notes": self.log.notes()});
+        let with_member = async |api_url: &str| {
+            let url = endpoint(api_url, "incidents");
+            let answer = transport.post(&url, &body, POLL_TIMEOUT).await.ok()?;
+            // A member that does not admit this one can still be read.
+            let is_refused = matches!(answer.status, 401 | 403);
+            let text =
+                if is_refused { transport.get(&url, POLL_TIMEOUT).await.ok()? } else { answer.body.into_bytes() };
+            let theirs: Value = serde_json::from_slice(&text).unwrap_or_default();
+            if theirs.get("scope") == body.get("scope") {
+                self.log.merge(parse_notes(theirs.get("notes")?));
+            }
+            Some(())
+        };
+        let members = snapshot.cluster.iter().flat_map(|(cluster, _)| &cluster.members);
+        let urls = members.filter(|it| it.name != settings.name.as_str()).filter_map(|it| it.data.api_url.as_deref());
+        join_all(urls.map(with_member)).await.iter().all(Option::is_some)
+    }
+}

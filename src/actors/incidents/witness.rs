@@ -1,0 +1,266 @@
+//! Derives this member's notes from its cycles. No I/O.
+
+use crate::cluster::operation::abridged;
+use crate::cluster::{Cluster, ControlState, NodeStatus, PgState, Postmaster, Role};
+use crate::diagnosis::incident::{Cause, Fact, Note, Resumed, Vacancy};
+use crate::diagnosis::succession::verdict;
+use crate::ha::election::{Verdict, Victory};
+use crate::ha::sync::names;
+use crate::ha::{Command, Finish, JobKind, JobResult, Outcome, Rule, View};
+use crate::types::{Lsn, Mono, Timeline, Wall};
+
+/// In a large cluster only this many standbys note a vacancy, besides the winner.
+const MAX_WITNESSES: usize = 3;
+/// The members whose verdicts a note has room for.
+const MAX_OTHERS: usize = 12;
+
+/// The time in which this member's server leads.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Term {
+    postmaster: Postmaster,
+    is_standby: bool,
+    timeline: Timeline,
+}
+
+#[derive(Debug, Default)]
+pub struct Witness {
+    term: Option<Term>,
+    /// Why the term is ending, and the operation's requester.
+    intent: Option<(Cause, Option<String>)>,
+    /// Whether the next term is an incident. It is not after a bootstrap, or if this agent finds a running leader.
+    was_idle: bool,
+    was_standby_leader: bool,
+    victory: Option<Victory>,
+    /// When the last job ended that made the server a primary.
+    started_at: Option<Wall>,
+    awaits_standby: bool,
+    /// The other member that was last seen as the leader.
+    leader: Option<(String, Timeline)>,
+    awaits_leader: bool,
+    last_streamed: Option<Wall>,
+    /// The timeline that the server last replayed.
+    replayed: Timeline,
+    last_end: Option<(Timeline, Lsn)>,
+}
+
+fn wall(view: &View, moment: Mono) -> Wall {
+    view.wall.checked_sub(view.now.since(moment)).unwrap_or(view.wall)
+}
+
+fn streams(status: &NodeStatus) -> bool {
+    status.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming")
+}
+
+fn has_lock(view: &View) -> bool {
+    view.cluster.as_ref().is_ok_and(|cluster| cluster.leader_name().is_some_and(|name| *name == view.me.name.as_str()))
+}
+
+impl Witness {
+    pub fn cycle(&mut self, view: &View, finish: &Finish) -> Vec<Note> {
+        let acquires = |(command, outcome): &(Command, Outcome)| {
+            *command == Command::AcquireLeader && matches!(outcome, Outcome::Leased { .. })
+        };
+        let has_won = view.done.iter().any(acquires);
+        if has_won {
+            self.victory = crate::ha::victory(view);
+        }
+        let mut facts = vec![self.stop(view, finish), self.end_of_wal(view)];
+        if let Ok(cluster) = &view.cluster {
+            facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));
+        }
+        facts.extend([self.start(view, finish), self.redundancy(view)]);
+        if let Some(status) = view.status.as_ref().filter(|status| status.in_recovery) {
+            let received = status.receiver.as_ref().map(|receiver| receiver.timeline);
+            let checkpoint = view.server.facts.control.as_ref().map(|control| control.timeline);
+            self.replayed = received.max(checkpoint).max(finish.memory.last_timeline).unwrap_or_default().max(
+                // The receiver is gone when the leader is.
+                if received.is_none() { self.replayed } else { Timeline::default() },
+            );
+            self.last_streamed = streams(status).then_some(view.wall).or(self.last_streamed);
+        }
+        facts.into_iter().flatten().map(|(at, fact)| Note { at, member: view.me.name.clone(), fact }).collect()
+    }
+
+    fn stop(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+        let term = self.term?;
+        let stopped = view.server.last_stop.filter(|(postmaster, _)| *postmaster == term.postmaster);
+        if stopped.is_none() && view.server.facts.postmaster == Some(term.postmaster) {
+            let is_settled = view.server.job.is_none() && matches!(finish.rule, Rule::Leader | Rule::StandbyLeader);
+            self.intent = self.intent.take().filter(|_| !is_settled).or_else(|| intent(view, finish));
+            if term.is_standby && !has_lock(view) && view.cluster.is_ok() && self.intent.is_none() {
+                self.term = None;
+            }
+            return None;
+        }
+        let at = stopped.map_or(view.now, |(_, at)| at);
+        let unasked = match view.memory.leads_until() {
+            _ if view.global.pause || view.stopping => Cause::Shutdown,
+            // The fence stops the server shortly before the lease ends.
+            Some(until) if until <= at + crate::types::lease::margin(view.global.ttl) * 2 => Cause::DcsUnreachable,
+            _ => Cause::Crash,
+        };
+        let (cause, requested_by) = self.intent.take().unwrap_or((unasked, None));
+        (self.term, self.started_at, self.awaits_standby, self.was_standby_leader) = (None, None, false, false);
+        self.awaits_leader = true;
+        Some((wall(view, at), Fact::Stopped { cause, timeline: term.timeline, requested_by }))
+    }
+
+    /// A primary that keeps its role and its lock will write to the same timeline again.
+    fn end_of_wal(&mut self, view: &View) -> Option<(Wall, Fact)> {
+        let server = &view.server;
+        let control = server.facts.control.as_ref().filter(|control| control.state == ControlState::ShutDown)?;
+        let goes_on = server.role == Role::Primary && has_lock(view) && !view.stopping;
+        let end = (control.timeline, control.checkpoint_lsn);
+        let is_idle = server.facts.postmaster.is_none() && server.job.is_none() && !view.memory.bootstrapping;
+        if !is_idle || goes_on || self.last_end.replace(end) == Some(end) {
+            return None;
+        }
+        let after_crash =
+            server.ended.iter().any(|end| end.job.kind() == JobKind::CrashRecovery && end.result == JobResult::Done);
+        let lsn = server.recovered_until.filter(|_| after_crash).unwrap_or(end.1);
+        Some((view.wall, Fact::Ended { timeline: end.0, lsn, after_crash }))
+    }
+
+    fn other_leader(&mut self, view: &View, cluster: &Cluster, has_won: bool) -> [Option<Fact>; 2] {
+        let (me, holder) = (view.me.name.as_str(), cluster.leader_name().map(|name| name.as_str()));
+        let lost = self.leader.take_if(|(name, _)| holder != Some(name));
+        let vacancy = lost.and_then(|(leader, timeline)| {
+            let others = cluster.members.iter().filter(|member| member.name != leader.as_str());
+            let is_witness = has_won || others.take(MAX_WITNESSES).any(|member| member.name == me);
+            // Under a new leader, the positions and times may already be that one's.
+            let evidence = if holder.is_none() { self.evidence(view, cluster) } else { Vacancy::default() };
+            is_witness.then_some(Fact::Vacancy(Vacancy { leader, timeline, ..evidence }))
+        });
+        self.awaits_leader |= vacancy.is_some();
+        let leads = |member: &&crate::cluster::Member| {
+            member.name != me
+                && member.is_running()
+                && matches!(member.data.role, Some(Role::Primary | Role::StandbyLeader))
+        };
+        let Some(leader) = cluster.leader_member().filter(leads) else { return [vacancy, None] };
+        let (leader, timeline) = (leader.name.to_string(), leader.data.timeline.unwrap_or_default());
+        (self.leader, self.victory) = (Some((leader.clone(), timeline)), None);
+        [vacancy, std::mem::take(&mut self.awaits_leader).then_some(Fact::Observed { leader, timeline })]
+    }
+
+    fn evidence(&self, view: &View, cluster: &Cluster) -> Vacancy {
+        let (status, global) = (view.status.as_ref(), &view.global);
+        let before = |length| view.wall.checked_sub(length).ok();
+        let commit = status.and_then(|status| status.replayed_timestamp.as_ref()?.parse::<Wall>().ok());
+        Vacancy {
+            published: cluster.status.optime,
+            last_commit: commit.filter(|at| Some(*at) > before(global.ttl * 2 + global.loop_wait)),
+            last_streamed: self.last_streamed.filter(|_| status.is_some_and(|status| !streams(status))),
+            earliest: before(global.ttl),
+            ..Vacancy::default()
+        }
+    }
+
+    fn start(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+        let server = &view.server;
+        let starts = [JobKind::Promote, JobKind::StartPrimary, JobKind::Restart];
+        let started =
+            server.ended.iter().rfind(|end| starts.contains(&end.job.kind()) && end.result == JobResult::Done);
+        self.started_at = started.map(|end| wall(view, end.at)).or(self.started_at);
+        if view.memory.bootstrapping || finish.memory.bootstrapping {
+            self.was_idle = false;
+            return None;
+        }
+        let is_stopping = server.last_stop.map(|(postmaster, _)| postmaster) == server.facts.postmaster;
+        let running = server.facts.postmaster.zip(view.status.as_ref()).filter(|_| !is_stopping);
+        let is_standby_leader =
+            server.role == Role::StandbyLeader && server.state == PgState::Running && has_lock(view);
+        let Some((postmaster, status)) = running.filter(|(_, status)| !status.in_recovery || is_standby_leader) else {
+            self.was_idle |= server.facts.postmaster.is_none() || view.status.is_some();
+            return None;
+        };
+        let is_standby = status.in_recovery;
+        if self.term.is_some_and(|term| (term.postmaster, term.is_standby) == (postmaster, is_standby)) {
+            return None;
+        }
+        if !is_standby && blocks_commits(status) && self.was_idle {
+            self.started_at = None;
+            return None;
+        }
+        let timeline = if is_standby { self.replayed } else { status.timeline };
+        self.term = Some(Term { postmaster, is_standby, timeline });
+        let is_promotion = std::mem::replace(&mut self.was_standby_leader, is_standby) && !is_standby;
+        let (victory, started_at) = (self.victory.take(), self.started_at.take().filter(|_| !is_standby));
+        (self.intent, self.awaits_leader) = (None, false);
+        if !std::mem::take(&mut self.was_idle) && !is_promotion {
+            return None;
+        }
+        self.awaits_standby = true;
+        let operation = view.cluster.as_ref().ok().and_then(|cluster| cluster.operation.as_ref());
+        let switch = operation.filter(|it| is_promotion && it.is_running() && it.switch().is_some());
+        let of_election = victory.map(|victory| of_victory(victory, &view.me.name)).unwrap_or_default();
+        let resumed = Resumed {
+            timeline,
+            promoted_from: status.promoted_at.map(|lsn| (self.replayed, lsn)),
+            is_estimate: started_at.is_none(),
+            is_standby,
+            cause: is_promotion.then_some(Cause::Promotion).or(of_election.cause),
+            requested_by: switch.map(|operation| operation.requested_by.clone()),
+            ..of_election
+        };
+        Some((started_at.unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
+    }
+
+    fn redundancy(&mut self, view: &View) -> Option<(Wall, Fact)> {
+        let mut rows = view.status.iter().flat_map(|status| &status.replication);
+        let is_member = |name: &str| view.cluster.as_ref().is_ok_and(|cluster| cluster.member(name).is_some());
+        let is_back =
+            self.awaits_standby && rows.any(|row| row.state == "streaming" && is_member(&row.application_name));
+        self.awaits_standby &= !is_back;
+        is_back.then_some((view.wall, Fact::Redundant))
+    }
+}
+
+/// Why this cycle stops the leader, if it does.
+fn intent(view: &View, finish: &Finish) -> Option<(Cause, Option<String>)> {
+    let started = view.done.iter().find_map(|(command, _)| match command {
+        Command::StartJob(job) => Some(job.kind()),
+        _ => None,
+    });
+    let cause = match &finish.rule {
+        _ if started == Some(JobKind::Restart) => Cause::Restart,
+        _ if view.stopping => Cause::Shutdown,
+        Rule::DemotingFor(action) if action.contains("switchover") => Cause::Switchover,
+        Rule::DemotingFor(_) => Cause::ManualFailover,
+        Rule::DemotingCluster | Rule::DemotedInStandbyCluster => Cause::Demotion,
+        Rule::DemotedMute => Cause::Unresponsive,
+        Rule::DemotedWalStalled => Cause::WalStall,
+        Rule::DemotedDiskFull => Cause::DiskFull,
+        Rule::DemotedWithoutWatchdog => Cause::Watchdog,
+        Rule::DemotedOffline => Cause::DcsUnreachable,
+        Rule::Operation(_) if started.is_some() => Cause::Operation,
+        _ if finish.memory.demotion.is_some() && view.cluster.is_err() => Cause::DcsUnreachable,
+        _ if finish.memory.demotion.is_some() => Cause::LockLost,
+        _ if started.is_some() => Cause::Restart,
+        _ => return None,
+    };
+    let operation = view.cluster.as_ref().ok().and_then(|cluster| cluster.running_operation());
+    let by = operation.filter(|_| matches!(cause, Cause::Operation | Cause::Restart | Cause::Switchover));
+    Some((cause, by.map(|operation| format!("{} ({})", operation.requested_by, operation.title()))))
+}
+
+fn blocks_commits(status: &NodeStatus) -> bool {
+    let needed = names::parse(&status.synchronous_standby_names).map_or(0, |listed| listed.num);
+    let waits = !status.waits_for_nobody_yet && !matches!(status.synchronous_commit.as_str(), "off" | "local");
+    waits && status.replication.iter().filter(|row| row.is_synchronous()).count() < needed
+}
+
+fn of_victory(victory: Victory, me: &str) -> Resumed {
+    let cause = match () {
+        () if victory.is_switchover => Some(Cause::Switchover),
+        () => victory.is_manual_failover.then_some(Cause::ManualFailover),
+    };
+    let reason = |name: &String, found: &Verdict| match found {
+        Verdict::Eligible if victory.result.winners().contains(name) => format!("{me} took the leader lock first"),
+        Verdict::Eligible if cause.is_some() => "it was not the requested candidate".to_owned(),
+        other => abridged(&verdict(other)),
+    };
+    let others = victory.result.candidates.iter().filter(|candidate| candidate.name != me).take(MAX_OTHERS);
+    let others = others.map(|other| (other.name.clone(), reason(&other.name, &other.verdict))).collect();
+    Resumed { cause, others, is_synchronous: victory.is_synchronous, furthest: victory.furthest, ..Resumed::default() }
+}

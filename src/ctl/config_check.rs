@@ -1,0 +1,172 @@
+//! Finds the changes of the dynamic configuration that would not have the intended effect.
+
+use super::pairs::PARAMETERS;
+use crate::config::keys::{self, ROOT};
+use crate::config::{self, parameters};
+use crate::postgres::configuration::catalogue::{self, Verdict};
+use crate::postgres::configuration::contexts::needs_restart;
+use crate::types::PgVersion;
+use serde_json::{Map, Value};
+
+const UNITS: [&str; 11] = ["B", "kB", "MB", "GB", "TB", "us", "ms", "s", "min", "h", "d"];
+
+/// The server parameters that differ, with their new values. A removed one is null.
+#[must_use]
+pub fn changed_parameters(before: &Map<String, Value>, after: &Map<String, Value>) -> Vec<(String, Value)> {
+    let section = |data: &Map<String, Value>, name| {
+        data.get("postgresql").and_then(|pg| pg.get(name)?.as_object().cloned()).unwrap_or_default()
+    };
+    let of_section = |name| {
+        let (old, mut new) = (section(before, name), section(after, name));
+        for key in old.keys() {
+            new.entry(key).or_insert(Value::Null);
+        }
+        new.into_iter().filter(move |(key, value)| old.get(key).unwrap_or(&Value::Null) != value)
+    };
+    PARAMETERS.into_iter().flat_map(of_section).collect()
+}
+
+/// The changed parameters that take effect only after a restart.
+#[must_use]
+pub fn restarts(changed: &[(String, Value)], version: Option<PgVersion>) -> Vec<&str> {
+    let names = changed.iter().filter(|(name, value)| of_parameter(name, value, version).is_none());
+    names
+        .map(|(name, _)| name.as_str())
+        .filter(|name| needs_restart(name, version.unwrap_or(catalogue::NEWEST)))
+        .collect()
+}
+
+/// The problems that `after` has and `before` has not, each with a suggestion where there is one.
+#[must_use]
+pub fn problems(before: &Map<String, Value>, after: &Map<String, Value>, version: Option<PgVersion>) -> Vec<String> {
+    let known = of_keys(before);
+    let mut found: Vec<String> = of_keys(after).into_iter().filter(|problem| !known.contains(problem)).collect();
+    found.extend(
+        changed_parameters(before, after).iter().filter_map(|(name, value)| of_parameter(name, value, version)),
+    );
+    found
+}
+
+fn of_keys(data: &Map<String, Value>) -> Vec<String> {
+    let with_hint = |complaint: String| {
+        let key = complaint.split_once('=').map(|(key, _)| key).filter(|_| complaint.contains("is not a boolean"));
+        let choices =
+            ["true", "false", "on", "off"].into_iter().chain((key == Some("synchronous_mode")).then_some("quorum"));
+        let meant = key.and_then(|key| nearest(data.get(key)?.as_str()?, choices));
+        complaint + &hint(meant)
+    };
+    let mut found: Vec<String> = config::complaints(data).into_iter().map(with_hint).collect();
+    for key in data.keys().filter(|key| keys::dynamic::KEYS.iter().flat_map(keys::Key::names).all(|name| name != *key))
+    {
+        if key == "bootstrap" {
+            found.push(
+                "bootstrap has no effect in the dynamic configuration; give only the keys below bootstrap.dcs".into(),
+            );
+        } else if ROOT.iter().any(|row| row.name == key) && key != "tags" {
+            found.push(format!("{key} has no effect in the dynamic configuration; set it in each member's file"));
+        } else if catalogue::kind(key).is_some() {
+            found.push(format!("{key} has no effect at the top level; did you mean postgresql.parameters.{key}?"));
+        }
+    }
+    found
+}
+
+/// Without a version, a name or a value that any version takes is accepted.
+fn of_parameter(name: &str, value: &Value, version: Option<PgVersion>) -> Option<String> {
+    let text = parameters::spelled(value)?;
+    if parameters::is_controlled(name) {
+        return parameters::complaint(name, value);
+    }
+    let judged = version.unwrap_or(catalogue::NEWEST);
+    if name.contains('.') || parameters::is_recovery(name) || !catalogue::covers(judged) {
+        return None;
+    }
+    match catalogue::judge(name, &text, judged) {
+        Verdict::Keep => None,
+        Verdict::Change(bound, _) => Some(format!("{name}={text} is out of range, so {bound} would be used")),
+        Verdict::Remove(_) => Some(format!(
+            "{name}={text} is not a valid value and would be ignored{}",
+            hint(corrected(name, &text, judged))
+        )),
+        Verdict::Unknown if catalogue::kind(name).is_some() => version
+            .map(|version| format!("{name} does not exist in PostgreSQL {} and would be ignored", version.number())),
+        Verdict::Unknown => {
+            let meant = nearest(name, catalogue::names(judged));
+            Some(format!("{name} is not a parameter of PostgreSQL and would be ignored{}", hint(meant)))
+        }
+    }
+}
+
+/// A valid value that differs only by the case or the last letter of its unit, by a comma, or by a typing error.
+fn corrected(name: &str, text: &str, version: PgVersion) -> Option<String> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let spellings = [unit.to_owned(), format!("{unit}B")];
+    let known = spellings.iter().flat_map(|it| UNITS.into_iter().filter(|known| known.eq_ignore_ascii_case(it)));
+    let is_thousands = number.split(',').skip(1).all(|digits| digits.trim().len() == 3);
+    let number = number.trim().replace(',', if is_thousands { "" } else { "." });
+    let numbers = unit.is_empty().then_some("").into_iter().chain(known).map(|unit| format!("{number}{unit}"));
+    let word = nearest(text, catalogue::choices(name, version).into_iter()).map(str::to_owned);
+    numbers.chain(word).find(|candidate| catalogue::judge(name, candidate, version) == Verdict::Keep)
+}
+
+fn nearest<'k>(word: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
+    let word = word.to_ascii_lowercase();
+    let (distance, name) = known.map(|name| (strsim::osa_distance(&word, &name.to_ascii_lowercase()), name)).min()?;
+    (distance <= 1 + word.len() / 6).then_some(name)
+}
+
+fn hint(meant: Option<impl std::fmt::Display>) -> String {
+    meant.map(|meant| format!("; did you mean {meant}?")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ctl::pairs;
+
+    const VERSION: Option<PgVersion> = Some(PgVersion(150_018));
+
+    fn with(pair: &str) -> Map<String, Value> {
+        let mut data = Map::new();
+        pairs::apply(&mut data, [pair.replace("pg:", "postgresql.parameters.").as_str()]).unwrap();
+        data
+    }
+
+    #[test]
+    fn each_problem_is_named_with_a_suggestion() {
+        for (pair, expected) in [
+            ("pg:work_mem=16mb", "work_mem=16mb is not a valid value and would be ignored; did you mean 16MB?"),
+            ("pg:shared_buffers=2G", "did you mean 2GB?"),
+            ("pg:random_page_cost=1,1", "did you mean 1.1?"),
+            ("pg:autovacuum_vacuum_threshold=10,000", "did you mean 10000?"),
+            (
+                "pg:wrok_mem=8MB",
+                "wrok_mem is not a parameter of PostgreSQL and would be ignored; did you mean work_mem?",
+            ),
+            ("pg:log_statement=nome", "did you mean none?"),
+            ("pg:work_mem=1", "work_mem=1 is out of range, so 64 would be used"),
+            ("pg:io_method=sync", "io_method does not exist in PostgreSQL 15 and would be ignored"),
+            ("pg:max_connections=5", "max_connections=5 failed validation, defaulting to 100"),
+            ("synchronous_mode=ture", "did you mean true?"),
+            ("bootstrap.dcs.ttl=40", "give only the keys below bootstrap.dcs"),
+            ("work_mem=8MB", "did you mean postgresql.parameters.work_mem?"),
+        ] {
+            let found = problems(&Map::new(), &with(pair), VERSION);
+            assert!(found.len() == 1 && found[0].ends_with(expected), "{pair}: {found:?}");
+            assert_eq!(problems(&with(pair), &with(pair), VERSION), [""; 0], "it is not new");
+        }
+        for pair in ["pg:Work_Mem=16 MB", "pg:auto_explain.log_analyze=x", "pg:wal_level=logical", "ttl=40", "note=own"]
+        {
+            assert_eq!(problems(&Map::new(), &with(pair), VERSION), [""; 0], "{pair}");
+        }
+    }
+
+    #[test]
+    fn a_restart_is_needed_for_a_changed_or_a_removed_value() {
+        let restart =
+            |before: &str, after: &str| restarts(&changed_parameters(&with(before), &with(after)), VERSION).join(",");
+        assert_eq!(restart("pg:shared_buffers=1GB", "pg:work_mem=8MB"), "shared_buffers");
+        assert_eq!(restart("ttl=30", "pg:max_connections=200"), "max_connections");
+        assert_eq!(restart("pg:max_connections=200", "pg:max_connections=200"), "");
+    }
+}

@@ -1,0 +1,119 @@
+//! The options of the commands that only read.
+
+use super::output::{Format, ReportFormat};
+use super::query_args::Watch;
+use super::select::RoleChoice;
+use clap::Args;
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct ShowConfig {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Output format; pretty is YAML
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Incidents {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Dsn {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Use the first member that has this role
+    #[arg(short, long)]
+    pub role: Option<RoleChoice>,
+    /// Use this member
+    #[arg(short, long)]
+    pub member: Option<String>,
+    /// Print a URI for applications instead. It names all members, and leads to the primary or to --role
+    #[arg(long)]
+    pub uri: bool,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Explain {
+    /// Cluster name. A single argument that matches no cluster is taken as a member of the configured cluster
+    pub cluster_name: Option<String>,
+    /// Explain this member only
+    pub member_name: Option<String>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Doctor {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Warn when the cluster has fewer members
+    #[arg(long, value_name = "NUMBER")]
+    pub expect: Option<usize>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct History {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct List {
+    /// Cluster names. Default: the configured scope
+    pub cluster_names: Vec<String>,
+    /// Show the optional columns even if they are empty: pending restart, scheduled restart and tags
+    #[arg(short, long)]
+    pub extended: bool,
+    /// Show only the members of this site
+    #[arg(long)]
+    pub site: Option<String>,
+    /// Print the current time above the table
+    #[arg(short, long)]
+    pub timestamp: bool,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: Format,
+    #[command(flatten)]
+    pub watch: Watch,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Topology {
+    /// Cluster names. Default: the configured scope
+    pub cluster_names: Vec<String>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+    #[command(flatten)]
+    pub watch: Watch,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
+pub struct Version {
+    /// Also print the versions of this cluster's members
+    pub cluster_name: Option<String>,
+    /// Member names. Default: all
+    pub member_names: Vec<String>,
+}

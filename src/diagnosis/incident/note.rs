@@ -1,0 +1,154 @@
+//! What one member has observed. Notes never change, so members can merge theirs in any order.
+
+use crate::types::{Lsn, Timeline, Wall};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// About 50 incidents.
+pub const MAX_NOTES: usize = 400;
+/// The size of one note as JSON.
+const MAX_BYTES: usize = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Note {
+    pub at: Wall,
+    /// The author.
+    pub member: String,
+    pub fact: Fact,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fact {
+    /// The REST API has accepted a request that stops the leader or chooses one.
+    Requested { cause: Cause, by: String },
+    /// The author's server has stopped as the leader.
+    Stopped { cause: Cause, timeline: Timeline, requested_by: Option<String> },
+    /// Another member no longer holds the leader lock.
+    Vacancy(Vacancy),
+    /// The author's server leads.
+    Resumed(Box<Resumed>),
+    /// The DCS shows a running leader again. This matters if that member takes no notes.
+    Observed { leader: String, timeline: Timeline },
+    /// The author's former primary has no commit at or after `lsn`, where its shutdown begins.
+    Ended { timeline: Timeline, lsn: Lsn, after_crash: bool },
+    /// A standby streams from the author again.
+    Redundant,
+    /// The author has counted the incident that it ended at this time, and passed it to the webhook.
+    Reported { resumed_at: Wall },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Vacancy {
+    pub leader: String,
+    pub timeline: Timeline,
+    /// The position that it published last.
+    pub published: Option<Lsn>,
+    /// The time of the last commit that the author has replayed, if that is recent.
+    pub last_commit: Option<Wall>,
+    /// When the author last saw a stream that has been closed since.
+    pub last_streamed: Option<Wall>,
+    /// One `ttl` before the note.
+    pub earliest: Option<Wall>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Resumed {
+    pub timeline: Timeline,
+    /// The timeline and the position at which its recovery ended.
+    pub promoted_from: Option<(Timeline, Lsn)>,
+    /// The time is that of a cycle, not of the event.
+    pub is_estimate: bool,
+    /// It leads a standby cluster.
+    pub is_standby: bool,
+    /// The cause, if the old leader reports none.
+    pub cause: Option<Cause>,
+    pub requested_by: Option<String>,
+    /// It won an automatic election in a synchronous mode.
+    pub is_synchronous: bool,
+    /// Each other member, and why it did not win.
+    pub others: Vec<(String, String)>,
+    /// The highest position that another standby had.
+    pub furthest: Option<Lsn>,
+}
+
+/// Why a leader stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    Switchover,
+    ManualFailover,
+    Restart,
+    Operation,
+    Shutdown,
+    Demotion,
+    Promotion,
+    Crash,
+    Unresponsive,
+    WalStall,
+    DiskFull,
+    Watchdog,
+    DcsUnreachable,
+    LockLost,
+    LeaderLost,
+}
+
+impl Cause {
+    /// Each with its name in JSON and in metrics, and what happened to the old leader.
+    pub const ALL: [(Self, &'static str, &'static str); 15] = [
+        (Self::Switchover, "switchover", "handed over in a switchover"),
+        (Self::ManualFailover, "manual_failover", "stepped down for a manual failover"),
+        (Self::Restart, "restart", "restarted PostgreSQL on request"),
+        (Self::Operation, "operation", "stopped PostgreSQL for an upgrade or a switch between clusters"),
+        (Self::Shutdown, "shutdown", "was shut down, or its PostgreSQL was stopped in maintenance mode"),
+        (Self::Demotion, "demotion", "was demoted, because the cluster became a standby cluster"),
+        (Self::Promotion, "promotion", "was promoted, because the cluster is no longer a standby cluster"),
+        (Self::Crash, "crash", "lost its PostgreSQL, which crashed or was stopped without the agent"),
+        (Self::Unresponsive, "unresponsive", "stopped PostgreSQL, which no longer responded"),
+        (Self::WalStall, "wal_stall", "stopped PostgreSQL, which could not flush its WAL"),
+        (Self::DiskFull, "disk_full", "stepped down, because its disk was full"),
+        (Self::Watchdog, "watchdog", "stepped down, because its required watchdog did not work"),
+        (Self::DcsUnreachable, "dcs_unreachable", "stepped down, because it could not reach the DCS"),
+        (Self::LockLost, "lock_lost", "stepped down, because it had lost the leader lock"),
+        (Self::LeaderLost, "leader_lost", "was lost without a report: its host, network or agent has probably failed"),
+    ];
+
+    fn words(self) -> (&'static str, &'static str) {
+        Self::ALL.iter().find(|(cause, ..)| *cause == self).map(|(_, name, text)| (*name, *text)).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.words().0
+    }
+
+    pub(super) fn sentence(self, leader: &str) -> String {
+        format!("{leader} {}.", self.words().1)
+    }
+
+    pub(super) fn is_planned(self) -> bool {
+        self <= Self::Promotion
+    }
+
+    /// Whether commits can have stopped long before the server did.
+    pub(super) fn is_noticed_late(self) -> bool {
+        matches!(self, Self::Unresponsive | Self::WalStall | Self::DcsUnreachable | Self::LockLost)
+    }
+}
+
+/// Parses a list of notes. Those of a newer agent, and invalid ones, are skipped.
+#[must_use]
+pub fn parse_notes(list: &Value) -> Vec<Note> {
+    let fitting = list.as_array().into_iter().flatten().take(MAX_NOTES).filter(|it| it.to_string().len() <= MAX_BYTES);
+    fitting.filter_map(|note| Note::deserialize(note).ok()).collect()
+}
+
+/// Adds notes to a sorted list, and keeps the newest. Returns whether the list has changed.
+pub fn merge(notes: &mut Vec<Note>, more: Vec<Note>) -> bool {
+    let before = notes.clone();
+    notes.extend(more);
+    notes.sort();
+    notes.dedup();
+    notes.drain(..notes.len().saturating_sub(MAX_NOTES));
+    *notes != before
+}

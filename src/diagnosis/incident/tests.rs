@@ -1,0 +1,132 @@
+//! `a` leads timeline 1 at first. Times are seconds.
+
+use super::*;
+use crate::types::Lsn;
+use serde_json::json;
+
+fn time(seconds: i64) -> Wall {
+    Wall::from_second(seconds).unwrap()
+}
+
+fn note(seconds: i64, member: &str, fact: Fact) -> Note {
+    Note { at: time(seconds), member: member.to_owned(), fact }
+}
+
+fn stopped(seconds: i64, cause: Cause) -> Note {
+    note(seconds, "a", Fact::Stopped { cause, timeline: Timeline(1), requested_by: None })
+}
+
+fn vacancy(seconds: i64, member: &str, leader: &str, timeline: u32) -> Note {
+    let (last_commit, earliest) = (Some(time(100)), Some(time(seconds - 30)));
+    let (leader, timeline) = (leader.to_owned(), Timeline(timeline));
+    note(seconds, member, Fact::Vacancy(Vacancy { leader, timeline, last_commit, earliest, ..Vacancy::default() }))
+}
+
+fn resumed(seconds: i64, member: &str, timeline: u32) -> Note {
+    let promoted_from = Some((Timeline(timeline - 1), Lsn(1000)));
+    note(
+        seconds,
+        member,
+        Fact::Resumed(Box::new(Resumed { timeline: Timeline(timeline), promoted_from, ..Resumed::default() })),
+    )
+}
+
+fn ended(seconds: i64, lsn: u64, after_crash: bool) -> Note {
+    note(seconds, "a", Fact::Ended { timeline: Timeline(1), lsn: Lsn(lsn), after_crash })
+}
+
+fn observed(seconds: i64, leader: &str, timeline: u32) -> Note {
+    note(seconds, "c", Fact::Observed { leader: leader.to_owned(), timeline: Timeline(timeline) })
+}
+
+fn of(unsorted: Vec<Note>) -> Vec<Incident> {
+    let mut notes = Vec::new();
+    merge(&mut notes, unsorted);
+    incidents(&notes)
+}
+
+#[track_caller]
+fn one(notes: Vec<Note>) -> Incident {
+    let mut all = of(notes);
+    assert_eq!(all.len(), 1, "{all:#?}");
+    all.remove(0)
+}
+
+#[test]
+fn a_switchover_is_one_incident_even_if_the_clocks_differ() {
+    let request = note(99, "c", Fact::Requested { cause: Cause::Switchover, by: "ann".to_owned() });
+    let incident = one(vec![
+        request,
+        stopped(101, Cause::Switchover),
+        vacancy(102, "b", "a", 1),
+        resumed(103, "b", 2),
+        vacancy(104, "c", "a", 1),
+        ended(104, 880, false),
+        observed(105, "b", 2),
+        note(106, "b", Fact::Redundant),
+    ]);
+    assert_eq!(incident.summary, "a handed over in a switchover. b took over.");
+    assert_eq!((incident.planned, incident.requested_by.as_deref()), (true, Some("ann")));
+    assert_eq!((incident.downtime_seconds, incident.downtime_is_estimate), (Some(2.0), false));
+    assert_eq!((incident.wal_lost.text.as_str(), incident.redundant_at), ("none", Some(time(106))));
+}
+
+#[test]
+fn no_loss_is_claimed_without_the_end_of_the_old_leaders_wal() {
+    let failover = || vec![vacancy(130, "b", "a", 1), resumed(131, "b", 2)];
+    for (more, expected) in [
+        (vec![], "unknown"),
+        (vec![ended(900, 1120, true)], "none"),
+        (vec![ended(900, 1160, true)], "up to 160 bytes"),
+        (vec![ended(900, 1120, false)], "up to 120 bytes"),
+        (vec![ended(50, 500, false)], "unknown"),
+        (vec![ended(900, 1120, true), vacancy(130, "d", "c", 2)], "unknown"),
+        (vec![vacancy(200, "c", "b", 2), resumed(201, "c", 3), ended(900, 1120, true)], "none"),
+    ] {
+        assert_eq!(of([failover(), more.clone()].concat())[0].wal_lost.text, expected, "{more:?}");
+    }
+    let published = Vacancy { leader: "a".to_owned(), published: Some(Lsn(1500)), ..Vacancy::default() };
+    let notes = vec![note(130, "b", Fact::Vacancy(published)), resumed(131, "b", 2), ended(50, 900, false)];
+    assert_eq!(one(notes).wal_lost.text, "at least 500 bytes");
+}
+
+#[test]
+fn a_leader_that_returns_adds_the_cause_but_not_its_late_stop() {
+    let mut notes = vec![vacancy(130, "b", "a", 1)];
+    assert!(one(notes.clone()).summary.ends_with("There is no new leader yet."));
+    notes.push(resumed(131, "b", 2));
+    let lost = one(notes.clone());
+    assert_eq!((lost.cause, lost.downtime_seconds, lost.downtime_is_estimate), (Cause::LeaderLost, Some(31.0), true));
+    notes.push(stopped(500, Cause::LockLost));
+    assert_eq!((one(notes.clone()).cause, one(notes).downtime_seconds), (Cause::LockLost, Some(31.0)));
+}
+
+#[test]
+fn each_restart_in_place_is_an_incident_of_its_own() {
+    let started =
+        |seconds| note(seconds, "a", Fact::Resumed(Box::new(Resumed { timeline: Timeline(1), ..Resumed::default() })));
+    let all = of(vec![stopped(100, Cause::Crash), started(101), stopped(200, Cause::Restart), started(203)]);
+    let found: Vec<_> = all.iter().map(|it| (it.cause, it.downtime_seconds, it.changes_leader())).collect();
+    assert_eq!(found, [(Cause::Crash, Some(1.0), false), (Cause::Restart, Some(3.0), false)]);
+}
+
+#[test]
+fn a_leader_that_takes_no_notes_is_seen_by_the_others() {
+    assert_eq!(one(vec![vacancy(130, "c", "a", 1), observed(132, "p", 2)]).new_leader.as_deref(), Some("p"));
+    assert_eq!(of(vec![vacancy(130, "c", "a", 1), observed(132, "a", 1)]), [], "it has not stopped");
+}
+
+#[test]
+fn notes_are_bounded_and_unknown_ones_are_skipped() {
+    let mut notes = Vec::new();
+    assert!(merge(&mut notes, (0..1000).map(|seconds| note(seconds, "a", Fact::Redundant)).collect()));
+    assert_eq!((notes.len(), notes[0].at), (note::MAX_NOTES, time(600)));
+    assert!(!merge(&mut notes, vec![note(5, "a", Fact::Redundant), note(700, "a", Fact::Redundant)]));
+    let at = "2030-01-01T00:00:00Z";
+    let list = json!([7, {"at": at, "member": "a", "fact": "newer"}, {"at": at, "member": "a", "fact": "redundant"},
+        {"at": at, "member": "a".repeat(5000), "fact": "redundant"}]);
+    assert_eq!(parse_notes(&list).len(), 1);
+    for (cause, name, _) in Cause::ALL {
+        assert_eq!(json!(cause), name);
+    }
+}

@@ -1,0 +1,127 @@
+//! A writing client for each member, and a receiver for the webhook.
+
+use crate::harness::Cluster;
+use jiff::Timestamp;
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio_postgres::{Client, NoTls};
+
+struct Attempt {
+    node: usize,
+    row: u64,
+    began: Timestamp,
+    ended: Timestamp,
+    is_committed: bool,
+}
+
+#[derive(Default)]
+struct Shared {
+    attempts: Mutex<Vec<Attempt>>,
+    next_row: AtomicU64,
+    stops: AtomicBool,
+}
+
+/// Inserts into the table `t` on every member until it is dropped.
+pub struct Writers(Arc<Shared>);
+
+async fn insert(client: &mut Option<Client>, port: u16, row: u64) -> Option<()> {
+    if client.as_ref().is_none_or(Client::is_closed) {
+        let dsn = format!("host=127.0.0.1 port={port} user=postgres password=super");
+        let (new, connection) = tokio_postgres::connect(&dsn, NoTls).await.ok()?;
+        tokio::spawn(connection);
+        *client = Some(new);
+    }
+    client.as_ref()?.batch_execute(&format!("INSERT INTO t VALUES ({row})")).await.ok()
+}
+
+async fn write(shared: &Shared, node: usize, port: u16) {
+    let mut client = None;
+    while !shared.stops.load(Ordering::Relaxed) {
+        let (row, began) = (shared.next_row.fetch_add(1, Ordering::Relaxed), Timestamp::now());
+        let result = tokio::time::timeout(Duration::from_secs(5), insert(&mut client, port, row)).await;
+        let attempt = Attempt { node, row, began, ended: Timestamp::now(), is_committed: result == Ok(Some(())) };
+        shared.attempts.lock().unwrap().push(attempt);
+        tokio::time::sleep(Duration::from_millis(25)).await;
+    }
+}
+
+impl Writers {
+    pub fn start(cluster: &Cluster) -> Self {
+        cluster.nodes[cluster.leader().unwrap()].sql("CREATE TABLE t (n bigint)").unwrap();
+        let writers = Self(Arc::default());
+        for (node, port) in cluster.nodes.iter().map(|node| node.pg_port).enumerate() {
+            let shared = Arc::clone(&writers.0);
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            std::thread::spawn(move || runtime.block_on(write(&shared, node, port)));
+        }
+        writers
+    }
+
+    /// Waits for some commits, and returns a time after them.
+    pub fn wait_commits(&self, cluster: &Cluster) -> Timestamp {
+        let before = self.committed().len();
+        cluster.wait("commits", 60, || self.committed().len() > before + 20);
+        Timestamp::now()
+    }
+
+    pub fn committed(&self) -> Vec<u64> {
+        self.0.attempts.lock().unwrap().iter().filter(|it| it.is_committed).map(|it| it.row).collect()
+    }
+
+    /// The bounds of the first outage after `since` in seconds. It began and ended between two attempts of a client.
+    pub fn outage(&self, since: Timestamp, old: usize, new: usize) -> RangeInclusive<f64> {
+        let attempts = self.0.attempts.lock().unwrap();
+        let of = |node| attempts.iter().filter(move |it| it.node == node);
+        let failed = of(old).find(|it| !it.is_committed && it.ended > since).unwrap();
+        let last = of(old).rfind(|it| it.is_committed && it.row < failed.row).unwrap();
+        let first = of(new).find(|it| it.is_committed && it.ended > failed.began && it.row != last.row).unwrap();
+        let refused = of(new).rfind(|it| it.row < first.row).unwrap();
+        refused.began.duration_since(failed.ended).as_secs_f64()..=first.ended.duration_since(last.began).as_secs_f64()
+    }
+}
+
+impl Drop for Writers {
+    fn drop(&mut self) {
+        self.0.stops.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Fails the first request, and keeps the bodies of the others.
+pub struct Receiver {
+    pub url: String,
+    bodies: Arc<Mutex<Vec<Value>>>,
+}
+
+fn receive(mut stream: &TcpStream, status: u16) -> Option<Value> {
+    let mut reader = BufReader::new(stream);
+    let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok())?;
+    let mut body = vec![0; length];
+    reader.read_exact(&mut body).ok()?;
+    write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
+    serde_json::from_slice(&body).ok().filter(|_| status == 200 && head[0].starts_with("POST /hook?token=secret "))
+}
+
+impl Receiver {
+    pub fn start() -> Self {
+        let (listener, bodies) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<Value>>>::default());
+        let (url, kept) = (format!("http://{}/hook?token=secret", listener.local_addr().unwrap()), Arc::clone(&bodies));
+        std::thread::spawn(move || {
+            for (number, stream) in listener.incoming().flatten().enumerate() {
+                let body = receive(&stream, if number == 0 { 503 } else { 200 });
+                kept.lock().unwrap().extend(body);
+            }
+        });
+        Self { url, bodies }
+    }
+
+    /// The contents of the messages of this type.
+    pub fn received(&self, kind: &str) -> Vec<Value> {
+        self.bodies.lock().unwrap().iter().filter(|body| body["type"] == kind).map(|body| body[kind].clone()).collect()
+    }
+}

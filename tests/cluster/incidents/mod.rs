@@ -1,0 +1,170 @@
+//! The record of each change of leader and each outage, compared with what writing clients have seen.
+
+mod clients;
+
+use super::harness::process::kill;
+use super::harness::{Cluster, NodeOptions};
+use clients::{Receiver, Writers};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::collections::HashSet;
+
+fn start(test: &str, count: usize, config: &Value) -> Option<Cluster> {
+    let mut cluster = Cluster::new(test)?;
+    for number in 0..count {
+        cluster.add(NodeOptions::new(number).with(config.clone()));
+        cluster.wait_leader(40);
+    }
+    cluster.wait_streaming(count - 1, 60);
+    cluster.wait_running();
+    Some(cluster)
+}
+
+fn listed(cluster: &Cluster) -> Vec<Value> {
+    serde_json::from_str(&cluster.ctl(&["incidents", "-f", "json"]).1).unwrap_or_default()
+}
+
+/// Waits until there are `count` incidents and the last one meets the condition.
+fn wait_incident(cluster: &Cluster, count: usize, condition: impl Fn(&Value) -> bool) -> Value {
+    let mut all = Vec::new();
+    cluster.wait("the incident", 40, || {
+        all = listed(cluster);
+        all.len() >= count && all.last().is_some_and(|last| !last["ended_at"].is_null() && condition(last))
+    });
+    assert_eq!(all.len(), count, "{}", json!(all));
+    all.pop().unwrap()
+}
+
+fn is_complete(incident: &Value) -> bool {
+    !incident["redundant_at"].is_null() && !incident["wal_lost"]["max_bytes"].is_null()
+}
+
+/// Checks the cause, the leaders, the downtime, and that "none" means none.
+#[track_caller]
+fn check(cluster: &Cluster, writers: &Writers, incident: &Value, cause: &str, since: Timestamp, old: usize) {
+    let new = cluster.wait_leader(40);
+    writers.wait_commits(cluster);
+    let names = [old, new].map(|node| cluster.nodes[node].name.as_str());
+    let found = json!([incident["cause"], incident["old_leader"], incident["new_leader"]]);
+    assert_eq!(found, json!([cause, names[0], names[1]]), "{incident}\n{}", cluster.logs());
+    let (seen, reported) = (writers.outage(since, old, new), incident["downtime_seconds"].as_f64().unwrap());
+    eprintln!("{cause}: reported {reported} s, seen {seen:.3?} s");
+    assert!((seen.start() - 0.5..=seen.end() + 0.5).contains(&reported), "{seen:?}: {incident}\n{}", cluster.logs());
+    assert!(incident["wal_lost"]["text"] != "none" || lost_rows(cluster, writers) == 0, "{incident}");
+}
+
+fn lost_rows(cluster: &Cluster, writers: &Writers) -> usize {
+    let committed = writers.committed();
+    let rows = cluster.nodes[cluster.wait_leader(40)].sql("SELECT n FROM t").unwrap();
+    let rows: HashSet<u64> = rows.lines().map(|row| row.parse().unwrap()).collect();
+    committed.iter().filter(|row| !rows.contains(row)).count()
+}
+
+/// Kills the agent, its guard and the server at once, so that nothing releases the leader lock.
+fn lose_host(cluster: &mut Cluster, node: usize) {
+    let server = patroni::sys::server_processes(&cluster.nodes[node].data_dir, "postgres", None);
+    let mut pids = super::guard::guards(cluster, node);
+    pids.push(cluster.nodes[node].agent.pid());
+    pids.extend(server.iter().map(|process| u32::try_from(process.pid).unwrap()));
+    for signal in ["STOP", "KILL"] {
+        pids.iter().for_each(|pid| kill(signal, *pid));
+    }
+    cluster.nodes[node].kill_agent();
+}
+
+#[test]
+fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
+    let receiver = Receiver::start();
+    let Some(mut cluster) = start("incidents", 3, &json!({"webhook": {"url": receiver.url}})) else { return };
+    assert_eq!(cluster.ctl(&["incidents"]), (0, "No incident is recorded.\n".to_owned()));
+    let writers = Writers::start(&cluster);
+
+    let since = writers.wait_commits(&cluster);
+    cluster.switch_over(0, 1);
+    let incident = wait_incident(&cluster, 1, |it| is_complete(it) && it["requested_by"] == "127.0.0.1");
+    check(&cluster, &writers, &incident, "switchover", since, 0);
+    assert_eq!((&incident["planned"], &incident["wal_lost"]["text"]), (&json!(true), &json!("none")));
+    assert!(incident["others"].to_string().contains("postgres-2"), "{incident}");
+    assert!(cluster.nodes[0].log().contains("POST /switchover requested by 127.0.0.1"));
+
+    cluster.wait_streaming(2, 60);
+    cluster.wait("the report", 20, || receiver.received("incident").len() == 1);
+    let since = writers.wait_commits(&cluster);
+    cluster.nodes[1].kill_postmaster();
+    let incident = wait_incident(&cluster, 2, is_complete);
+    check(&cluster, &writers, &incident, "crash", since, 1);
+    assert_eq!((&incident["planned"], &incident["wal_lost"]["text"]), (&json!(false), &json!("none")));
+
+    cluster.wait_streaming(2, 60);
+    cluster.wait("the report", 20, || receiver.received("incident").len() == 2);
+    let (since, old) = (writers.wait_commits(&cluster), cluster.wait_leader(40));
+    cluster.freeze_store();
+    cluster.wait("the demotion", 30, || cluster.writable().is_empty());
+    cluster.thaw_store();
+    let incident = wait_incident(&cluster, 3, is_complete);
+    check(&cluster, &writers, &incident, "dcs_unreachable", since, old);
+    drop(writers);
+
+    let metrics = cluster.nodes[1].get("/metrics").body;
+    let counts = |line: &str| line.starts_with("patroni_failovers_total{") && line.contains("\"switchover\"");
+    assert!(metrics.lines().any(|line| counts(line) && line.ends_with(" 1")), "{metrics}");
+    cluster.wait("the report", 20, || receiver.received("incident").len() == 3);
+    let (code, table) = cluster.ctl(&["incidents"]);
+    assert!(code == 0 && table.contains("could not reach the DCS") && table.contains("| switchover "), "{table}");
+    eprint!("{table}");
+
+    // A single member has the whole record in its file.
+    let (before, leader) = (listed(&cluster), cluster.wait_leader(40));
+    let standby = (leader + 1) % 3;
+    cluster.wait("the exchange", 20, || cluster.nodes[standby].get("/incidents").json()["incidents"] == json!(before));
+    cluster.pause();
+    cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.stop(), 0));
+    cluster.nodes[standby].start();
+    cluster.wait("the record", 40, || cluster.nodes[standby].get("/incidents").json()["incidents"] == json!(before));
+    let causes: Vec<Value> = receiver.received("incident").iter().map(|it| it["cause"].clone()).collect();
+    assert_eq!(causes, ["switchover", "crash", "dcs_unreachable"]);
+    assert!(cluster.nodes.iter().all(|node| !node.log().contains("token=secret")));
+}
+
+#[test]
+fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
+    let receiver = Receiver::start();
+    let config = json!({"webhook": {"url": receiver.url}});
+    let Some(mut cluster) = start("incidents-loss", 2, &config) else { return };
+    let writers = Writers::start(&cluster);
+
+    let since = writers.wait_commits(&cluster);
+    lose_host(&mut cluster, 0);
+    let incident = wait_incident(&cluster, 1, |_| true);
+    assert_eq!((&incident["wal_lost"]["text"], &incident["redundant_at"]), (&json!("unknown"), &Value::Null));
+    cluster.nodes[0].start();
+    let incident = wait_incident(&cluster, 1, is_complete);
+    check(&cluster, &writers, &incident, "leader_lost", since, 0);
+
+    // The standby receives nothing of the last commits.
+    cluster.wait_streaming(1, 60);
+    let primary = &cluster.nodes[1];
+    kill("STOP", primary.sql("SELECT pid FROM pg_stat_replication").unwrap().parse().unwrap());
+    let position = || primary.sql("SELECT pg_current_wal_flush_lsn() - '0/0'").unwrap().parse::<u64>().unwrap();
+    let stalled_at = position();
+    primary.sql("CREATE TABLE lost AS SELECT generate_series(1, 3000)").unwrap();
+    let missing = position() - stalled_at;
+    writers.wait_commits(&cluster);
+    lose_host(&mut cluster, 1);
+    let incident = wait_incident(&cluster, 2, |_| true);
+    assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
+    cluster.nodes[1].start();
+    let loss = &wait_incident(&cluster, 2, is_complete)["wal_lost"];
+    // The clients have added a few rows.
+    assert!((missing..missing + 500_000).contains(&loss["max_bytes"].as_u64().unwrap()), "{missing}: {loss}");
+    assert!(loss["text"].as_str().unwrap().starts_with("up to ") && lost_rows(&cluster, &writers) > 0, "{loss}");
+    drop(writers);
+
+    // Commits are blocked without a standby in strict mode.
+    let change = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    assert_eq!(cluster.nodes[0].send("PATCH", "/config", &change).code, 200);
+    cluster.nodes[1].stop();
+    cluster.wait("a critical finding", 40, || !receiver.received("finding").is_empty());
+    let findings = receiver.received("finding");
+    assert!(findings.iter().all(|finding| finding["grade"] == "critical"), "{findings:?}");
+}
