@@ -1,7 +1,7 @@
 //! The DCS session: owns the DCS client, runs its operations within their budgets, and turns DCS changes into wake-ups.
 //! It never renews the lease on its own, because a hung coordinator must lose the lock.
 
-use super::messages::{ClusterLoaded, Execute, Executed, LoadCluster, LocalReread, SettingsChanged, Wake};
+use super::messages::{ClusterLoaded, Execute, Executed, LoadCluster, LocalReread, Report, SettingsChanged, Wake};
 use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, Operation, Revision, Status};
@@ -241,6 +241,14 @@ impl Handler<SettingsChanged> for DcsSession {
     fn handle(&mut self, msg: SettingsChanged, _ctx: &mut Self::Context) {
         self.dcs.set_ttl(msg.0.global.ttl);
         self.settings = Some(msg.0);
+    }
+}
+
+impl Handler<Report> for DcsSession {
+    type Result = ();
+
+    fn handle(&mut self, msg: Report, _ctx: &mut Self::Context) {
+        self.dcs.report(&msg.0);
     }
 }
 

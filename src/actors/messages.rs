@@ -5,6 +5,7 @@ pub use crate::api::Verdict;
 use crate::cluster::{Cluster, FailsafeCall, NodeStatus};
 use crate::config::Settings;
 use crate::dcs::DcsError;
+use crate::dcs::Incident;
 use crate::ha::{Answer, Command, Outcome, Request, ServerReport};
 use crate::types::Mono;
 use actix::{Message, Recipient};
@@ -190,3 +191,13 @@ pub struct SettingsChanged(pub Arc<Settings>);
 #[derive(Debug, Message)]
 #[rtype(result = "Vec<crate::cluster::ServerProbe>")]
 pub struct ProbeServers(pub Vec<(String, u16)>);
+
+/// An entry for the DCS's event log.
+#[derive(Clone, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Report(pub Incident);
+
+/// Tells the coordinator where to send each [`Report`].
+#[derive(Clone, Debug, Message)]
+#[rtype(result = "()")]
+pub struct ReportTo(pub Recipient<Report>);

@@ -127,7 +127,7 @@ impl Config {
             warnings.extend(kept);
         }
         self.local = local;
-        self.settings = Arc::new(settings);
+        self.adopt(settings);
         self.warn(warnings);
         Ok(true)
     }
@@ -143,9 +143,19 @@ impl Config {
         }
         let (settings, warnings) = build::settings(&self.local, dynamic, self.stores)?;
         self.dynamic = Arc::new(dynamic.clone());
-        self.settings = Arc::new(settings);
+        self.adopt(settings);
         self.warn(warnings);
         Ok(true)
+    }
+
+    /// Sets a site that was found at startup.
+    pub fn set_site(&mut self, site: String) {
+        Arc::make_mut(&mut self.settings).site = Some(site);
+    }
+
+    /// The site does not change while the agent runs, and may not come from the layers.
+    fn adopt(&mut self, settings: Settings) {
+        self.settings = Arc::new(Settings { site: self.settings.site.clone(), ..settings });
     }
 
     /// Loads the dynamic configuration from the cache file in the data directory. Returns whether the file exists.

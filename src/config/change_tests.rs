@@ -54,7 +54,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
         ("kubernetes", "kubernetes") => {
             let (store, new_store) = (&KubernetesSettings::of(&before.store), &KubernetesSettings::of(&after.store));
             differing!(words, store, new_store, KubernetesSettings {
-                "agent": namespace labels scope_label use_endpoints pod_ip ports roles;
+                "agent": namespace labels scope_label use_endpoints endpoint_slice pod_ip ports roles site_label;
                 "reload": context cacert bypass_api_service retried_codes;
             });
         }

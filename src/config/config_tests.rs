@@ -414,3 +414,16 @@ fn the_configuration_can_be_read_on_another_thread() {
     fn sent<T: Send + 'static>(_: &T) {}
     sent(&load(MINIMAL).unwrap().0);
 }
+
+#[test]
+fn a_site_that_was_found_at_startup_survives_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("patroni.yml");
+    fs::write(&path, MINIMAL).unwrap();
+    let (mut config, _) = Config::load(Some(&path), [], crate::dcs::STORES).unwrap();
+    config.set_site("east".to_owned());
+    assert!(config.set_dynamic(&map(json!({"ttl": 40}))).unwrap());
+    fs::write(&path, format!("{MINIMAL}tags: {{nosync: true}}")).unwrap();
+    assert!(config.reload().unwrap());
+    assert_eq!(config.settings().site.as_deref(), Some("east"));
+}

@@ -68,7 +68,9 @@ fn check(path: &str, map: &Map<String, Value>, rows: &[Key], found: &mut Vec<Unk
     let known: Vec<&'static str> = rows.iter().flat_map(Key::names).collect();
     // The user names the sections of custom replica and bootstrap methods.
     let mentioned = |name: &str| map.iter().any(|(_, value)| mentions(value, name));
-    for key in map.keys().filter(|key| !known.contains(&key.as_str()) && !mentioned(key)) {
+    // Spilo copies the variable KUBERNETES_PORT of every pod, a URL, into this section.
+    let is_spilos = |name: &str| path == "kubernetes" && name == "port" && map[name].is_string();
+    for key in map.keys().filter(|key| !known.contains(&key.as_str()) && !mentioned(key) && !is_spilos(key)) {
         let nearest = known.iter().map(|name| (strsim::osa_distance(key, name), *name)).min();
         let near = |distance: usize| distance <= 1 + usize::from(key.len() > 6) && key.len() > 3;
         let meant = nearest.filter(|(distance, _)| near(*distance)).map(|(_, name)| name);
@@ -97,6 +99,13 @@ fn mentions(value: &Value, name: &str) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_port_that_spilo_writes_is_no_misspelling() {
+        let warnings = |port| near_misses(json!({"kubernetes": {"port": port}}).as_object().unwrap(), &Map::new());
+        assert_eq!(warnings(json!("tcp://10.96.0.1:443")), [""; 0]);
+        assert_eq!(warnings(json!([{"port": 5432}])), ["unknown key kubernetes.port is ignored; did you mean ports?"]);
+    }
 
     #[test]
     fn misspelt_keys_are_named_and_others_ignored() {

@@ -1,6 +1,6 @@
 //! Counts and times DCS operations: `patroni_dcs_requests_total` and `patroni_dcs_request_duration_seconds`.
 
-use super::{Dcs, DcsError, FailoverRequest, Lease, StoreServer};
+use super::{Dcs, DcsError, FailoverRequest, Incident, Lease, StoreServer};
 use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
@@ -214,6 +214,10 @@ impl Dcs for Measured {
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {
         self.inner.server(budget).await
+    }
+
+    fn report(&self, incident: &Incident) {
+        self.inner.report(incident);
     }
 }
 

@@ -67,6 +67,15 @@ pub struct StoreServer {
     pub fault: Option<&'static str>,
 }
 
+/// An entry for the event log of a DCS that has one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incident {
+    /// One word in upper camel case.
+    pub reason: &'static str,
+    pub is_warning: bool,
+    pub message: String,
+}
+
 /// A manual failover or switchover request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailoverRequest {
@@ -194,6 +203,9 @@ pub trait Dcs: Send + Sync {
     async fn server(&self, _budget: Duration) -> Option<StoreServer> {
         None
     }
+
+    /// Records an incident in the background, if the DCS has an event log (Kubernetes). It may be lost.
+    fn report(&self, _incident: &Incident) {}
 }
 
 /// Why a DCS client cannot be created.

@@ -52,6 +52,12 @@ struct State {
     token: String,
     /// Requests by method and resource, without watches.
     requests: BTreeMap<String, u64>,
+    /// The next request of each of these methods and resources waits for `resume`.
+    to_hold: Vec<String>,
+    held: u64,
+    /// Requests for this resource get 403.
+    forbidden: String,
+    refused: u64,
 }
 
 #[derive(Clone)]
@@ -155,7 +161,8 @@ pub fn joined(object: &Value, annotations: &[&str]) -> Option<String> {
     Some(Value::Object(found.collect()).to_string())
 }
 
-/// `POST /test/freeze`, `/test/thaw`, `/test/forget`, `/test/deafen`, `/test/brief`, `/test/watches` (how many were opened), `/test/delay/MILLISECONDS`, `/test/token/TOKEN`.
+/// `POST /test/freeze`, `/test/thaw`, `/test/forget`, `/test/deafen`, `/test/brief`, `/test/watches` (how many were opened), `/test/delay/MILLISECONDS`, `/test/token/TOKEN`,
+/// `/test/hold/METHOD/RESOURCE`, `/test/held` (how many wait), `/test/resume`, `/test/forbid/RESOURCE`, `/test/refused` (how many), `/test/node/NAME/ZONE`.
 fn order(shared: &Shared, path: &str) -> HttpResponse {
     let mut state = shared.state.lock().unwrap();
     match path.split('/').collect::<Vec<_>>()[..] {
@@ -170,6 +177,14 @@ fn order(shared: &Shared, path: &str) -> HttpResponse {
         ["brief"] => state.brief = true,
         ["watches"] => return HttpResponse::Ok().json(state.watches),
         ["deafen"] => state.deaf = state.watches,
+        ["hold", method, kind] => state.to_hold.push(format!("{method} {kind}")),
+        ["held"] => return HttpResponse::Ok().json(state.held),
+        ["resume"] => state.held = 0,
+        ["forbid", kind] => kind.clone_into(&mut state.forbidden),
+        ["refused"] => return HttpResponse::Ok().json(state.refused),
+        ["node", name, zone] => {
+            drop(state.write("/nodes", name, Some(json!({"metadata": {"labels": {"zone": zone}}}))))
+        }
         ["token", token] => token.clone_into(&mut state.token),
         ["delay", time] => state.delay = Duration::from_millis(time.parse().unwrap()),
         _ => return HttpResponse::NotFound().finish(),
@@ -208,8 +223,10 @@ async fn serve(request: HttpRequest, body: Bytes, shared: Data<Shared>) -> HttpR
                 drop(bell.changed().await);
             }
         }
-        let parts: Vec<&str> = path.trim_start_matches("/api/v1/namespaces/").split('/').collect();
+        let group = if path.contains("/endpointslices") { "/apis/discovery.k8s.io" } else { "/api" };
+        let parts: Vec<&str> = path.trim_start_matches(&format!("{group}/v1/namespaces/")).split('/').collect();
         let (resource, name) = match parts[..] {
+            ["", "api", "v1", "nodes", name] => ("/nodes".to_owned(), Some(name.to_owned())),
             [namespace, kind] => (format!("{namespace}/{kind}"), None),
             [namespace, kind, name] => (format!("{namespace}/{kind}"), Some(name.to_owned())),
             _ => return refuse(&Refusal(404, "NotFound", path)),
@@ -219,12 +236,34 @@ async fn serve(request: HttpRequest, body: Bytes, shared: Data<Shared>) -> HttpR
         }
         let kind = resource.split('/').next_back().unwrap_or_default().to_owned();
         *shared.state.lock().unwrap().requests.entry(format!("{method} {kind}")).or_default() += 1;
+        if let Err(refusal) = admit(&shared, &method, &kind).await {
+            return refuse(&refusal);
+        }
         let answer = answer(&shared, &method, &resource, name.as_deref(), &query, &content, &body);
         let version = shared.state.lock().unwrap().version;
         shared.bell.send_replace(version);
         answer.unwrap_or_else(|refusal| refuse(&refusal))
     });
     work.await.unwrap()
+}
+
+/// Applies `forbid` and `hold`.
+async fn admit(shared: &Shared, method: &Method, kind: &str) -> Result<(), Refusal> {
+    let mut bell = shared.bell.subscribe();
+    {
+        let mut state = shared.state.lock().unwrap();
+        if state.forbidden == kind {
+            state.refused += 1;
+            return Err(Refusal(403, "Forbidden", format!("{kind} is forbidden")));
+        }
+        let Some(at) = state.to_hold.iter().position(|held| *held == format!("{method} {kind}")) else { return Ok(()) };
+        state.to_hold.remove(at);
+        state.held += 1;
+    }
+    while shared.state.lock().unwrap().held > 0 {
+        drop(bell.changed().await);
+    }
+    Ok(())
 }
 
 fn refuse(Refusal(code, reason, message): &Refusal) -> HttpResponse {

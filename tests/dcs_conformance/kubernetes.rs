@@ -6,6 +6,8 @@
 mod history;
 #[path = "kubernetes_services.rs"]
 mod services;
+#[path = "kubernetes_side.rs"]
+mod side;
 
 use crate::bench::{self, BUDGET, Bench, TTL, conflict, of_group, soon};
 use crate::kube_api::{KubeApi, joined};
@@ -360,9 +362,10 @@ fn dns(scope: &str) -> String {
 /// The object in the response. `None` if it is missing or already exists.
 async fn ask(client: &kube::Client, namespace: &str, method: &str, path: &str, body: Value) -> Option<Value> {
     let content = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let group = if path.starts_with("endpointslices") { "apis/discovery.k8s.io" } else { "api" };
     let request = hyper::Request::builder()
         .method(method)
-        .uri(format!("/api/v1/namespaces/{namespace}/{path}"))
+        .uri(format!("/{group}/v1/namespaces/{namespace}/{path}"))
         .header("content-type", content)
         .body(if body.is_null() { Vec::new() } else { body.to_string().into_bytes() })
         .unwrap();

@@ -18,6 +18,10 @@ impl ConfigSource for Config {
         Self::save_cache(self).map_err(|error| error.to_string())
     }
 
+    fn set_site(&mut self, site: String) {
+        Self::set_site(self, site);
+    }
+
     fn settings(&self) -> Arc<Settings> {
         Self::settings(self)
     }

@@ -30,6 +30,9 @@ pub trait ConfigSource: Send {
     /// The file cannot be written.
     fn save_cache(&mut self) -> Result<bool, String>;
 
+    /// Sets a site that was found at startup.
+    fn set_site(&mut self, _site: String) {}
+
     /// The effective settings.
     fn settings(&self) -> Arc<Settings>;
 

@@ -4,7 +4,8 @@ use super::run_cycle::{CONFIGURE, LOAD, OBSERVE, STATUS};
 use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_budget};
 use crate::actors::config_store::{ApplyDynamic, DynamicApplied};
 use crate::actors::messages::{
-    ApiServed, Ask, ClusterLoaded, Executed, Observed, ServerMoved, SettingsChanged, StatusAnswered, Ticket, Wake,
+    ApiServed, Ask, ClusterLoaded, Executed, Observed, ReportTo, ServerMoved, SettingsChanged, StatusAnswered, Ticket,
+    Wake,
 };
 use crate::actors::watchdog::WatchdogChanged;
 use crate::cluster::Cluster;
@@ -242,6 +243,14 @@ impl Handler<Partners> for Coordinator {
 
     fn handle(&mut self, msg: Partners, _ctx: &mut Self::Context) {
         self.partners = msg;
+    }
+}
+
+impl Handler<ReportTo> for Coordinator {
+    type Result = ();
+
+    fn handle(&mut self, msg: ReportTo, _ctx: &mut Self::Context) {
+        self.journal.report_to(msg.0);
     }
 }
 

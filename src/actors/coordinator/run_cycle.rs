@@ -234,6 +234,7 @@ impl Coordinator {
         if fired != self.fenced {
             self.fenced = fired;
             cycle_log::critical("PostgreSQL was stopped by the fence: the leader lease had expired");
+            self.journal.fenced(&self.settings.name);
         }
     }
 

@@ -8,12 +8,16 @@ mod events;
 pub mod explain;
 mod file;
 mod history_file;
+mod incidents;
 pub mod recorder;
 pub mod replay;
 
+use super::messages::Report;
 use crate::api::Snapshot;
 use crate::ha::{Command, Finish, View};
+use actix::Recipient;
 use file::JournalFile;
+use incidents::Incidents;
 use recorder::Recorder;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -70,6 +74,8 @@ pub struct Journal {
     file: Option<SyncSender<Arc<str>>>,
     directory: Option<PathBuf>,
     recorder: Option<Arc<Recorder>>,
+    incidents: Incidents,
+    reports: Option<Recipient<Report>>,
 }
 
 impl Journal {
@@ -108,12 +114,29 @@ impl Journal {
         (Self { recorder: Some(Arc::clone(&recorder)), ..self }, recorder)
     }
 
+    /// Also reports changes of role and failures.
+    pub fn report_to(&mut self, recipient: Recipient<Report>) {
+        self.reports = Some(recipient);
+    }
+
+    /// Reports that the fence has stopped this member's server.
+    pub fn fenced(&self, member: &str) {
+        if let Some(reports) = &self.reports {
+            reports.do_send(Report(incidents::fenced(member)));
+        }
+    }
+
     pub fn record(&mut self, record: Record) {
         if self.is_disabled {
             return;
         }
         if let Some(recorder) = &self.recorder {
             recorder.cycle(self.latest.as_ref(), &record);
+        }
+        if let Some(reports) = &self.reports {
+            for incident in self.incidents.of_cycle(self.latest.as_ref(), &record) {
+                reports.do_send(Report(incident));
+            }
         }
         if self.latest.as_ref().is_some_and(|before| record.is_quiet_after(before)) {
             self.latest_is_quiet = true;

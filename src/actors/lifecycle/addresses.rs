@@ -8,6 +8,7 @@ use crate::actors::config_store::{ConfigStore, Subscribers};
 use crate::actors::coordinator::{Coordinator, Partners};
 use crate::actors::dcs_session::{DcsSession, WatchStore};
 use crate::actors::membership::{Agent, MembershipActor};
+use crate::actors::messages::ReportTo;
 use crate::actors::monitor::PostgresMonitor;
 use crate::actors::peers::{PeerTransport, Peers, UseTransport};
 use crate::actors::rest::gateway::Lines;
@@ -201,6 +202,7 @@ impl Addresses {
     pub(super) fn connect(&self) {
         let (session, helpers) = (&self.session, &self.helpers);
         self.coordinator.do_send(Self::partners(session, &self.supervisor, helpers, &self.config));
+        self.coordinator.do_send(ReportTo(session.clone().recipient()));
         self.lines.send_replace(Self::rest_lines(
             session,
             &self.supervisor,

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::cluster::{Cluster, DataDir, ServerFacts};
 use crate::config::Settings;
 use crate::config::settings::SynchronousMode;
+use crate::dcs::{DcsError, kubernetes};
 use crate::fencing::Fencing;
 use crate::fencing::guard::GuardLine;
 use crate::fencing::watchdog::{WatchdogLine, WatchdogPlan};
@@ -75,6 +76,9 @@ pub enum StartError {
     /// The DCS client could not be built.
     #[error("{0}")]
     Store(String),
+    /// A member without its site could be chosen as a synchronous standby in the primary's site.
+    #[error("kubernetes.site_label cannot be used: {0}. Label the node and allow `get` on `nodes`, or set `site`")]
+    Site(String),
     /// Another agent with this name is running.
     #[error("Can't start; there is already a node named '{0}' running")]
     NameTaken(String),
@@ -105,6 +109,7 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
     let mut hangup = signal(SignalKind::hangup())?;
     hangup::release()?;
     let starting = async {
+        find_site(blueprint.config.as_mut(), &blueprint.clock).await?;
         let settings = blueprint.config.settings();
         let session = build_session(&blueprint.store, &settings, &blueprint.clock).map_err(StartError::Store)?;
         let cluster = await_unique_name((blueprint.transport)(&settings).as_ref(), &session, &settings).await?;
@@ -135,6 +140,22 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
 fn told_to_stop() -> i32 {
     notify::stopping();
     0
+}
+
+/// Takes the site from the member's Kubernetes node, if that is configured. Waits for the API like [`first_cluster`].
+async fn find_site(config: &mut dyn ConfigSource, clock: &Clock) -> Result<(), StartError> {
+    loop {
+        match kubernetes::site(&config.settings(), clock).await {
+            Ok(Some(site)) => {
+                config.set_site(site);
+                return Ok(());
+            }
+            Ok(None) => return Ok(()),
+            Err(DcsError::Refused(reason)) => return Err(StartError::Site(reason)),
+            Err(error) => tracing::warn!("Waiting: the site cannot be read: {error}"),
+        }
+        tokio::time::sleep(NAME_PAUSE).await;
+    }
 }
 
 /// Waits without a time limit until the DCS can be read.

@@ -52,7 +52,16 @@ pub const KEYS: &[Key] = &[
     .checked()
     .env()
     .takes(Change::Agent),
+    key("site_label", TEXT, "label of the pod, or else of its node, whose value is the default of `site`")
+        .checked()
+        .env()
+        .takes(Change::Agent),
     key("use_endpoints", FLAG, "store the cluster state in Endpoints instead of ConfigMaps")
+        .checked()
+        .env()
+        .default("false")
+        .takes(Change::Agent),
+    key("endpoint_slice", FLAG, "the leader writes its service's [EndpointSlice](kubernetes.md#the-leaders-service)")
         .checked()
         .env()
         .default("false")
@@ -60,14 +69,14 @@ pub const KEYS: &[Key] = &[
     key(
         "pod_ip",
         Rule::Either(&[Rule::Check(Check::Ipv4), Rule::Check(Check::Ipv6)]),
-        "pod address for the leader Endpoints",
+        "pod address for the leader Endpoints and EndpointSlice",
     )
     .checked()
     .env_as(Form::Text)
     .values("an address")
     .default_is("the pod's IP address from the API")
     .takes(Change::Agent),
-    key("ports", Rule::Each(&Rule::Section(PORTS)), "ports of the leader Endpoints; they must match the service")
+    key("ports", Rule::Each(&Rule::Section(PORTS)), "ports for the same objects; they must match the service")
         .checked()
         .env()
         .values("a list of `name`, `port`, `protocol`")

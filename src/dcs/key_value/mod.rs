@@ -10,7 +10,7 @@ pub use verbs::KeyValueDcs;
 
 use super::failover::Retries;
 use super::wake::Change;
-use super::{DcsError, Lease, StoreServer};
+use super::{DcsError, Incident, Lease, StoreServer};
 use crate::cluster::{RawKey, Revision};
 use crate::config::Store;
 use async_trait::async_trait;
@@ -136,6 +136,9 @@ pub trait KeyValueStore: Send + Sync {
     async fn server(&self, _budget: Duration) -> Option<StoreServer> {
         None
     }
+
+    /// See [`super::Dcs::report`].
+    fn report(&self, _incident: &Incident) {}
 
     /// The back end's term for a session.
     fn session_term(&self) -> &'static str {

@@ -11,7 +11,7 @@ use crate::cluster::{
 use crate::config::Store;
 use crate::dcs::failover::Retries;
 use crate::dcs::wake::Wakes;
-use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreServer, countdown, locked};
+use crate::dcs::{Dcs, DcsError, FailoverRequest, Incident, Lease, StoreServer, countdown, locked};
 use crate::types::{SystemId, Wall};
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -290,6 +290,10 @@ impl Dcs for KeyValueDcs {
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {
         self.store.server(budget).await
+    }
+
+    fn report(&self, incident: &Incident) {
+        self.store.report(incident);
     }
 }
 

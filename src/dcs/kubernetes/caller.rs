@@ -94,7 +94,7 @@ impl Caller {
         &self.clock
     }
 
-    fn options(&self) -> Arc<Options> {
+    pub(super) fn options(&self) -> Arc<Options> {
         Arc::clone(&locked(&self.options))
     }
 
@@ -165,7 +165,7 @@ impl Caller {
     }
 
     /// Sends a request to the current server, and stores its URL in `server`.
-    async fn send(&self, request: &Request, server: &mut String) -> Result<hyper::Response<Body>, Failure> {
+    pub(super) async fn send(&self, request: &Request, server: &mut String) -> Result<hyper::Response<Body>, Failure> {
         let access = self.access().await.map_err(Failure::NotDone)?;
         *server = self.server(&access);
         let client = access.client(server).map_err(Failure::NotDone)?;

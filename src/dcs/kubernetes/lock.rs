@@ -57,8 +57,9 @@ impl KubernetesStore {
             return Err(not_acquired());
         }
         let acquired = self.now();
-        match self.write_record(member, &acquired, present.as_ref(), left()).await? {
-            Written::Done(lease) => Ok(lease),
+        let last_holder = locked(&self.observed).last_holder.clone();
+        let lease = match self.write_record(member, &acquired, present.as_ref(), left()).await? {
+            Written::Done(lease) => lease,
             Written::Conflict => {
                 let present = self.read_object(ObjectKind::Leader, left()).await?;
                 let is_mine = |object: &Object| {
@@ -69,9 +70,11 @@ impl KubernetesStore {
                 }
                 // An earlier attempt of this write succeeded, but its response was lost.
                 locked(&self.tenure).acquired = Some(acquired);
-                self.renew_in_turn(member, left()).await
+                self.renew_in_turn(member, left()).await?
             }
-        }
+        };
+        self.report_election(member, present.as_ref(), last_holder.as_deref());
+        Ok(lease)
     }
 
     pub(super) async fn renew_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
@@ -122,13 +125,18 @@ impl KubernetesStore {
                 "leader": member, "ttl": told, "renewTime": self.now(), "acquireTime": acquired, "transitions": transitions,
             });
             let annotations = annotations.as_object().cloned().unwrap_or_default();
-            self.write_request(ObjectKind::Leader, annotations, present.map(Object::version), subsets.clone())
+            let mut request =
+                self.write_request(ObjectKind::Leader, annotations, present.map(Object::version), subsets.clone());
+            self.slice.mark(&mut request, present, self.use_endpoints);
+            request
         };
+        self.slice.note(present);
         let answer = self.caller.ask(Effect::Write, Retries::Budget, budget, &[403], &request).await?;
         if self.take_answer(&answer)?.is_none() {
             return Ok(Written::Conflict);
         }
         *locked(&self.tenure) = Tenure { acquired: Some(acquired.to_owned()), lease: ttl };
+        self.point_slice(member, acquired);
         Ok(Written::Done(Lease { until: answer.sent + ttl }))
     }
 
@@ -194,6 +202,7 @@ impl KubernetesStore {
                 || self.write_request(ObjectKind::Leader, nobody.clone(), Some(object.version()), subsets.clone());
             let answer = self.caller.ask(Effect::Write, Retries::Budget, left(), &[], &request).await?;
             if self.take_answer(&answer)?.is_some() {
+                self.slice.empty(object, left()).await;
                 return Ok(Release::Done);
             }
             perhaps_done |= answer.perhaps_done_before;

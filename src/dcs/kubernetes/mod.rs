@@ -5,8 +5,10 @@
 //! a fresh view.
 
 mod access;
+mod aside;
 mod caller;
 mod connector;
+mod events;
 mod exchange;
 mod groups;
 mod history;
@@ -15,18 +17,21 @@ mod member;
 mod objects;
 mod options;
 mod record;
+mod site;
+mod slice;
 mod state;
 mod watch;
 mod write;
 
 use super::failover::Retries;
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release};
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Incident, Lease, Scope, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
 use async_trait::async_trait;
 use caller::Caller;
+use events::Events;
 use groups::GROUP_LABEL;
 use lock::{Basis, LeaderWrites, Tenure};
 use objects::{Object, ObjectKind, Port, value};
@@ -34,6 +39,8 @@ pub use options::{KIND, Options as KubernetesSettings};
 use options::{Options, RoleLabels};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use record::Observed;
+pub use site::site;
+use slice::Slice;
 use state::{Resource, State};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -65,6 +72,8 @@ struct KubernetesStore {
     member_written: Mutex<Option<String>>,
     /// The Service that protects the config Endpoints has yet to be created.
     wants_service: Mutex<bool>,
+    slice: Slice,
+    events: Events,
 }
 
 /// Creates the client without connecting.
@@ -79,7 +88,12 @@ pub(super) fn connect(
     labels.insert(options.scope_label.clone(), place.scope.to_owned());
     labels.extend(place.group.map(|group| (GROUP_LABEL.to_owned(), group.to_string())));
     let cluster = &groups::object_prefix(place.scope, place.group);
+    let caller = Arc::new(Caller::new(options.clone(), clock.clone()));
+    let lock = ObjectKind::Leader.object(cluster, options.use_endpoints);
+    let lock_path = format!("{}/{lock}", objects_path(&options.namespace, options.use_endpoints));
     Ok(Box::new(KubernetesStore {
+        slice: Slice::new(Arc::clone(&caller), cluster, lock_path, &labels),
+        events: Events::default(),
         keys: place.keys(),
         scope: place.scope.to_owned(),
         member: match role {
@@ -104,7 +118,7 @@ pub(super) fn connect(
         leader_writes: LeaderWrites::default(),
         member_written: Mutex::default(),
         wants_service: Mutex::new(options.use_endpoints && role.name().is_some()),
-        caller: Arc::new(Caller::new(options, clock.clone())),
+        caller,
     }))
 }
 
@@ -115,10 +129,14 @@ fn segment(text: &str) -> String {
     utf8_percent_encode(text, SEGMENT).to_string()
 }
 
+fn objects_path(namespace: &str, use_endpoints: bool) -> String {
+    let kind = if use_endpoints { "endpoints" } else { "configmaps" };
+    format!("/api/v1/namespaces/{}/{kind}", segment(namespace))
+}
+
 impl KubernetesStore {
     fn objects_path(&self) -> String {
-        let kind = if self.use_endpoints { "endpoints" } else { "configmaps" };
-        format!("/api/v1/namespaces/{}/{kind}", segment(&self.namespace))
+        objects_path(&self.namespace, self.use_endpoints)
     }
 
     fn pods_path(&self) -> String {
@@ -301,6 +319,10 @@ impl KeyValueStore for KubernetesStore {
 
     fn adopt(&self, store: &Store) {
         self.caller.adopt(Options::of(store), &self.path(Resource::Objects));
+    }
+
+    fn report(&self, incident: &Incident) {
+        self.queue_event(incident);
     }
 
     fn session_term(&self) -> &'static str {

@@ -37,6 +37,19 @@ pub(super) struct Metadata {
     pub labels: BTreeMap<String, String>,
     #[serde(deserialize_with = "or_null")]
     pub annotations: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_null")]
+    pub owner_references: Vec<Owner>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Owner {
+    pub api_version: String,
+    pub kind: String,
+    pub name: String,
+    pub uid: String,
+    #[serde(deserialize_with = "or_null")]
+    pub controller: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

@@ -29,10 +29,14 @@ pub struct Options {
     pub scope_label: String,
     /// Use Endpoints instead of ConfigMaps.
     pub use_endpoints: bool,
-    /// The address of this member in Endpoints.
+    /// The leader writes the EndpointSlice of its Service.
+    pub endpoint_slice: bool,
+    /// The address of this member in Endpoints and the EndpointSlice.
     pub pod_ip: Option<String>,
     pub ports: Vec<Port>,
     pub roles: RoleLabels,
+    /// The label of the pod or its node that names the site.
+    pub site_label: Option<String>,
 }
 
 /// The pod labels that show the member's role.
@@ -67,8 +71,10 @@ impl Options {
             labels: labels(section, "labels"),
             scope_label: section.text_or_default("scope_label"),
             use_endpoints: section.truth("use_endpoints"),
+            endpoint_slice: section.flag("endpoint_slice"),
             pod_ip: section.text("pod_ip"),
             ports: ports(section),
+            site_label: section.text("site_label").filter(|label| !label.is_empty()),
             roles: RoleLabels {
                 role: section.text_or_default("role_label"),
                 leader: section.text_or_default("leader_label_value"),

@@ -17,6 +17,8 @@ pub(super) struct Observed {
     since: Mono,
     /// Its expiry has been reported as a change.
     pub end_is_told: bool,
+    /// The latest holder, also after its release.
+    pub last_holder: Option<String>,
 }
 
 impl Observed {
@@ -24,7 +26,8 @@ impl Observed {
     pub(super) fn note(&mut self, object: Option<&Object>, now: Mono) {
         let fields = FIELDS.map(|name| object.and_then(|object| object.annotation(name)).map(str::to_owned));
         if fields != self.fields {
-            *self = Self { fields, since: now, end_is_told: false };
+            let last_holder = fields[0].clone().filter(|name| !name.is_empty()).or_else(|| self.last_holder.take());
+            *self = Self { fields, since: now, end_is_told: false, last_holder };
         }
     }
 

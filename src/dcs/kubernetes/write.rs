@@ -146,6 +146,11 @@ impl KubernetesStore {
         *locked(&self.wants_service) = false;
     }
 
+    /// This member's address for the leader's Service.
+    pub(super) fn address(&self, pod: Option<&Object>) -> Option<String> {
+        self.pod_ip.clone().or_else(|| pod?.status.pod_ip.clone()).filter(|ip| !ip.is_empty())
+    }
+
     /// The addresses for the leader's Endpoints, if they must change.
     pub(super) fn subsets(&self, member: &str, leader: Option<&Object>) -> Option<Value> {
         if !self.use_endpoints {
@@ -153,7 +158,7 @@ impl KubernetesStore {
         }
         let state = locked(&self.state);
         let pod = state.pods.get(member);
-        let ip = self.pod_ip.clone().or_else(|| pod?.status.pod_ip.clone()).filter(|ip| !ip.is_empty())?;
+        let ip = self.address(pod)?;
         let protocol = |port: &super::objects::Port| port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
         let same_ports = |subset: &super::objects::Subset| {
             let has = |port: &super::objects::Port| {

@@ -1,0 +1,167 @@
+//! What a cycle reports to a DCS that has an event log. No I/O.
+
+use super::Record;
+use crate::cluster::operation::OperationState;
+use crate::dcs::Incident;
+use crate::ha::explanation::Explanation;
+use crate::ha::{Rule, View};
+use crate::types::Mono;
+use std::time::Duration;
+
+/// An incident that keeps recurring, such as a failed start, is reported at this interval.
+const REPEAT_AFTER: Duration = Duration::from_mins(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Incidents {
+    last: Option<(Incident, Mono)>,
+    /// The ID of the operation that was last seen running.
+    running: Option<String>,
+}
+
+impl Incidents {
+    pub(super) fn of_cycle(&mut self, before: Option<&Record>, record: &Record) -> Vec<Incident> {
+        let now = record.view.now;
+        let is_new = |incident: &Incident| {
+            self.last.as_ref().is_none_or(|(last, at)| last != incident || now.since(*at) >= REPEAT_AFTER)
+        };
+        let decided = decision(before, record).filter(is_new);
+        if let Some(incident) = &decided {
+            self.last = Some((incident.clone(), now));
+        }
+        decided.into_iter().chain(self.operation(&record.view)).collect()
+    }
+
+    /// All members see that an operation has ended. The leader reports it.
+    fn operation(&mut self, view: &View) -> Option<Incident> {
+        let cluster = view.cluster.as_ref().ok()?;
+        let operation = cluster.operation.as_ref()?;
+        if operation.is_running() {
+            self.running = Some(operation.id.clone());
+            return None;
+        }
+        let leader = cluster.leader_name()?;
+        if self.running.take()? != operation.id || leader.as_str() != view.me.name {
+            return None;
+        }
+        let is_done = operation.state == OperationState::Done;
+        let message =
+            format!("{} requested by {}: {}", operation.title(), operation.requested_by, operation.progress());
+        Some(Incident {
+            reason: if is_done { "OperationDone" } else { "OperationFailed" },
+            is_warning: !is_done,
+            message,
+        })
+    }
+}
+
+pub(super) fn fenced(member: &str) -> Incident {
+    let message = format!("{member} has stopped PostgreSQL immediately: the leader lease was not renewed in time");
+    Incident { reason: "Fenced", is_warning: true, message }
+}
+
+fn decision(before: Option<&Record>, record: &Record) -> Option<Incident> {
+    let Record { view, finish, .. } = record;
+    let was_leader = view.memory.lease_until.is_some();
+    let begins = before.is_none_or(|before| before.finish.rule != finish.rule);
+    let (reason, is_warning) = match &finish.rule {
+        Rule::Stopping if was_leader && begins => ("Demoting", false),
+        rule => class(rule)?,
+    };
+    let Explanation { doing, why, .. } = Explanation::new(view, finish, Vec::new(), false);
+    let failure = view.server.facts.start_failure.as_ref().filter(|_| reason == "StartFailed");
+    let detail = failure.map(|failure| format!(": {failure}")).unwrap_or_default();
+    Some(Incident { reason, is_warning, message: format!("{} {doing}: {why}{detail}", view.me.name) })
+}
+
+/// The reason, and whether it is a warning.
+fn class(rule: &Rule) -> Option<(&'static str, bool)> {
+    use Rule as R;
+    Some(match rule {
+        R::Promoted | R::PromotedWithLock | R::AcquiredStandbyLock | R::BecameStandbyLeader => ("Promoting", false),
+        R::DemotingFor(_) | R::DemotingCluster | R::DemotedInStandbyCluster => ("Demoting", false),
+        R::DemotedOffline | R::DemotedMute | R::DemotedWalStalled | R::DemotedDiskFull => ("Demoting", true),
+        R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::LostLockDemoted => ("Demoting", true),
+        R::DemotedWithoutWatchdog | R::DemotedWithoutLock | R::FailedOverAfterCrash => ("Demoting", true),
+        R::LostLeaderDuringJob(_) | R::LostLeaderWhileStarting | R::ReleasedWithoutData(_) => ("Demoting", true),
+        R::PromotionTimedOut | R::PromotionCancelled | R::LostLeaderBeforePromote => ("PromotionFailed", true),
+        R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull => ("PromotionFailed", true),
+        R::NotPromotedAfterFailures | R::LostLockNotPromoting => ("PromotionFailed", true),
+        R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut | R::StartTimedOutAlone => {
+            ("StartFailed", true)
+        }
+        R::CrashRecoveryTimedOut | R::BootstrapFailed | R::SystemIdMismatch(..) => ("StartFailed", true),
+        R::InvalidSystemId | R::DataDirInaccessible(_) => ("StartFailed", true),
+        R::StartingPrimary => ("Restarting", true),
+        R::FailsafeLeader => ("Failsafe", true),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::journal::replay::tests::record;
+    use crate::api::fixture;
+    use crate::cluster::{Operation, Revision};
+    use crate::ha::Outcome;
+    use std::sync::Arc;
+
+    fn decided(rule: Rule) -> Record {
+        let mut record = record(1, Outcome::Ok);
+        record.view.me.name = "a".into();
+        record.finish.rule = rule;
+        record
+    }
+
+    fn texts(incidents: &mut Incidents, record: &Record) -> Vec<String> {
+        incidents.of_cycle(None, record).iter().map(|found| format!("{}: {}", found.reason, found.message)).collect()
+    }
+
+    #[test]
+    fn a_change_of_role_is_reported_with_its_reason() {
+        let mut incidents = Incidents::default();
+        let mut stopping = decided(Rule::Stopping);
+        stopping.view.memory.lease_until = None;
+        assert_eq!(texts(&mut incidents, &stopping), [""; 0], "a standby stops");
+        stopping.view.memory.lease_until = Some(stopping.view.now);
+        assert!(texts(&mut incidents, &stopping)[0].starts_with("Demoting: a is shutting down: "));
+        assert_eq!(texts(&mut incidents, &decided(Rule::Leader)), [""; 0]);
+        assert_eq!(
+            texts(&mut incidents, &decided(Rule::DemotedOffline)),
+            ["Demoting: a is being demoted: the DCS is unreachable, so its leader lock may expire"]
+        );
+    }
+
+    #[test]
+    fn a_recurring_failure_is_reported_every_ten_minutes() {
+        let (mut incidents, mut failed) = (Incidents::default(), decided(Rule::FailedStart));
+        failed.view.server.facts.start_failure = Some("no space left".into());
+        let text = "StartFailed: a will retry starting PostgreSQL: PostgreSQL could not be started: no space left";
+        assert_eq!(texts(&mut incidents, &failed), [text]);
+        assert_eq!(texts(&mut incidents, &decided(Rule::StartingSecondary)), [""; 0]);
+        assert_eq!(texts(&mut incidents, &failed), [""; 0]);
+        failed.view.now = failed.view.now + REPEAT_AFTER;
+        assert_eq!(texts(&mut incidents, &failed), [text]);
+    }
+
+    #[test]
+    fn the_leader_reports_the_end_of_an_operation_once() {
+        let seen = |member: &str, state| {
+            let mut record = decided(Rule::Leader);
+            let operation = Operation { state, requested_by: "me".into(), ..Operation::parse(Revision(1), b"") };
+            let mut cluster = fixture::cluster();
+            cluster.operation = Some(operation.into());
+            record.view.cluster = Ok(Arc::new(cluster));
+            record.view.me.name = member.into();
+            record
+        };
+        for (member, expected) in [("a", 1), ("b", 0)] {
+            let mut incidents = Incidents::default();
+            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Done)), [""; 0], "an old operation");
+            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Running)), [""; 0]);
+            let done = vec!["OperationDone: operation of an unknown kind requested by me: done"; expected];
+            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Done)), done);
+            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Done)), [""; 0]);
+        }
+    }
+}
