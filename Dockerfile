@@ -41,11 +41,13 @@ ENTRYPOINT ["patroni-entrypoint"]
 # An optional apt source for PostgreSQL. The PostgreSQL project's repository has versions 13 to 18:
 #   deb [signed-by=/usr/share/postgresql-common/pgdg/apt.postgresql.org.asc] https://apt.postgresql.org/pub/repos/apt bookworm-pgdg main
 ARG APT_SOURCE=
+# Further packages, such as extensions or pgbackrest.
+ARG EXTRA_PACKAGES=
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates libnss-extrausers postgresql-common \
     && if [ -n "${APT_SOURCE}" ]; then echo "${APT_SOURCE}" >/etc/apt/sources.list.d/postgresql.list && apt-get update; fi \
     && sed -i 's/#create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf \
-    && apt-get install -y --no-install-recommends postgresql-${PG_MAJOR} \
+    && apt-get install -y --no-install-recommends postgresql-${PG_MAJOR} ${EXTRA_PACKAGES} \
     && apt-get clean && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/apt /var/log/dpkg.log
 # Any user ID in group 0 can run the image, because the group has the same write access as the user postgres. A tmpfs
 # over /run inherits the permissions of /run. initdb requires a user name, so the entry point adds one through
@@ -58,7 +60,12 @@ RUN chmod 1777 /run \
     && ln -s /run/patroni /var/lib/extrausers
 COPY --from=agent / /
 COPY deploy/image/entrypoint /usr/local/bin/patroni-entrypoint
-USER postgres
+# Kubernetes verifies `runAsNonRoot` only for a numeric user. The ID is checked instead of changed, because it owns the
+# files in existing volumes.
+ARG POSTGRES_UID=100
+RUN [ "$(id -u postgres)" = "${POSTGRES_UID}" ] \
+    || { echo "With this base image, build with --build-arg POSTGRES_UID=$(id -u postgres)" >&2; exit 1; }
+USER ${POSTGRES_UID}
 ARG VERSION=0.1.0 REVISION=
 LABEL org.opencontainers.image.title="Patroni with PostgreSQL ${PG_MAJOR}" \
     org.opencontainers.image.description="PostgreSQL with its high-availability agent" \

@@ -22,6 +22,17 @@ rules:
 - apiGroups: [""]
   resources: [pods]
   verbs: [list, watch, patch]
+# Optional: promotions, demotions and failures appear in `kubectl describe`.
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create]
+# Used only with PATRONI_KUBERNETES_ENDPOINT_SLICE.
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [get, create, patch]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices/restricted]
+  verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

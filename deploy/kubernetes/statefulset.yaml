@@ -16,12 +16,16 @@ spec:
       labels: {application: patroni, cluster-name: demo}
     spec:
       serviceAccountName: demo
+      # The variables of a service named patroni-... would be read as settings.
+      enableServiceLinks: false
       # Enough for a fast shutdown with its checkpoint and for another member to take over. The agent does both when
       # the pod is terminated. Processes that remain after this time are killed.
       terminationGracePeriodSeconds: 120
       securityContext:
-        # A new volume belongs to this group; the image sets the user "postgres". Only the first mount may change
-        # permissions, because PostgreSQL does not start if other users can read its data.
+        # The image sets the user.
+        runAsNonRoot: true
+        # A new volume belongs to this group. Only the first mount may change permissions, because PostgreSQL does not
+        # start if other users can read its data.
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
@@ -32,6 +36,12 @@ spec:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
               matchLabels: {application: patroni, cluster-name: demo}
+      topologySpreadConstraints:
+      - topologyKey: topology.kubernetes.io/zone
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector:
+          matchLabels: {application: patroni, cluster-name: demo}
       containers:
       - name: patroni
         image: patroni
@@ -82,9 +92,13 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /var/lib/postgresql/patroni}
         - {name: configuration, mountPath: /etc/patroni, readOnly: true}
+        - {name: shared-memory, mountPath: /dev/shm}
       volumes:
       - name: configuration
         configMap: {name: demo-patroni}
+      # Parallel queries need more than the default of 64 MB. The contents count against the memory limit.
+      - name: shared-memory
+        emptyDir: {medium: Memory, sizeLimit: 1Gi}
   volumeClaimTemplates:
   - metadata:
       name: data

@@ -122,3 +122,19 @@ fn the_image_says_what_it_is_and_keeps_no_packages() {
     assert!(error.contains("/etc/patroni/nothing.yml does not exist"), "{error}");
     assert!(docker(&["run", "--rm", &image, "--version"]).starts_with("patroni 4."));
 }
+
+#[test]
+#[ignore = "needs an image: make test-image"]
+fn the_user_is_numeric_and_unusable_options_are_explained() {
+    if is_missing() {
+        return;
+    }
+    let image = image();
+    let postgres = docker(&["run", "--rm", &image, "id", "-u", "postgres"]);
+    assert_eq!(docker(&["inspect", "-f", "{{.Config.User}}", &image]), postgres);
+    for (option, advice) in [("--user=4242:4242", "--user 4242:0"), ("--read-only", "--tmpfs /run --tmpfs /tmp")] {
+        let error = tried(&["run", "--rm", option, &image]).unwrap_err();
+        assert!(error.contains(advice) && !error.contains("cannot create"), "{error}");
+        assert!(docker(&["run", "--rm", option, &image, "--version"]).starts_with("patroni 4."));
+    }
+}

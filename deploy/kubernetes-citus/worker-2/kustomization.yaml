@@ -18,6 +18,7 @@ labels:
   # At most one member of this group per node. Members of other groups may share the node.
   - kind: StatefulSet
     path: spec/template/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution/labelSelector/matchLabels
+  - {kind: StatefulSet, path: spec/template/spec/topologySpreadConstraints/labelSelector/matchLabels}
 patches:
 - patch: |
     apiVersion: apps/v1
