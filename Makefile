@@ -2,10 +2,10 @@
 
 CARGO ?= cargo
 
-.PHONY: help demo test test-full test-image lint fuzz build release package clean
+.PHONY: help demo test test-full test-image test-kubernetes lint fuzz build release package clean
 
 help: ## Show this list
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync" passes options
 	@scripts/install-deps build postgres
@@ -23,6 +23,10 @@ test-full: ## Also run 20,000 simulated hours, all faults, and PostgreSQL 13, 17
 
 test-image: ## Test the images, the compose demos and the Debian package on a Docker engine
 	@scripts/test-image
+
+test-kubernetes: ## Test the Helm chart on the cluster in KUBECONFIG, with the image in PATRONI_TEST_IMAGE
+	@scripts/install-deps helm
+	@scripts/test-kubernetes $(PART)
 
 lint: ## Check formatting, clippy and documentation, with warnings as errors
 	@scripts/install-deps build

@@ -1,16 +1,22 @@
-//! Checks the Kubernetes manifests against the API types and against the agent's configuration parser.
+//! Checks the Kubernetes manifests and the Helm chart against the API types and against the agent's configuration parser.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "manifests/chart.rs"]
+mod chart;
+
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
-use patroni::config::{Config, yaml};
+use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
+use patroni::config::{Config, Settings, yaml};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;
+use std::sync::Arc;
 
 fn manifests() -> Vec<(String, Value)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/kubernetes");
@@ -47,26 +53,35 @@ fn lost(path: &str, given: &Value, typed: &Value) -> Vec<String> {
     }
 }
 
+fn fits_its_kind(name: &str, manifest: &Value) {
+    match manifest["kind"].as_str().unwrap() {
+        "StatefulSet" => fits::<StatefulSet>(name, manifest),
+        "Service" => fits::<Service>(name, manifest),
+        "ServiceAccount" => fits::<ServiceAccount>(name, manifest),
+        "Secret" => fits::<Secret>(name, manifest),
+        "ConfigMap" => fits::<ConfigMap>(name, manifest),
+        "Role" => fits::<Role>(name, manifest),
+        "RoleBinding" => fits::<RoleBinding>(name, manifest),
+        "ClusterRole" => fits::<ClusterRole>(name, manifest),
+        "ClusterRoleBinding" => fits::<ClusterRoleBinding>(name, manifest),
+        "PodDisruptionBudget" => fits::<PodDisruptionBudget>(name, manifest),
+        "NetworkPolicy" => fits::<NetworkPolicy>(name, manifest),
+        "Job" => fits::<Job>(name, manifest),
+        other => panic!("{name}: {other} is not checked"),
+    }
+}
+
 #[test]
 fn manifests_fit_the_types_of_the_api() {
     let all = manifests();
     assert!(all.len() > 10);
     for (name, manifest) in &all {
-        match manifest["kind"].as_str().unwrap() {
-            "StatefulSet" => fits::<StatefulSet>(name, manifest),
-            "Service" => fits::<Service>(name, manifest),
-            "ServiceAccount" => fits::<ServiceAccount>(name, manifest),
-            "Secret" => fits::<Secret>(name, manifest),
-            "ConfigMap" => fits::<ConfigMap>(name, manifest),
-            "Role" => fits::<Role>(name, manifest),
-            "RoleBinding" => fits::<RoleBinding>(name, manifest),
-            "PodDisruptionBudget" => fits::<PodDisruptionBudget>(name, manifest),
-            "Kustomization" => {
-                for resource in manifest["resources"].as_array().unwrap() {
-                    assert!(all.iter().any(|(name, _)| name.starts_with(resource.as_str().unwrap())), "{resource}");
-                }
-            }
-            other => panic!("{name}: {other} is not checked"),
+        if manifest["kind"] != "Kustomization" {
+            fits_its_kind(name, manifest);
+            continue;
+        }
+        for resource in manifest["resources"].as_array().unwrap() {
+            assert!(all.iter().any(|(name, _)| name.starts_with(resource.as_str().unwrap())), "{resource}");
         }
     }
 }
@@ -81,16 +96,14 @@ fn all_endpoints_of_the_cluster_have_a_service() {
     }
 }
 
-/// A member starts with the file of the ConfigMap and the variables of the StatefulSet, without a warning.
-#[test]
-fn the_agent_takes_the_configuration_of_the_manifests() {
-    let all = manifests();
-    let of_kind = |kind: &str| all.iter().map(|(_, value)| value).find(|value| value["kind"] == kind).unwrap();
-    let file = of_kind("ConfigMap")["data"]["patroni.yml"].as_str().unwrap();
+/// The settings of a new cluster's member, from the file of the ConfigMap and the variables of the StatefulSet. They
+/// must cause no warning.
+fn agent_settings(config_map: &Value, stateful_set: &Value) -> Arc<Settings> {
+    let file = config_map["data"]["patroni.yml"].as_str().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("patroni.yml");
     std::fs::write(&path, file).unwrap();
-    let pod = &of_kind("StatefulSet")["spec"]["template"]["spec"];
+    let pod = &stateful_set["spec"]["template"]["spec"];
     // The variables that Kubernetes and the image provide.
     let from_field = |entry: &Value| match entry["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
         Some("metadata.name") => "demo-0",
@@ -109,9 +122,20 @@ fn the_agent_takes_the_configuration_of_the_manifests() {
         ("PATRONI_RESTAPI_LISTEN", "0.0.0.0:8008"),
     ];
     let variables = variables.chain(image.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    let (config, warnings) = Config::load(Some(&path), variables.collect::<Vec<_>>(), patroni::dcs::STORES).unwrap();
+    let (mut config, warnings) =
+        Config::load(Some(&path), variables.collect::<Vec<_>>(), patroni::dcs::STORES).unwrap();
     assert_eq!(warnings, Vec::<String>::new());
-    let settings = config.settings();
+    let dynamic = config.settings().bootstrap.clone().unwrap().dcs;
+    assert_eq!(patroni::config::complaints(&dynamic), Vec::<String>::new());
+    config.set_dynamic(&dynamic).unwrap();
+    config.settings()
+}
+
+#[test]
+fn the_agent_takes_the_configuration_of_the_manifests() {
+    let all = manifests();
+    let of_kind = |kind: &str| all.iter().map(|(_, value)| value).find(|value| value["kind"] == kind).unwrap();
+    let settings = agent_settings(of_kind("ConfigMap"), of_kind("StatefulSet"));
     assert_eq!((settings.name.as_str(), settings.store.name()), ("demo-0", "kubernetes"));
     assert_eq!(settings.restapi.api_url(), "http://10.0.0.1:8008/patroni");
 }

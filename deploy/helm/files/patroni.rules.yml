@@ -1,0 +1,1 @@
+../../prometheus/patroni.rules.yml

@@ -1,0 +1,118 @@
+{{/* The agents select the cluster's pods and objects by these labels. */}}
+{{- define "patroni.selector" -}}
+{application: patroni, cluster-name: {{ .Release.Name | quote }}}
+{{- end }}
+
+{{- define "patroni.metadata" -}}
+namespace: {{ .Release.Namespace | quote }}
+labels: {{ include "patroni.selector" . }}
+{{- end }}
+
+{{- define "patroni.secret" -}}
+{{ .Values.passwords.existingSecret | default .Release.Name | quote }}
+{{- end }}
+
+{{/* The fields that the members' pods share with the configuration job's. */}}
+{{- define "patroni.pod" -}}
+serviceAccountName: {{ .Release.Name | quote }}
+# The variables of a service named patroni-... would be read as settings.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+{{- range . }}
+- name: {{ . | quote }}
+{{- end }}
+{{- end }}
+{{- with pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $key, $value := . }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "patroni.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The variables that locate the cluster's state. */}}
+{{- define "patroni.store" -}}
+- {name: PATRONI_SCOPE, value: {{ .Release.Name | quote }}}
+- name: PATRONI_KUBERNETES_NAMESPACE
+  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+- {name: PATRONI_KUBERNETES_LABELS, value: '{application: patroni}'}
+- {name: PATRONI_KUBERNETES_USE_ENDPOINTS, value: {{ eq .Values.store "endpoints" | quote }}}
+{{- end }}
+
+{{/* The dynamic configuration, as JSON. */}}
+{{- define "patroni.dynamic" -}}
+{{- $config := deepCopy .Values.dynamicConfiguration }}
+{{- $_ := set $config "failsafe_mode" .Values.failsafeMode }}
+{{- $mode := .Values.synchronous.mode }}
+{{- $_ = set $config "synchronous_mode" (ternary $mode (has (toString $mode) (list "on" "true")) (eq (toString $mode) "quorum")) }}
+{{- $_ = set $config "synchronous_node_count" .Values.synchronous.count }}
+{{- $_ = set $config "synchronous_mode_strict" .Values.synchronous.strict }}
+{{- $_ = set $config "postgresql" ($config.postgresql | default dict) }}
+{{- $parameters := dict }}
+{{- range $name, $value := .Values.postgresql.parameters }}
+{{- if not (kindIs "invalid" $value) }}
+{{- $_ = set $parameters $name $value }}
+{{- end }}
+{{- end }}
+{{- with $parameters }}
+{{- $_ = set $config.postgresql "parameters" . }}
+{{- end }}
+{{- /* The configuration job removes the keys that an earlier revision has listed here and this one does not. */}}
+{{- $_ = set $config "set_by_helm" (include "patroni.paths" (list "" $config) | trim | splitList " ") }}
+{{- toJson $config }}
+{{- end }}
+
+{{/* The dotted paths of all values in a mapping, separated by spaces. The argument is a prefix and the mapping. */}}
+{{- define "patroni.paths" -}}
+{{- $prefix := first . }}
+{{- range $key, $value := last . }}
+{{- if kindIs "map" $value }}
+{{- include "patroni.paths" (list (printf "%s%s." $prefix $key) $value) }}
+{{- else }}
+{{- printf "%s%s " $prefix $key }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The local configuration, which a member reads when it starts. */}}
+{{- define "patroni.local" -}}
+{{- $tls := .Values.tls.existingSecret }}
+{{- $host := ternary "hostssl" "host" (and (not (empty $tls)) .Values.tls.required) -}}
+postgresql:
+  pg_hba:
+  {{- range .Values.postgresql.pgHba }}
+  - {{ . | quote }}
+  {{- end }}
+  - local all all trust
+  - {{ $host }} all all all scram-sha-256
+  - {{ $host }} replication replicator all scram-sha-256
+{{- if $tls }}
+  parameters:
+    ssl: "on"
+    ssl_cert_file: /etc/tls/tls.crt
+    ssl_key_file: /etc/tls/tls.key
+    ssl_ca_file: /etc/tls/ca.crt
+  {{- if .Values.tls.required }}
+  # Members connect to pod addresses, which the certificate cannot name.
+  authentication:
+    {{- range list "superuser" "replication" "rewind" }}
+    {{ . }}: {sslmode: verify-ca, sslrootcert: /etc/tls/ca.crt}
+    {{- end }}
+  {{- end }}
+restapi: {certfile: /etc/tls/tls.crt, keyfile: /etc/tls/tls.key, cafile: /etc/tls/ca.crt}
+# With a client certificate, `insecure` skips only the host name check.
+ctl: {certfile: /etc/tls/tls.crt, keyfile: /etc/tls/tls.key, cacert: /etc/tls/ca.crt, insecure: true}
+{{- end }}
+{{- end }}

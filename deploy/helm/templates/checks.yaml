@@ -1,0 +1,42 @@
+{{- /* Mistakes that values.schema.json cannot detect. `lookup` finds nothing in `helm template`. */}}
+{{- $name := .Release.Name }}
+{{- $members := int .Values.members }}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$" $name) }}
+{{- fail "the release name must begin with a letter, and have at most 50 lower-case letters, digits and hyphens" }}
+{{- end }}
+{{- if and (eq .Values.store "configmaps") (not .Values.endpointSlice) }}
+{{- fail "endpointSlice: false needs store: endpoints" }}
+{{- end }}
+{{- if and .Values.synchronous.strict (has (toString .Values.synchronous.mode) (list "off" "false")) }}
+{{- fail "synchronous.strict needs synchronous.mode quorum or on" }}
+{{- end }}
+{{- if and .Values.synchronous.strict (lt $members 2) }}
+{{- fail "synchronous.strict would block all commits: set members to 2 or more" }}
+{{- end }}
+{{- if and .Values.monitoring.podMonitor .Values.networkPolicy.enabled (not .Values.networkPolicy.restApi) }}
+{{- fail "monitoring.podMonitor: add the pods of Prometheus to networkPolicy.restApi" }}
+{{- end }}
+
+{{- /* Members that use different objects would elect two leaders. */}}
+{{- $isEndpoints := eq .Values.store "endpoints" }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $changes := false }}
+{{- range dig "spec" "template" "spec" "containers" list $running }}
+{{- range .env }}
+{{- if and (eq .name "PATRONI_KUBERNETES_USE_ENDPOINTS") (ne .value (toString $isEndpoints)) }}
+{{- $changes = true }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if $changes }}
+{{- fail (printf "store cannot change in an existing cluster: set it to %s" (ternary "configmaps" "endpoints" $isEndpoints)) }}
+{{- end }}
+
+{{- /* If the leader and its synchronous standbys are removed together, no other member may take over. */}}
+{{- if gt (sub (int (dig "spec" "replicas" 0 $running)) $members) 1 }}
+{{- $lock := lookup "v1" (ternary "Endpoints" "ConfigMap" $isEndpoints) .Release.Namespace (ternary $name (printf "%s-leader" $name) $isEndpoints) }}
+{{- $leader := dig "metadata" "annotations" "leader" "" $lock }}
+{{- if ge (trimPrefix (printf "%s-" $name) $leader | atoi) $members }}
+{{- fail (printf "members: the leader %s would be removed together with other members. Switch over to %s-0 first, or remove one member at a time" $leader $name) }}
+{{- end }}
+{{- end }}

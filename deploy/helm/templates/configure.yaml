@@ -1,0 +1,34 @@
+# Members read `bootstrap.dcs` only when the cluster is created, so this job applies it to a cluster that exists.
+# Its pod does not have the cluster's labels, because it is not a member.
+{{- $dynamic := include "patroni.dynamic" . }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-configure
+  namespace: {{ .Release.Namespace | quote }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 1
+  activeDeadlineSeconds: 280
+  template:
+    spec:
+      {{- include "patroni.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+      - name: configure
+        {{- include "patroni.container" . | nindent 8 }}
+        command: [sh, -c, {{ .Files.Get "files/configure" | toJson }}, configure]
+        args:
+        {{- range $name, $value := dig "postgresql" "parameters" dict (fromJson $dynamic) }}
+        - {{ printf "--%s=%s" $name (ternary $value (toJson $value) (kindIs "string" $value)) | replace "$" "$$" | toJson }}
+        {{- end }}
+        env:
+        {{- include "patroni.store" . | nindent 8 }}
+        - {name: CONFIGURATION, value: {{ $dynamic | replace "$" "$$" | toJson }}}
+        - {name: KEYS, value: {{ (fromJson $dynamic).set_by_helm | join " " | toJson }}}
+        - {name: IS_INSTALL, value: {{ .Release.IsInstall | quote }}}
+        resources:
+          requests: {cpu: 10m, memory: 32Mi}
+          limits: {cpu: "1", memory: 128Mi}

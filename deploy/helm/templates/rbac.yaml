@@ -1,0 +1,75 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .Release.Name | quote }}
+  {{- include "patroni.metadata" . | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ .Release.Name | quote }}
+  {{- include "patroni.metadata" . | nindent 2 }}
+rules:
+- apiGroups: [""]
+  resources: [{{ .Values.store }}]
+  verbs: [get, list, watch, create, patch]
+{{- if eq .Values.store "endpoints" }}
+# Needed on OpenShift, which restricts the addresses in Endpoints.
+- apiGroups: [""]
+  resources: [endpoints/restricted]
+  verbs: [create]
+{{- end }}
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [list, watch, patch]
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create]
+# Also needed after endpointSlice is turned off, to empty the slice.
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  verbs: [get, create, patch]
+# Needed on OpenShift, which restricts the addresses in EndpointSlices.
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices/restricted]
+  verbs: [create]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ .Release.Name | quote }}
+  {{- include "patroni.metadata" . | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ .Release.Name | quote }}
+subjects:
+- kind: ServiceAccount
+  name: {{ .Release.Name | quote }}
+{{- if .Values.siteFromZone }}
+{{- $name := printf "patroni:%s:%s" .Release.Namespace .Release.Name | quote }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $name }}
+  labels: {{ include "patroni.selector" . }}
+rules:
+- apiGroups: [""]
+  resources: [nodes]
+  verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $name }}
+  labels: {{ include "patroni.selector" . }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: {{ $name }}
+subjects:
+- kind: ServiceAccount
+  name: {{ .Release.Name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
+{{- end }}

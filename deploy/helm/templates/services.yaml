@@ -1,0 +1,47 @@
+# The primary. There is no selector, because a failed leader keeps its role label. The leader writes its own address.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name | quote }}
+  {{- include "patroni.metadata" . | nindent 2 }}
+spec:
+  ports:
+  - {name: postgresql, port: 5432, targetPort: 5432}
+---
+# The standbys that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-replicas
+  {{- include "patroni.metadata" . | nindent 2 }}
+spec:
+  selector: {application: patroni, cluster-name: {{ .Release.Name | quote }}, role: replica}
+  ports:
+  - {name: postgresql, port: 5432, targetPort: 5432}
+---
+# DNS names of the pods, including those that are not ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-members
+  {{- include "patroni.metadata" . | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ include "patroni.selector" . }}
+  ports:
+  - {name: postgresql, port: 5432}
+  - {name: patroni, port: 8008}
+{{- if eq .Values.store "endpoints" }}
+{{- range list "config" "sync" "failover" }}
+---
+# Without a service of the same name, Kubernetes removes the Endpoints that hold this key.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-{{ . }}
+  {{- include "patroni.metadata" $ | nindent 2 }}
+spec:
+  clusterIP: None
+{{- end }}
+{{- end }}

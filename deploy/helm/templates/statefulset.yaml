@@ -1,0 +1,123 @@
+{{- $selector := include "patroni.selector" . }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name | quote }}
+  {{- include "patroni.metadata" . | nindent 2 }}
+spec:
+  replicas: {{ .Values.members }}
+  serviceName: {{ .Release.Name }}-members
+  # Members start in parallel and elect a leader.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ $selector }}
+  template:
+    metadata:
+      labels: {{ merge (fromYaml $selector) .Values.podLabels | toJson }}
+      # A change of the local configuration restarts the pods. The dynamic one is applied without a restart.
+      annotations: {{ merge (dict "checksum/configuration" (include "patroni.local" . | fromYaml | toJson | sha256sum)) .Values.podAnnotations | toJson }}
+    spec:
+      {{- include "patroni.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.spread.nodes "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {{ $selector }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ $selector }}
+          {{- end }}
+      topologySpreadConstraints:
+      - topologyKey: topology.kubernetes.io/zone
+        maxSkew: 1
+        whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "required") }}
+        labelSelector:
+          matchLabels: {{ $selector }}
+      containers:
+      - name: patroni
+        {{- include "patroni.container" . | nindent 8 }}
+        ports:
+        - {name: postgresql, containerPort: 5432}
+        - {name: patroni, containerPort: 8008}
+        env:
+        {{- include "patroni.store" . | nindent 8 }}
+        - name: PATRONI_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        - name: PATRONI_KUBERNETES_POD_IP
+          valueFrom: {fieldRef: {fieldPath: status.podIP}}
+        - {name: PATRONI_KUBERNETES_PORTS, value: '[{name: postgresql, port: 5432}]'}
+        {{- if .Values.endpointSlice }}
+        - {name: PATRONI_KUBERNETES_ENDPOINT_SLICE, value: 'true'}
+        {{- end }}
+        {{- if .Values.siteFromZone }}
+        - {name: PATRONI_KUBERNETES_SITE_LABEL, value: topology.kubernetes.io/zone}
+        {{- end }}
+        - name: PATRONI_RESTAPI_CONNECT_ADDRESS
+          value: $(PATRONI_KUBERNETES_POD_IP):8008
+        - name: PATRONI_POSTGRESQL_CONNECT_ADDRESS
+          value: $(PATRONI_KUBERNETES_POD_IP):5432
+        {{- range $key, $user := dict "superuser" "postgres" "replication" "replicator" "rewind" "rewinder" "restapi" "patroni" }}
+        - {name: PATRONI_{{ upper $key }}_USERNAME, value: {{ $user }}}
+        - name: PATRONI_{{ upper $key }}_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ include "patroni.secret" $ }}, key: {{ $key }}-password}}
+        {{- end }}
+        {{- range .Values.extraEnv }}
+        - {{ toJson . }}
+        {{- end }}
+        # The agent is live as long as its HA cycles run. Long operations such as a base backup do not block them.
+        livenessProbe:
+          httpGet: {path: /liveness, port: patroni, scheme: {{ $scheme }}}
+          initialDelaySeconds: 30
+          periodSeconds: 10
+          timeoutSeconds: 5
+          failureThreshold: 6
+        # A rolling update continues when the member is the leader or is streaming.
+        readinessProbe:
+          httpGet: {path: /readiness, port: patroni, scheme: {{ $scheme }}}
+          periodSeconds: 5
+          timeoutSeconds: 5
+        resources: {{ toJson .Values.resources }}
+        volumeMounts:
+        - {name: data, mountPath: /var/lib/postgresql/patroni}
+        - {name: configuration, mountPath: /etc/patroni, readOnly: true}
+        - {name: shared-memory, mountPath: /dev/shm}
+        {{- if .Values.tls.existingSecret }}
+        - {name: tls, mountPath: /etc/tls, readOnly: true}
+        {{- end }}
+        {{- range .Values.extraVolumeMounts }}
+        - {{ toJson . }}
+        {{- end }}
+      volumes:
+      - name: configuration
+        configMap: {name: {{ .Release.Name }}-patroni}
+      - name: shared-memory
+        emptyDir: {medium: Memory, sizeLimit: {{ .Values.sharedMemory | quote }}}
+      {{- with .Values.tls.existingSecret }}
+      # Mode 0440: PostgreSQL refuses a key that all users can read.
+      - name: tls
+        secret:
+          secretName: {{ . | quote }}
+          defaultMode: 288
+          items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}, {key: ca.crt, path: ca.crt}]
+      {{- end }}
+      {{- range .Values.extraVolumes }}
+      - {{ toJson . }}
+      {{- end }}
+  volumeClaimTemplates:
+  - metadata:
+      name: data
+      labels: {{ $selector }}
+    spec:
+      accessModes: [ReadWriteOnce]
+      {{- with .Values.storage.className }}
+      storageClassName: {{ . | quote }}
+      {{- end }}
+      resources: {requests: {storage: {{ .Values.storage.size | quote }}}}

@@ -1,0 +1,117 @@
+# The release's name is the name of the cluster. See docs/manual/kubernetes.md.
+
+# The image of this repository's Dockerfile, in a registry that the nodes can pull from.
+image:
+  repository: patroni
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of secrets.
+  pullSecrets: []
+
+# Two members allow a failover. Three allow one while another member is down.
+members: 3
+
+# Kubernetes does not allow these to change after the installation.
+storage:
+  size: 10Gi
+  # Empty: the default class.
+  className: ""
+
+resources:
+  requests: {cpu: 500m, memory: 512Mi}
+
+# The size of /dev/shm, which parallel queries use. Its contents count against the memory limit.
+sharedMemory: 1Gi
+
+synchronous:
+  # "quorum", "on" or "off". With "off", a failover can lose the latest commits.
+  mode: quorum
+  # The number of standbys that must confirm a commit.
+  count: 1
+  # Block commits while there is no synchronous standby.
+  strict: false
+
+# The primary keeps running while the API server is down, as long as it reaches all other members.
+failsafeMode: true
+
+postgresql:
+  # Server parameters, such as `work_mem: 16MB`.
+  parameters: {}
+  # Lines of pg_hba.conf that precede the chart's own. A change restarts the pods.
+  pgHba: []
+
+# Further keys of the dynamic configuration. The values above take precedence.
+dynamicConfiguration:
+  ttl: 30
+  loop_wait: 10
+  retry_timeout: 10
+  maximum_lag_on_failover: 1048576
+  postgresql:
+    use_pg_rewind: true
+    use_slots: true
+
+passwords:
+  # A secret with the keys superuser-password, replication-password, rewind-password and restapi-password.
+  # Empty: the chart generates one. Tools that only render the chart, such as Argo CD, need an existing secret.
+  existingSecret: ""
+
+tls:
+  # A secret with the keys tls.crt, tls.key and ca.crt, for PostgreSQL and the REST API. Empty: no TLS.
+  existingSecret: ""
+  # Refuse PostgreSQL connections without TLS. To add TLS to a running cluster, upgrade with false first.
+  required: true
+
+# The members can always reach each other. The entries of both lists are peers of a NetworkPolicy.
+networkPolicy:
+  enabled: true
+  # Who may connect to PostgreSQL. The default is every pod in the namespace.
+  clients:
+  - podSelector: {}
+  # Who may connect to the REST API, which also serves the metrics and /ui.
+  restApi: []
+
+spread:
+  # "required": at most one member per node. Use "preferred" with fewer nodes than members.
+  nodes: required
+  # "required": the numbers of members in the zones differ by one at most, and nodes without a zone are not used.
+  zones: preferred
+
+# Each member's site is its node's zone. This adds a ClusterRole that allows reading nodes.
+siteFromZone: false
+
+# These need the Prometheus operator.
+monitoring:
+  podMonitor: false
+  # The rules cover all clusters that a Prometheus server scrapes, so enable them in one release only.
+  rules: false
+  # Labels by which Prometheus selects both objects.
+  labels: {}
+
+# The objects that hold the cluster's state: "configmaps" or "endpoints". It cannot change after the installation.
+store: configmaps
+
+# The leader writes the EndpointSlice of its service, so clients follow it without the controller manager.
+# Only `store: endpoints` works without it.
+endpointSlice: true
+
+# The time for a fast shutdown with its checkpoint. Processes that remain after it are killed.
+terminationGracePeriodSeconds: 120
+
+podSecurityContext:
+  runAsNonRoot: true
+  # A new volume belongs to this group. On OpenShift, set it to null.
+  fsGroup: 999
+  # Only the first mount may change permissions, because PostgreSQL does not start if other users can read its data.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+# These are added to the members' pods. examples/pgbackrest.yaml uses some.
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

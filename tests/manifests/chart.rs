@@ -1,0 +1,199 @@
+//! Lints and renders the Helm chart.
+
+use super::{agent_settings, fits_its_kind, lost, manifests};
+use patroni::config::settings::SynchronousMode;
+use patroni::config::yaml;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+
+/// Turns on everything that is off by default.
+const EVERYTHING: &str = "tls.existingSecret=tls,siteFromZone=true,monitoring.podMonitor=true,monitoring.rules=true,\
+    monitoring.labels.release=prometheus,networkPolicy.restApi[0].namespaceSelector.matchLabels.name=monitoring,\
+    spread.nodes=preferred,spread.zones=required,storage.className=fast,image.pullSecrets={registry},nodeSelector.disk=ssd,\
+    tolerations[0].operator=Exists,priorityClassName=high,podLabels.team=a,podAnnotations.note=b,resources.limits.memory=2Gi,\
+    extraVolumes[0].name=more,extraVolumes[0].secret.secretName=more,extraVolumeMounts[0].name=more,\
+    extraVolumeMounts[0].mountPath=/more,postgresql.pgHba={hostssl app app all cert},synchronous.mode=on,\
+    synchronous.strict=true,synchronous.count=2,postgresql.parameters.max_connections=200";
+
+/// Reports a missing `helm`, which is an error under `.ci/run`.
+fn is_missing() -> bool {
+    if Command::new("helm").arg("version").output().is_ok() {
+        return false;
+    }
+    assert!(std::env::var_os("PATRONI_TEST_HELM").is_none(), "helm is not installed");
+    eprintln!("skipped: helm is not installed");
+    true
+}
+
+fn helm(arguments: &[&str]) -> Result<String, String> {
+    let mut command = Command::new("helm");
+    command.args(arguments).arg("deploy/helm").current_dir(env!("CARGO_MANIFEST_DIR")).env("KUBECONFIG", "/dev/null");
+    let output = command.args(["--kube-version", "1.34.0", "--namespace", "default"]).output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stdout) + &text(&output.stderr)) }
+}
+
+fn render(options: &[&str]) -> Vec<Value> {
+    let text = helm(&[&["template", "demo"], options].concat()).unwrap_or_else(|error| panic!("{error}"));
+    text.split("\n---\n").map(|document| yaml::load(document, "chart").unwrap()).filter(Value::is_object).collect()
+}
+
+fn of_kind<'a>(all: &'a [Value], kind: &str) -> &'a Value {
+    all.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
+}
+
+#[test]
+fn every_variant_fits_the_api_and_the_agent() {
+    if is_missing() {
+        return;
+    }
+    for options in [
+        ["--set", "members=3"],
+        ["--set", EVERYTHING],
+        ["--set", "store=endpoints,endpointSlice=false,networkPolicy.enabled=false,passwords.existingSecret=own"],
+        ["--values", "deploy/helm/examples/pgbackrest.yaml"],
+    ] {
+        helm(&[&["lint", "--strict"], &options[..]].concat()).unwrap_or_else(|error| panic!("{error}"));
+        let all = render(&options);
+        for object in all.iter().filter(|object| object["apiVersion"] != "monitoring.coreos.com/v1") {
+            fits_its_kind(&format!("{options:?}: {}", object["kind"]), object);
+        }
+        agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
+    }
+}
+
+#[test]
+fn the_defaults_are_secure() {
+    if is_missing() {
+        return;
+    }
+    let all = render(&[]);
+    let settings = agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
+    assert!(settings.restapi.authentication.is_some() && settings.global.failsafe_mode);
+    assert_eq!(settings.global.synchronous_mode, SynchronousMode::Quorum);
+    assert!(patroni::dcs::kubernetes::KubernetesSettings::of(&settings.store).endpoint_slice);
+    let primary = all.iter().find(|object| object["kind"] == "Service" && object["metadata"]["name"] == "demo");
+    assert_eq!(primary.unwrap()["spec"]["selector"], Value::Null);
+    assert_ne!(of_kind(&all, "Secret")["data"], of_kind(&render(&[]), "Secret")["data"]);
+    for kind in ["StatefulSet", "Job"] {
+        let pod = &of_kind(&all, kind)["spec"]["template"]["spec"];
+        let restricted = json!({
+            "enableServiceLinks": false,
+            "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
+            "containers": [{"securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}],
+        });
+        assert_eq!(lost("", &restricted, pod), [""; 0], "{kind}");
+    }
+    let members = json!({
+        "from": [{"podSelector": {"matchLabels": {"application": "patroni", "cluster-name": "demo"}}}],
+        "ports": [{"port": 5432}, {"port": 8008}],
+    });
+    let clients = json!({"from": [{"podSelector": {}}], "ports": [{"port": 5432}]});
+    assert_eq!(of_kind(&all, "NetworkPolicy")["spec"]["ingress"], json!([members, clients]));
+    let closed = render(&["--set-json", "networkPolicy.clients=[]"]);
+    assert_eq!(of_kind(&closed, "NetworkPolicy")["spec"]["ingress"], json!([members]));
+}
+
+#[test]
+fn options_reach_the_agent_and_prometheus() {
+    if is_missing() {
+        return;
+    }
+    let all = render(&["--set", EVERYTHING]);
+    let settings = agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
+    let global = &settings.global;
+    assert_eq!((global.synchronous_mode, global.synchronous_mode_strict), (SynchronousMode::On, true));
+    assert_eq!(global.synchronous_node_count, 2);
+    assert!(settings.restapi.api_url().starts_with("https://"));
+    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus/patroni.rules.yml");
+    let rules = yaml::load(&std::fs::read_to_string(rules).unwrap(), "rules").unwrap();
+    assert_eq!(of_kind(&all, "PrometheusRule")["spec"], rules);
+    assert_eq!(of_kind(&all, "PodMonitor")["spec"]["podMetricsEndpoints"][0]["scheme"], "https");
+}
+
+#[test]
+fn a_changed_parameter_restarts_no_pod() {
+    if is_missing() {
+        return;
+    }
+    let (before, after) = (render(&[]), render(&["--set", "postgresql.parameters.work_mem=8MB"]));
+    assert_eq!(of_kind(&before, "StatefulSet"), of_kind(&after, "StatefulSet"));
+    assert!(of_kind(&after, "Job").to_string().contains(r#"\"work_mem\":\"8MB\""#));
+    let with_rule = render(&["--set", "postgresql.pgHba={host app app all reject}"]);
+    assert_ne!(of_kind(&before, "StatefulSet"), of_kind(&with_rule, "StatefulSet"));
+}
+
+#[test]
+fn mistakes_are_refused_by_key() {
+    if is_missing() {
+        return;
+    }
+    for (value, named) in [
+        ("replicas=3", "replicas"),
+        ("members=0", "members"),
+        ("storage.size=10GB", "size"),
+        ("resources.limits.memory=512m", "memory"),
+        ("synchronous.mode=always", "mode"),
+        ("synchronous.stric=true", "stric"),
+        ("tls.secret=tls", "secret"),
+        ("postgresql.parameters.port=5433", "port"),
+        ("dynamicConfiguration.synchronous_mode=false", "synchronous_mode"),
+        ("networkPolicy.clients[0].podSelector.app=a", "app"),
+        ("synchronous.strict=true,members=1", "set members to 2 or more"),
+        ("endpointSlice=false", "needs store: endpoints"),
+        ("monitoring.podMonitor=true", "networkPolicy.restApi"),
+    ] {
+        let error = helm(&["template", "demo", "--set", value]).expect_err(value);
+        let reason = error.split_once("Error").map_or("", |(_, reason)| reason);
+        assert!(reason.contains(named), "{value}: {error}");
+    }
+}
+
+/// Makes an object comparable: parses the agent's configuration, and keys the variables by name.
+fn comparable(mut object: Value) -> Value {
+    if let Some(file) = object.pointer_mut("/data/patroni.yml") {
+        *file = yaml::load(file.as_str().unwrap(), "patroni.yml").unwrap();
+    }
+    if let Some(list) = object.pointer_mut("/spec/template/spec/containers/0/env") {
+        let named = |entry: &Value| (entry["name"].as_str().unwrap().to_owned(), entry.clone());
+        *list = Value::Object(list.as_array().unwrap().iter().map(named).collect());
+    }
+    object
+}
+
+/// The plain manifests are the chart without the defaults that would change an existing cluster.
+#[test]
+fn the_plain_manifests_match_the_chart() {
+    if is_missing() {
+        return;
+    }
+    let may_differ = [
+        // Set by kustomization.yaml.
+        "/metadata/namespace:",
+        "/containers/0/image",
+        // Only the chart has these.
+        "/template/metadata/annotations/checksum",
+        "/env/PATRONI_RESTAPI_USERNAME/",
+        "/env/PATRONI_RESTAPI_PASSWORD/",
+        "/dcs/set_by_helm/",
+        // Defaults that the chart spells out.
+        "/httpGet/scheme: \"HTTP\"",
+        "/dcs/failsafe_mode: false",
+        "/dcs/synchronous_mode: false",
+        "/dcs/synchronous_mode_strict: false",
+        "/dcs/synchronous_node_count: 1",
+    ];
+    let values = "store=endpoints,endpointSlice=false,networkPolicy.enabled=false,failsafeMode=false,\
+                  synchronous.mode=off,passwords.existingSecret=demo";
+    let by_name = |objects: Vec<Value>| -> Value {
+        let shared =
+            objects.into_iter().filter(|o| !matches!(o["kind"].as_str(), Some("Kustomization" | "Secret" | "Job")));
+        Value::Object(shared.map(|o| (format!("{} {}", o["kind"], o["metadata"]["name"]), comparable(o))).collect())
+    };
+    let chart = by_name(render(&["--set", values]));
+    let plain = by_name(manifests().into_iter().map(|(_, object)| object).collect());
+    let mut differences = [lost("plain ", &plain, &chart), lost("chart ", &chart, &plain)].concat();
+    differences.retain(|path| !may_differ.iter().any(|allowed| path.contains(allowed)));
+    assert_eq!(differences, [""; 0]);
+}
