@@ -135,7 +135,7 @@ impl KubeApi {
                     add("status", joined(object, &["optime", "slots", "retain_slots"]).filter(|status| status != "{}"));
                 }
                 "-config" => ["initialize", "config", "history"].iter().for_each(|key| add(key, plain(key))),
-                "-failover" => add("failover", joined(object, &["leader", "member", "scheduled_at"])),
+                "-failover" => add("failover", joined(object, &["leader", "member", "site", "scheduled_at"])),
                 "-sync" => add("sync", joined(object, &["leader", "quorum", "sync_standby"])),
                 _ => {}
             }

@@ -308,7 +308,7 @@ impl KubernetesBench {
             "config" => (kind, format!("{cluster}-config"), &["config"]),
             "initialize" => (kind, format!("{cluster}-config"), &["initialize"]),
             "history" => (kind, format!("{cluster}-config"), &["history"]),
-            "failover" => (kind, format!("{cluster}-failover"), &["leader", "member", "scheduled_at"]),
+            "failover" => (kind, format!("{cluster}-failover"), &["leader", "member", "site", "scheduled_at"]),
             "sync" => (kind, format!("{cluster}-sync"), &["leader", "sync_standby", "quorum"]),
             other => {
                 let member = other.strip_prefix("members/").filter(|name| !name.contains('/'))?;

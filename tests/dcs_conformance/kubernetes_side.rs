@@ -226,7 +226,8 @@ fn a_missing_permission_for_events_is_logged_once() {
         let incident = |message: &str| Incident { reason: "Fenced", is_warning: true, message: message.to_owned() };
         order("forbid/events").await;
         ["1", "2", "3"].iter().for_each(|message| a.report(&incident(message)));
-        until(b"3".to_vec(), async || order("refused").await).await;
+        // The first one is sent twice.
+        until(b"4".to_vec(), async || order("refused").await).await;
         order("forbid/nothing").await;
         a.report(&incident("4"));
         until(vec!["Pod Warning Fenced 4".to_owned()], async || bench.events().await).await;

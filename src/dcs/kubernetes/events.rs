@@ -89,9 +89,12 @@ async fn write(caller: Arc<Caller>, path: String, mut events: mpsc::Receiver<Val
     let mut is_logged = false;
     while let Some(event) = events.recv().await {
         let request = Request::post(path.clone(), event);
+        let mut was_refused = false;
         for _ in 0..ATTEMPTS {
             match caller.ask_once(&request, REQUEST_TIMEOUT).await {
                 Ok(_) => break,
+                // A starting server refuses requests until it has read the roles.
+                Err(Failure::Refused(_)) if !is_logged && !was_refused => was_refused = true,
                 Err(Failure::Refused(error)) => {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::warn!("Kubernetes Events are not written; allow `create` on `events`: {error}");

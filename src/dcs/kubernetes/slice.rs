@@ -204,12 +204,13 @@ impl Writer {
                     (pause, is_logged) = (MIN_PAUSE, false);
                     target.endpoint.is_some().then_some(CHECK_INTERVAL)
                 }
-                Err(Failure::Refused(_)) => {
-                    *locked(&self.works) = Some(false);
-                    Some(CHECK_INTERVAL)
-                }
+                // A refusal is retried soon too: a starting server refuses requests until it has read the roles.
                 Ok(Step::Conflict) | Err(_) => {
-                    let next = (pause * 2).min(MAX_PAUSE);
+                    let is_refused = matches!(step, Err(Failure::Refused(_)));
+                    if is_refused {
+                        *locked(&self.works) = Some(false);
+                    }
+                    let next = (pause * 2).min(if is_refused { CHECK_INTERVAL } else { MAX_PAUSE });
                     Some(std::mem::replace(&mut pause, next))
                 }
             };
