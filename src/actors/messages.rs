@@ -5,7 +5,7 @@ pub use crate::api::Verdict;
 use crate::cluster::{Cluster, FailsafeCall, NodeStatus};
 use crate::config::Settings;
 use crate::dcs::DcsError;
-use crate::dcs::Incident;
+use crate::dcs::StoreEvent;
 use crate::ha::{Answer, Command, Outcome, Request, ServerReport};
 use crate::types::Mono;
 use actix::{Message, Recipient};
@@ -195,7 +195,7 @@ pub struct ProbeServers(pub Vec<(String, u16)>);
 /// An entry for the DCS's event log.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
-pub struct Report(pub Incident);
+pub struct Report(pub StoreEvent);
 
 /// Tells the coordinator where to send each [`Report`].
 #[derive(Clone, Debug, Message)]

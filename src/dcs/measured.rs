@@ -1,6 +1,6 @@
 //! Counts and times DCS operations: `patroni_dcs_requests_total` and `patroni_dcs_request_duration_seconds`.
 
-use super::{Dcs, DcsError, FailoverRequest, Incident, Lease, StoreServer};
+use super::{Dcs, DcsError, FailoverRequest, Lease, StoreEvent, StoreServer};
 use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
@@ -216,8 +216,8 @@ impl Dcs for Measured {
         self.inner.server(budget).await
     }
 
-    fn report(&self, incident: &Incident) {
-        self.inner.report(incident);
+    fn report(&self, event: &StoreEvent) {
+        self.inner.report(event);
     }
 }
 

@@ -69,7 +69,7 @@ pub struct StoreServer {
 
 /// An entry for the event log of a DCS that has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Incident {
+pub struct StoreEvent {
     /// One word in upper camel case.
     pub reason: &'static str,
     pub is_warning: bool,
@@ -204,8 +204,8 @@ pub trait Dcs: Send + Sync {
         None
     }
 
-    /// Records an incident in the background, if the DCS has an event log (Kubernetes). It may be lost.
-    fn report(&self, _incident: &Incident) {}
+    /// Records an event in the background, if the DCS has an event log (Kubernetes). It may be lost.
+    fn report(&self, _event: &StoreEvent) {}
 }
 
 /// Why a DCS client cannot be created.

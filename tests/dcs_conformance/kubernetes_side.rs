@@ -4,7 +4,7 @@ use super::{INNER, KubernetesBench, ask, has_run_elsewhere, in_runtime, order};
 use crate::bench::{BUDGET, Bench};
 use patroni::clock::Clock;
 use patroni::config::{Settings, Store};
-use patroni::dcs::{Dcs, DcsError, Incident};
+use patroni::dcs::{Dcs, DcsError, StoreEvent};
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::sync::Arc;
@@ -223,13 +223,13 @@ fn a_missing_permission_for_events_is_logged_once() {
             tracing::subscriber::set_default(tracing_subscriber::registry().with(Warnings(log.reopen().unwrap())));
         let a = bench.member("a", false).await;
         a.load(BUDGET).await.unwrap();
-        let incident = |message: &str| Incident { reason: "Fenced", is_warning: true, message: message.to_owned() };
+        let event = |message: &str| StoreEvent { reason: "Fenced", is_warning: true, message: message.to_owned() };
         order("forbid/events").await;
-        ["1", "2", "3"].iter().for_each(|message| a.report(&incident(message)));
+        ["1", "2", "3"].iter().for_each(|message| a.report(&event(message)));
         // The first one is sent twice.
         until(b"4".to_vec(), async || order("refused").await).await;
         order("forbid/nothing").await;
-        a.report(&incident("4"));
+        a.report(&event("4"));
         until(vec!["Pod Warning Fenced 4".to_owned()], async || bench.events().await).await;
         let text = std::fs::read_to_string(log.path()).unwrap();
         assert_eq!(text.matches("Kubernetes Events are not written").count(), 1, "{text}");

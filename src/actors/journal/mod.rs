@@ -8,22 +8,22 @@ mod events;
 pub mod explain;
 mod file;
 mod history_file;
-mod incidents;
 pub mod recorder;
 pub mod replay;
+mod store_events;
 
 use super::messages::Report;
 use crate::api::Snapshot;
 use crate::ha::{Command, Finish, View};
 use actix::Recipient;
 use file::JournalFile;
-use incidents::Incidents;
 use recorder::Recorder;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use store_events::StoreEvents;
 use tokio::sync::watch;
 
 /// The environment variable that names the directory of the journal's files.
@@ -74,7 +74,7 @@ pub struct Journal {
     file: Option<SyncSender<Arc<str>>>,
     directory: Option<PathBuf>,
     recorder: Option<Arc<Recorder>>,
-    incidents: Incidents,
+    store_events: StoreEvents,
     reports: Option<Recipient<Report>>,
 }
 
@@ -122,7 +122,7 @@ impl Journal {
     /// Reports that the fence has stopped this member's server.
     pub fn fenced(&self, member: &str) {
         if let Some(reports) = &self.reports {
-            reports.do_send(Report(incidents::fenced(member)));
+            reports.do_send(Report(store_events::fenced(member)));
         }
     }
 
@@ -134,8 +134,8 @@ impl Journal {
             recorder.cycle(self.latest.as_ref(), &record);
         }
         if let Some(reports) = &self.reports {
-            for incident in self.incidents.of_cycle(self.latest.as_ref(), &record) {
-                reports.do_send(Report(incident));
+            for event in self.store_events.of_cycle(self.latest.as_ref(), &record) {
+                reports.do_send(Report(event));
             }
         }
         if self.latest.as_ref().is_some_and(|before| record.is_quiet_after(before)) {

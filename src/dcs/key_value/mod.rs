@@ -10,7 +10,7 @@ pub use verbs::KeyValueDcs;
 
 use super::failover::Retries;
 use super::wake::Change;
-use super::{DcsError, Incident, Lease, StoreServer};
+use super::{DcsError, Lease, StoreEvent, StoreServer};
 use crate::cluster::{RawKey, Revision};
 use crate::config::Store;
 use async_trait::async_trait;
@@ -138,7 +138,7 @@ pub trait KeyValueStore: Send + Sync {
     }
 
     /// See [`super::Dcs::report`].
-    fn report(&self, _incident: &Incident) {}
+    fn report(&self, _event: &StoreEvent) {}
 
     /// The back end's term for a session.
     fn session_term(&self) -> &'static str {

@@ -11,7 +11,7 @@ use crate::cluster::{
 use crate::config::Store;
 use crate::dcs::failover::Retries;
 use crate::dcs::wake::Wakes;
-use crate::dcs::{Dcs, DcsError, FailoverRequest, Incident, Lease, StoreServer, countdown, locked};
+use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreEvent, StoreServer, countdown, locked};
 use crate::types::{SystemId, Wall};
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -292,8 +292,8 @@ impl Dcs for KeyValueDcs {
         self.store.server(budget).await
     }
 
-    fn report(&self, incident: &Incident) {
-        self.store.report(incident);
+    fn report(&self, event: &StoreEvent) {
+        self.store.report(event);
     }
 }
 

@@ -6,7 +6,7 @@ use super::caller::Caller;
 use super::exchange::{Failure, Request};
 use super::objects::Object;
 use super::{KubernetesStore, segment};
-use crate::dcs::{Incident, locked};
+use crate::dcs::{StoreEvent, locked};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Drop for Events {
 
 impl KubernetesStore {
     /// Returns immediately.
-    pub(super) fn queue_event(&self, incident: &Incident) {
+    pub(super) fn queue_event(&self, event: &StoreEvent) {
         let Some(member) = &self.member else { return };
         let Some(pod) = locked(&self.state).pods.get(member).cloned() else { return };
         let mut task = locked(&self.events.0);
@@ -46,19 +46,19 @@ impl KubernetesStore {
             (queue, tokio::spawn(write(Arc::clone(&self.caller), path, events)).abort_handle())
         });
         let at = self.caller.clock().wall().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        let message = &incident.message[..incident.message.floor_char_boundary(MAX_MESSAGE_BYTES)];
+        let message = &event.message[..event.message.floor_char_boundary(MAX_MESSAGE_BYTES)];
         for subject in subjects(&pod, &self.namespace) {
             // With a name of its own, an event that is sent twice is stored once.
             let order = self.caller.clock().wall().as_nanosecond();
             let name = format!("{}.{order:x}", subject["name"].as_str().unwrap_or_default());
-            let event = json!({
+            let object = json!({
                 "apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "labels": self.labels},
-                "involvedObject": subject, "reason": incident.reason, "message": message,
-                "type": if incident.is_warning { "Warning" } else { "Normal" },
+                "involvedObject": subject, "reason": event.reason, "message": message,
+                "type": if event.is_warning { "Warning" } else { "Normal" },
                 "firstTimestamp": at, "lastTimestamp": at, "count": 1,
                 "source": {"component": "patroni"}, "reportingComponent": "patroni", "reportingInstance": member,
             });
-            if queue.try_send(event).is_err() {
+            if queue.try_send(object).is_err() {
                 tracing::debug!("a Kubernetes Event was dropped: {message}");
             }
         }
@@ -73,7 +73,7 @@ impl KubernetesStore {
             (None, None) => String::new(),
         };
         let message = format!("{member} has acquired the leader lock{why}");
-        self.queue_event(&Incident { reason: "LeaderElected", is_warning: expired.is_some(), message });
+        self.queue_event(&StoreEvent { reason: "LeaderElected", is_warning: expired.is_some(), message });
     }
 }
 

@@ -25,7 +25,7 @@ mod write;
 
 use super::failover::Retries;
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release};
-use super::{ClientRole, ConnectError, DcsError, Incident, Lease, Scope, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreEvent, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -321,8 +321,8 @@ impl KeyValueStore for KubernetesStore {
         self.caller.adopt(Options::of(store), &self.path(Resource::Objects));
     }
 
-    fn report(&self, incident: &Incident) {
-        self.queue_event(incident);
+    fn report(&self, event: &StoreEvent) {
+        self.queue_event(event);
     }
 
     fn session_term(&self) -> &'static str {

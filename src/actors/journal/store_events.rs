@@ -2,37 +2,37 @@
 
 use super::Record;
 use crate::cluster::operation::OperationState;
-use crate::dcs::Incident;
+use crate::dcs::StoreEvent;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Rule, View};
 use crate::types::Mono;
 use std::time::Duration;
 
-/// An incident that keeps recurring, such as a failed start, is reported at this interval.
+/// An event that keeps recurring, such as a failed start, is reported at this interval.
 const REPEAT_AFTER: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Default)]
-pub(super) struct Incidents {
-    last: Option<(Incident, Mono)>,
+pub(super) struct StoreEvents {
+    last: Option<(StoreEvent, Mono)>,
     /// The ID of the operation that was last seen running.
     running: Option<String>,
 }
 
-impl Incidents {
-    pub(super) fn of_cycle(&mut self, before: Option<&Record>, record: &Record) -> Vec<Incident> {
+impl StoreEvents {
+    pub(super) fn of_cycle(&mut self, before: Option<&Record>, record: &Record) -> Vec<StoreEvent> {
         let now = record.view.now;
-        let is_new = |incident: &Incident| {
-            self.last.as_ref().is_none_or(|(last, at)| last != incident || now.since(*at) >= REPEAT_AFTER)
+        let is_new = |event: &StoreEvent| {
+            self.last.as_ref().is_none_or(|(last, at)| last != event || now.since(*at) >= REPEAT_AFTER)
         };
         let decided = decision(before, record).filter(is_new);
-        if let Some(incident) = &decided {
-            self.last = Some((incident.clone(), now));
+        if let Some(event) = &decided {
+            self.last = Some((event.clone(), now));
         }
         decided.into_iter().chain(self.operation(&record.view)).collect()
     }
 
     /// All members see that an operation has ended. The leader reports it.
-    fn operation(&mut self, view: &View) -> Option<Incident> {
+    fn operation(&mut self, view: &View) -> Option<StoreEvent> {
         let cluster = view.cluster.as_ref().ok()?;
         let operation = cluster.operation.as_ref()?;
         if operation.is_running() {
@@ -46,7 +46,7 @@ impl Incidents {
         let is_done = operation.state == OperationState::Done;
         let message =
             format!("{} requested by {}: {}", operation.title(), operation.requested_by, operation.progress());
-        Some(Incident {
+        Some(StoreEvent {
             reason: if is_done { "OperationDone" } else { "OperationFailed" },
             is_warning: !is_done,
             message,
@@ -54,12 +54,12 @@ impl Incidents {
     }
 }
 
-pub(super) fn fenced(member: &str) -> Incident {
+pub(super) fn fenced(member: &str) -> StoreEvent {
     let message = format!("{member} has stopped PostgreSQL immediately: the leader lease was not renewed in time");
-    Incident { reason: "Fenced", is_warning: true, message }
+    StoreEvent { reason: "Fenced", is_warning: true, message }
 }
 
-fn decision(before: Option<&Record>, record: &Record) -> Option<Incident> {
+fn decision(before: Option<&Record>, record: &Record) -> Option<StoreEvent> {
     let Record { view, finish, .. } = record;
     let was_leader = view.memory.lease_until.is_some();
     let begins = before.is_none_or(|before| before.finish.rule != finish.rule);
@@ -70,7 +70,7 @@ fn decision(before: Option<&Record>, record: &Record) -> Option<Incident> {
     let Explanation { doing, why, .. } = Explanation::new(view, finish, Vec::new(), false);
     let failure = view.server.facts.start_failure.as_ref().filter(|_| reason == "StartFailed");
     let detail = failure.map(|failure| format!(": {failure}")).unwrap_or_default();
-    Some(Incident { reason, is_warning, message: format!("{} {doing}: {why}{detail}", view.me.name) })
+    Some(StoreEvent { reason, is_warning, message: format!("{} {doing}: {why}{detail}", view.me.name) })
 }
 
 /// The reason, and whether it is a warning.
@@ -113,35 +113,35 @@ mod tests {
         record
     }
 
-    fn texts(incidents: &mut Incidents, record: &Record) -> Vec<String> {
-        incidents.of_cycle(None, record).iter().map(|found| format!("{}: {}", found.reason, found.message)).collect()
+    fn texts(store_events: &mut StoreEvents, record: &Record) -> Vec<String> {
+        store_events.of_cycle(None, record).iter().map(|found| format!("{}: {}", found.reason, found.message)).collect()
     }
 
     #[test]
     fn a_change_of_role_is_reported_with_its_reason() {
-        let mut incidents = Incidents::default();
+        let mut store_events = StoreEvents::default();
         let mut stopping = decided(Rule::Stopping);
         stopping.view.memory.lease_until = None;
-        assert_eq!(texts(&mut incidents, &stopping), [""; 0], "a standby stops");
+        assert_eq!(texts(&mut store_events, &stopping), [""; 0], "a standby stops");
         stopping.view.memory.lease_until = Some(stopping.view.now);
-        assert!(texts(&mut incidents, &stopping)[0].starts_with("Demoting: a is shutting down: "));
-        assert_eq!(texts(&mut incidents, &decided(Rule::Leader)), [""; 0]);
+        assert!(texts(&mut store_events, &stopping)[0].starts_with("Demoting: a is shutting down: "));
+        assert_eq!(texts(&mut store_events, &decided(Rule::Leader)), [""; 0]);
         assert_eq!(
-            texts(&mut incidents, &decided(Rule::DemotedOffline)),
+            texts(&mut store_events, &decided(Rule::DemotedOffline)),
             ["Demoting: a is being demoted: the DCS is unreachable, so its leader lock may expire"]
         );
     }
 
     #[test]
     fn a_recurring_failure_is_reported_every_ten_minutes() {
-        let (mut incidents, mut failed) = (Incidents::default(), decided(Rule::FailedStart));
+        let (mut store_events, mut failed) = (StoreEvents::default(), decided(Rule::FailedStart));
         failed.view.server.facts.start_failure = Some("no space left".into());
         let text = "StartFailed: a will retry starting PostgreSQL: PostgreSQL could not be started: no space left";
-        assert_eq!(texts(&mut incidents, &failed), [text]);
-        assert_eq!(texts(&mut incidents, &decided(Rule::StartingSecondary)), [""; 0]);
-        assert_eq!(texts(&mut incidents, &failed), [""; 0]);
+        assert_eq!(texts(&mut store_events, &failed), [text]);
+        assert_eq!(texts(&mut store_events, &decided(Rule::StartingSecondary)), [""; 0]);
+        assert_eq!(texts(&mut store_events, &failed), [""; 0]);
         failed.view.now = failed.view.now + REPEAT_AFTER;
-        assert_eq!(texts(&mut incidents, &failed), [text]);
+        assert_eq!(texts(&mut store_events, &failed), [text]);
     }
 
     #[test]
@@ -156,12 +156,12 @@ mod tests {
             record
         };
         for (member, expected) in [("a", 1), ("b", 0)] {
-            let mut incidents = Incidents::default();
-            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Done)), [""; 0], "an old operation");
-            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Running)), [""; 0]);
+            let mut store_events = StoreEvents::default();
+            assert_eq!(texts(&mut store_events, &seen(member, OperationState::Done)), [""; 0], "an old operation");
+            assert_eq!(texts(&mut store_events, &seen(member, OperationState::Running)), [""; 0]);
             let done = vec!["OperationDone: operation of an unknown kind requested by me: done"; expected];
-            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Done)), done);
-            assert_eq!(texts(&mut incidents, &seen(member, OperationState::Done)), [""; 0]);
+            assert_eq!(texts(&mut store_events, &seen(member, OperationState::Done)), done);
+            assert_eq!(texts(&mut store_events, &seen(member, OperationState::Done)), [""; 0]);
         }
     }
 }
