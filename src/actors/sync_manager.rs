@@ -71,6 +71,7 @@ impl Change {
     async fn carry_out(&self, command: Command) -> Outcome {
         let result = match &command {
             Command::SetSyncNames(names) => self.set(names).await,
+            Command::QueryOwnStatus => self.control.status().await.map(|status| Outcome::Status(Box::new(status))),
             Command::ProduceWal => self.control.produce_wal().await.map(|()| Outcome::Ok),
             other => return Outcome::Failed(format!("not a command for the sync-standby manager: {other:?}")),
         };

@@ -162,6 +162,8 @@ pub enum Command {
     SetSyncNames(SyncNames),
     /// Write a little WAL, so that standbys have something to confirm.
     ProduceWal,
+    /// Read the status of the local server again. [`Outcome::Status`].
+    QueryOwnStatus,
     /// Start or stop forcing `hot_standby_feedback` on, regardless of the configuration. The outcome is immediate; the
     /// files are rewritten and reloaded in the background.
     EnforceFeedback(bool),

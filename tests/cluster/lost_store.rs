@@ -1,5 +1,7 @@
 //! DCS outages and recovery from them.
 
+use super::clients::client;
+use super::harness::process::Program;
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -38,6 +40,30 @@ fn a_short_silence_changes_no_role() {
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.nodes[leader].postmaster(), before, "{}", cluster.logs());
     assert_eq!(cluster.writable(), [leader]);
+}
+
+/// Its standbys report later positions than the one that it has read at the start of the cycle.
+#[test]
+fn a_busy_primary_in_quorum_mode_takes_its_lock_back() {
+    let Some(mut cluster) = Cluster::on_etcd("busy") else { return };
+    for number in 0..3 {
+        cluster.add(NodeOptions::new(number).with(json!({"bootstrap": {"dcs": {"synchronous_mode": "quorum"}}})));
+        cluster.wait_leader(40);
+    }
+    cluster.wait("the quorum", 60, || cluster.key("sync").is_some_and(|key| key.contains("postgres-1,postgres-2")));
+    let (primary, script) = (&cluster.nodes[0], cluster.dir.join("script"));
+    primary.sql("CREATE TABLE t (n int)").unwrap();
+    std::fs::write(&script, "INSERT INTO t VALUES (1);").unwrap();
+    let mut command = client("pgbench", primary.pg_port, "postgres");
+    command.args(["-n", "-c", "2", "-T", "900", "-f"]).arg(&script);
+    let mut load = Program::start(command, &cluster.dir.join("pgbench.log"));
+    cluster.wait("rows", 30, || primary.sql("SELECT count(*) > 100 FROM t").unwrap() == "t");
+    let before = primary.postmaster();
+    for _ in 0..5 {
+        cluster.store.delete(&format!("/service/{}/leader", cluster.scope));
+        cluster.wait_leader(40);
+        assert_eq!((primary.postmaster(), load.ended()), (before, None), "{}", cluster.logs());
+    }
 }
 
 #[test]

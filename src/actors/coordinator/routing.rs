@@ -71,7 +71,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::PausePools
         | Command::QueryArchiving => Route::Server,
         Command::SyncSlots(_) => Route::Slots,
-        Command::SetSyncNames(_) | Command::ProduceWal => Route::Sync,
+        Command::SetSyncNames(_) | Command::ProduceWal | Command::QueryOwnStatus => Route::Sync,
         Command::Callback { .. } => Route::Callbacks,
         Command::WatchdogActivate | Command::WatchdogDisable => Route::Watchdog,
     }
@@ -117,6 +117,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::PausePools
         | Command::SyncSlots(_)
         | Command::SetSyncNames(_)
+        | Command::QueryOwnStatus
         | Command::ProduceWal => STEP_BUDGET,
         Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_BUDGET,
         Command::Callback { .. } => NOTICE_BUDGET,

@@ -1,7 +1,7 @@
 //! Collects the input of an election: the status of the other members and of this one.
 
 use super::sync;
-use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision};
+use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision, WalEnd};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, Outcome};
 use crate::types::Timeline;
@@ -77,10 +77,25 @@ pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     cycle.view.status.as_ref()?.control_timeline.filter(|_| cycle.facts.version_at_least(100_000))
 }
 
+/// A primary has written on since its status was read, so its standbys can seem to be ahead of it. Only a position that
+/// is read after their answers shows whether they are.
+fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<WalEnd, Stop> {
+    let end = status.wal_end();
+    if status.in_recovery || peers.iter().all(|peer| peer.position <= end.received) {
+        return Ok(end);
+    }
+    Ok(match cycle.ask(Command::QueryOwnStatus)? {
+        Outcome::Status(now) if !now.in_recovery && now.timeline == status.timeline => {
+            WalEnd { start: end.start, ..now.wal_end() }
+        }
+        _ => end,
+    })
+}
+
 /// The status that this member's REST API would return. A standby queries its server for the timeline if the known one
 /// may be out of date.
 pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
-    let (view, end) = (cycle.view, status.wal_end());
+    let (view, end) = (cycle.view, own_wal_end(cycle, status, peers)?);
     let newest_timeline = view.server.facts.newest_timeline;
     let seen = peers.iter().filter_map(PeerStatus::evidence).max().max(Some(cycle.facts.cluster_timeline));
     let remembered = cycle.memory.last_timeline.filter(|timeline| Some(*timeline) >= newest_timeline);

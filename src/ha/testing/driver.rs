@@ -24,6 +24,8 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) recovery: Option<(bool, bool)>,
     pub(in crate::ha) reload: Option<Arc<Cluster>>,
     pub(in crate::ha) own_timeline: Option<u32>,
+    /// The status of the local server when it is read again. By default it is unchanged.
+    pub(in crate::ha) own_status: Option<NodeStatus>,
     pub(in crate::ha) leader_point: Option<Outcome>,
     pub(in crate::ha) checkpoint_end: Option<u64>,
     pub(in crate::ha) history: Option<History>,
@@ -133,6 +135,9 @@ impl World {
             Command::CheckRecovery { .. } => {
                 let (change, restart) = self.recovery.unwrap_or((false, false));
                 Outcome::RecoveryCheck { change, restart }
+            }
+            Command::QueryOwnStatus => {
+                Outcome::Status(Box::new(self.own_status.clone().or(view.status.clone()).unwrap_or_default()))
             }
             Command::QueryOwnTimeline => {
                 self.own_timeline.map_or_else(|| Outcome::Failed("no".to_owned()), |t| Outcome::Timeline(Timeline(t)))

@@ -146,6 +146,13 @@ fn a_returning_primary_in_quorum_mode_needs_votes_unless_the_key_is_its_own() {
     let own = || key(mine(), "a", 1, &["b", "c"]);
     leads(own(), world());
     steps_down(own(), world().peer(peer("b", 5000)));
+    // The primary has written on while the standbys were asked.
+    let at = |lsn| {
+        let status = own().status.map(|status| NodeStatus { write_lsn: crate::types::Lsn(lsn), ..status });
+        world().peer(peer("b", 5000)).change(|w| w.own_status = status)
+    };
+    leads(own(), at(5000));
+    steps_down(own(), at(4999));
     let theirs = || key(mine(), "b", 1, &["a", "c"]);
     leads(theirs(), world().peer(peer("c", 900)));
     for silent in [world(), world().peer(down("b", Some(1)))] {

@@ -117,6 +117,7 @@ impl World3 {
                 | Command::CheckRecovery { .. }
                 | Command::SyncSlots(_)
                 | Command::QueryOwnTimeline
+                | Command::QueryOwnStatus
                 | Command::QueryLeader(_)
                 | Command::Callback { .. }
                 | Command::SetRole(_)
