@@ -32,6 +32,23 @@ fn actors_are_checked_after_each_cycle_and_when_the_coordinator_stops() {
     });
 }
 
+/// Otherwise a stopping primary would be `running` again, which resumes the pools that were paused for it.
+#[test]
+fn the_report_of_a_cycle_does_not_replace_a_newer_one() {
+    use crate::cluster::PgState::{Running, Stopping};
+    on_paused_clock(async {
+        let mut rig = rig(idle);
+        let (load, observe, status) = rig.questions().await;
+        let [old, new] = [Running, Stopping].map(|state| ServerReport { state, ..rig.report.clone() });
+        observe.reply.do_send(Observed { ticket: observe.ticket, report: old });
+        rig.coordinator.do_send(crate::actors::messages::ServerMoved(Box::new(new)));
+        load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
+        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
+        rig.checks.recv().await.unwrap();
+        assert_eq!(rig.snapshots.borrow().server.state, Stopping);
+    });
+}
+
 #[test]
 fn a_stop_is_shown_to_the_rules_and_their_exit_ends_the_cycles() {
     fn rules(view: &View) -> Round {

@@ -185,7 +185,8 @@ impl Coordinator {
         server.ended.splice(0..0, self.ended.drain(..));
         self.in_recovery = status.as_ref().map(|s| s.in_recovery);
         self.publisher.watchdog(self.watchdog);
-        self.show_server(&server);
+        // The server may have changed since this cycle's report.
+        self.show_server(&self.publisher.newest_server());
         let view = View {
             cycle: number,
             now: self.clock.mono(),

@@ -98,6 +98,11 @@ impl SnapshotPublisher {
         self.state.server = report;
     }
 
+    #[must_use]
+    pub fn newest_server(&self) -> ServerReport {
+        self.state.server.clone()
+    }
+
     pub fn status(&mut self, status: Option<NodeStatus>, now: Mono) {
         self.state.status = status.map(|s| (Arc::new(s), now));
     }
