@@ -112,6 +112,9 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
 const NAMES_KEPT: [&str; 3] =
     ["patroni_xlog_location", "patroni_xlog_received_location", "patroni_xlog_replayed_location"];
 
+/// Only a cluster with sites has these. tests/faults/sites.rs finds them on its pages.
+const WITH_SITES: [&str; 2] = ["patroni_commits_cross_sites", "patroni_raft_depends_on_one_site"];
+
 #[test]
 fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     let Some(cluster) = Cluster::with_members("metrics", 2) else { return };
@@ -155,7 +158,7 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     for text in [queries.join("\n"), read("prometheus/patroni.rules.yml")] {
         let named = metrics_in(&text);
         assert!(named.len() > 15, "{named:?}");
-        let unknown: Vec<_> = named.difference(&there).collect();
+        let unknown: Vec<_> = named.difference(&there).filter(|name| !WITH_SITES.contains(&name.as_str())).collect();
         assert!(unknown.is_empty(), "{unknown:?} are in no page");
     }
 

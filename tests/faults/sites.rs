@@ -241,4 +241,9 @@ fn the_loss_of_the_primarys_site_loses_no_commit() {
         let report = sites.ctl(&["doctor"]);
         (report.contains("OK        site votes") && report.contains("OK        site commits")).then_some(())
     });
+    sites.wait("the metric to approve of the voters", || {
+        let page =
+            http::request_at((address(0), API_PORT).into(), "GET", "/metrics", None, Duration::from_secs(5))?.body;
+        page.lines().any(|it| it.starts_with("patroni_raft_depends_on_one_site{") && it.ends_with(" 0")).then_some(())
+    });
 }
