@@ -161,7 +161,9 @@ impl Witness {
         let starts = [JobKind::Promote, JobKind::StartPrimary, JobKind::Restart];
         let started =
             server.ended.iter().rfind(|end| starts.contains(&end.job.kind()) && end.result == JobResult::Done);
-        self.started_at = started.map(|end| wall(view, end.at)).or(self.started_at);
+        // The restart of a standby, or a start before the current job, is not when writes resumed.
+        let is_current = server.job.is_none() && matches!(server.role, Role::Promoted | Role::Primary);
+        self.started_at = started.map(|end| wall(view, end.at)).or(self.started_at).filter(|_| is_current);
         if view.memory.bootstrapping || finish.memory.bootstrapping {
             self.was_idle = false;
             return None;
@@ -263,4 +265,32 @@ fn of_victory(victory: Victory, me: &str) -> Resumed {
     let others = victory.result.candidates.iter().filter(|candidate| candidate.name != me).take(MAX_OTHERS);
     let others = others.map(|other| (other.name.clone(), reason(&other.name, &other.verdict))).collect();
     Resumed { cause, others, is_synchronous: victory.is_synchronous, furthest: victory.furthest, ..Resumed::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::journal::replay::tests::record;
+    use crate::ha::{Job, JobEnd, JobId};
+    use std::time::Duration;
+
+    #[test]
+    fn writes_do_not_resume_at_an_earlier_restart_of_the_standby() {
+        let (mut witness, record) = (Witness::default(), record(1, Outcome::Ok));
+        let (mut view, finish) = (record.view, record.finish);
+        let job = Job::Restart { timeout: None };
+        view.server.ended = vec![JobEnd { id: JobId(1), job, result: JobResult::Done, at: view.now }];
+        (view.server.role, view.server.job) = (Role::Replica, None);
+        view.server.facts.postmaster = Some(Postmaster { pid: 1, start_ticks: 1 });
+        view.status = Some(NodeStatus { in_recovery: true, ..NodeStatus::default() });
+        witness.cycle(&view, &finish);
+
+        // A cycle can see the promoted server before the end of the job.
+        let later = Duration::from_mins(1);
+        (view.now, view.wall) = (view.now + later, view.wall + later);
+        (view.server.ended, view.server.role) = (Vec::new(), Role::Promoted);
+        view.status = Some(NodeStatus::default());
+        let resumed = witness.cycle(&view, &finish).into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
+        assert_eq!(resumed.map(|note| note.at), Some(view.wall));
+    }
 }

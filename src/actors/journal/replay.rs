@@ -100,4 +100,4 @@ fn tell(record: &Record, difference: Option<&str>, whole: bool, out: &mut impl W
 
 #[cfg(test)]
 #[path = "tests.rs"]
-pub(super) mod tests;
+pub(in crate::actors) mod tests;
