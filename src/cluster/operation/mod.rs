@@ -129,7 +129,15 @@ impl Operation {
     #[must_use]
     pub fn holds_clients(&self) -> bool {
         let is_upgrading = self.upgrade().is_some_and(|upgrade| upgrade.step.has_no_primary());
-        self.is_running() && (is_upgrading || self.switch().is_some_and(Switch::holds_clients))
+        let is_switching = self.switch().is_some_and(Switch::holds_clients) && self.delay().is_none();
+        self.is_running() && (is_upgrading || is_switching)
+    }
+
+    /// What a switch is still waiting for after the timeout of its step.
+    #[must_use]
+    pub fn delay(&self) -> Option<&str> {
+        let waits = self.switch().is_some_and(|it| matches!(it.step, SwitchStep::Stopped | SwitchStep::Promote));
+        self.error.as_deref().filter(|_| waits && self.is_running())
     }
 
     /// Such as `rolling restart`.

@@ -145,7 +145,8 @@ async fn follow(
             shown = progress;
         }
         lines.iter().filter(|_| prints).for_each(|line| context.console.line(line));
-        if !operation.is_running() || operation.upgrade().is_some_and(|upgrade| upgrade.step == UpgradeStep::Wait) {
+        let awaits_operator = operation.upgrade().is_some_and(|upgrade| upgrade.step == UpgradeStep::Wait);
+        if !operation.is_running() || awaits_operator || operation.delay().is_some() {
             return Ok(operation);
         }
         tokio::time::sleep(POLL).await;
@@ -173,10 +174,12 @@ async fn follow(
     }
 }
 
-/// An error if the operation has failed or was aborted.
+/// An error if the operation has failed, was aborted or has timed out.
 pub(super) fn verdict(operation: &Operation) -> Result<(), CtlError> {
     match operation.state {
-        OperationState::Running | OperationState::Done => Ok(()),
+        OperationState::Running | OperationState::Done => {
+            operation.delay().map_or(Ok(()), |delay| Err(CtlError::message(delay)))
+        }
         OperationState::Failed | OperationState::Aborted => Err(CtlError::message(operation.summary())),
     }
 }

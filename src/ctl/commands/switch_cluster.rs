@@ -3,13 +3,14 @@
 use super::operation::{self, confirm};
 use crate::cluster::operation::{OtherCluster, RemoteServer, SwitchStep};
 use crate::cluster::{Cluster, Member, Operation, host_and_port, slot_name};
-use crate::config::loose::parse_bool;
+use crate::config::Global;
+use crate::config::settings::SynchronousMode;
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
 use crate::ctl::operation_args::SwitchCluster;
 use crate::ctl::{CtlError, setup};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), CtlError> {
     let SwitchCluster { source, target, .. } = args;
@@ -31,7 +32,8 @@ pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), 
             "{source} and {target} have different system identifiers, so one is no copy of the other"
         )));
     }
-    let slot = args.slot.clone().or_else(|| (uses_slots(&from) && uses_slots(&to)).then(|| slot_name(source)));
+    let slot =
+        args.slot.clone().or_else(|| (settings(&from).use_slots && settings(&to).use_slots).then(|| slot_name(source)));
     let of_source = json!({"kind": "switch", "side": "source", "other": describe(target, &to)?, "slot": slot});
     let of_target = json!({"kind": "switch", "side": "target", "other": describe(source, &from)?, "slot": slot});
     let mut on_target = async |context: &mut Context<'_>, method: Method, body: Option<Value>| match &mut other {
@@ -88,17 +90,8 @@ fn with(body: &Value, key: &str, value: Value) -> Value {
     fields.into()
 }
 
-fn setting<'c>(cluster: &'c Cluster, key: &str) -> Option<&'c Value> {
-    cluster.config.as_ref()?.data.get(key)
-}
-
-fn uses_slots(cluster: &Cluster) -> bool {
-    let value = setting(cluster, "postgresql").and_then(|section| section.get("use_slots"));
-    value.is_none_or(|value| parse_bool(value).unwrap_or(false))
-}
-
-fn is_synchronous(cluster: &Cluster) -> bool {
-    setting(cluster, "synchronous_mode").is_some_and(|mode| parse_bool(mode).unwrap_or(!mode.is_null()))
+fn settings(cluster: &Cluster) -> Global {
+    Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data)).0
 }
 
 fn describe(name: &str, cluster: &Cluster) -> Result<OtherCluster, CtlError> {
@@ -126,6 +119,7 @@ fn plan(args: &SwitchCluster, [from, to]: [&Cluster; 2], slot: Option<&str>, che
     lines.extend(lost.map(|slot| {
         format!("WARNING the logical slot {slot} does not move to {target}. Its consumer loses the changes that it has not read.")
     }));
+    let is_synchronous = |cluster| settings(cluster).synchronous_mode != SynchronousMode::Off;
     if is_synchronous(from) && !is_synchronous(to) {
         lines.push(format!("WARNING {source} has synchronous_mode on, and {target} does not."));
     }
@@ -139,6 +133,7 @@ fn outcome(args: &SwitchCluster, ended: &Operation) -> String {
             format!("{target} has the primary, and {source} follows it.")
         }
         Some(SwitchStep::Revert) => format!("The switch was reverted: {source} keeps the primary."),
+        _ if ended.is_running() => format!("The switch has not ended, and {source} has no primary."),
         _ => format!("{source} is a standby cluster. Check {target} with patronictl operation and patronictl list."),
     }
 }

@@ -136,8 +136,8 @@ fn no_member_of_the_source_is_elected_before_the_switch_is_reverted() {
 fn a_stopped_source_goes_back_only_if_the_target_has() {
     let ended = |step| other(Target, step).change(|w| w.other_record.as_mut().unwrap().state = OperationState::Failed);
     for (world, at_once, in_the_end) in [
-        (world(), &[][..], &["Failed"][..]),
-        (other(Target, Hold), &[], &["Failed"]),
+        (world(), &[][..], &["Stopped"][..]),
+        (other(Target, Hold), &[], &["Stopped"]),
         (other(Target, Promote), &[], &["Follow"]),
         (ended(Promote), &["Follow"], &["Follow"]),
         (other(Target, Revert), &["Revert"], &["Revert"]),
@@ -148,6 +148,24 @@ fn a_stopped_source_goes_back_only_if_the_target_has() {
     }
     let aborted = act(source(Stopped).cluster.as_ref().unwrap(), Action::Abort).unwrap();
     assert_eq!((aborted.state, aborted.switch().unwrap().step), (OperationState::Aborted, Stopped));
+}
+
+/// The view after the timeout of its step has been recorded.
+fn delayed(view: View) -> View {
+    let late = after(view, &world(), 600);
+    let course = run(&late, &world());
+    let written = course.all().find_map(|it| if let Command::WriteOperation(next) = it { Some(next) } else { None });
+    let written = (**written.unwrap()).clone();
+    assert!(written.delay().unwrap().contains("operation --abort") && !written.holds_clients(), "{written:?}");
+    late.cluster_with(|cluster| cluster.operation = Some(written.into()))
+}
+
+#[test]
+fn a_switch_continues_after_the_timeout_of_a_step_that_cannot_be_reverted() {
+    assert_eq!(actions(&delayed(source(Stopped)), &world()), NOTHING);
+    assert_eq!(actions(&delayed(source(Stopped)), &other(Target, Revert)), ["Revert"]);
+    assert_eq!(actions(&delayed(source(Stopped)), &other(Target, Promote)), ["Follow"]);
+    assert_eq!(actions(&delayed(unlocked(target(Promote, 900))), &world()), NOTHING);
 }
 
 #[test]

@@ -43,4 +43,9 @@ impl Way {
             stream.shutdown(Shutdown::Both).ok();
         }
     }
+
+    /// Accepts connections again.
+    pub fn mend(&self) {
+        self.cut.store(false, Ordering::SeqCst);
+    }
 }

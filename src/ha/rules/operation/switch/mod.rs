@@ -74,7 +74,13 @@ impl Record<'_> {
 
     /// Writes the record with this change. Returns whether that succeeded.
     fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Switch)) -> Result<bool, Stop> {
-        self.write_as(cycle, self.operation.clone(), change)
+        self.write_as(cycle, Operation { error: None, ..self.operation.clone() }, change)
+    }
+
+    /// Records once that a step which can be neither skipped nor reverted has timed out. The step continues.
+    fn report_delay(&self, cycle: &mut Cycle<'_>, error: String) -> Result<bool, Stop> {
+        let head = Operation { error: Some(error), ..self.operation.clone() };
+        Ok(self.operation.error.is_none() && self.write_as(cycle, head, |_| ())?)
     }
 
     fn write_as(&self, cycle: &mut Cycle<'_>, head: Operation, change: impl FnOnce(&mut Switch)) -> Result<bool, Stop> {
@@ -120,6 +126,11 @@ impl Other {
         let reason = self.error.as_deref().unwrap_or("it was aborted there");
         (self.switch.step == SwitchStep::Revert).then(|| format!("{name} has reverted the switch: {reason}"))
     }
+}
+
+/// For the steps after the primary has stopped.
+fn result_timeout(cycle: &Cycle<'_>) -> Duration {
+    cycle.view.global.primary_start_timeout.max(cycle.view.global.usual_ttl())
 }
 
 /// Compare-and-swaps the dynamic configuration, and returns whether that succeeded. The settings of this cycle are out

@@ -1,6 +1,6 @@
 //! The side of a switch that has the primary and becomes a standby cluster.
 
-use super::{LONG_TIMEOUT, POLL, QUICK_POLL, RETRY, Record, set_slot, write_config};
+use super::{LONG_TIMEOUT, POLL, QUICK_POLL, RETRY, Record, result_timeout, set_slot, write_config};
 use crate::cluster::operation::{StopPoint, SwitchStep};
 use crate::cluster::{ControlState, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
@@ -12,8 +12,6 @@ use std::time::Duration;
 const SECTION: &str = "standby_cluster";
 /// How long the target may take to create the slot, and to catch up.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long a stopped source waits for the result before it ends the switch as a standby cluster.
-const RESULT_TIMEOUT: Duration = Duration::from_mins(10);
 /// A wait for the target that has lasted this long is no longer polled quickly.
 const QUICK_PERIOD: Duration = Duration::from_secs(10);
 
@@ -129,20 +127,21 @@ fn await_result(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) ->
     }
     let name = record.other_name();
     let target = record.read_other(cycle)?.ok();
-    let is_late = elapsed >= RESULT_TIMEOUT;
+    let is_late = elapsed >= result_timeout(cycle);
     match target {
         Some(target) if let Some(error) = target.refusal(name) => record.revert(cycle, error)?,
         // A server that is started before the promotion waits `wal_retrieve_retry_interval` for its next attempt.
         Some(target) if target.switch.step == SwitchStep::Promote && (!target.is_running || is_late) => {
             record.write(cycle, |next| (next.step, next.old_slot) = (SwitchStep::Follow, target.switch.old_slot))?
         }
-        _ if is_late => {
-            let error = format!(
-                "{name} has not reported a result, so this cluster stays a standby cluster. \
-                 Run patronictl promote-cluster here only if {name} has no primary and cannot get one"
-            );
-            record.end(cycle, Some(error))?
-        }
+        // If the record ended here and the target reverted, neither cluster would get a primary.
+        _ if is_late => record.report_delay(
+            cycle,
+            format!(
+                "{name} has not reported a result. The switch is completed or reverted when {name} can be reached. \
+                 If {name} is lost for good, run patronictl operation --abort and then patronictl promote-cluster"
+            ),
+        )?,
         _ => false,
     };
     record.hold(cycle)
@@ -159,7 +158,7 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Maybe
     let receiver = cycle.view.status.as_ref().and_then(|status| status.receiver.as_ref());
     let old = record.switch.stop.map(|stop| stop.timeline);
     let streams = receiver.is_some_and(|it| it.status == "streaming" && Some(it.timeline) > old);
-    let limit = global.primary_start_timeout.max(global.usual_ttl());
+    let limit = result_timeout(cycle);
     if cycle.facts.has_lock && streams {
         record.end(cycle, None)?;
     } else if elapsed >= limit {

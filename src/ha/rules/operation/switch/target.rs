@@ -1,6 +1,6 @@
 //! The side of a switch that is a standby cluster and gets the primary. Any standby leader can continue it.
 
-use super::{LONG_TIMEOUT, Other, POLL, QUICK_POLL, Record, set_slot, write_config};
+use super::{LONG_TIMEOUT, Other, POLL, QUICK_POLL, Record, result_timeout, set_slot, write_config};
 use crate::cluster::operation::{StopPoint, SwitchStep};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::permanent_slots::fits_cluster;
@@ -126,16 +126,22 @@ fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     if facts.has_lock && facts.is_primary && cycle.view.status.is_some() {
         return record.end(cycle, None).map(|_| None);
     }
-    if !facts.has_lock && !facts.unlocked || replayed(cycle).is_none() {
+    let (has_lock, acts) = (facts.has_lock, facts.has_lock || facts.unlocked);
+    if record.elapsed(cycle, "") >= result_timeout(cycle) && acts {
+        let error = "no member that has replayed the shutdown checkpoint has been promoted. Start such a member, or \
+                     run patronictl operation --abort to let any member lead, which can lose commits";
+        record.report_delay(cycle, error.to_owned())?;
+    }
+    if !acts || replayed(cycle).is_none() {
         return Ok(None);
     }
     if replayed(cycle) <= checkpoint {
-        if facts.has_lock {
+        if has_lock {
             cycle.release(None)?;
         }
         return Ok(Some(record.held(cycle)));
     }
-    if facts.has_lock && cycle.in_standby_cluster() {
+    if has_lock && cycle.in_standby_cluster() {
         remove_section(cycle)?;
         return record.hold(cycle);
     }
