@@ -75,7 +75,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
 
 /// Warns of the problems and of the restart that a change needs. Returns whether there is a problem.
 async fn check(
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     cluster: &Cluster,
     before: &Map<String, Value>,
     after: &Map<String, Value>,
@@ -85,10 +85,11 @@ async fn check(
     let status = ask::all(context, &leader, "patroni", ask::TIMEOUT).await.first().and_then(|it| it.read::<Value>());
     let version = status.and_then(|status| u32::try_from(status.get("server_version")?.as_u64()?).ok()).map(PgVersion);
     let problems = config_check::problems(before, after, version);
-    problems.iter().for_each(|problem| tracing::warn!("{problem}"));
+    problems.iter().for_each(|problem| context.console.complain(&format!("WARNING: {problem}")));
     let restarts = config_check::restarts(&changed, version).join(", ");
     if !restarts.is_empty() {
-        tracing::warn!("A restart is needed for {restarts}: run patronictl restart --rolling --pending afterwards");
+        let advice = "run patronictl restart --rolling --pending afterwards";
+        context.console.complain(&format!("A restart is needed for {restarts}: {advice}"));
     }
     !problems.is_empty()
 }
