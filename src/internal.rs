@@ -1,5 +1,5 @@
 //! Internal modes that only the program itself starts: the guard, the release of a dead agent's leader lock, the
-//! PgBouncer resumer, and the demo's cleaner.
+//! report of a stop by the guard, the PgBouncer resumer, and the demo's cleaner.
 
 use anyhow::Context;
 use patroni::clients;
@@ -8,9 +8,11 @@ use patroni::cluster::Revision;
 use patroni::config::Config;
 use patroni::config::environment::text_variables;
 use patroni::config::settings::Settings;
-use patroni::dcs::{self, DcsError};
+use patroni::dcs::{self, Dcs, DcsError, StoreEvent};
 use patroni::demo;
-use patroni::fencing::guard::{self, GUARD_COMMAND, GuardLine, GuardProgram, GuardSpec, RELEASE_COMMAND};
+use patroni::fencing::guard::{
+    self, GUARD_COMMAND, GuardLine, GuardProgram, GuardSpec, RELEASE_COMMAND, REPORT_COMMAND,
+};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,6 +22,8 @@ use std::time::Duration;
 const RELEASE_BUDGET: Duration = Duration::from_secs(5);
 const RELEASE_TRIES: usize = 3;
 const BETWEEN_TRIES: Duration = Duration::from_millis(500);
+/// How long the report of a stop waits for an unreachable DCS.
+const REPORT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The guard binary, in the same directory as the agent's.
 const GUARD_PROGRAM: &str = "patroni-guard";
 
@@ -31,6 +35,8 @@ pub fn run() -> Option<ExitCode> {
         guard::run(words).map_err(Into::into)
     } else if first == RELEASE_COMMAND {
         release_leader(words.next(), words.next())
+    } else if first == REPORT_COMMAND {
+        report_fencing(words.next())
     } else if first == clients::RESUMER_COMMAND {
         clients::run_resumer().map_err(Into::into)
     } else if first == demo::CLEANER_COMMAND {
@@ -48,12 +54,7 @@ pub fn run() -> Option<ExitCode> {
 /// the meantime has written a newer version.
 fn release_leader(version: Option<OsString>, config: Option<OsString>) -> anyhow::Result<()> {
     let version = version.and_then(|text| text.to_str()?.parse().ok()).context("the version of the key is missing")?;
-    let config = config.map(PathBuf::from);
-    let (config, _warnings) = Config::load(config.as_deref(), text_variables(), dcs::STORES)?;
-    let settings = config.settings();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build()?;
-    let result = runtime.block_on(async {
-        let store = dcs::connect_as_deputy(&settings, Clock::system())?;
+    as_deputy(config, async |store, _| {
         let mut result = store.release_leader_at(Revision(version), RELEASE_BUDGET).await;
         for _ in 1..RELEASE_TRIES {
             if !matches!(result, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))) {
@@ -67,6 +68,36 @@ fn release_leader(version: Option<OsString>, config: Option<OsString>) -> anyhow
             Err(DcsError::Conflict(_)) => Ok(()),
             other => other.context("the leader key could not be given up"),
         }
+    })
+}
+
+fn report_fencing(config: Option<OsString>) -> anyhow::Result<()> {
+    as_deputy(config, async |store, member| {
+        let report = async {
+            // The event refers to the member's pod, which must be read first.
+            while store.load_now(RELEASE_BUDGET).await.is_err() {
+                tokio::time::sleep(BETWEEN_TRIES).await;
+            }
+            let message = format!("the guard of {member} has stopped PostgreSQL: its agent is frozen or has exited");
+            store.report(&StoreEvent { reason: "Fenced", is_warning: true, message });
+            store.flush_reports().await;
+        };
+        tokio::time::timeout(REPORT_TIMEOUT, report).await.context("the event could not be written")
+    })
+}
+
+/// Runs `work` with a client of the DCS and the name of the member.
+fn as_deputy(
+    config: Option<OsString>,
+    work: impl AsyncFnOnce(&dyn Dcs, &str) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let config = config.map(PathBuf::from);
+    let (config, _warnings) = Config::load(config.as_deref(), text_variables(), dcs::STORES)?;
+    let settings = config.settings();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build()?;
+    let result = runtime.block_on(async {
+        let store = dcs::connect_as_deputy(&settings, Clock::system())?;
+        work(&*store, &settings.name).await
     });
     // Do not wait for a hanging name lookup.
     runtime.shutdown_background();
@@ -100,6 +131,7 @@ pub fn guard_line(
         data_dir: settings.postgresql.data_dir.clone(),
         member: format!("{}/{}", settings.scope, settings.name),
         executable,
+        has_events: settings.store.name() == "kubernetes",
     };
     Ok(GuardLine::new(spec, clock))
 }

@@ -219,6 +219,10 @@ impl Dcs for Measured {
     fn report(&self, event: &StoreEvent) {
         self.inner.report(event);
     }
+
+    async fn flush_reports(&self) {
+        self.inner.flush_reports().await;
+    }
 }
 
 #[cfg(test)]

@@ -206,6 +206,9 @@ pub trait Dcs: Send + Sync {
 
     /// Records an event in the background, if the DCS has an event log (Kubernetes). It may be lost.
     fn report(&self, _event: &StoreEvent) {}
+
+    /// Waits until the reported events are written or given up. The caller sets the timeout.
+    async fn flush_reports(&self) {}
 }
 
 /// Why a DCS client cannot be created.

@@ -116,6 +116,9 @@ fn a_frozen_agent_leaves_no_primary_behind_and_rejoins_when_it_thaws() {
     let new = no_two_primaries(&cluster, old, 40);
     client.wait().unwrap();
     assert!(cluster.nodes[old].log().contains("guard: PostgreSQL is stopped"), "{}", cluster.logs());
+    let event = format!("Fenced: the guard of {} has stopped PostgreSQL", cluster.nodes[old].name);
+    let has_event = |events: Vec<String>| events.iter().any(|it| it.starts_with(&event));
+    cluster.wait("the Kubernetes Event", 20, || cluster.store.events().is_none_or(has_event));
     cluster.nodes[old].agent.signal("CONT");
     cluster.wait_streaming(1, 60);
     assert_eq!(cluster.writable(), [new]);

@@ -118,6 +118,12 @@ impl KubeApi {
         self.shared.state.lock().unwrap().write("default/pods", name, Some(pod));
     }
 
+    /// The reason and message of each Event.
+    pub fn events(&self) -> Vec<String> {
+        let text = |event: &Value| Some(format!("{}: {}", event["reason"].as_str()?, event["message"].as_str()?));
+        self.shared.state.lock().unwrap().objects.values().filter_map(text).collect()
+    }
+
     /// The content of the objects, as the keys of another DCS.
     pub fn keys(&self) -> BTreeMap<String, String> {
         let mut keys = BTreeMap::new();

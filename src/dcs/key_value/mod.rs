@@ -140,6 +140,9 @@ pub trait KeyValueStore: Send + Sync {
     /// See [`super::Dcs::report`].
     fn report(&self, _event: &StoreEvent) {}
 
+    /// See [`super::Dcs::flush_reports`].
+    async fn flush_reports(&self) {}
+
     /// The back end's term for a session.
     fn session_term(&self) -> &'static str {
         "session"

@@ -295,6 +295,10 @@ impl Dcs for KeyValueDcs {
     fn report(&self, event: &StoreEvent) {
         self.store.report(event);
     }
+
+    async fn flush_reports(&self) {
+        self.store.flush_reports().await;
+    }
 }
 
 fn over(expect: Option<Revision>) -> Expect {

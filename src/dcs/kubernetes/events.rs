@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// Further events are dropped while this many are waiting.
@@ -22,13 +22,30 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const ATTEMPTS: u32 = 720;
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// The task is started by the first event.
-#[derive(Default)]
-pub(super) struct Events(Mutex<Option<(mpsc::Sender<Value>, AbortHandle)>>);
+pub(super) struct Events {
+    /// The member whose events these are.
+    member: Option<String>,
+    /// Started by the first event.
+    task: Mutex<Option<(mpsc::Sender<Value>, JoinHandle<()>)>>,
+}
+
+impl Events {
+    pub(super) fn of(member: Option<&str>) -> Self {
+        Self { member: member.map(str::to_owned), task: Mutex::default() }
+    }
+
+    pub(super) async fn flush(&self) {
+        // The task ends when its queue is closed and empty.
+        let task = locked(&self.task).take().map(|(_, task)| task);
+        if let Some(task) = task {
+            task.await.ok();
+        }
+    }
+}
 
 impl Drop for Events {
     fn drop(&mut self) {
-        if let Some((_, task)) = locked(&self.0).take() {
+        if let Some((_, task)) = locked(&self.task).take() {
             task.abort();
         }
     }
@@ -37,13 +54,13 @@ impl Drop for Events {
 impl KubernetesStore {
     /// Returns immediately.
     pub(super) fn queue_event(&self, event: &StoreEvent) {
-        let Some(member) = &self.member else { return };
+        let Some(member) = &self.events.member else { return };
         let Some(pod) = locked(&self.state).pods.get(member).cloned() else { return };
-        let mut task = locked(&self.events.0);
+        let mut task = locked(&self.events.task);
         let (queue, _) = task.get_or_insert_with(|| {
             let (queue, events) = mpsc::channel(QUEUE);
             let path = format!("/api/v1/namespaces/{}/events", segment(&self.namespace));
-            (queue, tokio::spawn(write(Arc::clone(&self.caller), path, events)).abort_handle())
+            (queue, tokio::spawn(write(Arc::clone(&self.caller), path, events)))
         });
         let at = self.caller.clock().wall().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let message = &event.message[..event.message.floor_char_boundary(MAX_MESSAGE_BYTES)];

@@ -93,7 +93,7 @@ pub(super) fn connect(
     let lock_path = format!("{}/{lock}", objects_path(&options.namespace, options.use_endpoints));
     Ok(Box::new(KubernetesStore {
         slice: Slice::new(Arc::clone(&caller), cluster, lock_path, &labels),
-        events: Events::default(),
+        events: Events::of(role.name()),
         keys: place.keys(),
         scope: place.scope.to_owned(),
         member: match role {
@@ -323,6 +323,10 @@ impl KeyValueStore for KubernetesStore {
 
     fn report(&self, event: &StoreEvent) {
         self.queue_event(event);
+    }
+
+    async fn flush_reports(&self) {
+        self.events.flush().await;
     }
 
     fn session_term(&self) -> &'static str {

@@ -21,6 +21,10 @@ use std::time::Duration;
 pub const GUARD_COMMAND: &str = "guard";
 /// The subcommand that releases the leader key for an agent that has exited.
 pub const RELEASE_COMMAND: &str = "release-leader";
+/// The subcommand that records a stop by the guard in the event log of the DCS.
+pub const REPORT_COMMAND: &str = "report-fencing";
+/// This environment variable is set if the DCS has an event log.
+const HAS_EVENTS: &str = "GUARDED_AGENT_EVENTS";
 /// Environment variables with the agent's binary and configuration file. They are not arguments, so that killing
 /// processes by that file name does not match the guard.
 const AGENT_PROGRAM: &str = "GUARDED_AGENT_PROGRAM";

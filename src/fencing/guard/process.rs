@@ -3,7 +3,9 @@
 
 use super::message::{ORDER_SIZE, Order};
 use super::plan::{Seen, Step, View, next};
-use super::{AGENT_CONFIG, AGENT_PROGRAM, FORMER_TITLE, GUARD_COMMAND, RELEASE_COMMAND, TITLE};
+use super::{
+    AGENT_CONFIG, AGENT_PROGRAM, FORMER_TITLE, GUARD_COMMAND, HAS_EVENTS, RELEASE_COMMAND, REPORT_COMMAND, TITLE,
+};
 use crate::clock::Clock;
 use crate::fencing::kill::Target;
 use crate::fencing::say;
@@ -19,7 +21,7 @@ use rustix::time::{
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Maximum number of passes that kill leftover server processes.
@@ -93,6 +95,7 @@ pub fn run(words: impl Iterator<Item = OsString>) -> std::io::Result<()> {
         order: Order::default(),
         server: None,
         server_gone: false,
+        reporter: None,
     }
     .run();
     Ok(())
@@ -114,13 +117,17 @@ struct Guard {
     server: Option<Target>,
     /// The order's postmaster exited before it could be opened.
     server_gone: bool,
+    /// The process that reports the last stop, until it has exited.
+    reporter: Option<Child>,
 }
 
 impl Guard {
     fn run(mut self) {
         loop {
             self.take_orders();
-            match next(&self.view()) {
+            self.reporter.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+            let view = self.view();
+            match next(&view) {
                 Step::Wait(until) => self.sleep(until),
                 Step::Stop => {
                     let stopped = self.stop_server();
@@ -135,6 +142,10 @@ impl Guard {
                     self.order.deadline = 0;
                     if self.agent_gone() && !self.replaced() {
                         self.release();
+                    }
+                    // The agent reports a stop by its own fence.
+                    if view.postmaster == Seen::Runs && std::env::var_os(HAS_EVENTS).is_some() {
+                        self.reporter = run_agent(&[REPORT_COMMAND]);
                     }
                 }
                 Step::CleanUp => {
@@ -261,15 +272,7 @@ impl Guard {
 
     /// Starts the agent's binary to release the leader key, without waiting for it.
     fn release(&self) {
-        let program = std::env::var_os(AGENT_PROGRAM).filter(|_| self.order.key != 0);
-        let Some(program) = program else { return say(NOT_RELEASED) };
-        let mut command = Command::new(program);
-        command
-            .arg(RELEASE_COMMAND)
-            .arg(self.order.key.to_string())
-            .args(std::env::var_os(AGENT_CONFIG))
-            .stdin(Stdio::null());
-        if command.spawn().is_err() {
+        if self.order.key == 0 || run_agent(&[RELEASE_COMMAND, &self.order.key.to_string()]).is_none() {
             say(NOT_RELEASED);
         }
     }
@@ -321,6 +324,12 @@ fn is_guard_of(words: &[Vec<u8>], data_dir: &Path, member: &OsStr) -> bool {
             || title == FORMER_TITLE.as_bytes() && word == expected.as_bytes()
     };
     command == GUARD_COMMAND.as_bytes() && is(its_dir, data_dir.as_os_str()) && is(its_member, member)
+}
+
+/// Starts the agent's binary with these arguments and its configuration file, and does not wait for it.
+fn run_agent(arguments: &[&str]) -> Option<Child> {
+    let mut command = Command::new(std::env::var_os(AGENT_PROGRAM)?);
+    command.args(arguments).args(std::env::var_os(AGENT_CONFIG)).stdin(Stdio::null()).spawn().ok()
 }
 
 fn nanos(moment: Mono) -> u64 {

@@ -44,6 +44,7 @@ fn the_end_of_an_agent_is_noticed_without_pidfd() {
         order: Order::default(),
         server: None,
         server_gone: false,
+        reporter: None,
     };
     let guarding = std::thread::spawn(move || guard.run());
     std::thread::sleep(Duration::from_millis(50));

@@ -1,6 +1,6 @@
 //! The command line and environment of a guard.
 
-use super::{AGENT_CONFIG, AGENT_PROGRAM, GUARD_COMMAND, TITLE};
+use super::{AGENT_CONFIG, AGENT_PROGRAM, GUARD_COMMAND, HAS_EVENTS, TITLE};
 use crate::sys::ProcessStat;
 use crate::sys::guarding::escape_argument;
 use std::ffi::OsStr;
@@ -39,6 +39,8 @@ pub struct GuardSpec {
     pub member: String,
     /// The file name of the postgres binary, used until a running postmaster shows the actual one.
     pub executable: String,
+    /// Whether the DCS has an event log.
+    pub has_events: bool,
 }
 
 impl GuardSpec {
@@ -51,6 +53,7 @@ impl GuardSpec {
             .env(AGENT_PROGRAM, &self.agent)
             .env_remove(AGENT_CONFIG)
             .envs(self.config.iter().map(|file| (AGENT_CONFIG, file)));
+        command.env_remove(HAS_EVENTS).envs(self.has_events.then_some((HAS_EVENTS, "1")));
         command.stdout(Stdio::null());
         command
     }

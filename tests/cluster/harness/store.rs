@@ -150,6 +150,11 @@ impl Store {
         }
     }
 
+    /// The reason and message of each Kubernetes Event. `None` for another DCS.
+    pub fn events(&self) -> Option<Vec<String>> {
+        if let Endpoint::Kubernetes(api) = &self.place { Some(api.events()) } else { None }
+    }
+
     /// Kubernetes API requests since the last call, by method and resource. Empty for another DCS.
     pub fn api_requests(&self) -> BTreeMap<String, u64> {
         if let Endpoint::Kubernetes(api) = &self.place { api.requests() } else { BTreeMap::new() }
