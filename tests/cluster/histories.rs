@@ -250,6 +250,32 @@ fn a_diverged_former_primary_is_not_offered_before_it_is_rewound() {
     expect_rewind(&cluster, A, "lost", "first:1");
 }
 
+/// With the list `*`, any standby that connects confirms commits.
+#[test]
+fn a_former_primary_that_is_not_rewound_confirms_no_commit() {
+    let dcs =
+        json!({"synchronous_mode": true, "synchronous_mode_strict": true, "postgresql": {"use_pg_rewind": false}});
+    let Some(mut cluster) = start("unrewound", 2, dcs) else { return };
+    stall_stream(&cluster, B);
+    let local = "SET synchronous_commit = local; INSERT INTO t SELECT 'lost' FROM generate_series(1, 20000)";
+    cluster.nodes[A].sql(local).unwrap();
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "first:1");
+    let (dir, port) = (cluster.dir.clone(), cluster.nodes[B].pg_port);
+    let commit = format!("psql -X -h {} -p {port} -U postgres -c \"INSERT INTO t VALUES ('new')\"", dir.display());
+    let client = std::thread::spawn(move || shell(&dir, &commit));
+    let waits = |node: &Node| node.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").unwrap();
+    cluster.wait("the waiting commit", 20, || waits(&cluster.nodes[B]) == "1");
+    cluster.nodes[A].start();
+    cluster.wait("the refusal", 60, || {
+        assert!(!client.is_finished(), "the commit was confirmed\n{}", cluster.logs());
+        cluster.nodes[A].log().matches("Not connecting to postgres-1").count() >= 2
+    });
+    assert_eq!(cluster.nodes[A].send("POST", "/reinitialize", &json!({"force": true})).code, 200);
+    wait_rows(&cluster, A, "first:1 new:1");
+    assert_eq!(client.join().unwrap().0, 0);
+}
+
 /// The guards of a member. Their command line has the data directory with "patroni" escaped.
 fn guards(node: &Node) -> Vec<u32> {
     let (_, suffix) = node.data_dir.to_str().unwrap().rsplit_once("patroni").unwrap();

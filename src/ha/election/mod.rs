@@ -279,7 +279,7 @@ impl<'a> Election<'a> {
         // The former leader has had `primary_start_timeout` already.
         let has_had_time = self.is_former_leader(&peer.name) && winner.peer.evidence() >= peer.evidence();
         let is_starting = match peer.reachable {
-            true => peer.replays_own_wal && self.mode() == SynchronousMode::Off && peer.name != winner.peer.name,
+            true => peer.replays_own_wal && peer.name != winner.peer.name,
             false => !has_had_time,
         };
         is_starting

@@ -50,13 +50,19 @@ pub(super) fn is_superseded(cycle: &Cycle<'_>) -> bool {
     may_rewind && !facts.paused && !facts.has_lock && server.facts.control.as_ref().is_some_and(is_behind)
 }
 
+/// The end of this standby's WAL, with its last known timeline if it does not stream.
+pub(super) fn own_end(cycle: &Cycle<'_>, status: &NodeStatus) -> WalEnd {
+    let end = status.wal_end();
+    WalEnd {
+        timeline: end.timeline().or(cycle.memory.last_timeline.max(super::poll::checkpoint_timeline(cycle))),
+        ..end
+    }
+}
+
 /// Whether the DCS shows that this running standby has left the cluster's history.
 fn is_off_lineage(cycle: &Cycle<'_>) -> bool {
-    let is_off = |status: &NodeStatus| {
-        let end = status.wal_end();
-        let timeline = end.timeline().or(cycle.memory.last_timeline.max(super::poll::checkpoint_timeline(cycle)));
-        status.in_recovery && cycle.cluster.lineage().locate(WalEnd { timeline, ..end }).is_none()
-    };
+    let is_off =
+        |status: &NodeStatus| status.in_recovery && cycle.cluster.lineage().locate(own_end(cycle, status)).is_none();
     !cycle.in_standby_cluster() && !cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(is_off)
 }
 

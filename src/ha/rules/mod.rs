@@ -17,6 +17,7 @@ mod leader;
 mod long_action;
 mod member_key;
 mod missing_wal;
+mod new_leader;
 mod operation;
 mod pause;
 mod poll;

@@ -1,11 +1,11 @@
 //! Starts a server that is down.
 
-use super::{candidates, demote, diverged};
+use super::{candidates, demote, diverged, new_leader};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{Job, Rule, upstream};
+use crate::ha::{Job, Rule};
 
 /// Checks the result of a start attempt, in the first cycle after it.
 pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
@@ -140,7 +140,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
         } else if cycle.in_standby_cluster() && cycle.facts.unlocked {
             rule = Rule::StartingBehindRemote;
         }
-        (rule, upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new))
+        (rule, new_leader::upstream_at_start(cycle))
     };
     if let Some(moment) = diverged::too_early(cycle) {
         cycle.wake_at(moment);

@@ -1,6 +1,6 @@
 //! Makes a standby follow its upstream.
 
-use super::{abandoned, cut_off, demote, diverged, slots, sync, timelines};
+use super::{abandoned, cut_off, demote, diverged, new_leader, slots, sync, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -126,7 +126,7 @@ fn resume_replay(cycle: &mut Cycle<'_>) {
 }
 
 /// Compares and applies the recovery settings. Slots and the local timeline are handled in the same batch. Returns
-/// whether the settings were changed.
+/// whether the settings were changed, or that has to wait.
 fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, Stop> {
     let whom = whom.map(Box::new);
     let mut questions = vec![Command::CheckRecovery { upstream: whom.clone() }];
@@ -143,6 +143,12 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
             _ => {}
         }
     }
+    let changes = wanted.is_some_and(|(change, _)| change);
+    if whom.as_deref().is_some_and(|whom| changes && new_leader::must_wait(cycle, whom)) {
+        keep_or_become_replica(cycle);
+        return Ok(true);
+    }
+    cycle.memory.sync.unconnected = None;
     // The configuration files of a server that was already running are rewritten once.
     let adopt = !cycle.memory.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
     if let Some((change, restart)) = wanted

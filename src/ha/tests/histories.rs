@@ -343,6 +343,15 @@ fn no_standby_catches_up_from_a_member_that_may_have_wal_beyond_the_switch_point
 }
 
 #[test]
+fn a_synchronous_standby_waits_for_a_member_that_still_replays_a_newer_timeline() {
+    for (replays_own_wal, expected) in [(true, NOT_FIRST), (false, WON)] {
+        let c = PeerStatus { newest_timeline: Some(Timeline(2)), replays_own_wal, ..peer("c", 900) };
+        let world = world().peer(c).change(|w| w.own_timeline = Some(1));
+        assert_eq!(run(&published(synchronous(On, 1000, 1000), 1000), &world).sentence(), expected);
+    }
+}
+
+#[test]
 fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
     let after = |guard| {
         let led = cluster().leader("b").member_with("b", |m| m.data.guard = guard).cluster.ok();
@@ -425,4 +434,46 @@ fn wal_beyond_an_unpublished_switch_point_does_not_hide_a_lag() {
     does(standby(Some((Timeline(2), Lsn(900)))), world(), WON, Some(JobKind::Promote));
     // A later leader has changed `history` and has left the entry in the key.
     does(standby(Some((Timeline(1), Lsn(400)))), world(), WON, Some(JobKind::Promote));
+}
+
+/// Whether this standby is pointed at the leader `b` in a synchronous mode.
+fn connects(view: View) -> bool {
+    let view = view.change(|v| v.global.synchronous_mode = On);
+    let course = run(&view, &world().change(|w| w.recovery = Some((true, false))));
+    course.all().any(|command| match command {
+        Command::ReloadRecovery { upstream, .. } | Command::StartJob(Job::Follow { upstream, .. }) => {
+            upstream.is_some()
+        }
+        _ => false,
+    })
+}
+
+#[test]
+fn a_standby_connects_only_to_a_leader_that_has_all_its_wal() {
+    let leader = |role, timeline| {
+        cluster()
+            .leader("b")
+            .member_with("b", |b| (b.data.role, b.data.timeline) = (Some(role), Some(Timeline(timeline))))
+    };
+    let (elected, unpublished) = (|| leader(Role::Replica, 1), || leader(Role::Primary, 2));
+    let promoted = || published(unpublished(), 1000);
+    let receiving = |view: View| view.change(|v| v.status.as_mut().unwrap().receive_lsn = Some(Lsn(1100)));
+    assert!(connects(elected().replica(1000)) && !connects(elected().replica(1001)));
+    assert!(connects(leader(Role::Primary, 1).replica(5000)), "the leader's key is old");
+    assert!(!connects(unpublished().replica(900)));
+    assert!(connects(promoted().replica(1000)) && !connects(promoted().replica(1001)));
+    assert!(connects(receiving(promoted().replica(1000))) && !connects(receiving(promoted().replica(900))));
+    assert!(!connects(promoted().replica(900).change(|v| v.status.as_mut().unwrap().replays_own_wal = true)));
+
+    let stopped = |view: View, state| view.down(state).change(|v| v.global.use_pg_rewind = false);
+    assert!(connects(stopped(leader(Role::Primary, 1), ControlState::ShutDownInRecovery)));
+    assert!(!connects(stopped(promoted(), ControlState::ShutDownInRecovery)));
+    assert!(!connects(stopped(promoted(), ControlState::InProduction)));
+    assert!(connects(stopped(promoted(), ControlState::ShutDown)));
+    assert!(!connects(stopped(published(unpublished(), 900), ControlState::ShutDown)));
+
+    let waited = |view: View, lsn| {
+        view.replica(lsn).change(|v| v.memory.sync.unconnected = Some((v.now - secs(30), Some(Lsn(lsn)))))
+    };
+    assert!(connects(waited(unpublished(), 900)) && !connects(waited(promoted(), 1001)));
 }
