@@ -57,8 +57,8 @@ pub use member::{
 };
 pub use name_set::NameSet;
 pub use node::{
-    CallbackEvent, ControlData, ControlState, DataDir, NodeStatus, PeerStatus, Postmaster, Readiness,
-    ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Unfinished, Upstream, WalFlush,
+    CallbackEvent, CommitWait, ControlData, ControlState, DataDir, NodeStatus, PeerStatus, Postmaster, ProcessStarts,
+    Readiness, ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Unfinished, Upstream, WalFlush,
     WalReceiver,
 };
 pub use operation::Operation;

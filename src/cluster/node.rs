@@ -54,6 +54,31 @@ pub struct NodeStatus {
     /// The WAL senders whose standbys have stopped confirming while another standby is ahead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stalled_senders: Vec<i32>,
+    /// When the oldest statement began that waits for a synchronous standby (10+).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_sync_wait: Option<Wall>,
+    /// The last period in which no synchronous standby confirmed the commits that waited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit_wait: Option<CommitWait>,
+    /// When a primary's background processes started (10+).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process_starts: Option<ProcessStarts>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitWait {
+    pub since: Wall,
+    /// `None`: commits are still blocked.
+    pub until: Option<Wall>,
+}
+
+/// The postmaster replaces these processes after a backend has crashed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessStarts {
+    /// From PostgreSQL 15 on, it starts before crash recovery.
+    pub checkpointer: Wall,
+    /// It starts after recovery.
+    pub wal_writer: Option<Wall>,
 }
 
 /// The state of a primary's most recent WAL.
@@ -95,6 +120,24 @@ impl NodeStatus {
             "remote_write" => row.write_lsn,
             _ => row.flush_lsn,
         }
+    }
+
+    /// The position up to which enough synchronous standbys have confirmed commits, which is the write position if
+    /// none is needed. `None`: too few are connected.
+    #[must_use]
+    pub fn confirmed(&self) -> Option<Lsn> {
+        let needed = super::sync_list::parse(&self.synchronous_standby_names).map_or(0, |listed| listed.num);
+        let Some(last) = needed.checked_sub(1) else { return Some(self.write_lsn) };
+        let rows = self.replication.iter().filter(|row| row.is_synchronous());
+        let mut positions: Vec<Lsn> = rows.map(|row| self.confirmed_by(row).unwrap_or_default()).collect();
+        positions.sort_unstable_by_key(|lsn| std::cmp::Reverse(*lsn));
+        positions.get(last).copied()
+    }
+
+    /// Whether a primary has WAL that its synchronous standbys have not confirmed.
+    #[must_use]
+    pub fn awaits_confirmation(&self) -> bool {
+        !self.in_recovery && self.confirmed() < Some(self.write_lsn)
     }
 }
 

@@ -69,6 +69,7 @@ mod tests {
             no_clients: false,
             last_stop: None,
             recovered_until: None,
+            last_wal_write: None,
         }
     }
 

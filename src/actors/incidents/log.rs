@@ -1,8 +1,7 @@
 //! This member's copy of the notes of all members, in memory and in a file.
 
-use super::witness::Witness;
 use crate::api::own_metrics;
-use crate::diagnosis::incident::{Note, incidents, merge, parse_notes};
+use crate::diagnosis::incident::{Note, Witness, incidents, merge, parse_notes};
 use crate::ha::{Finish, View};
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -74,7 +73,8 @@ impl IncidentLog {
     pub fn cycle(&self, view: &View, finish: &Finish) {
         let leader = view.cluster.as_ref().ok().map(|cluster| cluster.leader_name().map(ToString::to_string));
         let mut state = self.state();
-        let notes = state.witness.cycle(view, finish);
+        let State { witness, notes, .. } = &mut *state;
+        let notes = witness.cycle(view, finish, notes);
         // After a start or a network partition, this member may have missed notes.
         let has_moved = std::mem::replace(&mut state.leader, leader.clone()) != leader && leader.flatten().is_some();
         drop(state);
@@ -117,5 +117,36 @@ impl IncidentLog {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::journal::replay::tests::record;
+    use crate::cluster::{NodeStatus, Postmaster, Role};
+    use crate::diagnosis::incident::Fact;
+    use crate::ha::{Job, JobEnd, JobId, JobResult, Outcome};
+    use std::time::Duration;
+
+    #[test]
+    fn writes_do_not_resume_at_an_earlier_restart_of_the_standby() {
+        let (log, record) = (IncidentLog::open(None), record(1, Outcome::Ok));
+        let (mut view, finish) = (record.view, record.finish);
+        let job = Job::Restart { timeout: None };
+        view.server.ended = vec![JobEnd { id: JobId(1), job, result: JobResult::Done, at: view.now }];
+        (view.server.role, view.server.job) = (Role::Replica, None);
+        view.server.facts.postmaster = Some(Postmaster { pid: 1, start_ticks: 1 });
+        view.status = Some(NodeStatus { in_recovery: true, ..NodeStatus::default() });
+        log.cycle(&view, &finish);
+
+        // A cycle can see the promoted server before the end of the job.
+        let later = Duration::from_mins(1);
+        (view.now, view.wall) = (view.now + later, view.wall + later);
+        (view.server.ended, view.server.role) = (Vec::new(), Role::Promoted);
+        view.status = Some(NodeStatus::default());
+        log.cycle(&view, &finish);
+        let resumed = log.notes().into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
+        assert_eq!(resumed.map(|note| note.at), Some(view.wall));
     }
 }

@@ -3,7 +3,6 @@
 
 mod log;
 mod webhook;
-mod witness;
 
 pub use log::IncidentLog;
 

@@ -6,6 +6,7 @@ use crate::api::{Gateway, own_metrics};
 use crate::config::Settings;
 use crate::diagnosis::incident::{Fact, Incident, Note, incidents};
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
+use crate::types::Wall;
 use crate::types::address::UrlParts;
 use crate::types::conn_url::decode_lossy;
 use serde_json::{Value, json};
@@ -21,18 +22,21 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before each attempt, in seconds.
 const ATTEMPTS: [u64; 5] = [0, 1, 2, 8, 30];
 
-/// Reports the incidents that this member has ended.
+/// Reports the incidents whose end this member has noted.
 pub(super) async fn report_incidents(log: Arc<IncidentLog>, gateway: Arc<dyn Gateway>) {
     let mut changed = log.changed.subscribe();
     loop {
         changed.mark_unchanged();
         let (settings, now) = (Arc::clone(&gateway.snapshot().settings), gateway.clock().wall());
-        let next = incidents(&log.notes()).into_iter().find_map(|incident| {
-            let is_open = !incident.is_reported && incident.new_leader.as_ref() == Some(&settings.name);
-            let ended_at = incident.ended_at.filter(|_| is_open)?;
+        let notes = log.notes();
+        let is_due = |end: &Wall| notes.iter().all(|note| note.fact != Fact::Reported { resumed_at: *end });
+        let next = incidents(&notes).into_iter().find_map(|incident| {
+            let ended_at =
+                incident.ended_at.filter(|end| incident.reporter.as_ref() == Some(&settings.name) && is_due(end))?;
             let age = Duration::try_from(now.duration_since(ended_at)).unwrap_or_default();
             (age < MAX_AGE).then_some((incident, ended_at, DELAY.saturating_sub(age)))
         });
+        drop(notes);
         match next {
             None => drop(changed.changed().await),
             Some((.., left)) if !left.is_zero() => drop(timeout(left, changed.changed()).await),

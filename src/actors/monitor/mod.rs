@@ -1,5 +1,6 @@
 //! The PostgreSQL monitor: owns the status query, whose result concurrent requests share. It also polls a primary whose
-//! synchronous standby could stall, and wakes the coordinator when one does.
+//! synchronous standby could stall, and wakes the coordinator when one does. While commits are blocked, it polls to date
+//! the end of that outage.
 
 pub mod checkup;
 #[cfg(test)]
@@ -10,6 +11,7 @@ use super::monitor::checkup::Waiters;
 use crate::clock::Clock;
 use crate::cluster::{NodeStatus, ServerCheckup};
 use crate::ha::sync::stalls::Stalls;
+use crate::ha::sync::waits::Waits;
 use crate::postgres::{PgError, PostgresControl};
 use crate::types::Mono;
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle};
@@ -39,6 +41,7 @@ pub struct PostgresMonitor {
     complaint: Option<String>,
     waiters: Waiters,
     stalls: Stalls,
+    waits: Waits,
     next_poll: Option<SpawnHandle>,
     coordinator: Option<Recipient<Wake>>,
 }
@@ -73,6 +76,7 @@ impl PostgresMonitor {
             complaint: None,
             waiters: Waiters::default(),
             stalls: Stalls::default(),
+            waits: Waits::default(),
             next_poll: None,
             coordinator: None,
         }
@@ -84,7 +88,7 @@ impl PostgresMonitor {
         Self { coordinator: Some(coordinator), ..self }
     }
 
-    /// Marks the stalled standbys in `status` and schedules the next poll.
+    /// Marks the stalled standbys and blocked commits in `status` and schedules the next poll.
     fn watch_standbys(&mut self, status: &mut NodeStatus, context: &mut Context<Self>) {
         let now = self.clock.mono();
         if self.stalls.note(status, now)
@@ -95,7 +99,8 @@ impl PostgresMonitor {
         if let Some(planned) = self.next_poll.take() {
             context.cancel_future(planned);
         }
-        self.next_poll = self.stalls.next_poll(status, now).map(|delay| {
+        let delays = [self.stalls.next_poll(status, now), self.waits.note(status, self.clock.wall())];
+        self.next_poll = delays.into_iter().flatten().min().map(|delay| {
             context.run_later(delay, |monitor, context| {
                 monitor.next_poll = None;
                 monitor.join(context);

@@ -1,7 +1,7 @@
 //! The notes of one incident, and the conclusions from them.
 
 use super::note::{Cause, Fact, Note, Resumed, Vacancy};
-use super::{Incident, Loss, Other};
+use super::{Incident, Loss, Other, seconds_between};
 use crate::types::{Lsn, Timeline, Wall};
 use jiff::SignedDuration;
 
@@ -50,6 +50,14 @@ impl<'n> Draft<'n> {
         })
     }
 
+    /// The outage during which the old leader stopped.
+    fn blocked(&self) -> Option<(Wall, Cause)> {
+        self.of_old_leader().find_map(|note| match note.fact {
+            Fact::Blocked { cause } => Some((note.at, cause)),
+            _ => None,
+        })
+    }
+
     fn vacancies(&self) -> impl Iterator<Item = &'n Vacancy> {
         self.notes.iter().filter_map(|note| match &note.fact {
             Fact::Vacancy(vacancy) if Some(vacancy.leader.as_str()) == self.old_leader() => Some(vacancy),
@@ -67,12 +75,13 @@ impl<'n> Draft<'n> {
     pub fn finish(&self) -> Option<Incident> {
         let (resumed, ended_at) = (self.resumed(), self.end.map(|(note, ..)| note.at));
         let new_leader = self.end.map(|(_, name, _)| name);
-        let cause =
-            self.stop().map(|(_, cause, _)| cause).or(resumed.and_then(|it| it.cause)).unwrap_or(Cause::LeaderLost);
+        // Blocked commits do not stop a leader, but a crash recovery that takes too long does.
+        let crash = self.blocked().map(|(_, cause)| cause).filter(|cause| *cause == Cause::BackendCrash);
+        let reported = crash.or(self.stop().map(|(_, cause, _)| cause));
+        let cause = reported.or(resumed.and_then(|it| it.cause)).unwrap_or(Cause::LeaderLost);
         let has_writes = resumed.is_none_or(|resumed| !resumed.is_standby);
         let stopped = self.writes_stopped(ended_at);
         let writes_resumed_at = ended_at.filter(|_| has_writes);
-        let downtime = stopped.zip(writes_resumed_at).map(|((from, _), to)| to.duration_since(from).as_millis().max(0));
         let first = self.notes.iter().find(|note| matches!(note.fact, Fact::Stopped { .. } | Fact::Vacancy(_)));
         let next = match new_leader {
             None => "There is no new leader yet.".to_owned(),
@@ -96,12 +105,12 @@ impl<'n> Draft<'n> {
             timeline: self.end.map(|(.., timeline)| timeline),
             writes_stopped_at: stopped.map(|(at, _)| at),
             writes_resumed_at,
-            downtime_seconds: downtime.and_then(|ms| u32::try_from(ms).ok()).map(|ms| f64::from(ms) / 1000.0),
+            downtime_seconds: stopped.zip(writes_resumed_at).and_then(|((from, _), to)| seconds_between(from, to)),
             downtime_is_estimate: stopped.is_none_or(|(_, it)| it) || resumed.is_none_or(|it| it.is_estimate),
             wal_lost: self.loss(),
             others: others.map(|(member, reason)| Other { member: member.clone(), reason: reason.clone() }).collect(),
             redundant_at: self.notes.iter().find(|note| note.fact == Fact::Redundant).map(|note| note.at),
-            is_reported: self.notes.iter().any(|note| matches!(note.fact, Fact::Reported { .. })),
+            reporter: self.end.map(|(note, ..)| note.member.clone()),
         })
     }
 
@@ -119,9 +128,11 @@ impl<'n> Draft<'n> {
 
     /// The time, and whether it is an estimate.
     fn writes_stopped(&self, ended_at: Option<Wall>) -> Option<(Wall, bool)> {
-        let latest = |field: fn(&Vacancy) -> Option<Wall>| {
-            self.vacancies().filter_map(field).filter(|at| ended_at.is_none_or(|end| *at < end)).max()
-        };
+        let is_in_time = |at: &Wall| ended_at.is_none_or(|end| *at < end);
+        if let Some((at, _)) = self.blocked().filter(|(at, _)| is_in_time(at)) {
+            return Some((at, true));
+        }
+        let latest = |field: fn(&Vacancy) -> Option<Wall>| self.vacancies().filter_map(field).filter(is_in_time).max();
         let last_commit = latest(|vacancy| vacancy.last_commit);
         match self.stop() {
             Some((at, cause, _)) => {
@@ -130,7 +141,14 @@ impl<'n> Draft<'n> {
                 Some(earlier.map_or((at, false), |commit| (commit, true)))
             }
             None => {
-                let seen = last_commit.max(latest(|vacancy| vacancy.last_streamed));
+                // An asynchronous primary can commit long after its standbys have stopped receiving.
+                let is_asynchronous = self.resumed().is_some_and(|resumed| !resumed.is_synchronous);
+                let writes = self.of_old_leader().filter_map(|note| match note.fact {
+                    Fact::Ended { last_write, .. } => last_write.filter(|_| is_asynchronous),
+                    _ => None,
+                });
+                let seen =
+                    last_commit.max(latest(|vacancy| vacancy.last_streamed)).max(writes.filter(is_in_time).max());
                 Some((seen.or_else(|| latest(|vacancy| vacancy.earliest))?, true))
             }
         }
@@ -153,7 +171,7 @@ impl<'n> Draft<'n> {
     /// How much WAL the old leader has after this position, if it has reported its end.
     fn beyond(&self, from: Timeline, switch: Lsn) -> Option<u64> {
         let ends = self.of_old_leader().filter_map(|note| match note.fact {
-            Fact::Ended { timeline, lsn, after_crash } if timeline == from => Some((lsn, after_crash)),
+            Fact::Ended { timeline, lsn, after_crash, .. } if timeline == from => Some((lsn, after_crash)),
             _ => None,
         });
         let (lsn, after_crash) = ends.max()?;

@@ -2,10 +2,13 @@
 
 mod draft;
 mod note;
+mod outage;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 pub use note::{Cause, Fact, Note, Resumed, Vacancy, merge, parse_notes};
+pub use witness::Witness;
 
 use super::units::bytes;
 use crate::types::{Timeline, Wall};
@@ -32,9 +35,9 @@ pub struct Incident {
     pub wal_lost: Loss,
     pub others: Vec<Other>,
     pub redundant_at: Option<Wall>,
-    /// Whether its new leader has passed it on.
+    /// The member that counts and posts it: the author of the note that ended it.
     #[serde(skip)]
-    pub is_reported: bool,
+    pub reporter: Option<String>,
 }
 
 /// The WAL that the old leader had and the new one lacks.
@@ -76,15 +79,24 @@ impl Incident {
     }
 }
 
+fn seconds_between(from: Wall, to: Wall) -> Option<f64> {
+    u32::try_from(to.duration_since(from).as_millis().max(0)).ok().map(|milliseconds| f64::from(milliseconds) / 1000.0)
+}
+
 /// The incidents of these sorted notes, oldest first.
 #[must_use]
 pub fn incidents(notes: &[Note]) -> Vec<Incident> {
     let mut story = Story::default();
     notes.iter().for_each(|note| story.add(note, notes));
-    let Story { mut closed, open } = story;
+    let Story { mut closed, mut open, blocked } = story;
     // The notes of the oldest one may be incomplete.
     closed.drain(..usize::from(notes.len() >= note::MAX_NOTES).min(closed.len()));
-    closed.iter().chain(Some(&open).filter(|open| open.has_begun())).filter_map(Draft::finish).collect()
+    let mut all: Vec<Incident> = closed.iter().filter_map(Draft::finish).collect();
+    all.extend(notes.iter().filter(|note| matches!(note.fact, Fact::Unblocked { .. })).filter_map(outage::incident));
+    all.sort_by_key(|incident| incident.ended_at);
+    open.notes.extend(blocked);
+    all.extend(if open.has_begun() { open.finish() } else { blocked.and_then(outage::incident) });
+    all
 }
 
 #[derive(Default)]
@@ -92,6 +104,8 @@ struct Story<'n> {
     closed: Vec<Draft<'n>>,
     /// Collects the notes until a member leads again.
     open: Draft<'n>,
+    /// The beginning of an outage that has not ended. If the leader stops meanwhile, both are one incident.
+    blocked: Option<&'n Note>,
 }
 
 impl<'n> Story<'n> {
@@ -99,7 +113,14 @@ impl<'n> Story<'n> {
         let author = note.member.as_str();
         match &note.fact {
             Fact::Requested { .. } => self.open.notes.push(note),
-            Fact::Stopped { timeline, .. } => self.about(author, *timeline).push_about(author, *timeline, note),
+            Fact::Blocked { .. } => self.blocked = Some(note),
+            Fact::Unblocked { .. } => drop(self.blocked.take_if(|blocked| blocked.member == author)),
+            Fact::Stopped { timeline, .. } => {
+                let blocked = self.blocked.take_if(|blocked| blocked.member == author);
+                let draft = self.about(author, *timeline);
+                draft.notes.extend(blocked);
+                draft.push_about(author, *timeline, note);
+            }
             Fact::Vacancy(Vacancy { leader, timeline, .. }) => {
                 self.about(leader, *timeline).push_about(leader, *timeline, note);
             }
@@ -115,13 +136,11 @@ impl<'n> Story<'n> {
                     self.close(note, leader, *timeline);
                 }
             }
-            Fact::Redundant | Fact::Reported { .. } => {
-                let is_meant = |draft: &&mut Draft<'n>| match note.fact {
-                    Fact::Reported { resumed_at } => draft.end.is_some_and(|(end, ..)| end.at == resumed_at),
-                    _ => draft.end.is_some_and(|(_, leader, _)| leader == author),
-                };
+            Fact::Redundant => {
+                let is_meant = |draft: &&mut Draft<'n>| draft.end.is_some_and(|(_, leader, _)| leader == author);
                 self.closed.iter_mut().rev().find(is_meant).into_iter().for_each(|draft| draft.notes.push(note));
             }
+            Fact::Reported { .. } => {}
         }
     }
 
@@ -137,6 +156,7 @@ impl<'n> Story<'n> {
     }
 
     fn close(&mut self, note: &'n Note, leader: &'n str, timeline: Timeline) {
+        self.open.notes.extend(self.blocked.take());
         self.closed.push(Draft { end: Some((note, leader, timeline)), ..std::mem::take(&mut self.open) });
     }
 }

@@ -31,11 +31,22 @@ pub enum Fact {
     /// The DCS shows a running leader again. This matters if that member takes no notes.
     Observed { leader: String, timeline: Timeline },
     /// The author's former primary has no commit at or after `lsn`, where its shutdown begins.
-    Ended { timeline: Timeline, lsn: Lsn, after_crash: bool },
+    Ended {
+        timeline: Timeline,
+        lsn: Lsn,
+        after_crash: bool,
+        /// When it last wrote WAL before the crash.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        last_write: Option<Wall>,
+    },
     /// A standby streams from the author again.
     Redundant,
     /// The author has counted the incident that it ended at this time, and passed it to the webhook.
     Reported { resumed_at: Wall },
+    /// The author's primary completes no commits, although its postmaster runs.
+    Blocked { cause: Cause },
+    /// It completes commits again. An outage between two cycles has only this note.
+    Unblocked { cause: Cause, timeline: Timeline, since: Wall },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -72,7 +83,7 @@ pub struct Resumed {
     pub furthest: Option<Lsn>,
 }
 
-/// Why a leader stopped.
+/// Why writes stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
@@ -91,11 +102,13 @@ pub enum Cause {
     DcsUnreachable,
     LockLost,
     LeaderLost,
+    BackendCrash,
+    CommitsBlocked,
 }
 
 impl Cause {
     /// Each with its name in JSON and in metrics, and what happened to the old leader.
-    pub const ALL: [(Self, &'static str, &'static str); 15] = [
+    pub const ALL: [(Self, &'static str, &'static str); 17] = [
         (Self::Switchover, "switchover", "handed over in a switchover"),
         (Self::ManualFailover, "manual_failover", "stepped down for a manual failover"),
         (Self::Restart, "restart", "restarted PostgreSQL on request"),
@@ -111,6 +124,12 @@ impl Cause {
         (Self::DcsUnreachable, "dcs_unreachable", "stepped down, because it could not reach the DCS"),
         (Self::LockLost, "lock_lost", "stepped down, because it had lost the leader lock"),
         (Self::LeaderLost, "leader_lost", "was lost without a report: its host, network or agent has probably failed"),
+        (Self::BackendCrash, "backend_crash", "ran crash recovery, because a PostgreSQL process had crashed"),
+        (
+            Self::CommitsBlocked,
+            "commits_blocked",
+            "could not complete commits, because no synchronous standby confirmed them",
+        ),
     ];
 
     fn words(self) -> (&'static str, &'static str) {

@@ -32,7 +32,7 @@ fn resumed(seconds: i64, member: &str, timeline: u32) -> Note {
 }
 
 fn ended(seconds: i64, lsn: u64, after_crash: bool) -> Note {
-    note(seconds, "a", Fact::Ended { timeline: Timeline(1), lsn: Lsn(lsn), after_crash })
+    note(seconds, "a", Fact::Ended { timeline: Timeline(1), lsn: Lsn(lsn), after_crash, last_write: None })
 }
 
 fn observed(seconds: i64, leader: &str, timeline: u32) -> Note {
@@ -112,8 +112,40 @@ fn each_restart_in_place_is_an_incident_of_its_own() {
 
 #[test]
 fn a_leader_that_takes_no_notes_is_seen_by_the_others() {
-    assert_eq!(one(vec![vacancy(130, "c", "a", 1), observed(132, "p", 2)]).new_leader.as_deref(), Some("p"));
+    let incident = one(vec![vacancy(130, "c", "a", 1), observed(132, "p", 2)]);
+    assert_eq!((incident.new_leader.as_deref(), incident.reporter.as_deref()), (Some("p"), Some("c")));
     assert_eq!(of(vec![vacancy(130, "c", "a", 1), observed(132, "a", 1)]), [], "it has not stopped");
+}
+
+#[test]
+fn a_lost_asynchronous_primary_reports_when_it_last_wrote() {
+    for (written, downtime) in [(110, 21.0), (90, 31.0), (140, 31.0)] {
+        let end =
+            Fact::Ended { timeline: Timeline(1), lsn: Lsn(1120), after_crash: true, last_write: Some(time(written)) };
+        let notes = vec![vacancy(130, "b", "a", 1), resumed(131, "b", 2), note(900, "a", end)];
+        assert_eq!(one(notes).downtime_seconds, Some(downtime), "{written}");
+    }
+}
+
+#[test]
+fn an_outage_is_an_incident_of_its_own_unless_the_leader_stops_during_it() {
+    let blocked = |cause| note(90, "a", Fact::Blocked { cause });
+    let cause = Cause::CommitsBlocked;
+    let unblocked = note(95, "a", Fact::Unblocked { cause, timeline: Timeline(1), since: time(90) });
+    let failover = vec![vacancy(130, "b", "a", 1), resumed(131, "b", 2)];
+    let cut_off = [failover.clone(), vec![stopped(120, Cause::DcsUnreachable)]].concat();
+    for (own, others, expected) in [
+        (vec![blocked(cause)], vec![], vec![(cause, None)]),
+        (vec![unblocked.clone()], vec![], vec![(cause, Some(5.0))]),
+        (vec![blocked(cause), unblocked], failover.clone(), vec![(cause, Some(5.0)), (Cause::LeaderLost, Some(31.0))]),
+        (vec![blocked(cause)], failover[..1].to_vec(), vec![(Cause::LeaderLost, None)]),
+        (vec![blocked(cause)], failover, vec![(Cause::LeaderLost, Some(41.0))]),
+        (vec![blocked(cause)], cut_off.clone(), vec![(Cause::DcsUnreachable, Some(41.0))]),
+        (vec![blocked(Cause::BackendCrash)], cut_off, vec![(Cause::BackendCrash, Some(41.0))]),
+    ] {
+        let found: Vec<_> = of([own, others].concat()).iter().map(|it| (it.cause, it.downtime_seconds)).collect();
+        assert_eq!(found, expected);
+    }
 }
 
 #[test]

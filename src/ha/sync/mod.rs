@@ -9,6 +9,7 @@ pub mod senders;
 mod sites;
 pub mod stalls;
 mod tracker;
+pub mod waits;
 
 pub use crate::cluster::NameSet;
 pub use sites::SitePolicy;

@@ -106,6 +106,7 @@ fn server() -> ServerReport {
         no_clients: false,
         last_stop: None,
         recovered_until: None,
+        last_wal_write: None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The status query that runs once per cycle, for all versions.
 
+use super::outage_probe::OutageProbe;
 use super::sync_wait_probe::{self, InForce, Replay, SyncWaitProbe};
 use super::timeline_start::TimelineStartProbe;
 use crate::cluster::{NodeStatus, ReplicationConnection, WalFlush, WalReceiver};
@@ -67,6 +68,7 @@ pub struct StatusQuery {
     /// Detects what the status query cannot show.
     probe: SyncWaitProbe,
     timeline_start: TimelineStartProbe,
+    outages: OutageProbe,
     configuration_loaded: RefCell<Option<String>>,
     /// The cached query text and its version.
     text: RefCell<Option<(PgVersion, Rc<str>)>>,
@@ -75,8 +77,8 @@ pub struct StatusQuery {
 impl StatusQuery {
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, slots: Rc<RecentSlots>) -> Self {
-        let (probe, timeline_start, configuration_loaded, text) = Default::default();
-        Self { connection, slots, probe, timeline_start, configuration_loaded, text }
+        let (probe, timeline_start, outages, configuration_loaded, text) = Default::default();
+        Self { connection, slots, probe, timeline_start, outages, configuration_loaded, text }
     }
 
     /// When the server last loaded its configuration, as of the last status query.
@@ -130,6 +132,7 @@ impl StatusQuery {
         // Read after the positions, so that it is not older than they are.
         if session.version().at_least(100_000) {
             status.timeline_start = self.timeline_start.look(session, &status).await?;
+            self.outages.complete(session, &mut status).await;
         }
         Ok(status)
     }
@@ -223,6 +226,9 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
             Some(_) => WalFlush::Pending,
         },
         stalled_senders: Vec::new(),
+        oldest_sync_wait: None,
+        commit_wait: None,
+        process_starts: None,
     })
 }
 

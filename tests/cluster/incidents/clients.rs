@@ -73,6 +73,14 @@ impl Writers {
         self.0.attempts.lock().unwrap().iter().filter(|it| it.is_committed).map(|it| it.row).collect()
     }
 
+    /// The longest time without a commit since the last one before `since`, in seconds.
+    pub fn longest_gap(&self, since: Timestamp) -> f64 {
+        let attempts = self.0.attempts.lock().unwrap();
+        let commits: Vec<Timestamp> = attempts.iter().filter(|it| it.is_committed).map(|it| it.ended).collect();
+        let gaps = commits.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1].duration_since(pair[0]));
+        gaps.max().unwrap().as_secs_f64()
+    }
+
     /// The bounds of the first outage after `since` in seconds. It began and ended between two attempts of a client.
     pub fn outage(&self, since: Timestamp, old: usize, new: usize) -> RangeInclusive<f64> {
         let attempts = self.0.attempts.lock().unwrap();

@@ -149,12 +149,17 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     let stalled_at = position();
     primary.sql("CREATE TABLE lost AS SELECT generate_series(1, 3000)").unwrap();
     let missing = position() - stalled_at;
-    writers.wait_commits(&cluster);
+    for _ in 0..3 {
+        writers.wait_commits(&cluster);
+    }
+    let since = writers.wait_commits(&cluster);
     lose_host(&mut cluster, 1);
     let incident = wait_incident(&cluster, 2, |_| true);
     assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
     cluster.nodes[1].start();
-    let loss = &wait_incident(&cluster, 2, is_complete)["wal_lost"];
+    let incident = wait_incident(&cluster, 2, is_complete);
+    check(&cluster, &writers, &incident, "leader_lost", since, 1);
+    let loss = &incident["wal_lost"];
     // The clients have added a few rows.
     assert!((missing..missing + 500_000).contains(&loss["max_bytes"].as_u64().unwrap()), "{missing}: {loss}");
     assert!(loss["text"].as_str().unwrap().starts_with("up to ") && lost_rows(&cluster, &writers) > 0, "{loss}");
@@ -167,4 +172,44 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     cluster.wait("a critical finding", 40, || !receiver.received("finding").is_empty());
     let findings = receiver.received("finding");
     assert!(findings.iter().all(|finding| finding["grade"] == "critical"), "{findings:?}");
+}
+
+#[test]
+fn outages_of_a_running_primary_are_recorded() {
+    let receiver = Receiver::start();
+    let dcs = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    let config = json!({"webhook": {"url": receiver.url}, "bootstrap": {"dcs": dcs}});
+    let Some(mut cluster) = start("incidents-outage", 2, &config) else { return };
+    let pid = |cluster: &Cluster, query| cluster.nodes[0].sql(query).unwrap().parse::<u32>().unwrap();
+    cluster.wait("the synchronous standby", 30, || cluster.nodes[1].get("/sync").code == 200);
+    let writers = Writers::start(&cluster);
+    let check = |cluster: &Cluster, count, cause, since| {
+        let incident = wait_incident(cluster, count, |_| true);
+        writers.wait_commits(cluster);
+        let (seen, reported) = (writers.longest_gap(since), incident["downtime_seconds"].as_f64().unwrap());
+        eprintln!("{cause}: reported {reported} s, seen {seen:.3} s");
+        assert_eq!(json!([incident["cause"], incident["new_leader"]]), json!([cause, "postgres-0"]));
+        assert!((reported - seen).abs() <= 0.5, "{seen}: {incident}\n{}", cluster.logs());
+    };
+    let is_ongoing = |cluster: &Cluster| listed(cluster).last().is_some_and(|last| last["ended_at"].is_null());
+
+    let since = writers.wait_commits(&cluster);
+    let sender = pid(&cluster, "SELECT pid FROM pg_stat_replication");
+    kill("STOP", sender);
+    cluster.wait("the outage", 20, || is_ongoing(&cluster));
+    kill("CONT", sender);
+    check(&cluster, 1, "commits_blocked", since);
+
+    let since = writers.wait_commits(&cluster);
+    lose_host(&mut cluster, 1);
+    cluster.wait("the outage", 20, || is_ongoing(&cluster));
+    cluster.nodes[1].start();
+    check(&cluster, 2, "commits_blocked", since);
+
+    // Commits resume when the standby has connected again.
+    let since = writers.wait_commits(&cluster);
+    kill("KILL", pid(&cluster, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'"));
+    check(&cluster, 3, "backend_crash", since);
+    assert_eq!(lost_rows(&cluster, &writers), 0);
+    cluster.wait("the reports", 20, || receiver.received("incident").len() == 3);
 }

@@ -1,11 +1,10 @@
 //! Derives this member's notes from its cycles. No I/O.
 
+use super::{Cause, Fact, Note, Resumed, Vacancy, outage};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ControlState, NodeStatus, PgState, Postmaster, Role};
-use crate::diagnosis::incident::{Cause, Fact, Note, Resumed, Vacancy};
 use crate::diagnosis::succession::verdict;
 use crate::ha::election::{Verdict, Victory};
-use crate::ha::sync::names;
 use crate::ha::{Command, Finish, JobKind, JobResult, Outcome, Rule, View};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 
@@ -25,6 +24,8 @@ struct Term {
 #[derive(Debug, Default)]
 pub struct Witness {
     term: Option<Term>,
+    /// When the term's checkpointer started.
+    checkpointer: Option<Wall>,
     /// Why the term is ending, and the operation's requester.
     intent: Option<(Cause, Option<String>)>,
     /// Whether the next term is an incident. It is not after a bootstrap, or if this agent finds a running leader.
@@ -56,7 +57,8 @@ fn has_lock(view: &View) -> bool {
 }
 
 impl Witness {
-    pub fn cycle(&mut self, view: &View, finish: &Finish) -> Vec<Note> {
+    /// The new notes of this cycle. `notes` are the known ones.
+    pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
         let acquires = |(command, outcome): &(Command, Outcome)| {
             *command == Command::AcquireLeader && matches!(outcome, Outcome::Leased { .. })
         };
@@ -65,6 +67,9 @@ impl Witness {
             self.victory = crate::ha::victory(view);
         }
         let mut facts = vec![self.stop(view, finish), self.end_of_wal(view)];
+        if self.term.is_some_and(|term| !term.is_standby) {
+            facts.push(outage::observe(view, notes, &mut self.checkpointer));
+        }
         if let Ok(cluster) = &view.cluster {
             facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));
         }
@@ -118,7 +123,8 @@ impl Witness {
         let after_crash =
             server.ended.iter().any(|end| end.job.kind() == JobKind::CrashRecovery && end.result == JobResult::Done);
         let lsn = server.recovered_until.filter(|_| after_crash).unwrap_or(end.1);
-        Some((view.wall, Fact::Ended { timeline: end.0, lsn, after_crash }))
+        let last_write = server.last_wal_write.filter(|_| after_crash);
+        Some((view.wall, Fact::Ended { timeline: end.0, lsn, after_crash, last_write }))
     }
 
     fn other_leader(&mut self, view: &View, cluster: &Cluster, has_won: bool) -> [Option<Fact>; 2] {
@@ -180,12 +186,13 @@ impl Witness {
         if self.term.is_some_and(|term| (term.postmaster, term.is_standby) == (postmaster, is_standby)) {
             return None;
         }
-        if !is_standby && blocks_commits(status) && self.was_idle {
+        if !is_standby && outage::lacks_standbys(status) && self.was_idle {
             self.started_at = None;
             return None;
         }
         let timeline = if is_standby { self.replayed } else { status.timeline };
         self.term = Some(Term { postmaster, is_standby, timeline });
+        self.checkpointer = status.process_starts.map(|starts| starts.checkpointer);
         let is_promotion = std::mem::replace(&mut self.was_standby_leader, is_standby) && !is_standby;
         let (victory, started_at) = (self.victory.take(), self.started_at.take().filter(|_| !is_standby));
         (self.intent, self.awaits_leader) = (None, false);
@@ -246,12 +253,6 @@ fn intent(view: &View, finish: &Finish) -> Option<(Cause, Option<String>)> {
     Some((cause, by.map(|operation| format!("{} ({})", operation.requested_by, operation.title()))))
 }
 
-fn blocks_commits(status: &NodeStatus) -> bool {
-    let needed = names::parse(&status.synchronous_standby_names).map_or(0, |listed| listed.num);
-    let waits = !status.waits_for_nobody_yet && !matches!(status.synchronous_commit.as_str(), "off" | "local");
-    waits && status.replication.iter().filter(|row| row.is_synchronous()).count() < needed
-}
-
 fn of_victory(victory: Victory, me: &str) -> Resumed {
     let cause = match () {
         () if victory.is_switchover => Some(Cause::Switchover),
@@ -265,32 +266,4 @@ fn of_victory(victory: Victory, me: &str) -> Resumed {
     let others = victory.result.candidates.iter().filter(|candidate| candidate.name != me).take(MAX_OTHERS);
     let others = others.map(|other| (other.name.clone(), reason(&other.name, &other.verdict))).collect();
     Resumed { cause, others, is_synchronous: victory.is_synchronous, furthest: victory.furthest, ..Resumed::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::actors::journal::replay::tests::record;
-    use crate::ha::{Job, JobEnd, JobId};
-    use std::time::Duration;
-
-    #[test]
-    fn writes_do_not_resume_at_an_earlier_restart_of_the_standby() {
-        let (mut witness, record) = (Witness::default(), record(1, Outcome::Ok));
-        let (mut view, finish) = (record.view, record.finish);
-        let job = Job::Restart { timeout: None };
-        view.server.ended = vec![JobEnd { id: JobId(1), job, result: JobResult::Done, at: view.now }];
-        (view.server.role, view.server.job) = (Role::Replica, None);
-        view.server.facts.postmaster = Some(Postmaster { pid: 1, start_ticks: 1 });
-        view.status = Some(NodeStatus { in_recovery: true, ..NodeStatus::default() });
-        witness.cycle(&view, &finish);
-
-        // A cycle can see the promoted server before the end of the job.
-        let later = Duration::from_mins(1);
-        (view.now, view.wall) = (view.now + later, view.wall + later);
-        (view.server.ended, view.server.role) = (Vec::new(), Role::Promoted);
-        view.status = Some(NodeStatus::default());
-        let resumed = witness.cycle(&view, &finish).into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
-        assert_eq!(resumed.map(|note| note.at), Some(view.wall));
-    }
 }
