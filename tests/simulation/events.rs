@@ -14,9 +14,10 @@ impl Cluster {
     pub async fn events_in_a_row(&self) {
         self.world.lock().faults = true;
         let mut faults: Vec<Fault> = Vec::new();
-        let count = self.world.lock().rng.u32(2..=6);
+        let (count, mut only_copy) = (self.world.lock().rng.u32(2..=6), None);
         for _ in 0..count {
             if let Some(fault) = self.next_event().await {
+                only_copy = self.destroys_only_copy(&fault).or(only_copy);
                 fault.begin(self);
                 faults.push(fault);
             }
@@ -30,11 +31,30 @@ impl Cluster {
         // Long enough for the checker to see whether a fit member takes over while the others are away.
         self.wait_for(TAKEOVER_BOUND + Duration::from_secs(40), || self.primary()).await;
         faults.iter().for_each(|fault| fault.end(self));
+        // Only an operator can accept that loss.
+        if let Some(node) = only_copy
+            && self.wait_for(HEAL_BOUND, || self.primary()).await.is_none()
+        {
+            if (0..self.nodes()).any(|n| self.world.lock().is_fit(n, self.world.now())) {
+                self.violate("no primary after several events in a row, although a member is fit".to_owned());
+            }
+            self.world.lock().promise.forced = None;
+            self.fail_over(node).await;
+        }
         self.heal("several events in a row", HEAL_BOUND).await;
         self.withdraw_request().await;
         self.heal("the withdrawal of requests", HEAL_BOUND).await;
         let mut world = self.world.lock();
         (world.faults, world.switchover_from, world.must_have, world.promise.forced) = (false, None, None, None);
+    }
+
+    /// The member that this fault restores from a snapshot, if no other has all its WAL of the newest timeline.
+    fn destroys_only_copy(&self, fault: &Fault) -> Option<usize> {
+        let Fault::Restored(node) = *fault else { return None };
+        let world = self.world.lock();
+        let end = world.nodes[node].server.end().filter(|end| Some(end.branch) == world.promise.newest)?;
+        let mut others = (0..world.members()).filter(|n| *n != node).filter_map(|n| world.nodes[n].server.end());
+        (!others.any(|other| world.wal.contains(other, end))).then_some(node)
     }
 
     /// Carries out an operator action, or returns the next fault.

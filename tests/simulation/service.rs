@@ -43,7 +43,7 @@ impl Inner {
     }
 
     /// Whether the member could be promoted without breaking a promise, and could know that.
-    fn is_fit(&self, node: usize, now: Mono) -> bool {
+    pub(super) fn is_fit(&self, node: usize, now: Mono) -> bool {
         let Some(end) = self.standby_end(node, now).filter(|_| self.could_receive(node, now)) else { return false };
         // A reachable member on a later timeline has precedence.
         let supersedes = |other: usize| {
