@@ -137,8 +137,8 @@ impl<'a> Election<'a> {
         }
     }
 
-    /// The leader that has lost the lock. It does not outrank others by priority, nor by position in a synchronous
-    /// mode.
+    /// The leader that has lost the lock. It does not outrank others by priority, nor in a synchronous mode by
+    /// its position on the same history.
     #[must_use]
     pub fn is_former_leader(&self, name: &str) -> bool {
         match (self.mode(), self.occasion) {
@@ -248,11 +248,13 @@ impl<'a> Election<'a> {
         };
         let is_synchronous = self.mode() != SynchronousMode::Off;
         match rival.compare(entry)? {
-            Ordering::Greater if is_synchronous && is_former => None,
             Ordering::Greater if rival.shares_history(entry) => {
-                Some(Verdict::Behind { member, bytes: rival.position?.lsn.ahead_of(entry.position?.lsn) })
+                let bytes = rival.position?.lsn.ahead_of(entry.position?.lsn);
+                (!is_synchronous || !is_former).then_some(Verdict::Behind { member, bytes })
             }
-            Ordering::Greater if is_synchronous || self.left_of(self.global.primary_start_timeout).is_some() => {
+            Ordering::Greater
+                if is_synchronous && !is_former || self.left_of(self.global.primary_start_timeout).is_some() =>
+            {
                 Some(Verdict::OnOlderTimeline { member })
             }
             // A member without a key may be unable to reach the DCS, and so to take the lock.

@@ -352,6 +352,12 @@ fn a_synchronous_standby_waits_for_a_member_that_still_replays_a_newer_timeline(
 }
 
 #[test]
+fn a_former_leader_on_an_unpublished_timeline_comes_before_its_synchronous_standby() {
+    let world = world().peer(PeerStatus { timeline: Some(Timeline(2)), ..peer("b", 1100) });
+    says(synchronous(On, 1000, 1000), world.change(|w| w.own_timeline = Some(1)), NOT_FIRST);
+}
+
+#[test]
 fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
     let after = |guard| {
         let led = cluster().leader("b").member_with("b", |m| m.data.guard = guard).cluster.ok();
