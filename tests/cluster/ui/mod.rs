@@ -100,6 +100,18 @@ fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
     assert_eq!(browser.errors, [""; 0]);
 }
 
+#[test]
+fn each_site_has_a_tile_for_its_loss() {
+    let members = ["east", "east", "west"].map(|site| json!({"site": site}));
+    let Some((cluster, mut browser)) = start("ui-sites", &members) else { return };
+    cluster.wait_streaming(2, 60);
+    browser.open(&page(&cluster.nodes[0]));
+    browser.see(".tiles.sites", "If site west were lost now");
+    browser.see(".tiles.sites", "postgres-2 would take over");
+    browser.check_layout("sites", "light");
+    assert_eq!(browser.errors, [""; 0]);
+}
+
 /// Presses a button, reads what will happen, confirms, and waits for the result.
 #[track_caller]
 fn act(browser: &mut Browser, button: &str, sentence: &str, result: &str) {
