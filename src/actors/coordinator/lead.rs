@@ -16,7 +16,7 @@ impl Coordinator {
         self.fence.lease(until, self.settings.global.ttl);
         self.publisher.failsafe(self.shown_failsafe());
         self.publisher.lease(self.memory.shown_lease());
-        self.partners.watchdog_feed.do_send(LeadRenewed { until });
+        self.partners.renewals.iter().for_each(|partner| partner.do_send(LeadRenewed { until }));
     }
 
     /// The next renewal gives the lock a shorter `ttl`, and its response may be lost. The shorter lease therefore

@@ -57,8 +57,8 @@ pub struct Partners {
     pub callbacks: Recipient<Execute>,
     /// Watchdog: commands.
     pub watchdog: Recipient<Execute>,
-    /// Watchdog: lease renewals, which feed it.
-    pub watchdog_feed: Recipient<LeadRenewed>,
+    /// Watchdog and supervisor: lease renewals.
+    pub renewals: Vec<Recipient<LeadRenewed>>,
     /// Config store: the dynamic configuration that a cycle has read.
     pub config: Recipient<ApplyDynamic>,
     /// Config store: the data directory exists.

@@ -166,7 +166,7 @@ impl Addresses {
             peers: helpers.peers.clone().recipient(),
             callbacks: helpers.callbacks.clone().recipient(),
             watchdog: helpers.watchdog.clone().recipient(),
-            watchdog_feed: helpers.watchdog.clone().recipient(),
+            renewals: vec![helpers.watchdog.clone().recipient(), supervisor.clone().recipient()],
             config: config.clone().recipient(),
             data_dir_seen: config.clone().recipient(),
         }

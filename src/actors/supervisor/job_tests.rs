@@ -51,11 +51,22 @@ fn a_postmaster_that_ends_before_it_is_ready_is_a_failed_start() {
 #[test]
 fn a_primary_is_not_started_after_its_lease_can_have_ended() {
     paused(async {
+        let renew = |stage: &Stage, left| {
+            stage.supervisor.do_send(crate::actors::watchdog::LeadRenewed { until: stage.clock.mono() + left });
+        };
         let stage = Stage::stopped().await;
+        renew(&stage, 30 * SECOND);
         stage.postgres.config_takes.set(29 * SECOND);
         let (result, _) = stage.run(Job::StartPrimary { timeout: 300 * SECOND }).await;
         assert!(matches!(result, JobResult::Failed(_)) && !stage.postgres.is_alive(), "{result:?}");
         assert_eq!(stage.run(follow(None)).await.0, JobResult::Done);
+        let (result, _) = stage.run(Job::Promote { wait: SECOND, timeline: None }).await;
+        assert!(matches!(result, JobResult::Failed(_)), "{result:?}");
+
+        let stage = Stage::primary().await;
+        renew(&stage, SECOND);
+        let (result, _) = stage.run(Job::Restart { timeout: None }).await;
+        assert!(matches!(result, JobResult::Failed(_)) && !stage.postgres.is_alive(), "{result:?}");
     });
 }
 

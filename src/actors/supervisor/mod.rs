@@ -19,6 +19,7 @@ use super::messages::{
 };
 use super::supervisor::commands::{AFTER_RELOAD, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
+use super::watchdog::LeadRenewed;
 use crate::clock::Clock;
 use crate::cluster::{CallbackEvent, DataDir, PgState, Role, ServerFacts, ServerProbe};
 use crate::config::Settings;
@@ -136,6 +137,14 @@ impl Handler<Observe> for PostgresSupervisor {
                 message.reply.do_send(Observed { ticket: message.ticket, report: server.take_report() });
             }
         });
+    }
+}
+
+impl Handler<LeadRenewed> for PostgresSupervisor {
+    type Result = ();
+
+    fn handle(&mut self, message: LeadRenewed, _: &mut Self::Context) {
+        self.server.lease_until.set(Some(message.until));
     }
 }
 

@@ -5,7 +5,6 @@ use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
 use crate::cluster::{PgState, Postmaster, Readiness, Role, StopMode};
 use crate::ha::{JobPhase, JobResult};
 use crate::postgres::{PgError, StartAs};
-use crate::types::lease;
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{error, warn};
@@ -87,7 +86,6 @@ async fn show_the_end(context: &JobContext) -> Result<(), PgError> {
 
 async fn spawn(context: &JobContext, plan: &Launch) -> Result<Postmaster, PgError> {
     let server = &context.server;
-    let begun = server.clock.mono();
     if let Some(role) = plan.role {
         server.configure_for(role);
     }
@@ -101,12 +99,8 @@ async fn spawn(context: &JobContext, plan: &Launch) -> Result<Postmaster, PgErro
         Some(role) => role,
         None => role_by_files(context).await,
     };
-    let global = &server.settings().global;
-    let is_late = server.clock.mono().since(begun) >= global.ttl - lease::margin(global.ttl);
-    if is_late && role == Role::Primary && server.may_call_back() && !global.pause {
-        // If the whole agent was stalled too, no cycle has cancelled this job, and another member may be the primary by
-        // now.
-        return Err(PgError::TimedOut("writing the configuration took longer than the leader lock lasts".to_owned()));
+    if role == Role::Primary {
+        server.check_lease()?;
     }
     let postmaster = context.step("start of the postmaster", context.control().launch(&plan.start)).await?;
     server.set_role(role);

@@ -34,6 +34,7 @@ pub(super) async fn run(
         return Err(PgError::Cancelled);
     }
     server.announce(WorkerChange::BeforePromote).await;
+    server.check_lease()?;
     // The promotion cannot be cancelled from here on.
     context.phase(JobPhase::Promoting);
     super::bounded(super::STEP_TIMEOUT, "promote", context.control().promote(timeline)).await?;

@@ -12,6 +12,7 @@ use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Ro
 use crate::config::{PgRole, Settings};
 use crate::ha::{JobKind, ServerReport};
 use crate::postgres::{PgError, PostgresControl, StartAs};
+use crate::types::lease;
 use crate::types::{Mono, PgVersion};
 use actix::Recipient;
 use std::cell::{Cell, Ref, RefCell, RefMut};
@@ -52,6 +53,8 @@ pub(super) struct Server {
     /// Pauses the pools before a planned stop.
     pub pools: RefCell<Option<Recipient<PauseAllPools>>>,
     pub task: RefCell<Option<CurrentTask>>,
+    /// When the last leader lease ends.
+    pub lease_until: Cell<Option<Mono>>,
     inner: RefCell<Inner>,
     looking: Cell<bool>,
     looked: Notify,
@@ -151,6 +154,7 @@ impl Server {
             announcer: RefCell::new(None),
             pools: RefCell::new(None),
             task: RefCell::new(None),
+            lease_until: Cell::default(),
             inner: RefCell::new(inner),
             looking: Cell::new(false),
             looked: Notify::new(),
@@ -284,6 +288,17 @@ impl Server {
 
     pub fn set_started_as(&self, start: Option<StartAs>) {
         self.inner_mut().started_as = start;
+    }
+
+    /// Checked right before a server becomes a primary. If the whole agent was stalled, no cycle has cancelled the job,
+    /// and another member may be the primary by now.
+    pub fn check_lease(&self) -> Result<(), PgError> {
+        let global = &self.settings().global;
+        let has_ended = |until: Mono| self.clock.mono() + lease::margin(global.ttl) >= until;
+        match self.lease_until.get().is_some_and(has_ended) && !global.pause && !self.inner().bootstrapping {
+            true => Err(PgError::TimedOut("the leader lease has ended meanwhile".to_owned())),
+            false => Ok(()),
+        }
     }
 
     /// Callbacks are suppressed during a bootstrap.
