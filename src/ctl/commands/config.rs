@@ -47,10 +47,13 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
-    let has_problems = check(context, &cluster, &stored.data, &data).await;
-    if has_problems && (args.dry_run || context.console.is_strict) {
+    let problems = check(context, &cluster, &stored.data, &data).await;
+    if !problems.is_empty() && (args.dry_run || context.console.is_strict) {
+        // The reason for a refusal must not depend on the log level.
+        problems.iter().for_each(|problem| context.console.complain(problem));
         return Err(CtlError::message("The configuration was not changed; correct the problems above"));
     }
+    problems.iter().for_each(|problem| tracing::warn!("{problem}"));
     if args.dry_run {
         context.console.line("No problem was found. Dry run: the configuration was not changed");
         return Ok(());
@@ -73,25 +76,22 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     Ok(())
 }
 
-/// Warns of the problems and of the restart that a change needs. Returns whether there is a problem.
+/// Warns of the restart that a change needs, and returns its problems.
 async fn check(
-    context: &mut Context<'_>,
+    context: &Context<'_>,
     cluster: &Cluster,
     before: &Map<String, Value>,
     after: &Map<String, Value>,
-) -> bool {
+) -> Vec<String> {
     let changed = config_check::changed_parameters(before, after);
     let leader: Vec<_> = cluster.leader_member().filter(|_| !changed.is_empty()).into_iter().collect();
     let status = ask::all(context, &leader, "patroni", ask::TIMEOUT).await.first().and_then(|it| it.read::<Value>());
     let version = status.and_then(|status| u32::try_from(status.get("server_version")?.as_u64()?).ok()).map(PgVersion);
-    let problems = config_check::problems(before, after, version);
-    problems.iter().for_each(|problem| context.console.complain(&format!("WARNING: {problem}")));
     let restarts = config_check::restarts(&changed, version).join(", ");
     if !restarts.is_empty() {
-        let advice = "run patronictl restart --rolling --pending afterwards";
-        context.console.complain(&format!("A restart is needed for {restarts}: {advice}"));
+        tracing::warn!("A restart is needed for {restarts}: run patronictl restart --rolling --pending afterwards");
     }
-    !problems.is_empty()
+    config_check::problems(before, after, version)
 }
 
 /// The configuration with the command-line changes applied; `None` if no option changes it.
