@@ -57,9 +57,9 @@ pub struct NodeStatus {
     /// When the oldest statement began that waits for a synchronous standby (10+).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_sync_wait: Option<Wall>,
-    /// The last period in which no synchronous standby confirmed the commits that waited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub commit_wait: Option<CommitWait>,
+    /// The last periods in which no synchronous standby confirmed the commits that waited, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub commit_waits: Vec<CommitWait>,
     /// When a primary's background processes started (10+).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process_starts: Option<ProcessStarts>,

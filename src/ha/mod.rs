@@ -34,7 +34,7 @@ pub mod upstream;
 pub mod view;
 
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,5 @@
 //! The PostgreSQL monitor: owns the status query, whose result concurrent requests share. It also polls a primary whose
-//! synchronous standby could stall, and wakes the coordinator when one does. While commits are blocked, it polls to date
-//! the end of that outage.
+//! commits need a standby's confirmation, to find blocked commits, and wakes the coordinator when a standby stalls.
 
 pub mod checkup;
 #[cfg(test)]

@@ -11,22 +11,27 @@ pub(super) fn lacks_standbys(status: &NodeStatus) -> bool {
     waits && status.confirmed().is_none()
 }
 
-/// The note that begins or ends an outage of this member's primary. `checkpointer` is the start of that process before
-/// the outage. The other state is taken from the notes, so that a restarted agent ends an outage too.
-pub(super) fn observe(view: &View, notes: &[Note], checkpointer: &mut Option<Wall>) -> Option<(Wall, Fact)> {
+/// The notes that begin or end outages of this member's primary. `checkpointer` is the start of that process before
+/// an outage. The other state is taken from the notes, so that a restarted agent ends an outage too.
+pub(super) fn observe(view: &View, notes: &[Note], checkpointer: &mut Option<Wall>) -> Vec<(Wall, Fact)> {
     let is_turn = |fact: &Fact| {
         matches!(fact, Fact::Stopped { .. } | Fact::Resumed(_) | Fact::Blocked { .. } | Fact::Unblocked { .. })
     };
     let last = notes.iter().rfind(|note| note.member == view.me.name && is_turn(&note.fact));
-    let open =
-        last.and_then(|note| if let Fact::Blocked { cause } = note.fact { Some((note.at, cause)) } else { None });
+    let first = next_turn(view, last.map(|note| (note.at, &note.fact)), checkpointer);
+    std::iter::successors(first, |(at, fact)| next_turn(view, Some((*at, fact)), checkpointer)).collect()
+}
+
+fn next_turn(view: &View, last: Option<(Wall, &Fact)>, checkpointer: &mut Option<Wall>) -> Option<(Wall, Fact)> {
+    let open = last.and_then(|(at, fact)| if let Fact::Blocked { cause } = fact { Some((at, *cause)) } else { None });
     let status = view.status.as_ref();
-    let (starts, wait) = (status.and_then(|it| it.process_starts), status.and_then(|it| it.commit_wait));
+    let (starts, waits) = (status.and_then(|it| it.process_starts), status.map_or(&[][..], |it| &it.commit_waits));
     let restart = starts.map(|it| it.checkpointer).filter(|at| *checkpointer.get_or_insert(*at) != *at);
     let recovers = view.server.facts.control.as_ref().is_some_and(|it| it.state == ControlState::InCrashRecovery);
     let crash = restart.or((recovers && status.is_none()).then_some(view.wall)).map(|at| (at, Cause::BackendCrash));
-    let blocked = wait.map(|wait| (wait.since, Cause::CommitsBlocked));
-    let (began, cause) = open.or(crash).or(blocked.filter(|(since, _)| last.is_none_or(|note| note.at < *since)))?;
+    let blocked = waits.iter().find(|wait| last.is_none_or(|(at, _)| at <= wait.since));
+    let (began, cause) = open.or(crash).or(blocked.map(|wait| (wait.since, Cause::CommitsBlocked)))?;
+    let wait = waits.iter().find(|wait| wait.until.is_none_or(|until| began < until));
     let commits = |status: &&NodeStatus| !lacks_standbys(status) && wait.is_none_or(|wait| wait.until.is_some());
     let Some(status) = status.filter(commits) else {
         return open.is_none().then_some((began, Fact::Blocked { cause }));
@@ -66,4 +71,33 @@ pub(super) fn incident(note: &Note) -> Option<Incident> {
         redundant_at: None,
         reporter: ended_at.map(|_| leader.clone()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::CommitWait;
+    use crate::ha::testing::view;
+
+    #[test]
+    fn each_wait_between_two_cycles_is_noted_once() {
+        let time = |seconds| Wall::from_second(seconds).unwrap();
+        let mut notes = Vec::new();
+        let mut cycle = |waits: &[(i64, Option<i64>)]| {
+            let waits = waits.iter().map(|(since, until)| CommitWait { since: time(*since), until: until.map(time) });
+            let mut view = view();
+            view.status = Some(NodeStatus { commit_waits: waits.collect(), ..NodeStatus::default() });
+            let note = |(at, fact)| Note { at, member: view.me.name.clone(), fact };
+            let new: Vec<Note> = observe(&view, &notes, &mut None).into_iter().map(note).collect();
+            notes.extend(new.clone());
+            let times = |it: Incident| (it.began_at.as_second(), it.ended_at.map(Wall::as_second));
+            new.iter().filter_map(incident).map(times).collect::<Vec<_>>()
+        };
+        let first = [(10, Some(12)), (12, Some(14)), (16, None)];
+        assert_eq!(cycle(&first), first);
+        assert_eq!(cycle(&first), []);
+        let second = [first[0], first[1], (16, Some(21)), (23, Some(25))];
+        assert_eq!(cycle(&second), second[2..]);
+        assert_eq!(cycle(&second), []);
+    }
 }

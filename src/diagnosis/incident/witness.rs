@@ -68,7 +68,7 @@ impl Witness {
         }
         let mut facts = vec![self.stop(view, finish), self.end_of_wal(view)];
         if self.term.is_some_and(|term| !term.is_standby) {
-            facts.push(outage::observe(view, notes, &mut self.checkpointer));
+            facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
         }
         if let Ok(cluster) = &view.cluster {
             facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));

@@ -24,7 +24,7 @@ pub(in crate::ha) fn secs(n: u64) -> Duration {
 }
 
 /// A healthy standby `a` (timeline 1, position 1000) in a cluster without members. Tests modify it.
-pub(in crate::ha) fn view() -> View {
+pub(crate) fn view() -> View {
     let me = Me {
         name: "a".to_owned(),
         conn_url: "postgres://10.0.0.1:5432/postgres".to_owned(),

@@ -227,7 +227,7 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         },
         stalled_senders: Vec::new(),
         oldest_sync_wait: None,
-        commit_wait: None,
+        commit_waits: Vec::new(),
         process_starts: None,
     })
 }

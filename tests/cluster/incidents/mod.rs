@@ -175,6 +175,31 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
 }
 
 #[test]
+fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
+    let dcs = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true, "ttl": 40, "loop_wait": 15});
+    let Some(cluster) = start("incidents-quorum", 2, &json!({"bootstrap": {"dcs": dcs}})) else { return };
+    cluster.wait("the quorum", 60, || cluster.nodes[1].get("/quorum").code == 200);
+    let sender: u32 = cluster.nodes[0].sql("SELECT pid FROM pg_stat_replication").unwrap().parse().unwrap();
+    let writers = Writers::start(&cluster);
+    let block = |()| {
+        let since = writers.wait_commits(&cluster);
+        kill("STOP", sender);
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        kill("CONT", sender);
+        writers.wait_commits(&cluster);
+        // The monitor has to see the end of one wait before the next begins.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        writers.longest_gap(since)
+    };
+    let seen = [(); 2].map(block);
+    wait_incident(&cluster, 2, |_| true);
+    for (incident, seen) in listed(&cluster).iter().zip(seen) {
+        assert_eq!(incident["cause"], "commits_blocked");
+        assert!((incident["downtime_seconds"].as_f64().unwrap() - seen).abs() <= 0.5, "{seen}: {incident}");
+    }
+}
+
+#[test]
 fn outages_of_a_running_primary_are_recorded() {
     let receiver = Receiver::start();
     let dcs = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
