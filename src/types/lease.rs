@@ -17,6 +17,12 @@ pub fn margin(ttl: Duration) -> Duration {
     Duration::from_secs(2).min(ttl / 5)
 }
 
+/// Whether a lease with this much time left is too close to its end for a server to become a primary.
+#[must_use]
+pub fn is_ending(ttl: Duration, left: Duration) -> bool {
+    left <= margin(ttl)
+}
+
 /// The time for a fast shutdown before the fence fires: a tenth of the lease, at most 3 s.
 #[must_use]
 pub fn stop_reserve(ttl: Duration) -> Duration {

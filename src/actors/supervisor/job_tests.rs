@@ -61,7 +61,7 @@ fn a_primary_is_not_started_after_its_lease_can_have_ended() {
         assert!(matches!(result, JobResult::Failed(_)) && !stage.postgres.is_alive(), "{result:?}");
         assert_eq!(stage.run(follow(None)).await.0, JobResult::Done);
         let (result, _) = stage.run(Job::Promote { wait: SECOND, timeline: None }).await;
-        assert!(matches!(result, JobResult::Failed(_)), "{result:?}");
+        assert!(matches!(&result, JobResult::Failed(reason) if reason.contains("lease has ended")), "{result:?}");
 
         let stage = Stage::primary().await;
         renew(&stage, SECOND);

@@ -291,10 +291,11 @@ impl Server {
     }
 
     /// Checked right before a server becomes a primary. If the whole agent was stalled, no cycle has cancelled the job,
-    /// and another member may be the primary by now.
+    /// and another member may be the primary by now. The rules start no such job before the first lease, except in a
+    /// bootstrap or in maintenance mode.
     pub fn check_lease(&self) -> Result<(), PgError> {
         let global = &self.settings().global;
-        let has_ended = |until: Mono| self.clock.mono() + lease::margin(global.ttl) >= until;
+        let has_ended = |until: Mono| lease::is_ending(global.ttl, until.since(self.clock.mono()));
         match self.lease_until.get().is_some_and(has_ended) && !global.pause && !self.inner().bootstrapping {
             true => Err(PgError::TimedOut("the leader lease has ended meanwhile".to_owned())),
             false => Ok(()),
