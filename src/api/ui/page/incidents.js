@@ -2,12 +2,22 @@
 
 // The first events of an incident come before writes stop, and the last ones after a standby is back.
 const INCIDENT_MARGIN = 3000;
+// A planned stop is decided earlier by the duration of a checkpoint.
+const MAX_PREPARATION = 300000;
 
 const timeOf = text => (text ? Date.parse(text) : null);
 
-function belongsTo(incident, event, group) {
+// The time of an incident's first event. For a planned one, that is the old leader's last decision before it stopped.
+function startOf(incident, events, group) {
+  const began = timeOf(incident.began_at);
+  const isDecision = event => incident.planned && event.group === group && event.member === incident.old_leader && !event.observed
+    && event.at <= began && event.at >= began - MAX_PREPARATION;
+  return Math.min(began - INCIDENT_MARGIN, events.findLast(isDecision)?.at ?? Infinity);
+}
+
+function belongsTo(incident, start, event, group) {
   const end = timeOf(incident.redundant_at ?? incident.ended_at) ?? Infinity;
-  return event.group === group && event.at >= timeOf(incident.began_at) - INCIDENT_MARGIN && event.at <= end + INCIDENT_MARGIN;
+  return event.group === group && event.at >= start && event.at <= end + INCIDENT_MARGIN;
 }
 
 function downtimeText({ downtime_seconds: seconds, downtime_is_estimate: isEstimate, ended_at: ended }) {
@@ -38,7 +48,8 @@ function incidentCard(incident, events) {
 // Returns the events that belong to none of them. The incidents are newest first.
 function renderIncidents(state, events) {
   const folded = new Map([undefined, ...state.incidents].map(incident => [incident, []]));
-  events.forEach(event => folded.get(state.incidents.find(incident => belongsTo(incident, event, state.group))).push(event));
+  const starts = state.incidents.map(incident => startOf(incident, events, state.group));
+  events.forEach(event => folded.get(state.incidents.find((incident, n) => belongsTo(incident, starts[n], event, state.group))).push(event));
   patch($('incidents'), state.incidents.length > 0 && h('section.panel', {},
     h('header', {}, h('h2', {}, 'Incidents'), h('code.muted', {}, 'patronictl incidents')),
     state.incidents.map(incident => incidentCard(incident, folded.get(incident)))));
