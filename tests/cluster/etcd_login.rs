@@ -28,7 +28,7 @@ fn a_password_is_changed_without_a_restart_or_a_demotion() {
         process::without(program);
         return;
     }
-    let Some(mut cluster) = Cluster::on_etcd("login") else { return };
+    let Some(mut cluster) = Cluster::on_etcd3("login") else { return };
     let login = json!({"etcd3": {"username": "root", "password": "first"}});
     cluster.add(NodeOptions::new(0).with(login));
     cluster.wait_leader(40);

@@ -85,7 +85,8 @@ fn a_primary_that_alone_lost_the_dcs_stays_the_leader() {
     let Some(mut cluster) = Cluster::on_etcd("fsalone") else { return };
     let way = Way::to(cluster.store.etcd_port());
     let mode = json!({"bootstrap": {"dcs": {"failsafe_mode": true}}});
-    let detour = json!({"etcd3": {"host": format!("127.0.0.1:{}", way.port), "use_proxies": true}});
+    let (section, _) = cluster.store.section(&cluster.scope, "postgres-0");
+    let detour = json!({section: {"host": format!("127.0.0.1:{}", way.port), "use_proxies": true}});
     cluster.add(NodeOptions::new(0).with(mode.clone()).with(detour));
     cluster.wait_leader(40);
     cluster.add(NodeOptions::new(1).with(mode));

@@ -1,7 +1,7 @@
 //! The guard: a killed or frozen agent leaves no primary running when its lease expires.
 
 use super::harness::process::{can_make_containers, deadline};
-use super::harness::{Cluster, NodeOptions, kill, shell};
+use super::harness::{Cluster, NodeOptions, is_version_2, kill, shell};
 use serde_json::{Value, json};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -138,10 +138,10 @@ fn with_agent_and_postmaster_gone_the_key_is_given_up_at_once() {
     cluster.nodes[old].kill_postmaster();
     let new = no_two_primaries(&cluster, old, 15);
     eprintln!("agent and postmaster killed: another leads after {:?}", killed.elapsed());
-    // The failover did not wait for the lease to expire.
+    // The failover did not wait for the lease to expire, except on etcd v2, where a release is not safe.
     let log = cluster.nodes[old].log();
     let is_given_up = log.contains("giving up the leader key") && !log.contains("the leader key could not be given up");
-    assert!(is_given_up, "{}", cluster.logs());
+    assert_eq!(is_given_up, !is_version_2(), "{}", cluster.logs());
     client.wait().unwrap();
     cluster.nodes[old].start();
     cluster.wait_streaming(2, 60);

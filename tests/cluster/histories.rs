@@ -297,7 +297,8 @@ fn no_standby_is_promoted_while_a_primary_without_agent_and_guard_is_writable() 
     assert!(!guards.is_empty());
     guards.into_iter().for_each(|pid| kill("KILL", pid));
     cluster.nodes[A].kill_agent();
-    cluster.wait("the end of the lease", 30, || cluster.leader() != Some(A));
+    // On Kubernetes an expired leader key stays in place, so only the standby can tell.
+    cluster.wait("the end of the lease", 30, || cluster.nodes[B].log().contains("accepts writes without its agent"));
     let end = Instant::now() + Duration::from_secs(10);
     cluster.wait("some cycles", 30, || {
         let are_two = cluster.nodes[B].is_writable() && cluster.nodes[A].is_writable();

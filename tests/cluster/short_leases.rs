@@ -14,7 +14,7 @@ fn lease(cluster: &Cluster) -> f64 {
 #[test]
 fn a_python_member_brings_the_usual_bounds_back() {
     let Some(bin) = python_bin() else { return };
-    let Some(mut cluster) = Cluster::on_etcd("short-leases") else { return };
+    let Some(mut cluster) = Cluster::on_etcd3("short-leases") else { return };
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);
     let postmaster = cluster.nodes[0].postmaster();

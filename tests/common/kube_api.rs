@@ -111,11 +111,29 @@ impl KubeApi {
         drop(order(&self.shared, if on { "freeze" } else { "thaw" }));
     }
 
-    /// A pod as it is before its agent starts.
+    /// A pod as it is before its agent starts, unless it exists.
     pub fn make_pod(&self, cluster: &str, name: &str) {
         let labels = json!({"application": "patroni", "cluster-name": cluster});
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": name, "uid": name, "labels": labels}});
-        self.shared.state.lock().unwrap().write("default/pods", name, Some(pod));
+        let mut state = self.shared.state.lock().unwrap();
+        if !state.objects.contains_key(&("default/pods".to_owned(), name.to_owned())) {
+            state.write("default/pods", name, Some(pod));
+        }
+    }
+
+    /// Deletes the pod or the annotation that the last part of this key names, or with `/` all annotations.
+    pub fn delete(&self, key: &str) {
+        let mut state = self.shared.state.lock().unwrap();
+        for ((resource, name), mut object) in state.objects.clone() {
+            if key.ends_with(&format!("/members/{name}")) {
+                state.write(&resource, &name, None);
+            } else if let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut)
+            {
+                annotations.retain(|annotation, _| key != "/" && !key.ends_with(&format!("/{annotation}")));
+                state.write(&resource, &name, Some(object));
+            }
+        }
+        self.shared.bell.send_replace(state.version);
     }
 
     /// The reason and message of each Event.
@@ -138,9 +156,12 @@ impl KubeApi {
                 "" => {
                     add("leader", plain("leader"));
                     add("failsafe", plain("failsafe"));
-                    add("status", joined(object, &["optime", "slots", "retain_slots"]).filter(|status| status != "{}"));
+                    let status = joined(object, &["optime", "slots", "retain_slots", "confirmed"]);
+                    add("status", status.filter(|status| status != "{}"));
                 }
-                "-config" => ["initialize", "config", "history"].iter().for_each(|key| add(key, plain(key))),
+                "-config" => ["initialize", "config", "history", "timeline", "operation", "membership"]
+                    .iter()
+                    .for_each(|key| add(key, plain(key))),
                 "-failover" => add("failover", joined(object, &["leader", "member", "site", "scheduled_at"])),
                 "-sync" => add("sync", joined(object, &["leader", "quorum", "sync_standby"])),
                 _ => {}

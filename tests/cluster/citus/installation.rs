@@ -3,6 +3,7 @@
 use crate::harness::pg_bin;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 pub struct Installation {
     /// `bin_dir`
@@ -13,43 +14,50 @@ pub struct Installation {
 
 impl Installation {
     /// `PATRONI_TEST_CITUS=stand-in` selects the stand-in even if Citus is installed.
-    pub fn find(dir: &Path) -> Self {
+    /// Prints a message and returns `None` if the stand-in cannot be installed.
+    pub fn find(dir: &Path) -> Option<Self> {
         let bin = pg_bin();
-        let version = bin.parent().and_then(Path::file_name).unwrap().to_owned();
-        let share = Path::new("/usr/share/postgresql").join(&version);
+        let (share, modules) = (pg_config(&bin, "--sharedir"), pg_config(&bin, "--pkglibdir"));
         let wants_real = std::env::var_os("PATRONI_TEST_CITUS").is_none_or(|kind| kind != "stand-in");
         if wants_real && share.join("extension/citus.control").exists() {
-            return Self { bin, is_real: true };
+            return Some(Self { bin, is_real: true });
         }
         // PostgreSQL locates its files relative to its binaries, so these must be copies, not links.
-        let root = dir.join("postgresql/usr");
-        let own = root.join("lib/postgresql").join(&version);
-        let own_share = root.join("share/postgresql").join(&version);
-        for folder in [own.join("bin"), own.join("lib"), own_share.join("extension")] {
-            std::fs::create_dir_all(folder).unwrap();
-        }
+        let own = |path: &Path| dir.join("postgresql").join(path.strip_prefix("/").unwrap());
+        std::fs::create_dir_all(own(&bin)).unwrap();
         for entry in std::fs::read_dir(&bin).unwrap().flatten() {
-            std::fs::copy(entry.path(), own.join("bin").join(entry.file_name())).unwrap();
+            std::fs::copy(entry.path(), own(&entry.path())).unwrap();
         }
-        link_all(&bin.parent().unwrap().join("lib"), &own.join("lib"));
-        link_all(&share, &own_share);
-        link_all(&share.join("extension"), &own_share.join("extension"));
+        // Inner directories come first, so that they are not links to the original.
+        for folder in [&share.join("extension"), &share, &modules, &bin.with_file_name("lib")] {
+            link_all(folder, &own(folder));
+        }
+        if pg_config(&own(&bin), "--sharedir") == share {
+            eprintln!("skipped: the stand-in for Citus needs a relocatable build of PostgreSQL, such as Debian's");
+            return None;
+        }
         // Any library that does nothing when it is loaded.
-        symlink(bin.parent().unwrap().join("lib/dict_int.so"), own.join("lib/citus.so")).unwrap();
+        symlink(modules.join("dict_int.so"), own(&modules).join("citus.so")).unwrap();
         for (name, text) in
             [("citus.control", include_str!("citus.control")), ("citus--1.0.sql", include_str!("citus--1.0.sql"))]
         {
-            std::fs::write(own_share.join("extension").join(name), text).unwrap();
+            std::fs::write(own(&share).join("extension").join(name), text).unwrap();
         }
-        Self { bin: own.join("bin"), is_real: false }
+        Some(Self { bin: own(&bin), is_real: false })
     }
+}
+
+fn pg_config(bin: &Path, option: &str) -> PathBuf {
+    let output = Command::new(bin.join("pg_config")).arg(option).output().unwrap();
+    PathBuf::from(String::from_utf8(output.stdout).unwrap().trim())
 }
 
 /// Links every entry of a directory, except existing entries and Citus.
 fn link_all(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().flatten() {
         let target = to.join(entry.file_name());
-        if !target.exists() && !entry.file_name().to_string_lossy().starts_with("citus") {
+        if target.symlink_metadata().is_err() && !entry.file_name().to_string_lossy().starts_with("citus") {
             symlink(entry.path(), target).unwrap();
         }
     }

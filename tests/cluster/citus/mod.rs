@@ -23,12 +23,12 @@ impl Groups {
 
     /// The members in `python` run `program`.
     fn start_with(test: &str, members: &[usize], python: &[usize], program: Option<PathBuf>) -> Option<Self> {
-        if std::env::var("PATRONI_TEST_DCS").is_ok_and(|store| store == "kubernetes") {
+        if crate::harness::is_kubernetes() {
             eprintln!("skipped: these pods belong to no group");
             return None;
         }
         let mut cluster = Cluster::new(test)?;
-        let installation = Installation::find(&cluster.dir);
+        let installation = Installation::find(&cluster.dir)?;
         super::harness::process::give_to_postgres(&cluster.dir);
         for (number, group) in members.iter().enumerate() {
             let config = json!({

@@ -63,7 +63,7 @@ fn both_ports_follow_the_cluster() {
 
 #[test]
 fn a_member_without_the_store_follows_a_switchover() {
-    let Some(mut cluster) = Cluster::on_etcd("proxy-store").filter(|c| c.store.etcd_port() != 0) else { return };
+    let Some(mut cluster) = Cluster::on_etcd("proxy-store") else { return };
     let (way, port) = (Way::to(cluster.store.etcd_port()), free_ports(1)[0]);
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);

@@ -9,14 +9,13 @@ mod way;
 pub use http::request;
 pub use node::{Node, NodeOptions};
 pub use process::{as_postgres, kill, missing, pg_bin};
-pub use store::{Store, is_embedded};
+pub use store::{Store, is_embedded, is_kubernetes, is_version_2};
 pub use way::Way;
 
 use process::{deadline, kill_everything_below};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use store::{is_consul, is_zookeeper};
 
 /// A directory, a DCS and members.
 pub struct Cluster {
@@ -28,13 +27,22 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Like [`Cluster::new`], for etcd-specific tests. Skipped on the embedded store.
+    /// Like [`Cluster::new`], for etcd-specific tests. Skipped on any other DCS.
     pub fn on_etcd(test: &str) -> Option<Self> {
-        if is_embedded() || is_consul() || is_zookeeper() {
+        if !store::is_etcd() {
             eprintln!("skipped: {test} is about etcd");
             return None;
         }
         Self::new(test)
+    }
+
+    /// Like [`Cluster::on_etcd`], for what the API v2 lacks.
+    pub fn on_etcd3(test: &str) -> Option<Self> {
+        if is_version_2() {
+            eprintln!("skipped: {test} is about etcd's API v3");
+            return None;
+        }
+        Self::on_etcd(test)
     }
 
     /// Starts a DCS without members. Prints a message and returns `None` if a program is missing.
@@ -161,12 +169,8 @@ impl Cluster {
     }
 
     /// Waits for a condition. On timeout, fails the test and prints the tails of all logs.
-    pub fn wait(&self, what: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
-        let end = deadline(seconds);
-        while !condition() {
-            assert!(Instant::now() < end, "waited too long for {what} ({seconds} s)\n{}", self.logs());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+    pub fn wait(&self, what: &str, seconds: u64, condition: impl FnMut() -> bool) {
+        assert!(poll(seconds, condition), "waited too long for {what} ({seconds} s)\n{}", self.logs());
     }
 
     /// Like [`Self::wait`]. Returns the time from `since` to the last check that failed, so that stalls of the test
@@ -294,10 +298,21 @@ pub fn shell(dir: &std::path::Path, text: &str) -> (i32, String) {
 }
 
 /// Waits for a condition outside a cluster.
-pub fn wait_for(what: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
+pub fn wait_for(what: &str, seconds: u64, condition: impl FnMut() -> bool) {
+    assert!(poll(seconds, condition), "waited too long for {what} ({seconds} s)");
+}
+
+/// Whether the condition is met in time. One that starts programs is checked less often, to leave CPU time to the cluster.
+fn poll(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
     let end = deadline(seconds);
-    while !condition() {
-        assert!(Instant::now() < end, "waited too long for {what} ({seconds} s)");
-        std::thread::sleep(Duration::from_millis(50));
+    loop {
+        let began = Instant::now();
+        if condition() {
+            return true;
+        }
+        if Instant::now() >= end {
+            return false;
+        }
+        std::thread::sleep((began.elapsed() * 3).clamp(Duration::from_millis(50), Duration::from_millis(400)));
     }
 }

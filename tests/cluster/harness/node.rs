@@ -87,7 +87,8 @@ impl Node {
                 ],
             },
         });
-        let (key, section) = cluster.store.section(&cluster.scope, &name);
+        let configured_name = options.config.iter().rev().find_map(|over| over["name"].as_str());
+        let (key, section) = cluster.store.section(&cluster.scope, configured_name.unwrap_or(&name));
         config[key] = section;
         for over in &options.config {
             merge(&mut config, over);
@@ -160,7 +161,8 @@ impl Node {
 
     /// Runs SQL as the superuser over TCP. Returns the rows or the error.
     pub fn sql(&self, sql: &str) -> Result<String, String> {
-        let mut command = as_postgres("psql");
+        // Debian's psql in PATH is a Perl wrapper, which costs more CPU time than the query.
+        let mut command = as_postgres(pg_bin().join("psql").to_str().unwrap());
         command
             .args([
                 "-h",

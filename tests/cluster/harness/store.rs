@@ -38,6 +38,11 @@ pub fn is_embedded() -> bool {
     }
 }
 
+/// Whether the tests run on etcd, with either API.
+pub fn is_etcd() -> bool {
+    matches!(std::env::var("PATRONI_TEST_DCS").as_deref(), Err(_) | Ok("" | "etcd" | "etcd3"))
+}
+
 /// Whether the tests run on etcd's API v2.
 pub fn is_version_2() -> bool {
     std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("etcd")
@@ -45,6 +50,10 @@ pub fn is_version_2() -> bool {
 
 pub fn is_consul() -> bool {
     std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("consul")
+}
+
+pub fn is_kubernetes() -> bool {
+    std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("kubernetes")
 }
 
 pub fn is_zookeeper() -> bool {
@@ -88,7 +97,7 @@ impl Store {
     pub fn start(dir: &Path) -> Self {
         let place = if is_embedded() {
             Endpoint::Raft(free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect())
-        } else if std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("kubernetes") {
+        } else if is_kubernetes() {
             let (api, file) = (KubeApi::start(free_ports(1)[0]), dir.join("kubeconfig"));
             api.write_kubeconfig(&file);
             use_kubeconfig(&file);
@@ -125,14 +134,18 @@ impl Store {
             Endpoint::ZooKeeper(_) => vec![zookeeper::start(&self.dir)],
             Endpoint::Etcd(client, peer) => vec![start_etcd(&self.dir, *client, *peer)],
             Endpoint::Raft(nodes) => nodes.iter().map(|node| start_node(&self.dir, node, nodes)).collect(),
-            Endpoint::Kubernetes(_) => Vec::new(),
+            Endpoint::Kubernetes(api) => {
+                api.freeze(false);
+                Vec::new()
+            }
         };
     }
 
     /// Sends a signal to all processes of the DCS.
     pub fn signal(&self, name: &str) {
         if let Endpoint::Kubernetes(api) = &self.place {
-            api.freeze(name == "STOP");
+            // The mock runs in this process, so it cannot be killed.
+            api.freeze(name != "CONT");
         }
         self.programs.iter().for_each(|program| program.signal(name));
     }
@@ -166,7 +179,10 @@ impl Store {
             Endpoint::Kubernetes(api) => {
                 api.make_pod(scope, member);
                 let labels = json!({"application": "patroni"});
-                ("kubernetes", json!({"labels": labels, "use_endpoints": true, "pod_ip": "10.0.0.1"}))
+                (
+                    "kubernetes",
+                    json!({"context": "test", "labels": labels, "use_endpoints": true, "pod_ip": "10.0.0.1"}),
+                )
             }
             Endpoint::Consul(port) => ("consul", json!({"host": format!("127.0.0.1:{port}")})),
             Endpoint::ZooKeeper(port) => ("zookeeper", json!({"hosts": [format!("127.0.0.1:{port}")]})),
@@ -205,7 +221,7 @@ impl Store {
     /// Deletes all keys with this prefix.
     pub fn delete(&self, prefix: &str) {
         match &self.place {
-            Endpoint::Kubernetes(_) => panic!("a test that deletes keys is not for Kubernetes"),
+            Endpoint::Kubernetes(api) => api.delete(prefix),
             Endpoint::Consul(port) => consul::delete(*port, prefix),
             Endpoint::ZooKeeper(port) => zookeeper::delete(*port, prefix),
             Endpoint::Etcd(client, _) if self.version_2 => {

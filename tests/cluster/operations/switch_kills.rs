@@ -115,7 +115,10 @@ impl Trial {
             let servers: Vec<Value> = self.links[2 - 2 * scope..][..2].iter().map(Link::address).collect();
             let other = json!({"name": SCOPES[1 - scope], "servers": servers});
             let body = json!({"kind": "switch", "side": side, "other": other, "slot": SCOPES[self.source], "id": id});
-            let reply = self.cluster.nodes[self.leader(scope)].send("POST", "/operation", &body);
+            let request = || self.cluster.nodes[self.leader(scope)].send("POST", "/operation", &body);
+            // On an overloaded machine, a login of the preliminary check can take more than its 3 s.
+            let mut replies = std::iter::repeat_with(request).take(3);
+            let reply = replies.find(|reply| !reply.body.contains("timeout expired")).expect("a login in time");
             assert_eq!(reply.code, 202, "{}", reply.body);
             id = reply.json()["operation"]["id"].clone();
         }

@@ -55,7 +55,8 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     cluster.nodes[0].kill_postmaster();
     browser.see("#alerts", "postgres-0 stopped responding");
     browser.see(".member.leader", "postgres-1");
-    browser.see(".member.down", "postgres-0");
+    // On etcd v2 the failover waits for the keys to expire, and only the member's slot is left.
+    browser.see(".member.down", if crate::harness::is_version_2() { "postgres_0" } else { "postgres-0" });
     browser.see(".incident", "postgres-1 took over.");
     browser.see(".incident", "postgres-2 did not win: it is not in the sync key");
     browser.check_layout("ui", "dark");
@@ -124,8 +125,7 @@ fn act(browser: &mut Browser, button: &str, sentence: &str, result: &str) {
 #[test]
 fn actions_need_the_login_and_names_stay_text() {
     // On Kubernetes, the member name is the pod name.
-    let on_kubernetes = std::env::var("PATRONI_TEST_DCS").is_ok_and(|store| store == "kubernetes");
-    let name = if on_kubernetes { "postgres-1" } else { "<img src=x onerror=alert(1)>\"&'" };
+    let name = if crate::harness::is_kubernetes() { "postgres-1" } else { "<img src=x onerror=alert(1)>\"&'" };
     let marked = json!({"name": name, "tags": {"site": "</script><b>bold</b>"}});
     let Some((mut cluster, mut browser)) = start("ui-actions", &[json!({}), marked]) else { return };
     cluster.nodes[1].name = name.to_owned();
