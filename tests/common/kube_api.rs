@@ -114,7 +114,10 @@ impl KubeApi {
     /// A pod as it is before its agent starts, unless it exists.
     pub fn make_pod(&self, cluster: &str, name: &str) {
         let labels = json!({"application": "patroni", "cluster-name": cluster});
-        let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": name, "uid": name, "labels": labels}});
+        let metadata = json!({"name": name, "uid": name, "labels": labels});
+        // Python Patroni requires `spec` and `status`.
+        let pod =
+            json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": {"containers": []}, "status": {}});
         let mut state = self.shared.state.lock().unwrap();
         if !state.objects.contains_key(&("default/pods".to_owned(), name.to_owned())) {
             state.write("default/pods", name, Some(pod));
@@ -471,6 +474,7 @@ fn watch(shared: &Arc<Shared>, resource: String, query: &HashMap<String, String>
     let selector = query.get("labelSelector").cloned().unwrap_or_default();
     let from: u64 = query.get("resourceVersion").and_then(|text| text.parse().ok()).unwrap_or(0);
     let end = Box::pin(tokio::time::sleep(WATCH_LENGTH));
+    let wants_bookmarks = query.contains_key("allowWatchBookmarks");
     let number = {
         let mut state = shared.state.lock().unwrap();
         state.watches += 1;
@@ -507,6 +511,9 @@ fn watch(shared: &Arc<Shared>, resource: String, query: &HashMap<String, String>
                     seen = seen.max(version);
                 }
                 let is_over = tokio::select! { () = &mut end => true, _ = bell.changed() => false };
+                if is_over && !wants_bookmarks {
+                    return None;
+                }
                 if is_over {
                     let object =
                         json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"resourceVersion": seen.to_string()}});
