@@ -87,8 +87,9 @@ impl Node {
                 ],
             },
         });
-        let configured_name = options.config.iter().rev().find_map(|over| over["name"].as_str());
-        let (key, section) = cluster.store.section(&cluster.scope, configured_name.unwrap_or(&name));
+        let configured = |key: &str| options.config.iter().rev().find_map(|over| over[key].as_str());
+        let (key, section) =
+            cluster.store.section(configured("scope").unwrap_or(&cluster.scope), configured("name").unwrap_or(&name));
         config[key] = section;
         for over in &options.config {
             merge(&mut config, over);
