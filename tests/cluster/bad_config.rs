@@ -1,7 +1,7 @@
 //! An invalid configuration is reported and changes nothing.
 
 use super::harness::process::free_ports;
-use super::harness::{Cluster, NodeOptions, pg_bin, shell, wait_for};
+use super::harness::{Cluster, NodeOptions, Store, pg_bin, shell, wait_for};
 use serde_json::{Value, json};
 
 /// Starts the agent with an invalid configuration. Returns its exit code and output.
@@ -17,7 +17,7 @@ fn refused(cluster: &mut Cluster, over: &Value) -> (i32, String) {
 
 /// A patch that removes the DCS section.
 fn without_store() -> Value {
-    json!({"consul": null, "etcd": null, "etcd3": null, "kubernetes": null, "raft": null})
+    Store::SECTIONS.into_iter().map(|name| (name, Value::Null)).collect()
 }
 
 #[test]

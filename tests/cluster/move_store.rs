@@ -4,15 +4,13 @@ use super::harness::process::{free_ports, give_to_postgres};
 use super::harness::{Cluster, Node, Store, shell};
 use serde_json::{Value, json};
 
-const STORES: [&str; 6] = ["consul", "etcd", "etcd3", "kubernetes", "raft", "zookeeper"];
-
 /// The name of a DCS section and its content.
 type Section = (&'static str, Value);
 
 /// Replaces the DCS section in the member's file and returns the previous one.
 fn replace_section(node: &Node, (name, keys): Section) -> Section {
     let mut config: Value = serde_json::from_slice(&std::fs::read(&node.config_file).unwrap()).unwrap();
-    let former = STORES.into_iter().find_map(|name| Some((name, config.as_object_mut()?.remove(name)?)));
+    let former = Store::SECTIONS.into_iter().find_map(|name| Some((name, config.as_object_mut()?.remove(name)?)));
     config[name] = keys;
     std::fs::write(&node.config_file, config.to_string()).unwrap();
     former.unwrap()

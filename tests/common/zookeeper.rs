@@ -15,7 +15,9 @@ pub fn arguments(dir: &Path) -> Vec<String> {
     let netty =
         ["codec", "resolver", "transport-native-unix-common"].map(|n| format!(":/usr/share/java/netty-{n}.jar"));
     let path = server + &netty.concat();
-    let options = ["-Xmx128m", "-XX:+UseSerialGC", "-Dzookeeper.forceSync=no", "-cp", &path, main];
+    // The optimising compiler costs a short-lived server more CPU time than it saves.
+    let options =
+        ["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dzookeeper.forceSync=no", "-cp", &path, main];
     options.into_iter().map(str::to_owned).chain([dir.join("zoo.cfg").display().to_string()]).collect()
 }
 

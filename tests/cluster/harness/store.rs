@@ -93,6 +93,9 @@ enum Endpoint {
 }
 
 impl Store {
+    /// The names that [`Self::section`] can return.
+    pub const SECTIONS: [&str; 6] = ["consul", "etcd", "etcd3", "kubernetes", "raft", "zookeeper"];
+
     /// Starts a new DCS. The binaries are in `dir/bin`.
     pub fn start(dir: &Path) -> Self {
         let place = if is_embedded() {

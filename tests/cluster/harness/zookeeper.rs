@@ -46,15 +46,16 @@ fn collect(client: &mut Client, path: &str, found: &mut BTreeMap<String, String>
         .try_for_each(|name| collect(client, &format!("{path}/{name}"), found))
 }
 
-/// Deletes all keys with this prefix.
+/// Deletes the node at this path and its descendants.
 pub fn delete(port: u16, prefix: &str) {
-    fn below(client: &mut Client, path: &str) {
-        for name in client.children(if path.is_empty() { "/" } else { path }).unwrap() {
-            if name != "zookeeper" {
-                below(client, &format!("{path}/{name}"));
-                client.delete(&format!("{path}/{name}")).unwrap();
-            }
+    fn remove(client: &mut Client, path: &str) {
+        let names = client.children(if path.is_empty() { "/" } else { path }).unwrap();
+        for name in names.iter().filter(|name| *name != "zookeeper") {
+            remove(client, &format!("{path}/{name}"));
+        }
+        if !path.is_empty() {
+            client.delete(path).unwrap();
         }
     }
-    below(&mut Client::connect(port).unwrap(), prefix.trim_end_matches('/'));
+    remove(&mut Client::connect(port).unwrap(), prefix.trim_end_matches('/'));
 }
