@@ -158,19 +158,25 @@ impl<'n> Draft<'n> {
         let Some(resumed) = self.resumed() else { return Loss::new(0, None, false) };
         let known = self.vacancies().filter_map(|vacancy| vacancy.published).chain(resumed.furthest).max();
         let min = known.zip(resumed.promoted_from).map_or(0, |(known, (_, switch))| known.ahead_of(switch));
-        let is_same_server = self.stop().is_some() && self.end.map(|(_, name, _)| name) == self.old_leader();
+        let own_stop = self.stop().filter(|_| self.end.map(|(_, name, _)| name) == self.old_leader());
+        let unmanaged_since = own_stop.and_then(|(stopped_at, ..)| {
+            let unmanaged = self.of_old_leader().filter(|note| matches!(note.fact, Fact::Unmanaged { .. }));
+            unmanaged.map(|note| note.at).find(|at| *at >= stopped_at)
+        });
         let max = match resumed.promoted_from {
             _ if self.lost.len() != 1 => None,
-            _ if is_same_server => Some(0),
-            Some((timeline, switch)) => self.beyond(timeline, switch),
+            // The same data directory was started again.
+            _ if own_stop.is_some() && unmanaged_since.is_none() => Some(0),
+            // A later report can describe a restored backup.
+            Some((timeline, switch)) => self.beyond(timeline, switch, unmanaged_since.unwrap_or(Wall::MAX)),
             None => None,
         };
         Loss::new(min, max, resumed.is_synchronous)
     }
 
-    /// How much WAL the old leader has after this position, if it has reported its end.
-    fn beyond(&self, from: Timeline, switch: Lsn) -> Option<u64> {
-        let ends = self.of_old_leader().filter_map(|note| match note.fact {
+    /// How much WAL the old leader has after this position, if it has reported its end before this time.
+    fn beyond(&self, from: Timeline, switch: Lsn, before: Wall) -> Option<u64> {
+        let ends = self.of_old_leader().filter(|note| note.at < before).filter_map(|note| match note.fact {
             Fact::Ended { timeline, lsn, after_crash, .. } if timeline == from => Some((lsn, after_crash)),
             _ => None,
         });

@@ -124,7 +124,9 @@ impl<'n> Story<'n> {
             Fact::Vacancy(Vacancy { leader, timeline, .. }) => {
                 self.about(leader, *timeline).push_about(leader, *timeline, note);
             }
-            Fact::Ended { timeline, .. } => self.about(author, *timeline).notes.push(note),
+            Fact::Ended { timeline, .. } | Fact::Unmanaged { timeline } => {
+                self.about(author, *timeline).notes.push(note);
+            }
             Fact::Resumed(resumed) => self.close(note, author, resumed.timeline),
             Fact::Observed { leader, timeline } if self.open.is_only_vacancy_of(leader, *timeline) => {
                 // The primary has taken its lock again without stopping.

@@ -24,6 +24,8 @@ pub enum Fact {
     Requested { cause: Cause, by: String },
     /// The author's server has stopped as the leader.
     Stopped { cause: Cause, timeline: Timeline, requested_by: Option<String> },
+    /// The author's agent was down or in maintenance mode after that stop, so the data directory can have been replaced.
+    Unmanaged { timeline: Timeline },
     /// Another member no longer holds the leader lock.
     Vacancy(Vacancy),
     /// The author's server leads.

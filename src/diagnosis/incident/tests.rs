@@ -91,6 +91,22 @@ fn no_loss_is_claimed_without_the_end_of_the_old_leaders_wal() {
 }
 
 #[test]
+fn a_leader_that_may_have_been_restored_is_judged_by_its_earlier_report() {
+    let unmanaged = |seconds| note(seconds, "a", Fact::Unmanaged { timeline: Timeline(1) });
+    for (more, expected) in [
+        (vec![], "none"),
+        (vec![unmanaged(50)], "none"),
+        (vec![unmanaged(200)], "unknown"),
+        (vec![unmanaged(200), ended(200, 880, false), ended(201, 880, true)], "unknown"),
+        (vec![ended(101, 880, false), unmanaged(200)], "none"),
+        (vec![ended(101, 1500, false), unmanaged(200), ended(200, 880, false)], "up to 500 bytes"),
+    ] {
+        let notes = [vec![stopped(100, Cause::Shutdown), resumed(210, "a", 2)], more.clone()].concat();
+        assert_eq!(one(notes).wal_lost.text, expected, "{more:?}");
+    }
+}
+
+#[test]
 fn a_leader_that_returns_adds_the_cause_but_not_its_late_stop() {
     let mut notes = vec![vacancy(130, "b", "a", 1)];
     assert!(one(notes.clone()).summary.ends_with("There is no new leader yet."));

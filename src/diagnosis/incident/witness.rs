@@ -28,6 +28,8 @@ pub struct Witness {
     checkpointer: Option<Wall>,
     /// Why the term is ending, and the operation's requester.
     intent: Option<(Cause, Option<String>)>,
+    /// Whether a term has ended since this agent started.
+    has_seen_stop: bool,
     /// Whether the next term is an incident. It is not after a bootstrap, or if this agent finds a running leader.
     was_idle: bool,
     was_standby_leader: bool,
@@ -66,7 +68,7 @@ impl Witness {
         if has_won {
             self.victory = crate::ha::victory(view);
         }
-        let mut facts = vec![self.stop(view, finish), self.end_of_wal(view)];
+        let mut facts = vec![self.unmanaged(view, notes), self.stop(view, finish), self.end_of_wal(view)];
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
         }
@@ -106,8 +108,23 @@ impl Witness {
         };
         let (cause, requested_by) = self.intent.take().unwrap_or((unasked, None));
         (self.term, self.started_at, self.awaits_standby, self.was_standby_leader) = (None, None, false, false);
-        self.awaits_leader = true;
+        (self.awaits_leader, self.has_seen_stop) = (true, true);
         Some((wall(view, at), Fact::Stopped { cause, timeline: term.timeline, requested_by }))
+    }
+
+    /// Noted once for a stop of this member that no new leader has followed yet.
+    fn unmanaged(&self, view: &View, notes: &[Note]) -> Option<(Wall, Fact)> {
+        if self.term.is_some() || self.has_seen_stop && !view.global.pause {
+            return None;
+        }
+        let last = notes.iter().rfind(|note| match note.fact {
+            Fact::Stopped { .. } | Fact::Unmanaged { .. } => note.member == view.me.name,
+            Fact::Resumed(_) => true,
+            _ => false,
+        })?;
+        let Fact::Stopped { timeline, .. } = last.fact else { return None };
+        // It must be sorted after the stop even if the clock was set back.
+        Some((view.wall.max(last.at), Fact::Unmanaged { timeline }))
     }
 
     /// A primary that keeps its role and its lock will write to the same timeline again.
