@@ -49,7 +49,7 @@ pub struct Succession {
     /// All members that could win, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tied: Vec<String>,
-    /// Bytes of the leader's WAL that the winner lacks; `None` without a winner or a position.
+    /// Bytes of the leader's WAL that the winner lacks; `None` without a winner or comparable positions.
     pub missing: Option<u64>,
     /// The winner has every acknowledged commit.
     pub commits_are_safe: bool,
@@ -82,8 +82,7 @@ pub fn succession(cluster: &Cluster, global: &Global, position: Option<Lsn>, pee
         (Choice::Nobody, None) => Some(Standstill::NobodyFit),
     };
     let winners = result.winners();
-    let least =
-        answers.iter().filter(|peer| winners.contains(&peer.name)).map(|peer| peer.position.max(peer.replayed)).min();
+    let least = winners.iter().map(|name| result.candidate(name)?.shared).min().flatten();
     let candidates = answers.iter().zip(&result.candidates).map(|(peer, candidate)| Candidate {
         name: peer.name.clone(),
         obstacle: candidate.obstacle(),

@@ -123,3 +123,10 @@ fn check_timeline_refuses_an_ancestor_and_an_unknown_timeline() {
         assert_eq!(obstacles(&succession(&near, &strict, None, &peers))[0], Some(old));
     }
 }
+
+#[test]
+fn no_loss_is_computed_from_a_position_on_another_history() {
+    let promoted_by_hand = PeerStatus { timeline: Some(Timeline(4)), ..peer("b", 9000) };
+    let found = succession(&cluster(), &global(), Some(Lsn(5100)), &[promoted_by_hand]);
+    assert_eq!((found.next.as_deref(), found.missing), (Some("b"), None));
+}

@@ -229,6 +229,22 @@ fn a_synchronous_standby_that_lacks_only_uncommitted_wal_takes_over() {
 }
 
 #[test]
+fn the_dry_run_of_a_failover_to_a_diverged_standby_reports_the_loss() {
+    let Some(mut cluster) = start("dry-run", 2, json!({"postgresql": {"use_pg_rewind": false}})) else { return };
+    stall_stream(&cluster, B);
+    // A ends up with the higher LSN.
+    insert(&cluster.nodes[A], "lost", 8000);
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "first:1");
+    insert(&cluster.nodes[B], "b", 1);
+    cluster.nodes[A].start();
+    cluster.wait("the divergence", 60, || key(&cluster, "members/postgres-0")["replication_fault"] == "diverged");
+    cluster.wait_running();
+    let (code, text) = cluster.ctl(&["failover", "--candidate", "postgres-0", "--dry-run"]);
+    assert!(code == 0 && text.contains("All commits since it diverged would be lost"), "{text}");
+}
+
+#[test]
 fn a_diverged_former_primary_is_not_offered_before_it_is_rewound() {
     let Some(mut cluster) = start("diverged", 2, json!({})) else { return };
     stall_stream(&cluster, B);

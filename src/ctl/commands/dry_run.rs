@@ -47,13 +47,17 @@ fn forecast(
     let winners: Vec<&PeerStatus> = answers.iter().filter(wins).collect();
     let mut lines = vec!["Dry run: nothing is changed.".to_owned()];
     lines.extend(result.candidates.iter().map(|it| format!("  {}: {}", it.name, verdict(&it.verdict))));
-    let Some(position) = winners.iter().map(|peer| peer.position).min() else {
+    let Some(shared) = winners.iter().map(|peer| result.candidate(&peer.name)?.shared).min() else {
         lines.push(format!("The {} would be refused.", request.action()));
         return (lines, false);
     };
     let names = winners.iter().map(|peer| peer.name.as_str()).collect::<Vec<_>>().join(" or ");
     lines.push(format!("{names} would take over."));
-    let known = answers.iter().map(|peer| peer.position).chain([cluster.last_lsn()]).max();
+    let Some(position) = shared else {
+        lines.push("It is not on the cluster's history. All commits since it diverged would be lost.".to_owned());
+        return (lines, true);
+    };
+    let known = result.candidates.iter().filter_map(|candidate| candidate.shared).chain([cluster.last_lsn()]).max();
     let missing = written.or(known).unwrap_or_default().ahead_of(position);
     let is_synchronous = election.mode() != SynchronousMode::Off && request.leader.is_some();
     lines.push(match (written, missing) {
@@ -66,4 +70,38 @@ fn forecast(
         (None, _) => format!("At least {} of WAL would be lost.", bytes(missing)),
     });
     (lines, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{History, Leader, Revision};
+    use crate::types::Timeline;
+
+    #[test]
+    fn wal_of_another_history_does_not_count_for_a_candidate() {
+        let cluster = Cluster {
+            leader: Some(Leader { name: "a".into(), own_session: false, revision: Revision(1) }),
+            history: History::parse(br#"[[1,100,"x"]]"#).map(Into::into),
+            ..Cluster::default()
+        };
+        for (timeline, replayed, expected) in [
+            (2, 900, "No data would be lost"),
+            (1, 900, "All commits since it diverged would be lost"),
+            (3, 900, "All commits since it diverged would be lost"),
+            (1, 50, "It lacks 800 bytes of WAL"),
+        ] {
+            let candidate = PeerStatus {
+                reachable: true,
+                in_recovery: Some(true),
+                position: Lsn(900),
+                replayed: Lsn(replayed),
+                timeline: Some(Timeline(timeline)),
+                ..PeerStatus::unreachable("b")
+            };
+            let request = Request { leader: None, candidate: Some("b"), site: None };
+            let (lines, has_winner) = forecast(&cluster, &[candidate], request, Some(Lsn(900)));
+            assert!(has_winner && lines.concat().contains(expected), "{timeline}, {replayed}: {lines:?}");
+        }
+    }
 }

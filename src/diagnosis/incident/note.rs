@@ -68,7 +68,7 @@ pub struct Vacancy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Resumed {
     pub timeline: Timeline,
-    /// The timeline and the position at which its recovery ended.
+    /// The timeline and the position at which its recovery ended, unless that is not in the published history.
     pub promoted_from: Option<(Timeline, Lsn)>,
     /// The time is that of a cycle, not of the event.
     pub is_estimate: bool,

@@ -1,6 +1,7 @@
 //! `a` leads timeline 1 at first. Times are seconds.
 
 use super::*;
+use crate::ha::election::{Candidate, Choice, ElectionResult, Verdict, Victory};
 use crate::types::Lsn;
 use serde_json::json;
 
@@ -103,6 +104,25 @@ fn a_leader_that_may_have_been_restored_is_judged_by_its_earlier_report() {
     ] {
         let notes = [vec![stopped(100, Cause::Shutdown), resumed(210, "a", 2)], more.clone()].concat();
         assert_eq!(one(notes).wal_lost.text, expected, "{more:?}");
+    }
+}
+
+#[test]
+fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
+    for (shared, expected) in [(Some(Lsn(1000)), "none"), (None, "unknown")] {
+        let (name, verdict) = ("b".to_owned(), Verdict::Eligible);
+        let winner = Candidate { name, verdict, shared, votes: vec![], source: None, ahead: vec![] };
+        let result = ElectionResult { candidates: vec![winner], choice: Choice::One("b".to_owned()) };
+        let victory =
+            Victory { result, is_switchover: false, is_manual_failover: true, is_synchronous: false, furthest: None };
+        let resumed =
+            Resumed { timeline: Timeline(2), ..witness::of_victory(victory, "b", Some((Timeline(1), Lsn(1000)))) };
+        let notes = vec![
+            stopped(100, Cause::ManualFailover),
+            ended(101, 880, false),
+            note(102, "b", Fact::Resumed(Box::new(resumed))),
+        ];
+        assert_eq!(one(notes).wal_lost.text, expected);
     }
 }
 

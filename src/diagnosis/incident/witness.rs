@@ -219,10 +219,13 @@ impl Witness {
         self.awaits_standby = true;
         let operation = view.cluster.as_ref().ok().and_then(|cluster| cluster.operation.as_ref());
         let switch = operation.filter(|it| is_promotion && it.is_running() && it.switch().is_some());
-        let of_election = victory.map(|victory| of_victory(victory, &view.me.name)).unwrap_or_default();
+        let promoted_from = status.promoted_at.map(|lsn| (self.replayed, lsn));
+        let of_election = match victory {
+            Some(victory) => of_victory(victory, &view.me.name, promoted_from),
+            None => Resumed { promoted_from, ..Resumed::default() },
+        };
         let resumed = Resumed {
             timeline,
-            promoted_from: status.promoted_at.map(|lsn| (self.replayed, lsn)),
             is_estimate: started_at.is_none(),
             is_standby,
             cause: is_promotion.then_some(Cause::Promotion).or(of_election.cause),
@@ -270,7 +273,9 @@ fn intent(view: &View, finish: &Finish) -> Option<(Cause, Option<String>)> {
     Some((cause, by.map(|operation| format!("{} ({})", operation.requested_by, operation.title()))))
 }
 
-fn of_victory(victory: Victory, me: &str) -> Resumed {
+pub(super) fn of_victory(victory: Victory, me: &str, promoted_from: Option<(Timeline, Lsn)>) -> Resumed {
+    // An LSN on another history says nothing about the old leader's WAL, even if the timeline numbers are equal.
+    let promoted_from = promoted_from.filter(|_| victory.result.candidate(me).is_some_and(|own| own.shared.is_some()));
     let cause = match () {
         () if victory.is_switchover => Some(Cause::Switchover),
         () => victory.is_manual_failover.then_some(Cause::ManualFailover),
@@ -282,5 +287,12 @@ fn of_victory(victory: Victory, me: &str) -> Resumed {
     };
     let others = victory.result.candidates.iter().filter(|candidate| candidate.name != me).take(MAX_OTHERS);
     let others = others.map(|other| (other.name.clone(), reason(&other.name, &other.verdict))).collect();
-    Resumed { cause, others, is_synchronous: victory.is_synchronous, furthest: victory.furthest, ..Resumed::default() }
+    Resumed {
+        promoted_from,
+        cause,
+        others,
+        is_synchronous: victory.is_synchronous,
+        furthest: victory.furthest,
+        ..Resumed::default()
+    }
 }

@@ -59,7 +59,7 @@ impl Election<'_> {
     }
 
     /// How far this member has the WAL of the last leader.
-    fn shared_with_leader(&self, entry: &Entry<'_>) -> Lsn {
+    pub(super) fn shared_with_leader(&self, entry: &Entry<'_>) -> Lsn {
         let Some(at) = entry.position else { return entry.peer.position };
         let switch_point = self.cluster.unpublished_switch_point().filter(|_| at.branch == Branch::Published);
         switch_point.map_or(at.lsn, |lsn| lsn.min(at.lsn))

@@ -117,6 +117,10 @@ pub fn elect(election: &Election<'_>) -> ElectionResult {
         let source = sources.max_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
         Candidate {
             name: entry.peer.name.clone(),
+            shared: entry
+                .position
+                .filter(|at| at.branch == Branch::Published)
+                .map(|_| election.shared_with_leader(entry)),
             votes: election.votes(entry, &entries).map(|voter| voter.peer.name.clone()).collect(),
             source: source.map(|source| source.peer.name.clone()),
             ahead: entries.iter().filter(is_ahead).map(|other| other.peer.name.clone()).collect(),

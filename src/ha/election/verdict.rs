@@ -1,7 +1,7 @@
 //! The result of an election. The log, the REST API, `explain` and `doctor` only format it.
 
 use crate::cluster::NameSet;
-use crate::types::Timeline;
+use crate::types::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -78,6 +78,8 @@ impl Verdict {
 pub struct Candidate {
     pub name: String,
     pub verdict: Verdict,
+    /// How far it has the WAL of the published history. `None` if it is unreachable or on another history.
+    pub shared: Option<Lsn>,
     /// In quorum mode, the members of the `sync` key that have nothing that it lacks. It can be one of them.
     pub votes: Vec<String>,
     /// The standby that is furthest ahead of it, from which it can catch up.
@@ -166,5 +168,5 @@ pub struct Victory {
     pub is_manual_failover: bool,
     pub is_synchronous: bool,
     /// The highest position of a standby on the cluster's history.
-    pub furthest: Option<crate::types::Lsn>,
+    pub furthest: Option<Lsn>,
 }
