@@ -120,10 +120,7 @@ fn the_doctor_finds_what_is_wrong() {
     assert_eq!((code, grade(&json, "failover", None).as_str()), (2, "critical"), "{json}");
     assert_eq!(grade(&json, "member", Some("postgres-1")), "warning");
     // The member is still reported after its key expires.
-    if super::harness::is_kubernetes() {
-        // The key lasts as long as the pod.
-        cluster.store.delete("/service/batman/members/postgres-1");
-    }
+    cluster.delete_pod(1);
     cluster.wait("its key to expire", 40, || cluster.key("members/postgres-1").as_deref() == Some(""));
     let (_, json) = report(&cluster, &["doctor", "batman", "--expect", "3", "-f", "json"]);
     assert_eq!(grade(&json, "member", Some("postgres_1")), "warning", "known by its slot: {json}");

@@ -183,7 +183,8 @@ impl Plain<'_> {
         let ports = |node: &Node| [node.api_port.to_string(), node.pg_port.to_string()];
         let mut text = text.replace(&self.own.name, "SELF").replace(&self.other.name, "OTHER");
         for port in ports(self.own).iter().chain(&ports(self.other)) {
-            text = text.replace(port, "PORT");
+            // The digits alone can also occur in the microseconds of a time.
+            text = text.replace(&format!(":{port}"), ":PORT");
         }
         text
     }

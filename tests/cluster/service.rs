@@ -253,6 +253,7 @@ fn root_may_not_run_a_server() {
         .arg("60")
         .arg(cluster.dir.join("bin/patroni"))
         .arg(&node.config_file)
+        .env("KUBECONFIG", cluster.dir.join("kubeconfig"))
         .current_dir(&cluster.dir)
         .output()
         .unwrap();

@@ -143,6 +143,7 @@ fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     cluster.wait("all rows at the subscriber", 40, || subscriber.ask("SELECT count(*) FROM t") == "17");
     assert_eq!(slot_names(&cluster, 0), "capture postgres_1 sub", "{}", cluster.logs());
     cluster.nodes[1].stop();
+    cluster.delete_pod(1);
     cluster.wait("the slot of the member that was stopped to go", 20, || slot_names(&cluster, 0) == "capture sub");
 
     // After a restart the slot is dropped, as in Patroni. The log has warned of this.

@@ -1,6 +1,6 @@
 //! A hostile environment: libpq variables, names that PostgreSQL alters, and session defaults.
 
-use super::harness::{Cluster, NodeOptions};
+use super::harness::{Cluster, NodeOptions, is_kubernetes};
 use serde_json::json;
 
 /// Variables that libpq would prefer to the configuration.
@@ -29,7 +29,8 @@ fn member(cluster: &mut Cluster, number: usize, name: &str) {
 #[test]
 fn neither_variables_nor_names_nor_defaults_are_in_the_way() {
     let Some(mut cluster) = Cluster::new("surroundings") else { return };
-    member(&mut cluster, 0, "postgres-z\u{fc}rich");
+    // The name of a pod is ASCII.
+    member(&mut cluster, 0, if is_kubernetes() { "postgres-zurich" } else { "postgres-z\u{fc}rich" });
     cluster.wait_leader(40);
     member(&mut cluster, 1, &format!("postgres-1-{}", "long".repeat(15)));
     cluster.wait_streaming(1, 60);

@@ -121,6 +121,13 @@ impl Cluster {
         wait_for("the store to be gone", 5, || self.store.ended());
     }
 
+    /// On Kubernetes a member key lasts as long as its pod. Does nothing on another DCS, where the key expires.
+    pub fn delete_pod(&self, node: usize) {
+        if is_kubernetes() {
+            self.store.delete(&format!("/service/{}/members/{}", self.scope, self.nodes[node].name));
+        }
+    }
+
     /// The value of any key: `None` if the DCS does not respond, an empty string if the key is missing.
     pub fn value(&self, key: &str) -> Option<String> {
         Some(self.store.read(key)?.remove(key).unwrap_or_default())
