@@ -145,6 +145,25 @@ fn a_standby_succeeds_a_leader_that_it_never_followed_and_skips_its_timeline() {
 }
 
 #[test]
+fn a_standby_whose_recovery_target_is_an_abandoned_timeline_is_restarted() {
+    let Some(cluster) = start("retarget", 3, json!({})) else { return };
+    let standby = &cluster.nodes[C];
+    // As if it had fetched the history file of a primary that was lost right after its promotion.
+    std::fs::write(standby.data_dir.join("pg_wal/00000002.history"), "1\t0/FF000000\tlost\n").unwrap();
+    let disconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = 'postgres-2'";
+    cluster.nodes[A].sql(disconnect).unwrap();
+    cluster.wait("the new target", 20, || standby.log().contains("new target timeline is 2"));
+    cluster.wait("its report", 20, || standby.get("/patroni").json()["newest_timeline"] == 2);
+    cluster.wait_streaming(2, 30);
+
+    cluster.switch_over(A, B);
+    expect_takeover(&cluster, A, "first:1");
+    insert(&cluster.nodes[B], "b", 1);
+    wait_rows(&cluster, C, "b:1 first:1");
+    assert!(standby.log().contains("follows timeline 3 instead of an abandoned one"), "{}", cluster.logs());
+}
+
+#[test]
 fn a_member_of_an_abandoned_timeline_confirms_commits_only_after_its_repair() {
     let Some(mut cluster) = start("abandoned", 2, synchronous()) else { return };
     cluster.nodes[A].stop();

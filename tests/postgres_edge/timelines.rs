@@ -174,7 +174,7 @@ async fn recovery_passes_a_skipped_number(real_file: RealFile) {
     backup.copy(&old).await;
     let fed = Member::new("fed", archiving);
     fed.copy(&old).await;
-    fed.start(&ALONE).await;
+    let fed_postmaster = fed.start(&ALONE).await;
     let (mut twin, twin_postmaster, _) = standby(&old, archiving).await;
     let (mut winner, _, _) = standby(&old, archiving).await;
     old.stop(old_postmaster, StopMode::Fast).await;
@@ -186,7 +186,9 @@ async fn recovery_passes_a_skipped_number(real_file: RealFile) {
     winner.change("archive_command", &format!("test %f != 00000003.history && {}", archive_command(archive))).await;
     assert_eq!(winner.promote(Some(3)).await, 3);
     if real_file == RealFile::ArrivesFirst {
-        std::fs::copy(twin.wal("00000002.history"), archive.join("00000002.history")).unwrap();
+        std::fs::copy(twin.wal("00000002.history"), archive.join("arriving")).unwrap();
+        std::fs::rename(archive.join("arriving"), archive.join("00000002.history")).unwrap();
+        eventually("the restored file", async || size(fed.wal("00000002.history")), Option::is_some).await;
     } else {
         winner.identity().await;
         winner.server.archive_placeholders().await;
@@ -201,6 +203,17 @@ async fn recovery_passes_a_skipped_number(real_file: RealFile) {
     winner.archive_placeholders().await;
     let expected = if real_file == RealFile::ArrivesFirst { size(twin.wal("00000002.history")) } else { Some(0) };
     assert_eq!(size(archive.join("00000002.history")), expected);
+    if real_file == RealFile::ArrivesFirst {
+        // PostgreSQL keeps timeline 2 as its target. An agent restarts it once it has the leader's history file.
+        eventually(
+            "the newest timeline",
+            async || fed.server.look().await.newest_timeline,
+            |it| *it == Some(Timeline(3)),
+        )
+        .await;
+        fed.stop(fed_postmaster, StopMode::Fast).await;
+        fed.start(&ALONE).await;
+    }
 
     // The twin's archiver now fails for its history file. That must not keep it from stopping and being rewound.
     twin.change("archive_command", &archive_command(archive)).await;
