@@ -158,13 +158,16 @@ impl<'n> Draft<'n> {
         let Some(resumed) = self.resumed() else { return Loss::new(0, None, false) };
         let known = self.vacancies().filter_map(|vacancy| vacancy.published).chain(resumed.furthest).max();
         let min = known.zip(resumed.promoted_from).map_or(0, |(known, (_, switch))| known.ahead_of(switch));
-        let own_stop = self.stop().filter(|_| self.end.map(|(_, name, _)| name) == self.old_leader());
+        let leads_again = self.end.map(|(_, name, _)| name) == self.old_leader();
+        let own_stop = self.stop().filter(|_| leads_again);
         let unmanaged_since = own_stop.and_then(|(stopped_at, ..)| {
             let unmanaged = self.of_old_leader().filter(|note| matches!(note.fact, Fact::Unmanaged { .. }));
             unmanaged.map(|note| note.at).find(|at| *at >= stopped_at)
         });
         let max = match resumed.promoted_from {
             _ if self.lost.len() != 1 => None,
+            // Both positions would come from the disk with which the host has returned.
+            _ if leads_again && own_stop.is_none() => None,
             // The same data directory was started again.
             _ if own_stop.is_some() && unmanaged_since.is_none() => Some(0),
             // A later report can describe a restored backup.

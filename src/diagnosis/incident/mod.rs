@@ -3,6 +3,7 @@
 mod draft;
 mod note;
 mod outage;
+mod restore;
 #[cfg(test)]
 mod tests;
 mod witness;

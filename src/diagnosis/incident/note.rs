@@ -24,7 +24,7 @@ pub enum Fact {
     Requested { cause: Cause, by: String },
     /// The author's server has stopped as the leader.
     Stopped { cause: Cause, timeline: Timeline, requested_by: Option<String> },
-    /// The author's agent was down or in maintenance mode after that stop, so the data directory can have been replaced.
+    /// The author's data directory can have been replaced by an older copy since that stop.
     Unmanaged { timeline: Timeline },
     /// Another member no longer holds the leader lock.
     Vacancy(Vacancy),
@@ -155,6 +155,12 @@ impl Cause {
     pub(super) fn is_noticed_late(self) -> bool {
         matches!(self, Self::Unresponsive | Self::WalStall | Self::DcsUnreachable | Self::LockLost)
     }
+}
+
+/// The last note about a stop of this member, unless a leader has followed.
+pub(super) fn open_stop<'n>(member: &str, sorted: impl DoubleEndedIterator<Item = &'n Note>) -> Option<&'n Note> {
+    let mut recent = sorted.rev().take_while(|note| !matches!(note.fact, Fact::Resumed(_)));
+    recent.find(|note| note.member == member && matches!(note.fact, Fact::Stopped { .. } | Fact::Unmanaged { .. }))
 }
 
 /// Parses a list of notes. Those of a newer agent, and invalid ones, are skipped.

@@ -108,6 +108,12 @@ fn a_leader_that_may_have_been_restored_is_judged_by_its_earlier_report() {
 }
 
 #[test]
+fn a_lost_host_that_leads_again_is_not_compared_with_itself() {
+    let notes = vec![vacancy(130, "b", "a", 1), ended(200, 880, true), resumed(210, "a", 2)];
+    assert_eq!(one(notes).wal_lost.text, "unknown");
+}
+
+#[test]
 fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
     for (shared, expected) in [(Some(Lsn(1000)), "none"), (None, "unknown")] {
         let (name, verdict) = ("b".to_owned(), Verdict::Eligible);

@@ -1,6 +1,7 @@
 //! Derives this member's notes from its cycles. No I/O.
 
-use super::{Cause, Fact, Note, Resumed, Vacancy, outage};
+use super::note::open_stop;
+use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ControlState, NodeStatus, PgState, Postmaster, Role};
 use crate::diagnosis::succession::verdict;
@@ -28,9 +29,9 @@ pub struct Witness {
     checkpointer: Option<Wall>,
     /// Why the term is ending, and the operation's requester.
     intent: Option<(Cause, Option<String>)>,
-    /// Whether a term has ended since this agent started.
-    has_seen_stop: bool,
-    /// Whether the next term is an incident. It is not after a bootstrap, or if this agent finds a running leader.
+    /// The last flush position of the latest term, which is 0 on a standby leader. `None` before this agent's first term.
+    flushed: Option<Lsn>,
+    /// Whether the next term ends an incident. It does not after a bootstrap, or if the leader has never stopped.
     was_idle: bool,
     was_standby_leader: bool,
     victory: Option<Victory>,
@@ -68,7 +69,10 @@ impl Witness {
         if has_won {
             self.victory = crate::ha::victory(view);
         }
-        let mut facts = vec![self.unmanaged(view, notes), self.stop(view, finish), self.end_of_wal(view)];
+        // The server can have been started manually while the agent was down.
+        self.was_idle |= self.flushed.is_none() && open_stop(&view.me.name, notes.iter()).is_some();
+        let mut facts = vec![self.stop(view, finish), self.end_of_wal(view)];
+        let may_be_restored = self.term.is_none() && restore::is_possible(view, self.flushed);
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
         }
@@ -76,6 +80,9 @@ impl Witness {
             facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));
         }
         facts.extend([self.start(view, finish), self.redundancy(view)]);
+        if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
+            self.flushed = Some(status.write_lsn);
+        }
         if let Some(status) = view.status.as_ref().filter(|status| status.in_recovery) {
             let received = status.receiver.as_ref().map(|receiver| receiver.timeline);
             let checkpoint = view.server.facts.control.as_ref().map(|control| control.timeline);
@@ -85,7 +92,12 @@ impl Witness {
             );
             self.last_streamed = streams(status).then_some(view.wall).or(self.last_streamed);
         }
-        facts.into_iter().flatten().map(|(at, fact)| Note { at, member: view.me.name.clone(), fact }).collect()
+        let mut new: Vec<Note> =
+            facts.into_iter().flatten().map(|(at, fact)| Note { at, member: view.me.name.clone(), fact }).collect();
+        if may_be_restored {
+            new.extend(restore::note(view, notes, &new));
+        }
+        new
     }
 
     fn stop(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
@@ -108,23 +120,8 @@ impl Witness {
         };
         let (cause, requested_by) = self.intent.take().unwrap_or((unasked, None));
         (self.term, self.started_at, self.awaits_standby, self.was_standby_leader) = (None, None, false, false);
-        (self.awaits_leader, self.has_seen_stop) = (true, true);
+        (self.awaits_leader, self.was_idle) = (true, true);
         Some((wall(view, at), Fact::Stopped { cause, timeline: term.timeline, requested_by }))
-    }
-
-    /// Noted once for a stop of this member that no new leader has followed yet.
-    fn unmanaged(&self, view: &View, notes: &[Note]) -> Option<(Wall, Fact)> {
-        if self.term.is_some() || self.has_seen_stop && !view.global.pause {
-            return None;
-        }
-        let last = notes.iter().rfind(|note| match note.fact {
-            Fact::Stopped { .. } | Fact::Unmanaged { .. } => note.member == view.me.name,
-            Fact::Resumed(_) => true,
-            _ => false,
-        })?;
-        let Fact::Stopped { timeline, .. } = last.fact else { return None };
-        // It must be sorted after the stop even if the clock was set back.
-        Some((view.wall.max(last.at), Fact::Unmanaged { timeline }))
     }
 
     /// A primary that keeps its role and its lock will write to the same timeline again.

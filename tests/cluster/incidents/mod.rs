@@ -1,9 +1,10 @@
 //! The record of each change of leader and each outage, compared with what writing clients have seen.
 
 mod clients;
+mod restores;
 
 use super::harness::process::kill;
-use super::harness::{Cluster, NodeOptions, pg_bin, shell};
+use super::harness::{Cluster, NodeOptions};
 use clients::{Receiver, Writers};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -172,33 +173,6 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     cluster.wait("a critical finding", 40, || !receiver.received("finding").is_empty());
     let findings = receiver.received("finding");
     assert!(findings.iter().all(|finding| finding["grade"] == "critical"), "{findings:?}");
-}
-
-#[test]
-fn a_leader_that_is_restored_from_a_backup_does_not_report_that_nothing_was_lost() {
-    let config = json!({"bootstrap": {"dcs": {"maximum_lag_on_failover": 1 << 30}}});
-    let Some(mut cluster) = start("incidents-restore", 1, &config) else { return };
-    let data = cluster.nodes[0].data_dir.display().to_string();
-    let mut count = 0;
-    let mut loss_after = |cluster: &mut Cluster, command: &str| {
-        let logged = cluster.nodes[0].log().len();
-        cluster.wait("a cycle of the leader", 20, || cluster.nodes[0].log()[logged..].contains("no action"));
-        assert_eq!(cluster.nodes[0].stop(), 0);
-        assert_eq!(shell(&cluster.dir, command), (0, String::new()));
-        cluster.nodes[0].start();
-        count += 1;
-        wait_incident(cluster, count, |_| true)["wal_lost"].clone()
-    };
-    assert_eq!(loss_after(&mut cluster, "true")["text"], "none");
-
-    let (basebackup, port) = (pg_bin().join("pg_basebackup"), cluster.nodes[0].pg_port);
-    let copy =
-        format!("PGPASSWORD=rep {} -h 127.0.0.1 -p {port} -U replicator -c fast -D backup", basebackup.display());
-    assert_eq!(shell(&cluster.dir, &copy), (0, String::new()));
-    cluster.nodes[0].sql("CREATE TABLE lost AS SELECT generate_series(1, 3000)").unwrap();
-    let loss = loss_after(&mut cluster, &format!("rm -r {data} && mv backup {data}"));
-    assert_eq!(cluster.nodes[0].sql("SELECT to_regclass('lost') IS NULL").unwrap(), "t");
-    assert!(loss["max_bytes"].as_u64().is_some_and(|bytes| bytes > 100_000), "{loss}");
 }
 
 #[test]

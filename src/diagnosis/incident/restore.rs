@@ -1,0 +1,34 @@
+//! Whether a stopped leader's data directory can have been replaced by an older copy. No I/O.
+
+use super::note::{Fact, Note, open_stop};
+use crate::cluster::{ControlState, DataDir};
+use crate::ha::View;
+use crate::types::Lsn;
+
+/// `flushed` is the last position that this agent saw while its server led.
+pub(super) fn is_possible(view: &View, flushed: Option<Lsn>) -> bool {
+    let Some(flushed) = flushed else { return true };
+    let facts = &view.server.facts;
+    let is_left_down = view.global.pause || facts.start_failure.is_some();
+    let is_replaced = facts.backup_label || !matches!(facts.data_dir, DataDir::Present(_));
+    is_left_down || is_replaced || end_of_wal(view).is_some_and(|end| end < flushed)
+}
+
+/// Known for a primary that runs or was shut down cleanly.
+fn end_of_wal(view: &View) -> Option<Lsn> {
+    let facts = &view.server.facts;
+    if facts.postmaster.is_none() {
+        return facts.control.as_ref().filter(|it| it.state == ControlState::ShutDown).map(|it| it.checkpoint_lsn);
+    }
+    view.status.as_ref().filter(|it| !it.in_recovery).map(|it| it.promoted_at.unwrap_or(it.write_lsn))
+}
+
+/// One note for a stop of this member that no new leader had followed before this cycle. `new` are the cycle's notes.
+pub(super) fn note(view: &View, known: &[Note], new: &[Note]) -> Option<Note> {
+    let resumes = |note: &&Note| matches!(note.fact, Fact::Resumed(_));
+    let last = open_stop(&view.me.name, known.iter().chain(new.iter().filter(|note| !resumes(note))))?;
+    let Fact::Stopped { timeline, .. } = last.fact else { return None };
+    // It must be sorted between the stop and the start, even if the clock was set back.
+    let at = new.iter().find(resumes).map_or(view.wall, |resumed| resumed.at).max(last.at);
+    Some(Note { at, member: view.me.name.clone(), fact: Fact::Unmanaged { timeline } })
+}
