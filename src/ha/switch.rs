@@ -107,9 +107,14 @@ pub fn obstacles(side: Side, evidence: Evidence<'_>) -> Vec<String> {
 }
 
 fn of_own_server(side: Side, evidence: Evidence<'_>) -> Option<String> {
-    let Some(status) = evidence.status.filter(|status| status.in_recovery == (side == Side::Target)) else {
-        return Some("its leader does not run in its role; see patronictl explain".to_owned());
+    let Some(status) = evidence.status else {
+        return Some(
+            "PostgreSQL on its leader did not respond in time; try again, or see patronictl explain".to_owned(),
+        );
     };
+    if status.in_recovery != (side == Side::Target) {
+        return Some("its leader does not run in its role; see patronictl explain".to_owned());
+    }
     let newest = evidence.probes.iter().filter_map(|probe| Some(probe.identity.as_ref()?.lsn)).max();
     let lag = newest.unwrap_or_default().ahead_of(status.replay_lsn.unwrap_or_default());
     if side == Side::Source {

@@ -251,4 +251,7 @@ fn obstacles_name_the_server_and_the_cause() {
         let found = obstacles(side, evidence).join("");
         assert!(found.starts_with(expected) && found.is_empty() == expected.is_empty(), "{found}");
     }
+    let found =
+        obstacles(Source, Evidence { system_id: Some("7"), status: None, probes: &[], checks_divergence: true });
+    assert!(found.concat().contains("did not respond in time"), "{found:?}");
 }
