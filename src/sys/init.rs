@@ -216,14 +216,15 @@ mod tests {
     #[test]
     fn init_waits_a_limited_time_for_orphans() {
         // The inner shell exits before its child, which is reparented to init. The outer shell exits immediately.
-        let orphan = |life: &str| format!("sh -c '(sleep {life}; echo last words) &'; exit 4");
-        let (pid, mut output) = init_with(&orphan("0.3"));
+        let orphan = |script: &str| format!("sh -c '({script}) &'; exit 4");
+        let (pid, mut output) = init_with(&orphan("sleep 0.3; echo last words"));
         assert_eq!(end_of(pid), 4);
         let mut line = String::new();
         output.read_line(&mut line).unwrap();
         assert_eq!(line, "last words\n");
         let (clock, begun) = (Clock::system(), Clock::system().mono());
-        let (pid, output) = init_with(&orphan("10"));
+        // This orphan blocks on the full pipe, and exits when the pipe is closed.
+        let (pid, output) = init_with(&orphan("exec yes"));
         assert_eq!(end_of(pid), 4);
         assert!((LAST_WORDS..LAST_WORDS * 4).contains(&clock.mono().since(begun)), "{:?}", clock.mono().since(begun));
         drop(output);
