@@ -14,7 +14,7 @@ use super::protection;
 use super::python;
 use super::reader::{Problems, Section};
 use super::sections;
-use super::settings::{STRICT_PLACEHOLDER_NAME, Settings};
+use super::settings::{Global, STRICT_PLACEHOLDER_NAME, Settings};
 use super::store::{self, StoreKind};
 use super::unsupported;
 use serde_json::{Map, Value};
@@ -52,6 +52,7 @@ pub(super) fn settings(
     let tags: Map<String, Value> =
         root.section("tags").entries().map(|(key, value)| (key.clone(), value.clone())).collect();
     let mut postgresql = postgresql::read(&pg, &scope, &merged.parameters.with_written(&written.parameters));
+    postgresql::name_gssapi(&pg, &postgresql);
     if let Some(standby) = &global.standby_cluster {
         postgresql.create_replica_methods = postgresql::methods(&pg, &standby.create_replica_methods);
     }
@@ -93,6 +94,20 @@ pub(super) fn settings(
     warnings.extend(unsupported::warnings(&local.tree));
     warnings.extend(known::near_misses(&local.tree, dynamic));
     Ok((settings, warnings))
+}
+
+/// The warnings that members will log for this dynamic configuration: invalid values and likely misspellings. Those
+/// about the values of server parameters are left out, because they depend on the version.
+#[must_use]
+pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
+    let (_, mut lines) = Global::of_dynamic(dynamic);
+    let (local, problems) = (Local::default(), Problems::default());
+    let merged = effective::merge(dynamic, &local.tree, &mut Vec::new());
+    // The errors only say that the local keys are missing.
+    postgresql::read(&Section::root(&merged.root, &local, &problems).section("postgresql"), "", &merged.parameters);
+    lines.extend(problems.warnings.into_inner());
+    lines.extend(known::near_misses(&local.tree, dynamic));
+    lines
 }
 
 /// Warns when `nofailover` contradicts `failover_priority`, or `nosync` contradicts `sync_priority`. The boolean wins.

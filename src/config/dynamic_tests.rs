@@ -200,6 +200,18 @@ fn invalid_dynamic_values_are_reported_in_advance() {
 }
 
 #[test]
+fn an_invalid_boolean_allows_no_removal_of_data() {
+    for cause in ["rewind_failure", "diverged_timelines", "missing_wal"] {
+        let key = format!("remove_data_directory_on_{cause}");
+        let (global, warnings) = Global::of_dynamic(&map(json!({"postgresql": {&key: "flase"}})));
+        assert!(global == Global::default() && warnings.len() == 1 && warnings[0].contains(&key), "{warnings:?}");
+        let (config, warnings) =
+            load(&MINIMAL.replace("postgresql:\n", &format!("postgresql:\n  {key}: flase\n"))).unwrap();
+        assert!(config.settings().global == Global::default() && warnings.concat().contains(&key), "{warnings:?}");
+    }
+}
+
+#[test]
 fn short_leases_lower_the_bounds_and_keep_patronis_beside_them() {
     let times = |global: &Global| [global.ttl, global.loop_wait, global.retry_timeout].map(|time| time.as_secs());
     for (dynamic, usual, short, warnings) in [

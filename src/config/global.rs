@@ -2,7 +2,6 @@
 
 use super::keys::Rule;
 use super::keys::dynamic::{KEYS, SHORT_LEASES, STRICT_PLACEHOLDER, with_short_leases};
-use super::known;
 use super::layers::Local;
 use super::loose::{parse_bool, parse_int};
 use super::python;
@@ -37,9 +36,7 @@ pub(super) fn read(
     let Timing { ttl, loop_wait, retry_timeout } =
         timing(&mut Reader { dynamic, warnings: &mut Vec::new(), short_leases: false });
     let stop_timeout = reader.integer("primary_stop_timeout");
-    let use_slots = reader.mapping("postgresql").and_then(|pg| pg.get("use_slots"));
-    let use_slots = use_slots.is_none_or(|value| parse_bool(value).unwrap_or(false));
-    let switch = |key: &str| postgresql.raw(key).is_some_and(|value| parse_bool(value).unwrap_or(python::truth(value)));
+    let use_slots = reader.use_slots().is_none_or(|value| parse_bool(value).unwrap_or(false));
     let synchronous_cross_site = reader.cross_site();
     let strict_placeholder = match dynamic.get(STRICT_PLACEHOLDER.name) {
         None | Some(Value::Null) => strict_placeholder,
@@ -70,22 +67,15 @@ pub(super) fn read(
         manage_synchronized_standby_slots: reader.switch("manage_synchronized_standby_slots"),
         member_slots_ttl: seconds(reader.integer("member_slots_ttl")),
         use_slots,
-        use_pg_rewind: switch("use_pg_rewind"),
-        remove_data_directory_on_rewind_failure: switch("remove_data_directory_on_rewind_failure"),
-        remove_data_directory_on_diverged_timelines: switch("remove_data_directory_on_diverged_timelines"),
-        remove_data_directory_on_missing_wal: switch("remove_data_directory_on_missing_wal"),
+        use_pg_rewind: postgresql.truth("use_pg_rewind"),
+        // Patroni takes any other string as true, so that a misspelt "false" deletes data.
+        remove_data_directory_on_rewind_failure: postgresql.flag("remove_data_directory_on_rewind_failure"),
+        remove_data_directory_on_diverged_timelines: postgresql.flag("remove_data_directory_on_diverged_timelines"),
+        remove_data_directory_on_missing_wal: postgresql.flag("remove_data_directory_on_missing_wal"),
         standby_cluster: reader.standby_cluster(),
         slots: reader.slots(),
         ignore_slots: reader.ignore_slots(),
     }
-}
-
-/// The warnings that members will log for this dynamic configuration: invalid values and likely misspellings.
-#[must_use]
-pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
-    let (_, mut lines) = Global::of_dynamic(dynamic);
-    lines.extend(known::near_misses(&Map::new(), dynamic));
-    lines
 }
 
 /// The values for an empty dynamic configuration.
@@ -146,7 +136,7 @@ struct Reader<'a> {
     short_leases: bool,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
     /// Reads the first of the key's names that is present. An invalid number gives the default; a number that is too
     /// low gives the minimum.
     fn integer(&mut self, name: &str) -> i64 {
@@ -211,6 +201,10 @@ impl Reader<'_> {
         self.dynamic.get(key).and_then(Value::as_object)
     }
 
+    fn use_slots(&self) -> Option<&'a Value> {
+        self.dynamic.get("postgresql")?.get("use_slots")
+    }
+
     fn standby_cluster(&mut self) -> Option<StandbyCluster> {
         StandbyCluster::read(self.dynamic.get("standby_cluster")?, self.warnings)
     }
@@ -223,12 +217,16 @@ impl Reader<'_> {
             .unwrap_or_default()
     }
 
-    /// If `slots` or `ignore_slots` is invalid, returns a matcher for every slot, so that a typo cannot drop a slot.
+    /// If a setting that selects slots is invalid, returns a matcher for every slot, so that a typo cannot drop a slot.
     fn ignore_slots(&mut self) -> Vec<Value> {
         let are_mappings = |value: &Value| value.as_array().is_some_and(|items| items.iter().all(Value::is_object));
-        let mut is_unusable = !self.tells_slots("ignore_slots", "a list of mappings", are_mappings);
+        let is_boolean = |value: &Value| parse_bool(value).is_some();
+        let dynamic = self.dynamic;
+        let mut is_unusable = !self.tells_slots("postgresql.use_slots", self.use_slots(), "a boolean", is_boolean);
+        is_unusable |=
+            !self.tells_slots("ignore_slots", dynamic.get("ignore_slots"), "a list of mappings", are_mappings);
         for key in PERMANENT_SLOTS {
-            is_unusable |= !self.tells_slots(key, "a mapping", Value::is_object);
+            is_unusable |= !self.tells_slots(key, dynamic.get(key), "a mapping", Value::is_object);
         }
         if is_unusable {
             return vec![Value::Object(Map::new())];
@@ -237,8 +235,8 @@ impl Reader<'_> {
     }
 
     /// Whether the key is absent or valid. Otherwise adds a warning.
-    fn tells_slots(&mut self, key: &str, wanted: &str, fits: impl Fn(&Value) -> bool) -> bool {
-        let Some(value) = self.dynamic.get(key).filter(|value| !value.is_null() && !fits(value)) else { return true };
+    fn tells_slots(&mut self, key: &str, value: Option<&Value>, wanted: &str, fits: impl Fn(&Value) -> bool) -> bool {
+        let Some(value) = value.filter(|value| !value.is_null() && !fits(value)) else { return true };
         let text = python::repr(value);
         self.warnings
             .push(format!("{key}={text} is not {wanted}, no replication slot is dropped until it is corrected"));

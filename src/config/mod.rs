@@ -37,11 +37,11 @@ pub mod words;
 pub mod yaml;
 
 pub use agent::{Config, Warnings};
+pub use build::complaints;
 pub use controller::ControllerConfig;
 pub use ctl::{CtlConfig, for_editing};
 pub use decode::{decode, read_text};
 pub use error::ConfigError;
-pub use global::complaints;
 pub use global::permanent_slots_key;
 pub use patch::{patch, same};
 pub use reader::Section;

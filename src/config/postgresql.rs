@@ -70,7 +70,6 @@ pub(super) fn read(section: &Section<'_>, scope: &str, merged: &Parameters) -> P
         krbsrvname: section.text("krbsrvname"),
         by_role: ByRole::default(),
     };
-    name_gssapi(section, &settings);
     settings.by_role = roles::read(section, &settings, merged, complete);
     settings
 }
@@ -139,7 +138,7 @@ fn name_bad_values(section: &Section<'_>, merged: &Parameters) {
 }
 
 /// PostgreSQL and its client programs support GSSAPI (Kerberos); the agent's own connections do not.
-fn name_gssapi(section: &Section<'_>, settings: &Postgresql) {
+pub(super) fn name_gssapi(section: &Section<'_>, settings: &Postgresql) {
     if settings.krbsrvname.is_some() {
         let text =
             "postgresql.krbsrvname applies only to PostgreSQL's programs: the agent does not support GSSAPI (Kerberos)";

@@ -7,7 +7,7 @@ use crate::cluster::slot_name;
 use crate::cluster::{Cluster, Member, MemberTags, Role, SlotKind, WantedSlot};
 use crate::config::python::{repr, text};
 use crate::types::Lsn;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The node to plan for: this member, or one that streams from it.
@@ -45,6 +45,13 @@ pub fn wanted(node: Node<'_>) -> Wanted {
         add_permanent(node, &mut wanted);
     }
     wanted
+}
+
+/// The matchers of the slots that are never dropped: `ignore_slots`, and permanent slots with an invalid definition.
+#[must_use]
+pub fn ignored(view: &View) -> Vec<Value> {
+    let invalid = view.global.slots.iter().filter(|(_, value)| kind(value).is_none());
+    view.global.ignore_slots.iter().cloned().chain(invalid.map(|(name, _)| json!({"name": name}))).collect()
 }
 
 /// Whether member slots are kept and advanced on every node.

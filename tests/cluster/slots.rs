@@ -153,3 +153,26 @@ fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     cluster.nodes[0].start();
     cluster.wait("the unused slot to be dropped", 20, || slot_names(&cluster, 0) == "sub");
 }
+
+#[test]
+fn a_typing_error_in_the_configuration_drops_no_slot() {
+    let Some(mut cluster) = Cluster::new("misspelt-slots") else { return };
+    let slots = json!({"capture": {"type": "logical", "database": "postgres", "plugin": "test_decoding"}, "other": {}});
+    let dcs = json!({"slots": slots, "postgresql": {"parameters": {"wal_level": "logical"}}});
+    cluster.add(NodeOptions::new(0).with(json!({"bootstrap": {"dcs": dcs}})));
+    cluster.wait_leader(40);
+    cluster.wait("both slots", 20, || slot_names(&cluster, 0) == "capture other");
+    let primary = &cluster.nodes[0];
+    let change = |patch| assert_eq!(primary.send("PATCH", "/config", &patch).code, 200);
+
+    change(json!({"postgresql": {"use_slots": "ture"}}));
+    cluster.wait("the warning and two more cycles", 20, || {
+        let log = primary.log();
+        log.split_once("use_slots='ture'").is_some_and(|(_, later)| later.matches("no action").count() > 2)
+    });
+    assert_eq!(slot_names(&cluster, 0), "capture other", "{}", cluster.logs());
+
+    change(json!({"postgresql": {"use_slots": true}, "slots": {"capture": {"type": "logcal"}, "other": null}}));
+    cluster.wait("the removed slot to go", 20, || !slot_names(&cluster, 0).contains("other"));
+    assert_eq!(slot_names(&cluster, 0), "capture", "{}", cluster.logs());
+}

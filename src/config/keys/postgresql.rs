@@ -122,7 +122,8 @@ pub const KEYS: &[Key] = &[
         FLAG,
         "reinitialize a standby, at most once an hour, if WAL that it needs has been removed",
     )
-    .default("false"),
+    .default("false")
+    .lenient(),
     key("create_replica_methods", TEXTS, "methods for cloning a member, tried in order")
         .also(&["create_replica_method"])
         .default("[basebackup]")

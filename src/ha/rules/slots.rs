@@ -97,7 +97,7 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
         primary,
         follows_primary: follows_primary(cycle),
         replay: view.status.as_ref().and_then(|s| s.replay_lsn).filter(|_| !primary),
-        ignore: view.global.ignore_slots.clone(),
+        ignore: slot_plan::ignored(view),
         proof: leader.map(|leader| SlotProof { leader, slot }),
     }
 }

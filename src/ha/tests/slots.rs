@@ -101,6 +101,13 @@ fn cluster_type_limits_physical_slots() {
 }
 
 #[test]
+fn a_slot_with_an_invalid_definition_is_not_dropped() {
+    let view =
+        with_slots(cluster("a"), json!({"l": logical(), "y": {"type": "logical", "database": "d", "plugn": "p"}}));
+    assert_eq!(run(&view, &world()).slot_plan().unwrap().ignore, [json!({"name": "y"})]);
+}
+
+#[test]
 fn what_cannot_be_made_is_named() {
     let slots = json!({"Bad": {}, "x": "physical", "y": {"type": "logical", "database": "d"}, "b": logical()});
     let view = with_slots(cluster("a"), slots);

@@ -185,8 +185,14 @@ mod tests {
 
     #[test]
     fn every_slot_is_ignored_while_the_configuration_cannot_tell_which_are_wanted() {
-        for (slots, kept) in [(json!("a"), true), (json!(["a"]), true), (json!({}), false), (json!(null), false)] {
-            let dynamic = json!({"slots": slots});
+        for (dynamic, kept) in [
+            (json!({"slots": "a"}), true),
+            (json!({"slots": ["a"]}), true),
+            (json!({"slots": {}}), false),
+            (json!({"slots": null}), false),
+            (json!({"postgresql": {"use_slots": "ture"}}), true),
+            (json!({"postgresql": {"use_slots": "off"}}), false),
+        ] {
             let (global, _) = crate::config::Global::of_dynamic(dynamic.as_object().unwrap());
             for slot in [slot(|_| ()), slot(|s| s.logical = logical())] {
                 assert_eq!(is_ignored(&slot, &global.ignore_slots), kept, "{dynamic}");
