@@ -30,6 +30,12 @@ pub(super) fn near_misses(local: &Map<String, Value>, dynamic: &Map<String, Valu
     check("", dynamic, dynamic::KEYS, &mut found);
     if let Some(section) = dynamic.get("postgresql").and_then(Value::as_object) {
         check("postgresql", section, postgresql::KEYS, &mut found);
+        for row in postgresql::KEYS {
+            check_section(&format!("postgresql.{}", row.name), section.get(row.name), row, &mut found);
+        }
+    }
+    for row in dynamic::KEYS.iter().filter(|row| row.name != "postgresql") {
+        check_section(row.name, dynamic.get(row.name), row, &mut found);
     }
     found.iter().filter(|key| key.meant.is_some()).map(Unknown::line).collect()
 }

@@ -1,8 +1,10 @@
 //! Finds the changes of the dynamic configuration that would not have the intended effect.
 
 use super::pairs::PARAMETERS;
-use crate::config::keys::{self, ROOT};
-use crate::config::{self, parameters};
+use crate::config::keys::{self, Layer, ROOT};
+use crate::config::python::{repr, truth};
+use crate::config::{self, Global, parameters};
+use crate::ha::permanent_slots;
 use crate::postgres::configuration::catalogue::{self, Verdict};
 use crate::postgres::configuration::contexts::needs_restart;
 use crate::types::PgVersion;
@@ -49,10 +51,14 @@ pub fn problems(before: &Map<String, Value>, after: &Map<String, Value>, version
 
 fn of_keys(data: &Map<String, Value>) -> Vec<String> {
     let with_hint = |complaint: String| {
-        let key = complaint.split_once('=').map(|(key, _)| key).filter(|_| complaint.contains("is not a boolean"));
+        let key = complaint.split(['=', ':']).next().filter(|_| complaint.contains("a boolean"));
         let choices =
             ["true", "false", "on", "off"].into_iter().chain((key == Some("synchronous_mode")).then_some("quorum"));
-        let meant = key.and_then(|key| nearest(data.get(key)?.as_str()?, choices));
+        let value = key.and_then(|key| match key.split_once('.') {
+            Some((section, key)) => data.get(section)?.get(key),
+            None => data.get(key),
+        });
+        let meant = value.and_then(|value| nearest(value.as_str()?, choices));
         complaint + &hint(meant)
     };
     let mut found: Vec<String> = config::complaints(data).into_iter().map(with_hint).collect();
@@ -62,13 +68,62 @@ fn of_keys(data: &Map<String, Value>) -> Vec<String> {
             found.push(
                 "bootstrap has no effect in the dynamic configuration; give only the keys below bootstrap.dcs".into(),
             );
-        } else if ROOT.iter().any(|row| row.name == key) && key != "tags" {
-            found.push(format!("{key} has no effect in the dynamic configuration; set it in each member's file"));
+        } else if ROOT.iter().any(|row| row.name == key) {
+            found.push(local_only(key));
         } else if catalogue::kind(key).is_some() {
             found.push(format!("{key} has no effect at the top level; did you mean postgresql.parameters.{key}?"));
         }
     }
+    let is_given = |name| data.get("postgresql").is_some_and(|section| section.get(name).is_some());
+    let local = keys::postgresql::KEYS.iter().filter(|row| row.layer == Layer::Local && is_given(row.name));
+    found.extend(local.map(|row| local_only(&format!("postgresql.{}", row.name))));
+    let (global, _) = Global::of_dynamic(data);
+    let has_values = |section: &Value| section.as_object().map_or(truth(section), |map| map.values().any(truth));
+    if global.standby_cluster.is_none() && data.get("standby_cluster").is_some_and(has_values) {
+        found.push("standby_cluster has no host, port or restore_command, so this would be a primary cluster".into());
+    }
+    found.extend(global.slots.iter().flat_map(|(name, value)| of_slot(name, value)));
+    for matcher in &global.ignore_slots {
+        found.extend(of_slot_fields("ignore_slots", matcher, ["name", "type", "database", "plugin"]));
+    }
     found
+}
+
+fn local_only(key: &str) -> String {
+    format!("{key} has no effect in the dynamic configuration; set it in each member's file")
+}
+
+fn of_slot(name: &str, value: &Value) -> Vec<String> {
+    let path = format!("slots.{name}");
+    let mut found = of_slot_fields(&path, value, ["type", "database", "plugin", "cluster_type"]);
+    if !permanent_slots::is_valid_name(name) {
+        found.push(format!("{path} would not be created; use up to 63 lower case letters, digits and underscores"));
+    } else if permanent_slots::kind(value).is_none() {
+        found.push(format!(
+            "{path} would not be created; give type: physical, or type: logical with database and plugin"
+        ));
+    }
+    found
+}
+
+/// Other programs add fields of their own, so an unknown one is a problem only if it resembles a known one.
+fn of_slot_fields(path: &str, slot: &Value, known: [&str; 4]) -> Vec<String> {
+    let of_field = |(field, value): (&String, &Value)| {
+        let words = match field.as_str() {
+            field if !known.contains(&field) => {
+                let meant = nearest(field, known.into_iter())?;
+                return Some(format!("unknown key {path}.{field} is ignored{}", hint(Some(meant))));
+            }
+            "type" => ["physical", "logical"],
+            "cluster_type" => ["primary", "standby"],
+            _ => return None,
+        };
+        let text = value.as_str().unwrap_or_default();
+        let meant = hint(nearest(text, words.into_iter()));
+        (truth(value) && !words.contains(&text))
+            .then(|| format!("{path}.{field}={} is not {}{meant}", repr(value), words.join(" or ")))
+    };
+    slot.as_object().into_iter().flatten().filter_map(of_field).collect()
 }
 
 /// Without a version, a name or a value that any version takes is accepted.
@@ -78,7 +133,7 @@ fn of_parameter(name: &str, value: &Value, version: Option<PgVersion>) -> Option
         return parameters::complaint(name, value);
     }
     let judged = version.unwrap_or(catalogue::NEWEST);
-    if name.contains('.') || parameters::is_recovery(name) || !catalogue::covers(judged) {
+    if name.contains('.') || !catalogue::covers(judged) {
         return None;
     }
     match catalogue::judge(name, &text, judged) {
@@ -88,6 +143,8 @@ fn of_parameter(name: &str, value: &Value, version: Option<PgVersion>) -> Option
             "{name}={text} is not a valid value and would be ignored{}",
             hint(corrected(name, &text, judged))
         )),
+        // The agent translates these names between versions.
+        Verdict::Unknown if parameters::is_recovery(name) => None,
         Verdict::Unknown if catalogue::kind(name).is_some() => version
             .map(|version| format!("{name} does not exist in PostgreSQL {} and would be ignored", version.number())),
         Verdict::Unknown => {
@@ -150,13 +207,40 @@ mod tests {
             ("synchronous_mode=ture", "did you mean true?"),
             ("bootstrap.dcs.ttl=40", "give only the keys below bootstrap.dcs"),
             ("work_mem=8MB", "did you mean postgresql.parameters.work_mem?"),
+            ("tags.nofailover=true", "set it in each member's file"),
+            ("postgresql.data_dir=/srv", "set it in each member's file"),
+            ("postgresql.use_slots=flase", "did you mean false?"),
+            ("postgresql.use_pg_rewind=ture", "did you mean true?"),
+            ("postgresql.remove_data_directory_on_diverged_timelines=flase", "did you mean false?"),
+            ("postgresql.use_unix_socket=ture", "did you mean true?"),
+            ("postgresql.pg_hba={host: all}", "it is ignored"),
+            ("postgresql.callbacks.on_strat=x", "did you mean on_start?"),
+            ("postgresql.recovery_conf.recovery_min_apply_delay=1H", "did you mean 1h?"),
+            ("standby_cluster={host: a, prot: 5433}", "did you mean port?"),
+            ("standby_cluster.primary_slot_name=a", "so this would be a primary cluster"),
+            ("slots.My-Slot.type=physical", "use up to 63 lower case letters, digits and underscores"),
+            ("slots.a.type=logical", "type: logical with database and plugin"),
+            ("slots.a.tpye=physical", "did you mean type?"),
+            ("slots.a.cluster_type=primry", "did you mean primary?"),
+            ("ignore_slots=[{name: a, type: logcal}]", "did you mean logical?"),
         ] {
             let found = problems(&Map::new(), &with(pair), VERSION);
             assert!(found.len() == 1 && found[0].ends_with(expected), "{pair}: {found:?}");
             assert_eq!(problems(&with(pair), &with(pair), VERSION), [""; 0], "it is not new");
         }
-        for pair in ["pg:Work_Mem=16 MB", "pg:auto_explain.log_analyze=x", "pg:wal_level=logical", "ttl=40", "note=own"]
-        {
+        for pair in [
+            "pg:Work_Mem=16 MB",
+            "pg:auto_explain.log_analyze=x",
+            "pg:wal_level=logical",
+            "ttl=40",
+            "note=own",
+            "postgresql={use_slots: off, use_pg_rewind: 'yes', pg_hba: [local all all trust]}",
+            "postgresql.recovery_conf={restore_command: cp %f %p, trigger_file: /a, recovery_min_apply_delay: 1h}",
+            "standby_cluster={host: '', port: ''}",
+            "standby_cluster={host: a, primary_slot_name: b}",
+            "slots={a: {}, b: {database: d, plugin: p, owner: o}, c: {type: physical, cluster_type: primary}}",
+            "ignore_slots=[{name: a, type: logical}]",
+        ] {
             assert_eq!(problems(&Map::new(), &with(pair), VERSION), [""; 0], "{pair}");
         }
     }
