@@ -72,10 +72,10 @@ impl<'a> Console<'a> {
         rows.iter().any(|[key, value]| key == "so_reuseport" && value != "0")
     }
 
-    /// Ends a pause of the whole PgBouncer. Returns whether there was one.
-    async fn resume_all(&mut self) -> Result<bool, String> {
-        match self.run("RESUME").await {
-            Err(error) if error.contains("not paused") => Ok(false),
+    /// Ends the pause of a database, or that of the whole PgBouncer. Returns whether there was one.
+    async fn end_pause(&mut self, database: Option<&str>) -> Result<bool, String> {
+        match self.run(&database.map_or_else(|| "RESUME".to_owned(), |name| command("RESUME", name))).await {
+            Err(error) if error.contains("not paused") || error.contains("no such database") => Ok(false),
             other => other.map(|_| true),
         }
     }
@@ -117,12 +117,13 @@ pub async fn pause(config: &PgBouncer) -> Result<(), String> {
 
 /// Resumes the paused databases of `config`. Returns whether there were any.
 pub async fn resume(console: &mut Console<'_>, config: &PgBouncer) -> Result<bool, String> {
-    let mut resumed = has_fallback(config) && console.resume_all().await?;
-    for [name, paused] in console.show("DATABASES", ["name", "paused"]).await? {
-        if paused == "1" && manages(config, &name) {
-            console.run(&command("RESUME", &name)).await?;
-            resumed = true;
-        }
+    let mut resumed = has_fallback(config) && console.end_pause(None).await?;
+    let rows = console.show("DATABASES", ["name", "paused"]).await?;
+    let paused = rows.iter().filter(|[name, paused]| paused == "1" && manages(config, name)).map(|[name, _]| name);
+    // A database of the fallback is not listed while it has no connections, as after KILL, but it stays paused.
+    let is_unlisted = |name: &&String| *name != FALLBACK && rows.iter().all(|[listed, _]| listed != *name);
+    for name in paused.chain(config.databases.keys().filter(is_unlisted)) {
+        resumed |= console.end_pause(Some(name)).await?;
     }
     Ok(resumed)
 }
@@ -131,7 +132,7 @@ pub async fn resume(console: &mut Console<'_>, config: &PgBouncer) -> Result<boo
 pub async fn kill(console: &mut Console<'_>, databases: &[String]) -> Result<(), String> {
     if has_fallback(console.config) {
         // KILL is refused while the whole PgBouncer is paused.
-        console.resume_all().await?;
+        console.end_pause(None).await?;
     }
     for name in databases {
         console.run(&command("KILL", name)).await?;

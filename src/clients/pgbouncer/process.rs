@@ -3,7 +3,7 @@
 use super::console::{self, Address, Console};
 use super::pause::Pause;
 use crate::clients::routes::Server;
-use crate::config::settings::PgBouncer;
+use crate::config::settings::{PgBouncer, Secret};
 use tracing::{info, warn};
 
 pub struct Process {
@@ -64,7 +64,10 @@ impl Process {
         // Queries to a lost host would occupy their pool slots until TCP times out.
         if !stuck.is_empty() && before.is_none_or(|(_, before)| before.name != primary.name) {
             warn!("PgBouncer still waits for the former primary: closing the connections of {}", stuck.join(", "));
-            pause.begin(self.note_paused(config)).await;
+            // The fallback's databases are resumed by name too.
+            let mut killed = config.clone();
+            killed.databases.extend(stuck.iter().map(|name| (name.clone(), Secret::new(""))));
+            pause.begin(self.note_paused(&killed)).await;
             console::kill(console, &stuck).await?;
         }
         self.applied = Some((config.clone(), primary.clone()));

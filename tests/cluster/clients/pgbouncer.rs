@@ -2,8 +2,9 @@
 
 use super::{Background, client, psql, query, reached, reload, wait_metric};
 use crate::harness::process::{self, Program, free_ports, give_to_postgres};
-use crate::harness::{Cluster, NodeOptions, as_postgres};
+use crate::harness::{Cluster, NodeOptions, Way, as_postgres};
 use serde_json::json;
+use std::time::Duration;
 
 pub const PROGRAM: &str = "/usr/sbin/pgbouncer";
 /// A name that must be quoted on the admin console. The second member serves it through the fallback database.
@@ -146,9 +147,16 @@ fn pools_leave_a_lost_primary() {
     // No guard: it would close the connections of the lost primary.
     reload(&cluster.nodes[0], &json!({"watchdog": {"mode": "off"}}));
     wait_metric(&cluster, 0, "guard_armed", "", 0);
+    // Between two such slow commands, PgBouncer removes a killed database of the fallback from its list.
+    let console = Way::delayed(ports[1], Duration::from_millis(400));
+    let updates = |cluster: &Cluster| cluster.nodes[1].log().matches("PgBouncer points to").count();
+    let before = updates(&cluster);
+    reload(&cluster.nodes[1], &json!({"pgbouncer": {"port": console.port}}));
+    cluster.wait("the slow console", 30, || updates(&cluster) > before);
     let (sleeper, backend) = Background::sleeper(&cluster, ports[1], DB);
     super::lose_host(&mut cluster, 0, backend);
     sleeper.ends_with(&cluster, "connection to server was lost");
+    wait_metric(&cluster, 1, "pgbouncer_paused", "", 0);
     wait_reaching(&cluster, &ports[1..], 1);
     assert!(cluster.nodes[1].log().contains("closing the connections of My-App"), "{}", cluster.logs());
 }
