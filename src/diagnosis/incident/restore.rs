@@ -14,13 +14,15 @@ pub(super) fn is_possible(view: &View, flushed: Option<Lsn>) -> bool {
     is_left_down || is_replaced || end_of_wal(view).is_some_and(|end| end < flushed)
 }
 
-/// Known for a primary that runs or was shut down cleanly.
+/// Known for a primary that was started again or shut down cleanly.
 fn end_of_wal(view: &View) -> Option<Lsn> {
     let facts = &view.server.facts;
     if facts.postmaster.is_none() {
         return facts.control.as_ref().filter(|it| it.state == ControlState::ShutDown).map(|it| it.checkpoint_lsn);
     }
-    view.status.as_ref().filter(|it| !it.in_recovery).map(|it| it.promoted_at.unwrap_or(it.write_lsn))
+    // The server that is stopping has written beyond the position at which it started.
+    let is_stopping = view.server.last_stop.map(|(postmaster, _)| postmaster) == facts.postmaster;
+    view.status.as_ref().filter(|it| !it.in_recovery && !is_stopping).map(|it| it.promoted_at.unwrap_or(it.write_lsn))
 }
 
 /// One note for a stop of this member that no new leader had followed before this cycle. `new` are the cycle's notes.
@@ -31,4 +33,20 @@ pub(super) fn note(view: &View, known: &[Note], new: &[Note]) -> Option<Note> {
     // It must be sorted between the stop and the start, even if the clock was set back.
     let at = new.iter().find(resumes).map_or(view.wall, |resumed| resumed.at).max(last.at);
     Some(Note { at, member: view.me.name.clone(), fact: Fact::Unmanaged { timeline } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::NodeStatus;
+    use crate::ha::testing::view;
+
+    #[test]
+    fn the_promotion_of_the_stopping_server_is_no_sign_of_a_restore() {
+        let mut view = view();
+        view.status = Some(NodeStatus { promoted_at: Some(Lsn(100)), ..NodeStatus::default() });
+        assert!(is_possible(&view, Some(Lsn(900))));
+        view.server.last_stop = Some((view.server.facts.postmaster.unwrap(), view.now));
+        assert!(!is_possible(&view, Some(Lsn(900))));
+    }
 }
