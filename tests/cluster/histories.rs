@@ -285,6 +285,24 @@ fn a_diverged_former_primary_is_not_offered_before_it_is_rewound() {
     expect_rewind(&cluster, A, "lost", "first:1");
 }
 
+#[test]
+fn a_failed_rewind_is_repeated_on_a_standby_that_must_not_connect() {
+    let dcs = json!({"synchronous_mode": true, "postgresql": {"rewind": ["no-such-option"]}});
+    let Some(mut cluster) = start("failed-rewind", 2, dcs) else { return };
+    stall_stream(&cluster, B);
+    let local = "SET synchronous_commit = local; INSERT INTO t SELECT 'lost' FROM generate_series(1, 20000)";
+    cluster.nodes[A].sql(local).unwrap();
+    lose(&mut cluster, A);
+    expect_takeover(&cluster, A, "first:1");
+    cluster.nodes[A].start();
+    cluster.wait("the failure and the refusal", 60, || {
+        let log = cluster.nodes[A].log();
+        log.split_once("Failed to rewind").is_some_and(|(_, later)| later.contains("Not connecting to postgres-1"))
+    });
+    assert_eq!(cluster.nodes[B].send("PATCH", "/config", &json!({"postgresql": {"rewind": null}})).code, 200);
+    expect_rewind(&cluster, A, "lost", "first:1");
+}
+
 /// With the list `*`, any standby that connects confirms commits.
 #[test]
 fn a_former_primary_that_is_not_rewound_confirms_no_commit() {

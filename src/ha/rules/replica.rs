@@ -4,6 +4,7 @@ use super::{abandoned, cut_off, demote, diverged, new_leader, slots, sync, timel
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
+use crate::ha::rewind::RewindState;
 use crate::ha::{Command, Job, Outcome, Rule, upstream};
 use crate::types::Timeline;
 
@@ -145,6 +146,10 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     }
     let changes = wanted.is_some_and(|(change, _)| change);
     if whom.as_deref().is_some_and(|whom| changes && new_leader::must_wait(cycle, whom)) {
+        // A failed pg_rewind is repeated, as on a standby that is connected.
+        if cycle.memory.rewind == RewindState::Failed && timeline_behind_leader(cycle).is_some() {
+            cycle.memory.rewind.arm(cycle.facts.wants_repair);
+        }
         keep_or_become_replica(cycle);
         return Ok(true);
     }
