@@ -385,7 +385,13 @@ fn a_diverged_primary_is_rewound() {
             |left| *left == 0,
         )
         .await;
+        // Its PID still exists, as that of a zombie or, after a reboot, of another process.
+        let (mut zombie, pid_file) =
+            (std::process::Command::new("true").spawn().unwrap(), old.data().join("postmaster.pid"));
+        let stale = std::fs::read_to_string(&pid_file).unwrap();
+        std::fs::write(&pid_file, format!("{}\n{}", zombie.id(), stale.split_once('\n').unwrap().1)).unwrap();
         single_user::crash_recovery(&old.server.configuration, &cancel).await.unwrap();
+        zombie.wait().unwrap();
         let control = old.server.control.read().await.unwrap();
         assert_eq!(control.state, patroni::cluster::ControlState::ShutDown);
 
