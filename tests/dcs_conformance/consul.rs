@@ -337,7 +337,11 @@ async fn members_are_services() {
     let section = json!({"host": server.host(), "register_service": true, "service_tags": ["own"]});
     let a = connect(&section, "My_Cluster", Some(("a", Duration::from_secs(30))));
     let services = async || server.json("GET", "/v1/agent/services", &Value::Null).await;
-    let tags = async || services().await["My_Cluster/a"]["Tags"].clone();
+    // Consul's first anti-entropy sync can undo a change of tags, which the next cycle repairs.
+    let tags = async || {
+        a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
+        services().await["My_Cluster/a"]["Tags"].clone()
+    };
     a.touch_member(&serving(Role::Replica, PgState::Starting), BUDGET).await.unwrap();
     assert_eq!(services().await, json!({}));
     a.touch_member(&serving(Role::Replica, PgState::Running), BUDGET).await.unwrap();
@@ -366,6 +370,30 @@ async fn members_are_services() {
     assert_eq!(tags().await, json!(["own", "primary", "master"]));
     a.touch_member(&serving(Role::Primary, PgState::Stopped), BUDGET).await.unwrap();
     assert_eq!(services().await, json!({}));
+}
+
+#[tokio::test]
+async fn tags_that_consul_reverts_are_registered_again() {
+    let Some(server) = Server::start(json!({})).await else { return };
+    let section = json!({"host": server.host(), "register_service": true});
+    let a = connect(&section, "c", Some(("a", Duration::from_secs(30))));
+    let cycle = async |role| {
+        a.touch_member(&serving(role, PgState::Running), BUDGET).await.unwrap();
+        server.json("GET", "/v1/agent/services", &Value::Null).await["c/a"]["Tags"].clone()
+    };
+    let set_tags = async |tags: Value| {
+        let service = json!({"Name": "c", "ID": "c/a", "Tags": tags});
+        assert_eq!(server.ask("PUT", "/v1/agent/service/register", &service).await.unwrap().status, 200);
+    };
+    cycle(Role::Primary).await;
+    cycle(Role::Replica).await;
+    set_tags(json!(["primary", "master"])).await;
+    cycle(Role::Replica).await;
+    cycle(Role::Replica).await;
+    assert_eq!(cycle(Role::Replica).await, json!(["replica"]));
+    // Later changes are those of other tools, which `EnableTagOverride` permits.
+    set_tags(json!(["replica", "canary"])).await;
+    assert_eq!(cycle(Role::Replica).await, json!(["replica", "canary"]));
 }
 
 #[tokio::test]

@@ -34,6 +34,9 @@ pub(super) struct Service {
 struct Registered {
     /// `null` if there is none, `false` if it is unknown.
     service: Value,
+    /// Whether the tags of `service` were read back in a later cycle. With `EnableTagOverride`, a concurrent
+    /// anti-entropy sync of the Consul agent replaces them with the catalog's previous tags.
+    is_verified: bool,
     /// The number of Consul outages at the last update.
     outages: u64,
 }
@@ -90,6 +93,13 @@ impl Service {
             Ok(member) if options.is_wanted => self.wanted(&options, &member, session_ttl),
             _ => Wanted::Gone,
         };
+        if !registered.is_verified && matches!(&wanted, Wanted::Registered(service) if *service == registered.service) {
+            match self.present_tags(caller, left()).await {
+                Some(tags) if registered.service.get("Tags") == Some(&tags) => registered.is_verified = true,
+                Some(_) => registered.service = json!(false),
+                None => {}
+            }
+        }
         let (request, service) = match wanted {
             Wanted::Registered(service) if service != registered.service => {
                 tracing::info!("Register service {}, params {service}", self.name);
@@ -104,10 +114,18 @@ impl Service {
         let result = caller.call(Retries::OneRound, left(), &request).await;
         let complaint = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         registered.service = if result.is_ok() { service } else { json!(false) };
+        registered.is_verified = false;
         let before = std::mem::replace(&mut *locked(&self.complaint), complaint.clone());
         if !complaint.is_empty() && complaint != before {
             tracing::error!("Failed to update the Consul service {}: {complaint}", self.id);
         }
+    }
+
+    /// The tags that the Consul agent has, `null` without the service. `None` if the request fails.
+    async fn present_tags(&self, caller: &Caller, budget: Duration) -> Option<Value> {
+        let answer = caller.call(Retries::OneRound, budget, &Request::services()).await.ok()?;
+        let services: Value = serde_json::from_slice(&answer.body).ok()?;
+        Some(services.get(&self.id).and_then(|service| service.get("Tags")).cloned().unwrap_or_default())
     }
 
     fn wanted(&self, options: &ServiceOptions, member: &Value, session_ttl: Duration) -> Wanted {
