@@ -17,6 +17,8 @@ const FILE_MODE: u32 = 0o640;
 
 /// Host or socket directory, and port.
 pub type Address = (String, u16);
+/// Name, host and port of each database.
+pub type Databases = Vec<[String; 3]>;
 
 /// One connection to one process, opened by the first command. After a timeout, later commands fail too: a RESUME must
 /// not succeed where the preceding RELOAD did not.
@@ -141,9 +143,17 @@ pub async fn kill(console: &mut Console<'_>, databases: &[String]) -> Result<(),
 }
 
 /// Loads the file, which points to this server. Returns the databases that still have a client on the previous server.
-pub async fn reload(console: &mut Console<'_>, (host, port): &Address) -> Result<Vec<String>, String> {
+/// `before` keeps the databases from the first attempt for a retry, because an attempt can fail after its RELOAD.
+pub async fn reload(
+    console: &mut Console<'_>,
+    (host, port): &Address,
+    before: &mut Option<Databases>,
+) -> Result<Vec<String>, String> {
     let config = console.config;
-    let before = console.show("DATABASES", ["name", "host", "port"]).await?;
+    let before = match before {
+        Some(before) => before,
+        None => before.insert(console.show("DATABASES", ["name", "host", "port"]).await?),
+    };
     // The response does not show whether the databases were loaded. Before 1.25 it is always success; later it is also
     // an error when only the TLS settings failed.
     let failure = console.run("RELOAD").await.err();

@@ -1,6 +1,6 @@
 //! One process of PgBouncer. With `so_reuseport` there are several, and each has its own pools and its own console.
 
-use super::console::{self, Address, Console};
+use super::console::{self, Address, Console, Databases};
 use super::pause::Pause;
 use crate::clients::routes::Server;
 use crate::config::settings::{PgBouncer, Secret};
@@ -10,13 +10,15 @@ pub struct Process {
     pub address: Address,
     /// The configuration that the process has loaded.
     applied: Option<(PgBouncer, Server)>,
+    /// Its databases before the RELOAD of an update that has not finished.
+    before_reload: Option<Databases>,
     /// The settings under which pools may have been paused. Otherwise an operator's own PAUSE is left alone.
     pub to_resume: Option<PgBouncer>,
 }
 
 impl Process {
     pub fn new(address: Address) -> Self {
-        Self { address, applied: None, to_resume: None }
+        Self { address, applied: None, before_reload: None, to_resume: None }
     }
 
     /// Whether it has loaded these databases with this server.
@@ -59,7 +61,7 @@ impl Process {
     ) -> Result<(), String> {
         let Some(address) = &primary.address else { return Ok(()) };
         let before = self.applied.take();
-        let stuck = console::reload(console, address).await?;
+        let stuck = console::reload(console, address, &mut self.before_reload).await?;
         info!("PgBouncer points to {}", primary.name);
         // Queries to a lost host would occupy their pool slots until TCP times out.
         if !stuck.is_empty() && before.is_none_or(|(_, before)| before.name != primary.name) {
@@ -70,6 +72,7 @@ impl Process {
             pause.begin(self.note_paused(&killed)).await;
             console::kill(console, &stuck).await?;
         }
+        self.before_reload = None;
         self.applied = Some((config.clone(), primary.clone()));
         Ok(())
     }
