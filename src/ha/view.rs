@@ -119,6 +119,14 @@ pub struct ServerReport {
     pub last_wal_write: Option<Wall>,
 }
 
+impl ServerReport {
+    /// Whether the running postmaster has been told to stop.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.last_stop.is_some_and(|(stopped, _)| self.facts.postmaster == Some(stopped))
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchdogReport {
     /// `mode: required`.

@@ -21,8 +21,8 @@ fn end_of_wal(view: &View) -> Option<Lsn> {
         return facts.control.as_ref().filter(|it| it.state == ControlState::ShutDown).map(|it| it.checkpoint_lsn);
     }
     // The server that is stopping has written beyond the position at which it started.
-    let is_stopping = view.server.last_stop.map(|(postmaster, _)| postmaster) == facts.postmaster;
-    view.status.as_ref().filter(|it| !it.in_recovery && !is_stopping).map(|it| it.promoted_at.unwrap_or(it.write_lsn))
+    let status = view.status.as_ref().filter(|it| !it.in_recovery && !view.server.is_stopping())?;
+    Some(status.promoted_at.unwrap_or(status.write_lsn))
 }
 
 /// One note for a stop of this member that no new leader had followed before this cycle. `new` are the cycle's notes.

@@ -188,8 +188,7 @@ impl Witness {
             self.was_idle = false;
             return None;
         }
-        let is_stopping = server.last_stop.map(|(postmaster, _)| postmaster) == server.facts.postmaster;
-        let running = server.facts.postmaster.zip(view.status.as_ref()).filter(|_| !is_stopping);
+        let running = server.facts.postmaster.zip(view.status.as_ref()).filter(|_| !server.is_stopping());
         let is_standby_leader =
             server.role == Role::StandbyLeader && server.state == PgState::Running && has_lock(view);
         let Some((postmaster, status)) = running.filter(|(_, status)| !status.in_recovery || is_standby_leader) else {

@@ -28,12 +28,7 @@ pub async fn launch(
     command.arg(format!("--config-file={}", config_file.display()));
     command.args(parameters);
     set_environment(&mut command, instance);
-    if let Some(pid) = postmaster::impostor(&data_dir) {
-        // PostgreSQL would mistake the stale PID file for that of a running server. Removing the file instead would
-        // race with a server that is just starting.
-        info!("Telling pg_ctl that it is safe to ignore postmaster.pid for process {pid}");
-        command.env("PG_GRANDPARENT_PID", pid.to_string());
-    }
+    command.envs(postmaster::stale_pid_variable(&data_dir));
     command.stdin(instance.claim.for_server(&data_dir).await?.map_or_else(Stdio::null, Stdio::from));
     command.stderr(log.begin(&data_dir));
     let words: Vec<_> = command.get_args().map(|w| w.to_string_lossy()).collect();

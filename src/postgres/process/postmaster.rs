@@ -67,13 +67,20 @@ pub fn find(instance: &Instance) -> Option<Postmaster> {
     found
 }
 
-/// The PID in a stale PID file, if it now belongs to an unrelated process or a zombie. A new postmaster must be told to
-/// ignore it.
-#[must_use]
-pub fn impostor(data_dir: &Path) -> Option<i32> {
+/// The PID in a stale PID file, if it now belongs to an unrelated process or a zombie.
+fn impostor(data_dir: &Path) -> Option<i32> {
     let file = PidFile::read(data_dir)?;
     let process = sys::stat(file.pid)?;
     if !process.ended && is_postmaster(data_dir, file, process) { None } else { Some(process.pid) }
+}
+
+/// The environment variable that makes `postgres` ignore a stale PID file, if it needs one. Removing the file instead
+/// would race with a server that is just starting.
+#[must_use]
+pub fn stale_pid_variable(data_dir: &Path) -> Option<(&'static str, String)> {
+    let pid = impostor(data_dir)?;
+    info!("Telling pg_ctl that it is safe to ignore postmaster.pid for process {pid}");
+    Some(("PG_GRANDPARENT_PID", pid.to_string()))
 }
 
 /// A postgres process whose working directory is the data directory is the postmaster, even if the wall clock has

@@ -33,9 +33,8 @@ pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> R
     for (name, value) in options {
         program = program.arg("-c").arg(format!("{name}={value}"));
     }
-    if let Some(pid) = postmaster::impostor(&instance.data_dir()) {
-        // As for a start: PostgreSQL would mistake the stale PID file for that of a running server.
-        program = program.env("PG_GRANDPARENT_PID", &pid.to_string());
+    if let Some((name, pid)) = postmaster::stale_pid_variable(&instance.data_dir()) {
+        program = program.env(name, &pid);
     }
     // It reads commands from standard input, which is empty, and needs a database name.
     let finished = program.arg("template1").keep_output().run(cancel).await?;
