@@ -106,7 +106,11 @@ impl Drop for Demo {
             for container in
                 docker(&["ps", "-aq", "--filter", &format!("label=com.docker.compose.project={}", self.name)]).lines()
             {
-                println!("{}", tried(&["logs", "--tail", "40", container]).unwrap_or_default());
+                // The agent and PostgreSQL log to standard error.
+                let Ok(output) = Command::new("docker").args(["logs", container]).output() else { continue };
+                let log = String::from_utf8_lossy(&output.stderr);
+                let lines: Vec<&str> = log.lines().filter(|line| !line.contains("no action")).collect();
+                println!("--- {container} ---\n{}", lines[lines.len().saturating_sub(120)..].join("\n"));
             }
         }
         self.compose(&["down", "-v", "--remove-orphans"]);
@@ -132,7 +136,8 @@ fn a_killed_leader_is_replaced_and_a_new_member_can_lead() {
     let members = demo.members().unwrap();
     let joined = &members.iter().find(|member| !member[0].starts_with("patroni")).unwrap()[0];
     let address = docker(&["exec", joined, "hostname", "-i"]);
-    docker(&["exec", joined, "patronictl", "switchover", "--candidate", joined, "--force"]);
+    let said = docker(&["exec", joined, "patronictl", "--strict", "switchover", "--candidate", joined, "--force"]);
+    assert!(said.contains("Successfully switched over"), "{said}");
     wait(60, || match ask(demo.ports[0], "SELECT host(inet_server_addr())")? {
         server if server == address => Ok(()),
         server => Err(format!("port 5000 leads to {server}, not to {address}")),

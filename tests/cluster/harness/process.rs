@@ -191,6 +191,8 @@ fn is_zombie(pid: u32) -> bool {
 /// The last lines of a file.
 pub fn tail(file: &Path, lines: usize) -> String {
     let text = std::fs::read_to_string(file).unwrap_or_default();
-    let all: Vec<&str> = text.lines().collect();
+    let mut all: Vec<&str> = text.lines().collect();
+    // The lines of idle cycles would push the cause of a failure out of the tail.
+    all.dedup_by(|line, previous| line.contains("no action") && previous.contains("no action"));
     all[all.len().saturating_sub(lines)..].join("\n")
 }
