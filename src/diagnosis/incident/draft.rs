@@ -165,7 +165,7 @@ impl<'n> Draft<'n> {
             unmanaged.map(|note| note.at).find(|at| *at >= stopped_at)
         });
         let max = match resumed.promoted_from {
-            _ if self.lost.len() != 1 => None,
+            _ if self.may_have_other_leader() => None,
             // Both positions would come from the disk with which the host has returned.
             _ if leads_again && own_stop.is_none() => None,
             // The same data directory was started again.
@@ -175,6 +175,13 @@ impl<'n> Draft<'n> {
             None => None,
         };
         Loss::new(min, max, resumed.is_synchronous)
+    }
+
+    /// Whether another member can have accepted writes between the old and the new leader. One that is lost right after
+    /// its promotion leaves no note, only a skipped timeline number.
+    fn may_have_other_leader(&self) -> bool {
+        let [(_, old)] = self.lost[..] else { return true };
+        self.end.is_some_and(|(.., new)| new.0 > old.0.saturating_add(1))
     }
 
     /// How much WAL the old leader has after this position, if it has reported its end before this time.

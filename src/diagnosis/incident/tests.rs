@@ -108,6 +108,19 @@ fn a_leader_that_may_have_been_restored_is_judged_by_its_earlier_report() {
 }
 
 #[test]
+fn the_loss_is_unknown_if_a_successor_was_lost_without_a_note() {
+    for member in ["a", "c"] {
+        for (timeline, expected) in [(2, "none"), (3, "unknown")] {
+            let promoted_from = Some((Timeline(1), Lsn(1000)));
+            let resumed = Resumed { timeline: Timeline(timeline), promoted_from, ..Resumed::default() };
+            let resumed = note(135, member, Fact::Resumed(Box::new(resumed)));
+            let incident = one(vec![stopped(100, Cause::Switchover), ended(101, 880, false), resumed]);
+            assert_eq!(incident.wal_lost.text, expected, "{member} on timeline {timeline}");
+        }
+    }
+}
+
+#[test]
 fn a_lost_host_that_leads_again_is_not_compared_with_itself() {
     let notes = vec![vacancy(130, "b", "a", 1), ended(200, 880, true), resumed(210, "a", 2)];
     assert_eq!(one(notes).wal_lost.text, "unknown");

@@ -176,6 +176,20 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
 }
 
 #[test]
+fn a_successor_that_is_lost_with_its_notes_makes_the_loss_unknown() {
+    let config = json!({"bootstrap": {"dcs": {"maximum_lag_on_failover": 1 << 30}}});
+    let Some(mut cluster) = start("incidents-successor", 2, &config) else { return };
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    cluster.wait("a commit", 40, || cluster.nodes[1].sql("CREATE TABLE lost AS SELECT 1").is_ok());
+    lose_host(&mut cluster, 1);
+    cluster.wait("the end of the lease", 60, || !cluster.ctl(&["list"]).1.contains("postgres-1"));
+    cluster.nodes[0].start();
+    let incident = wait_incident(&cluster, 1, |_| true);
+    assert_eq!(cluster.nodes[0].sql("SELECT to_regclass('lost') IS NULL").unwrap(), "t");
+    assert_eq!(incident["wal_lost"]["text"], "unknown", "{incident}");
+}
+
+#[test]
 fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
     let dcs = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true, "ttl": 40, "loop_wait": 15});
     let Some(cluster) = start("incidents-quorum", 2, &json!({"bootstrap": {"dcs": dcs}})) else { return };
