@@ -237,6 +237,9 @@ pub struct MemberData {
     /// The node of the embedded store that runs in this agent. Published only together with `site`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_address: Option<String>,
+    /// `Some(true)` if the agent writes the `timeline` key before a promotion. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserves_timelines: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -55,6 +55,7 @@ impl MemberData {
             replication_fault: typed(get("replication_fault")),
             site: text(get("site")),
             raft_address: text(get("raft_address")),
+            reserves_timelines: get("reserves_timelines").is_some_and(truth).then_some(true),
         }
     }
 

@@ -44,6 +44,7 @@ fn full() -> MemberData {
         replication_fault: None,
         site: None,
         raft_address: None,
+        reserves_timelines: None,
     }
 }
 
@@ -53,6 +54,13 @@ fn the_guard_is_a_field_behind_the_others() {
     assert_eq!(data.to_json(), r#"{"pause":true,"guard":"armed"}"#);
     assert_eq!(MemberData::parse(data.to_json().as_bytes()), data);
     assert_eq!(MemberData::parse(br#"{"guard":"asleep"}"#).guard, None);
+}
+
+#[test]
+fn reserves_timelines_is_written_and_read() {
+    let data = MemberData { reserves_timelines: Some(true), ..MemberData::default() };
+    assert_eq!(data.to_json(), r#"{"reserves_timelines":true}"#);
+    assert_eq!(MemberData::parse(data.to_json().as_bytes()), data);
 }
 
 #[test]

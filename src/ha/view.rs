@@ -73,6 +73,9 @@ pub struct Me {
     /// The address of this agent's node of the embedded store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_address: Option<String>,
+    /// The value for the member key. `None` in the journal of an agent that did not publish it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserves_timelines: Option<bool>,
 }
 
 /// Why the DCS could not be read.

@@ -29,6 +29,7 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         citus_group: settings.citus.as_ref().map(|citus| citus.group),
         site: settings.site.clone(),
         raft_address: (settings.store.name() == "raft").then(|| RaftSettings::of(&settings.store).self_addr).flatten(),
+        reserves_timelines: Some(true),
     }
 }
 

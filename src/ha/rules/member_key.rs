@@ -38,6 +38,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         replication_fault: cycle.memory.replication_fault,
         site: view.me.site.clone(),
         raft_address: view.me.raft_address.clone().filter(|_| view.me.site.is_some()),
+        reserves_timelines: view.me.reserves_timelines,
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {

@@ -39,6 +39,7 @@ pub(crate) fn view() -> View {
         citus_group: None,
         site: None,
         raft_address: None,
+        reserves_timelines: None,
     };
     let view = View {
         cycle: 7,
