@@ -41,6 +41,10 @@ fn a_python_member_follows_leads_and_gives_back() {
     switch(1, 0);
     assert_eq!(cluster.nodes[0].sql("SELECT count(*) FROM t"), Ok("2".to_owned()));
     assert_eq!(cluster.writable(), [0]);
+    let incidents = cluster.nodes[0].get("/incidents").json();
+    let changes = incidents["incidents"].as_array().unwrap().iter().map(|it| json!([it["cause"], it["new_leader"]]));
+    let expected = ["postgres-1", "postgres-0"].map(|name| json!(["switchover", name]));
+    assert_eq!(changes.collect::<Vec<_>>(), expected, "{incidents}");
 }
 
 /// The first member is the leader. `python` is the index of the Python member.

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
 const MAX_FILE_BYTES: u64 = 2 << 20;
@@ -17,6 +17,8 @@ pub struct IncidentLog {
     path: Option<PathBuf>,
     /// Never held during I/O.
     state: Mutex<State>,
+    /// Held by the thread that writes the file.
+    writer: Arc<tokio::sync::Mutex<()>>,
     /// Changes with the notes.
     pub(super) changed: watch::Sender<()>,
     /// Changes when other members may lack notes, or may have some.
@@ -29,7 +31,6 @@ struct State {
     witness: Witness,
     /// The leader as of the last cycle; `None` if that could not read the DCS.
     leader: Option<Option<String>>,
-    is_writing: bool,
 }
 
 /// The directory may be shared with other users, so do not follow symbolic links or block on a FIFO.
@@ -58,6 +59,7 @@ impl IncidentLog {
         let log = Self {
             path,
             state: Mutex::default(),
+            writer: Arc::default(),
             changed: watch::Sender::default(),
             to_exchange: watch::Sender::default(),
         };
@@ -100,18 +102,14 @@ impl IncidentLog {
     }
 
     /// Writes the file on a separate thread, because the disk may hang. There is at most one such thread.
-    pub(super) async fn save(self: &std::sync::Arc<Self>) -> io::Result<()> {
+    pub(super) async fn save(&self) -> io::Result<()> {
         let Some(path) = self.path.clone() else { return Ok(()) };
-        if std::mem::replace(&mut self.state().is_writing, true) {
-            return Err(io::ErrorKind::ResourceBusy.into());
-        }
-        let (this, (done, result)) = (std::sync::Arc::clone(self), oneshot::channel());
-        let spawned = std::thread::Builder::new().name("incidents".to_owned()).spawn(move || {
-            let written = write(&path, &this.notes());
-            this.state().is_writing = false;
-            done.send(written).ok();
-        });
-        spawned.inspect_err(|_| self.state().is_writing = false)?;
+        let writer = Arc::clone(&self.writer).lock_owned().await;
+        let (notes, (done, result)) = (self.notes(), oneshot::channel());
+        std::thread::Builder::new().name("incidents".to_owned()).spawn(move || {
+            done.send(write(&path, &notes)).ok();
+            drop(writer);
+        })?;
         result.await.map_err(io::Error::other)?
     }
 
@@ -129,10 +127,24 @@ mod tests {
     use crate::ha::{Job, JobEnd, JobId, JobResult, Outcome};
     use std::time::Duration;
 
+    #[tokio::test]
+    async fn a_save_during_another_one_writes_the_newer_notes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = Some(dir.path().join("patroni.incidents"));
+        let log = IncidentLog::open(path.clone());
+        let note = Note { at: crate::types::Wall::UNIX_EPOCH, member: "a".to_owned(), fact: Fact::Redundant };
+        let at_exit = async {
+            log.add(vec![note.clone()]);
+            log.save().await
+        };
+        tokio::try_join!(log.save(), at_exit).unwrap();
+        assert_eq!(IncidentLog::open(path).notes(), [note]);
+    }
+
     #[test]
     fn writes_do_not_resume_at_an_earlier_restart_of_the_standby() {
         let (log, record) = (IncidentLog::open(None), record(1, Outcome::Ok));
-        let (mut view, finish) = (record.view, record.finish);
+        let (mut view, mut finish) = (record.view, record.finish);
         let job = Job::Restart { timeout: None };
         view.server.ended = vec![JobEnd { id: JobId(1), job, result: JobResult::Done, at: view.now }];
         (view.server.role, view.server.job) = (Role::Replica, None);
@@ -145,6 +157,7 @@ mod tests {
         (view.now, view.wall) = (view.now + later, view.wall + later);
         (view.server.ended, view.server.role) = (Vec::new(), Role::Promoted);
         view.status = Some(NodeStatus::default());
+        finish.memory.lease_until = Some(view.now + later);
         log.cycle(&view, &finish);
         let resumed = log.notes().into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
         assert_eq!(resumed.map(|note| note.at), Some(view.wall));

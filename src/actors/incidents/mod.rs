@@ -22,6 +22,8 @@ const SETTLE: Duration = Duration::from_millis(500);
 const RETRIES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 /// How long an exiting agent tries to pass on why it stopped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it waits for its disk, which can be busy after the shutdown checkpoint.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub struct Keeper {
@@ -45,7 +47,7 @@ impl Keeper {
     pub async fn finish(&self) {
         let is_recent = |at| self.gateway.clock().wall().duration_since(at).as_secs() < 60;
         if self.log.notes().last().is_some_and(|note| is_recent(note.at)) {
-            drop(timeout(EXIT_TIMEOUT, async { tokio::join!(self.log.save(), self.exchange()) }).await);
+            drop(tokio::join!(timeout(SAVE_TIMEOUT, self.log.save()), timeout(EXIT_TIMEOUT, self.exchange())));
         }
     }
 

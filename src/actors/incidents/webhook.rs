@@ -6,9 +6,9 @@ use crate::api::{Gateway, own_metrics};
 use crate::config::Settings;
 use crate::diagnosis::incident::{Fact, Incident, Note, incidents};
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
-use crate::types::Wall;
 use crate::types::address::UrlParts;
 use crate::types::conn_url::decode_lossy;
+use crate::types::{Mono, Wall};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,25 +22,28 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before each attempt, in seconds.
 const ATTEMPTS: [u64; 5] = [0, 1, 2, 8, 30];
 
-/// Reports the incidents whose end this member has noted.
+/// Reports the incidents that are assigned to this member.
 pub(super) async fn report_incidents(log: Arc<IncidentLog>, gateway: Arc<dyn Gateway>) {
     let mut changed = log.changed.subscribe();
+    let mut due: Option<(Wall, Mono)> = None;
     loop {
         changed.mark_unchanged();
         let (settings, now) = (Arc::clone(&gateway.snapshot().settings), gateway.clock().wall());
         let notes = log.notes();
-        let is_due = |end: &Wall| notes.iter().all(|note| note.fact != Fact::Reported { resumed_at: *end });
-        let next = incidents(&notes).into_iter().find_map(|incident| {
-            let ended_at =
-                incident.ended_at.filter(|end| incident.reporter.as_ref() == Some(&settings.name) && is_due(end))?;
-            let age = Duration::try_from(now.duration_since(ended_at)).unwrap_or_default();
-            (age < MAX_AGE).then_some((incident, ended_at, DELAY.saturating_sub(age)))
+        let next = incidents(&notes).into_iter().find_map(|mut incident| {
+            let resumed_at = incident.report.take().filter(|report| report.member == settings.name)?.resumed_at;
+            let age = Duration::try_from(now.duration_since(resumed_at)).unwrap_or_default();
+            (age < MAX_AGE).then_some((incident, resumed_at))
         });
         drop(notes);
+        // The delay counts from when this member learned of it, since another one can have reported it long before.
+        let moment = gateway.clock().mono();
+        due = next.as_ref().map(|(_, at)| due.filter(|(known, _)| known == at).unwrap_or((*at, moment + DELAY)));
+        let left = due.map(|(_, at)| at.since(moment)).unwrap_or_default();
         match next {
             None => drop(changed.changed().await),
-            Some((.., left)) if !left.is_zero() => drop(timeout(left, changed.changed()).await),
-            Some((incident, resumed_at, _)) => {
+            Some(_) if !left.is_zero() => drop(timeout(left, changed.changed()).await),
+            Some((incident, resumed_at)) => {
                 report(&incident, &settings).await;
                 let note = Note {
                     at: now.max(resumed_at),

@@ -1,14 +1,17 @@
 //! Incidents: one record for each change of leader and each outage, put together from the notes of all members.
 
+mod continuity;
 mod draft;
+mod loss;
 mod note;
 mod outage;
 mod restore;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod witness;
 
-pub use note::{Cause, Fact, Note, Resumed, Vacancy, merge, parse_notes};
+pub use note::{Cause, Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
 pub use witness::Witness;
 
 use super::units::bytes;
@@ -36,9 +39,26 @@ pub struct Incident {
     pub wal_lost: Loss,
     pub others: Vec<Other>,
     pub redundant_at: Option<Wall>,
-    /// The member that counts and posts it: the author of the note that ended it.
+    /// `None`: it has not ended, or was reported.
     #[serde(skip)]
-    pub reporter: Option<String>,
+    pub report: Option<Report>,
+}
+
+/// Who has to count and post an incident.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub member: String,
+    /// The time of the note that ended the incident, for [`Fact::Reported`].
+    pub resumed_at: Wall,
+}
+
+impl Report {
+    fn unless_done(end: &Note, notes: &[Note]) -> Option<Self> {
+        let (_, later) = notes.split_at(notes.partition_point(|note| note.at < end.at));
+        let is_done =
+            later.iter().any(|note| matches!(note.fact, Fact::Reported { resumed_at } if resumed_at == end.at));
+        (!is_done).then(|| Self { member: end.member.clone(), resumed_at: end.at })
+    }
 }
 
 /// The WAL that the old leader had and the new one lacks.
@@ -76,7 +96,7 @@ impl Loss {
 impl Incident {
     #[must_use]
     pub fn changes_leader(&self) -> bool {
-        self.new_leader.is_some() && self.new_leader != self.old_leader
+        self.new_leader.is_some() && (self.new_leader != self.old_leader || self.cause == Cause::Promotion)
     }
 }
 
@@ -87,79 +107,41 @@ fn seconds_between(from: Wall, to: Wall) -> Option<f64> {
 /// The incidents of these sorted notes, oldest first.
 #[must_use]
 pub fn incidents(notes: &[Note]) -> Vec<Incident> {
-    let mut story = Story::default();
-    notes.iter().for_each(|note| story.add(note, notes));
-    let Story { mut closed, mut open, blocked } = story;
-    // The notes of the oldest one may be incomplete.
-    closed.drain(..usize::from(notes.len() >= note::MAX_NOTES).min(closed.len()));
-    let mut all: Vec<Incident> = closed.iter().filter_map(Draft::finish).collect();
-    all.extend(notes.iter().filter(|note| matches!(note.fact, Fact::Unblocked { .. })).filter_map(outage::incident));
+    let terms = terms::terms(notes);
+    let draft = |index: usize| {
+        let old = index.checked_sub(1).and_then(|previous| terms.get(previous));
+        Draft { old, new: terms.get(index), is_first: index <= 1, all: notes }
+    };
+    // Notes about the end of a term can have been dropped, unless one from before its end is left.
+    let is_complete = |term: &terms::Term<'_>| {
+        term.began_at().is_some() || term.notes.iter().any(|note| matches!(note.fact, Fact::Unblocked { .. }))
+    };
+    let first = match notes.len() < note::MAX_NOTES {
+        true => usize::from(terms.first().is_none_or(|term| term.resumed().is_none())),
+        false => terms.iter().take_while(|term| !is_complete(term)).count() + 1,
+    };
+    let mut all: Vec<Incident> = (first..terms.len()).filter_map(|index| draft(index).finish()).collect();
+    let outages = notes.iter().filter(|note| matches!(note.fact, Fact::Unblocked { .. }));
+    all.extend(
+        outages.filter_map(|end| Some(Incident { report: Report::unless_done(end, notes), ..outage::incident(end)? })),
+    );
     all.sort_by_key(|incident| incident.ended_at);
-    open.notes.extend(blocked);
-    all.extend(if open.has_begun() { open.finish() } else { blocked.and_then(outage::incident) });
+    pass_on_reports(&mut all, &terms);
+    all.extend(terms.last().and_then(|last| match last.end() {
+        Some(_) => draft(terms.len()).finish(),
+        None => last.own_notes().find(|note| matches!(note.fact, Fact::Blocked { .. })).and_then(outage::incident),
+    }));
     all
 }
 
-#[derive(Default)]
-struct Story<'n> {
-    closed: Vec<Draft<'n>>,
-    /// Collects the notes until a member leads again.
-    open: Draft<'n>,
-    /// The beginning of an outage that has not ended. If the leader stops meanwhile, both are one incident.
-    blocked: Option<&'n Note>,
-}
-
-impl<'n> Story<'n> {
-    fn add(&mut self, note: &'n Note, all: &[Note]) {
-        let author = note.member.as_str();
-        match &note.fact {
-            Fact::Requested { .. } => self.open.notes.push(note),
-            Fact::Blocked { .. } => self.blocked = Some(note),
-            Fact::Unblocked { .. } => drop(self.blocked.take_if(|blocked| blocked.member == author)),
-            Fact::Stopped { timeline, .. } => {
-                let blocked = self.blocked.take_if(|blocked| blocked.member == author);
-                let draft = self.about(author, *timeline);
-                draft.notes.extend(blocked);
-                draft.push_about(author, *timeline, note);
-            }
-            Fact::Vacancy(Vacancy { leader, timeline, .. }) => {
-                self.about(leader, *timeline).push_about(leader, *timeline, note);
-            }
-            Fact::Ended { timeline, .. } | Fact::Unmanaged { timeline } => {
-                self.about(author, *timeline).notes.push(note);
-            }
-            Fact::Resumed(resumed) => self.close(note, author, resumed.timeline),
-            Fact::Observed { leader, timeline } if self.open.is_only_vacancy_of(leader, *timeline) => {
-                // The primary has taken its lock again without stopping.
-                self.open = Draft::default();
-            }
-            Fact::Observed { leader, timeline } => {
-                let takes_notes = all.iter().any(|other| other.member == *leader);
-                if self.open.has_begun() && !takes_notes {
-                    self.close(note, leader, *timeline);
-                }
-            }
-            Fact::Redundant => {
-                let is_meant = |draft: &&mut Draft<'n>| draft.end.is_some_and(|(_, leader, _)| leader == author);
-                self.closed.iter_mut().rev().find(is_meant).into_iter().for_each(|draft| draft.notes.push(note));
-            }
-            Fact::Reported { .. } => {}
+/// What a lost leader has not reported is left to the member that noted the start of its successor.
+fn pass_on_reports(all: &mut [Incident], terms: &[terms::Term<'_>]) {
+    let changes = terms.iter().zip(terms.iter().skip(1));
+    let is_lost = |term: &terms::Term<'_>| !term.own_notes().any(|note| matches!(note.fact, Fact::Stopped { .. }));
+    for (old, new) in changes.filter(|(old, _)| is_lost(old)) {
+        let reports = all.iter_mut().filter_map(|incident| incident.report.as_mut());
+        for report in reports.filter(|report| report.member == old.leader && report.resumed_at < new.since) {
+            report.member.clone_from(&new.start.member);
         }
-    }
-
-    /// The incident that ended this leadership. A note about it can be made long afterwards, as by a host that returns.
-    fn about(&mut self, leader: &str, timeline: Timeline) -> &mut Draft<'n> {
-        let began = |draft: &Draft<'n>| draft.end.is_some_and(|(_, name, first)| name == leader && first <= timeline);
-        let ended = |draft: &&mut Draft<'n>| {
-            draft.old_leader() == Some(leader) && draft.end.is_some_and(|(.., next)| next >= timeline)
-        };
-        let is_open = self.open.old_leader() == Some(leader);
-        let earlier = self.closed.iter_mut().rev().take_while(|draft| !is_open && !began(draft)).find(ended);
-        earlier.unwrap_or(&mut self.open)
-    }
-
-    fn close(&mut self, note: &'n Note, leader: &'n str, timeline: Timeline) {
-        self.open.notes.extend(self.blocked.take());
-        self.closed.push(Draft { end: Some((note, leader, timeline)), ..std::mem::take(&mut self.open) });
     }
 }

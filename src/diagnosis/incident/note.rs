@@ -4,7 +4,7 @@ use crate::types::{Lsn, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// About 50 incidents.
+/// About 40 incidents.
 pub const MAX_NOTES: usize = 400;
 /// The size of one note as JSON.
 const MAX_BYTES: usize = 4096;
@@ -17,6 +17,7 @@ pub struct Note {
     pub fact: Fact,
 }
 
+/// Add variants, not fields. An older agent skips an unknown variant, but would send back a copy without the field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fact {
@@ -30,7 +31,7 @@ pub enum Fact {
     Vacancy(Vacancy),
     /// The author's server leads.
     Resumed(Box<Resumed>),
-    /// The DCS shows a running leader again. This matters if that member takes no notes.
+    /// The DCS shows a running leader. A leader notes this about itself if it has no start to report.
     Observed { leader: String, timeline: Timeline },
     /// The author's former primary has no commit at or after `lsn`, where its shutdown begins.
     Ended {
@@ -43,12 +44,41 @@ pub enum Fact {
     },
     /// A standby streams from the author again.
     Redundant,
-    /// The author has counted the incident that it ended at this time, and passed it to the webhook.
+    /// The author has counted the incident that a note of this time ended, and passed it to the webhook.
     Reported { resumed_at: Wall },
     /// The author's primary completes no commits, although its postmaster runs.
     Blocked { cause: Cause },
     /// It completes commits again. An outage between two cycles has only this note.
     Unblocked { cause: Cause, timeline: Timeline, since: Wall },
+    /// The DCS or the author's data directory shows a leader that has not reported its start.
+    Promoted {
+        leader: String,
+        timeline: Timeline,
+        /// The note has the time of the promotion.
+        is_timed: bool,
+    },
+    /// Another member has reserved this timeline, and has lost the lock before it published the timeline.
+    Reserved {
+        leader: String,
+        timeline: Timeline,
+        /// The note has the time of the reservation.
+        is_timed: bool,
+    },
+    /// The position in the `status` key when the author's server stopped as the leader, or a lower one that it wrote then.
+    Published { timeline: Timeline, lsn: Lsn },
+    /// The author holds the leader lock, and cannot tell from its own reads that no member has led unnoticed.
+    Gap(Gap),
+    /// A member runs Python Patroni or an older agent, or no longer does.
+    Member { name: String, reserves_timelines: bool },
+}
+
+/// The DCS as the new holder of the lock found it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Gap {
+    /// The position in the `status` key.
+    pub published: Option<Lsn>,
+    /// A present or former member does not reserve timelines.
+    pub is_mixed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! Derives this member's notes from its cycles. No I/O.
 
+use super::continuity::{Continuity, is_first_agent, running_leader};
 use super::note::open_stop;
+use super::terms::ANY_TIMELINE;
 use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ControlState, NodeStatus, PgState, Postmaster, Role};
@@ -25,6 +27,13 @@ struct Term {
 #[derive(Debug, Default)]
 pub struct Witness {
     term: Option<Term>,
+    /// A primary that cannot commit yet, or has no lease.
+    pending: Option<Term>,
+    /// A note says that this member leads, and it has kept the lock since.
+    is_announced: bool,
+    /// The position in `status` when this member last held the lock.
+    published: Option<Lsn>,
+    continuity: Continuity,
     /// When the term's checkpointer started.
     checkpointer: Option<Wall>,
     /// Why the term is ending, and the operation's requester.
@@ -40,7 +49,8 @@ pub struct Witness {
     awaits_standby: bool,
     /// The other member that was last seen as the leader.
     leader: Option<(String, Timeline)>,
-    awaits_leader: bool,
+    /// Whether the next leader is noted. `None` before the first read of the DCS.
+    awaits_leader: Option<bool>,
     last_streamed: Option<Wall>,
     /// The timeline that the server last replayed.
     replayed: Timeline,
@@ -59,6 +69,10 @@ fn has_lock(view: &View) -> bool {
     view.cluster.as_ref().is_ok_and(|cluster| cluster.leader_name().is_some_and(|name| *name == view.me.name.as_str()))
 }
 
+fn has_lease(view: &View, finish: &Finish) -> bool {
+    finish.memory.leads_until() > Some(view.now)
+}
+
 impl Witness {
     /// The new notes of this cycle. `notes` are the known ones.
     pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
@@ -67,11 +81,12 @@ impl Witness {
         };
         let has_won = view.done.iter().any(acquires);
         if has_won {
-            self.victory = crate::ha::victory(view);
+            (self.victory, self.is_announced) = (crate::ha::victory(view), false);
         }
         // The server can have been started manually while the agent was down.
         self.was_idle |= self.flushed.is_none() && open_stop(&view.me.name, notes.iter()).is_some();
-        let mut facts = vec![self.stop(view, finish), self.end_of_wal(view)];
+        let stop = self.stop(view, finish);
+        let mut facts = vec![self.published(view, notes, stop.as_ref()), stop, self.end_of_wal(view)];
         let may_be_restored = self.term.is_none() && restore::is_possible(view, self.flushed);
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
@@ -79,7 +94,13 @@ impl Witness {
         if let Ok(cluster) = &view.cluster {
             facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));
         }
-        facts.extend([self.start(view, finish), self.redundancy(view)]);
+        let start = self.start(view, finish).or_else(|| self.announce(view, finish));
+        // They describe the time before the start.
+        let latest = start.as_ref().map_or(view.wall, |(at, _)| *at);
+        facts.extend(
+            self.continuity.cycle(view, notes, has_won).into_iter().map(|(at, fact)| Some((at.min(latest), fact))),
+        );
+        facts.extend([start, self.redundancy(view)]);
         if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
             self.flushed = Some(status.write_lsn);
         }
@@ -101,7 +122,7 @@ impl Witness {
     }
 
     fn stop(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
-        let term = self.term?;
+        let term = self.term.or(self.pending)?;
         let stopped = view.server.last_stop.filter(|(postmaster, _)| *postmaster == term.postmaster);
         if stopped.is_none() && view.server.facts.postmaster == Some(term.postmaster) {
             let is_settled = view.server.job.is_none() && matches!(finish.rule, Rule::Leader | Rule::StandbyLeader);
@@ -114,14 +135,36 @@ impl Witness {
         let at = stopped.map_or(view.now, |(_, at)| at);
         let unasked = match view.memory.leads_until() {
             _ if view.global.pause || view.stopping => Cause::Shutdown,
+            _ if view.cluster.is_ok() && !has_lock(view) && self.continuity.was_stalled(view) => Cause::LockLost,
             // The fence stops the server shortly before the lease ends.
             Some(until) if until <= at + crate::types::lease::margin(view.global.ttl) * 2 => Cause::DcsUnreachable,
             _ => Cause::Crash,
         };
         let (cause, requested_by) = self.intent.take().unwrap_or((unasked, None));
         (self.term, self.started_at, self.awaits_standby, self.was_standby_leader) = (None, None, false, false);
-        (self.awaits_leader, self.was_idle) = (true, true);
+        (self.pending, self.awaits_leader, self.was_idle) = (None, Some(true), true);
         Some((wall(view, at), Fact::Stopped { cause, timeline: term.timeline, requested_by }))
+    }
+
+    fn published(&mut self, view: &View, notes: &[Note], stop: Option<&(Wall, Fact)>) -> Option<(Wall, Fact)> {
+        if let Some(cluster) = view.cluster.as_ref().ok().filter(|_| has_lock(view)) {
+            self.published = cluster.status.optime;
+        }
+        // If the last record is a WAL switch, the lock is released with its position, which is an earlier one.
+        let lowered = view.done.iter().find_map(|(command, _)| match command {
+            Command::ReleaseLeader { optime } if *optime < self.published => *optime,
+            _ => None,
+        });
+        self.published = lowered.or(self.published);
+        let (at, timeline) = match stop {
+            Some((at, Fact::Stopped { timeline, .. })) => (*at, *timeline),
+            _ if lowered.is_some() && self.term.is_none() => match open_stop(&view.me.name, notes.iter())?.fact {
+                Fact::Stopped { timeline, .. } | Fact::Unmanaged { timeline } => (view.wall, timeline),
+                _ => return None,
+            },
+            _ => return None,
+        };
+        Some((at, Fact::Published { timeline, lsn: self.published? }))
     }
 
     /// A primary that keeps its role and its lock will write to the same timeline again.
@@ -131,7 +174,11 @@ impl Witness {
         let goes_on = server.role == Role::Primary && has_lock(view) && !view.stopping;
         let end = (control.timeline, control.checkpoint_lsn);
         let is_idle = server.facts.postmaster.is_none() && server.job.is_none() && !view.memory.bootstrapping;
-        if !is_idle || goes_on || self.last_end.replace(end) == Some(end) {
+        // The timelines of a directory that an upgrade has created are not those of the earlier leaders.
+        let system_id = view.cluster.as_ref().ok().and_then(|cluster| cluster.system_id());
+        let is_upgraded =
+            view.memory.operation.claim.is_some() || system_id.is_some_and(|id| Some(id) != control.system_id);
+        if !is_idle || goes_on || is_upgraded || self.last_end.replace(end) == Some(end) {
             return None;
         }
         let after_crash =
@@ -143,24 +190,22 @@ impl Witness {
 
     fn other_leader(&mut self, view: &View, cluster: &Cluster, has_won: bool) -> [Option<Fact>; 2] {
         let (me, holder) = (view.me.name.as_str(), cluster.leader_name().map(|name| name.as_str()));
+        let is_first = is_first_agent(view, cluster);
         let lost = self.leader.take_if(|(name, _)| holder != Some(name));
         let vacancy = lost.and_then(|(leader, timeline)| {
             let others = cluster.members.iter().filter(|member| member.name != leader.as_str());
-            let is_witness = has_won || others.take(MAX_WITNESSES).any(|member| member.name == me);
+            let is_witness = has_won || is_first || others.take(MAX_WITNESSES).any(|member| member.name == me);
             // Under a new leader, the positions and times may already be that one's.
             let evidence = if holder.is_none() { self.evidence(view, cluster) } else { Vacancy::default() };
             is_witness.then_some(Fact::Vacancy(Vacancy { leader, timeline, ..evidence }))
         });
-        self.awaits_leader |= vacancy.is_some();
-        let leads = |member: &&crate::cluster::Member| {
-            member.name != me
-                && member.is_running()
-                && matches!(member.data.role, Some(Role::Primary | Role::StandbyLeader))
+        *self.awaits_leader.get_or_insert(is_first) |= vacancy.is_some();
+        let Some((member, timeline)) = running_leader(cluster).filter(|(leader, _)| leader.name != me) else {
+            return [vacancy, None];
         };
-        let Some(leader) = cluster.leader_member().filter(leads) else { return [vacancy, None] };
-        let (leader, timeline) = (leader.name.to_string(), leader.data.timeline.unwrap_or_default());
-        (self.leader, self.victory) = (Some((leader.clone(), timeline)), None);
-        [vacancy, std::mem::take(&mut self.awaits_leader).then_some(Fact::Observed { leader, timeline })]
+        let leader = member.name.to_string();
+        (self.leader, self.victory) = (Some((leader.clone(), member.data.timeline.unwrap_or_default())), None);
+        [vacancy, (self.awaits_leader.replace(false) == Some(true)).then_some(Fact::Observed { leader, timeline })]
     }
 
     fn evidence(&self, view: &View, cluster: &Cluster) -> Vacancy {
@@ -199,20 +244,23 @@ impl Witness {
         if self.term.is_some_and(|term| (term.postmaster, term.is_standby) == (postmaster, is_standby)) {
             return None;
         }
-        if !is_standby && outage::lacks_standbys(status) && self.was_idle {
-            self.started_at = None;
+        let checkpoint = server.facts.control.as_ref().map(|control| control.timeline).unwrap_or_default();
+        let timeline = if is_standby { self.replayed.max(checkpoint) } else { status.timeline };
+        let term = Term { postmaster, is_standby, timeline };
+        // An agent that was stalled can see its promotion after that of another member.
+        if !is_standby && self.was_idle && (outage::lacks_standbys(status) || !has_lease(view, finish)) {
+            (self.pending, self.started_at) = (Some(term), None);
             return None;
         }
-        let timeline = if is_standby { self.replayed } else { status.timeline };
-        self.term = Some(Term { postmaster, is_standby, timeline });
+        (self.term, self.pending) = (Some(term), None);
         self.checkpointer = status.process_starts.map(|starts| starts.checkpointer);
         let is_promotion = std::mem::replace(&mut self.was_standby_leader, is_standby) && !is_standby;
         let (victory, started_at) = (self.victory.take(), self.started_at.take().filter(|_| !is_standby));
-        (self.intent, self.awaits_leader) = (None, false);
+        (self.intent, self.awaits_leader) = (None, Some(false));
         if !std::mem::take(&mut self.was_idle) && !is_promotion {
             return None;
         }
-        self.awaits_standby = true;
+        (self.awaits_standby, self.is_announced) = (true, true);
         let operation = view.cluster.as_ref().ok().and_then(|cluster| cluster.operation.as_ref());
         let switch = operation.filter(|it| is_promotion && it.is_running() && it.switch().is_some());
         let promoted_from = status.promoted_at.map(|lsn| (self.replayed, lsn));
@@ -229,6 +277,14 @@ impl Witness {
             ..of_election
         };
         Some((started_at.unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
+    }
+
+    /// Notes a leader that was bootstrapped, ran before its agent started, or has taken the lock again.
+    fn announce(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+        let term = self.term.filter(|_| !self.is_announced && has_lease(view, finish))?;
+        self.is_announced = true;
+        let timeline = if term.is_standby { ANY_TIMELINE } else { term.timeline };
+        Some((view.wall, Fact::Observed { leader: view.me.name.clone(), timeline }))
     }
 
     fn redundancy(&mut self, view: &View) -> Option<(Wall, Fact)> {

@@ -9,7 +9,7 @@ mod way;
 pub use http::request;
 pub use node::{Node, NodeOptions};
 pub use process::{as_postgres, kill, missing, pg_bin};
-pub use store::{Store, is_embedded, is_kubernetes, is_version_2};
+pub use store::{Store, is_embedded, is_etcd, is_kubernetes, is_version_2};
 pub use way::Way;
 
 use process::{deadline, kill_everything_below};

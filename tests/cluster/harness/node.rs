@@ -45,7 +45,7 @@ pub struct Node {
     pub log_file: PathBuf,
     pub agent: Program,
     pub program: PathBuf,
-    env: Vec<(String, String)>,
+    pub env: Vec<(String, String)>,
     pub dir: PathBuf,
 }
 

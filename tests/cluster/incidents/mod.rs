@@ -2,6 +2,7 @@
 
 mod clients;
 mod restores;
+mod successors;
 
 use super::harness::process::kill;
 use super::harness::{Cluster, NodeOptions};
@@ -173,20 +174,6 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     cluster.wait("a critical finding", 40, || !receiver.received("finding").is_empty());
     let findings = receiver.received("finding");
     assert!(findings.iter().all(|finding| finding["grade"] == "critical"), "{findings:?}");
-}
-
-#[test]
-fn a_successor_that_is_lost_with_its_notes_makes_the_loss_unknown() {
-    let config = json!({"bootstrap": {"dcs": {"maximum_lag_on_failover": 1 << 30}}});
-    let Some(mut cluster) = start("incidents-successor", 2, &config) else { return };
-    assert_eq!(cluster.nodes[0].stop(), 0);
-    cluster.wait("a commit", 40, || cluster.nodes[1].sql("CREATE TABLE lost AS SELECT 1").is_ok());
-    lose_host(&mut cluster, 1);
-    cluster.wait("the end of the lease", 60, || !cluster.ctl(&["list"]).1.contains("postgres-1"));
-    cluster.nodes[0].start();
-    let incident = wait_incident(&cluster, 1, |_| true);
-    assert_eq!(cluster.nodes[0].sql("SELECT to_regclass('lost') IS NULL").unwrap(), "t");
-    assert_eq!(incident["wal_lost"]["text"], "unknown", "{incident}");
 }
 
 #[test]

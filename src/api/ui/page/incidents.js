@@ -31,7 +31,7 @@ function incidentCard(incident, events) {
   const time = text => (text ? clock(timeOf(text)) : null);
   const hasLost = loss.min_bytes > 0 || loss.max_bytes > 0;
   const tone = !incident.ended_at || (hasLost && !loss.synchronous) ? 'critical' : incident.planned ? 'ok' : 'warning';
-  return h('article.incident', { 'data-key': incident.ended_at ?? 'ongoing' },
+  return h('article.incident', { 'data-key': `${incident.ended_at ?? 'ongoing'} ${incident.timeline}` },
     h('header', {}, iconed(tone, strong(incident.summary)),
       h('div.controls', {}, h('span.badge', {}, incident.planned ? 'Planned' : 'Unplanned'),
         h('a', { href: linkTo(began), title: 'Link to this moment' }, h('time', {}, clock(began))))),

@@ -1,5 +1,7 @@
 //! `a` leads timeline 1 at first. Times are seconds.
 
+mod successors;
+
 use super::*;
 use crate::ha::election::{Candidate, Choice, ElectionResult, Verdict, Victory};
 use crate::types::Lsn;
@@ -168,7 +170,7 @@ fn each_restart_in_place_is_an_incident_of_its_own() {
 #[test]
 fn a_leader_that_takes_no_notes_is_seen_by_the_others() {
     let incident = one(vec![vacancy(130, "c", "a", 1), observed(132, "p", 2)]);
-    assert_eq!((incident.new_leader.as_deref(), incident.reporter.as_deref()), (Some("p"), Some("c")));
+    assert_eq!((incident.new_leader.as_deref(), incident.report.unwrap().member.as_str()), (Some("p"), "c"));
     assert_eq!(of(vec![vacancy(130, "c", "a", 1), observed(132, "a", 1)]), [], "it has not stopped");
 }
 
@@ -216,4 +218,16 @@ fn notes_are_bounded_and_unknown_ones_are_skipped() {
     for (cause, name, _) in Cause::ALL {
         assert_eq!(json!(cause), name);
     }
+}
+
+/// The file and the expected records are those of commit 673ffcf.
+#[test]
+fn the_file_of_an_older_agent_gives_the_same_records() {
+    let file = serde_json::from_str(include_str!("format-1.json")).unwrap();
+    let notes = parse_notes(&file);
+    assert_eq!(json!(notes), file);
+    let all = incidents(&notes);
+    let expected: serde_json::Value = serde_json::from_str(include_str!("format-1-records.json")).unwrap();
+    assert_eq!(json!(all), expected);
+    assert!(all.iter().all(|incident| incident.report.is_none()), "{all:#?}");
 }

@@ -1,0 +1,98 @@
+//! A successor accepts a commit and is lost while no other agent runs. The old leader then returns without that commit.
+
+use super::clients::Receiver;
+use super::{is_complete, listed, lose_host, start, wait_incident};
+use crate::harness::{Cluster, NodeOptions, is_etcd, is_kubernetes};
+use crate::python::python_bin;
+use serde_json::{Value, json};
+
+fn config() -> Value {
+    json!({"bootstrap": {"dcs": {"maximum_lag_on_failover": 1 << 30}}})
+}
+
+fn lose_successor(cluster: &mut Cluster, takes_notes: bool) {
+    let before = cluster.key("history");
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    cluster.wait("a commit", 40, || cluster.nodes[1].sql("CREATE TABLE lost AS SELECT 1").is_ok());
+    cluster.wait("the history", 40, || cluster.key("history") != before);
+    let file = cluster.nodes[1].data_dir.with_file_name(".postgres-1.patroni.incidents");
+    let is_saved = || std::fs::read_to_string(&file).is_ok_and(|notes| notes.contains("resumed"));
+    cluster.wait("its notes on its disk", 40, || !takes_notes || is_saved());
+    lose_host(cluster, 1);
+    // On Kubernetes, keys do not expire.
+    cluster.wait("the end of the lease", 60, || is_kubernetes() || !cluster.ctl(&["list"]).1.contains("postgres-1"));
+}
+
+fn restart_old_leader(cluster: &mut Cluster, count: usize) -> Value {
+    cluster.nodes[0].start();
+    let incident = wait_incident(cluster, count, |it| it["new_leader"] == "postgres-0");
+    assert_eq!(cluster.nodes[0].sql("SELECT to_regclass('lost') IS NULL").unwrap(), "t");
+    incident
+}
+
+fn changes(incidents: &[Value]) -> Value {
+    incidents.iter().map(|it| json!([it["cause"], it["old_leader"], it["new_leader"]])).collect()
+}
+
+fn both_changes() -> Value {
+    json!([["shutdown", "postgres-0", "postgres-1"], ["leader_lost", "postgres-1", "postgres-0"]])
+}
+
+#[test]
+fn both_changes_are_recorded_and_posted_once() {
+    let Some(mut cluster) = start("incidents-successor", 2, &config()) else { return };
+    // After a WAL switch, the lock is released with an earlier position. That must not look like a restored DCS.
+    cluster.nodes[0].sql("CHECKPOINT; SELECT pg_switch_wal()").unwrap();
+    cluster.wait("the position in the DCS", 40, || {
+        let position = cluster.nodes[0].get("/patroni").json()["xlog"]["location"].to_string();
+        cluster.key("status").is_some_and(|status| status.contains(&position))
+    });
+    lose_successor(&mut cluster, true);
+    let receiver = Receiver::start();
+    for node in &mut cluster.nodes {
+        node.env.push(("PATRONI_WEBHOOK_URL".to_owned(), receiver.url.clone()));
+    }
+    let incident = restart_old_leader(&mut cluster, 2);
+    assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
+    assert_eq!(changes(&listed(&cluster)), both_changes());
+    cluster.wait("the reports", 40, || receiver.received("incident").len() == 2);
+
+    // The successor's own notes complete the first record.
+    cluster.nodes[1].start();
+    cluster.wait("its notes", 40, || listed(&cluster).first().is_some_and(|it| it["wal_lost"]["text"] == "none"));
+    std::thread::sleep(std::time::Duration::from_secs(7));
+    assert_eq!(changes(&listed(&cluster)), both_changes());
+    assert_ne!(listed(&cluster)[1]["wal_lost"]["text"], "none");
+    assert_eq!(changes(&receiver.received("incident")), both_changes());
+}
+
+#[test]
+fn the_loss_is_unknown_after_the_dcs_was_wiped() {
+    let Some(mut cluster) = is_etcd().then(|| start("incidents-wiped", 2, &config())).flatten() else { return };
+    lose_successor(&mut cluster, true);
+    cluster.store.delete("/service/batman/");
+    let incident = restart_old_leader(&mut cluster, 1);
+    assert_eq!(json!([incident["timeline"], incident["wal_lost"]["text"]]), json!([2, "unknown"]));
+
+    cluster.nodes[1].start();
+    assert_ne!(wait_incident(&cluster, 2, |_| true)["wal_lost"]["text"], "none");
+    assert_eq!(changes(&listed(&cluster)), both_changes());
+}
+
+#[test]
+fn the_loss_is_unknown_if_a_python_member_can_have_led() {
+    let Some(bin) = python_bin().filter(|_| is_etcd()) else { return };
+    let Some(mut cluster) = start("incidents-python", 1, &config()) else { return };
+    cluster.add(NodeOptions { program: Some(bin.join("patroni")), ..NodeOptions::new(1) });
+    cluster.wait_streaming(1, 60);
+    cluster.wait_running();
+    // The agent keeps the lock, so the Python member cannot have led.
+    assert_eq!(cluster.nodes[0].send("POST", "/restart", &json!({})).code, 200);
+    assert_eq!(wait_incident(&cluster, 1, is_complete)["wal_lost"]["text"], "none");
+
+    lose_successor(&mut cluster, false);
+    // As if it had been lost before it wrote this key.
+    cluster.store.delete("/service/batman/history");
+    let incident = restart_old_leader(&mut cluster, 2);
+    assert_eq!(json!([incident["timeline"], incident["wal_lost"]["text"]]), json!([2, "unknown"]));
+}
