@@ -14,6 +14,7 @@ mod simulation {
     pub mod events;
     pub mod faults;
     pub mod faulty_dcs;
+    pub mod incidents;
     pub mod life;
     pub mod model_config;
     pub mod model_data;

@@ -11,6 +11,8 @@ use super::process::kill;
 use super::record::Moment;
 use super::scenario::{Stage, WHOLE};
 use super::{checker, http, servers, store, workload};
+use patroni::diagnosis::incident::{incidents, merge, parse_notes};
+use patroni::types::Timeline;
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::thread::JoinHandle;
@@ -226,7 +228,7 @@ impl Mix {
     }
 
     fn round(&mut self) {
-        let mut events = ROUND;
+        let (mut events, began) = (ROUND, self.now());
         self.rng.shuffle(&mut events);
         for event in events {
             self.cause(event);
@@ -249,6 +251,7 @@ impl Mix {
         self.stage.steady();
         self.tick();
         self.check();
+        self.check_incidents(began);
     }
 
     /// Moves `promised_since` to the last takeover for which the operator had accepted loss.
@@ -285,6 +288,30 @@ impl Mix {
             self.evidence()
         );
         eprintln!("{} writes since {:.1?} are present; timelines {timelines:?}", done.len(), self.promised_since);
+    }
+
+    /// Each takeover of this round has one record, and those after a lost row do not all say "none".
+    fn check_incidents(&self, since: Moment) {
+        let mut notes = Vec::new();
+        for node in 0..NODES {
+            merge(&mut notes, parse_notes(&call(node, API_PORT, "GET", "/incidents", None)["notes"]));
+        }
+        let all = incidents(&notes);
+        let evidence = || format!("{}\n{}\n{}", json!(all), json!(notes), self.evidence());
+        let takeovers = checker::takeovers(&self.stage.record.accepted_since(since));
+        for pair in takeovers.windows(2).filter(|pair| pair[0].1.node != pair[1].1.node) {
+            let new = (Some(name(pair[1].1.node)), Some(Timeline(pair[1].1.timeline)));
+            let records: Vec<_> = all.iter().filter(|it| (it.new_leader.clone(), it.timeline) == new).collect();
+            let is_once = !records.is_empty() && records[1..].iter().all(|it| !it.changes_leader());
+            assert!(is_once, "not one record for {pair:?}\n{}", evidence());
+        }
+        let done = self.stage.record.done_since(since);
+        for found in checker::lost(&done, &self.stage.rows().1) {
+            // Of two increments to the same value, the checker names the second, but the first is the lost one.
+            let lost = done.iter().filter(|it| it.step == found.step).min_by_key(|it| it.accepted.by.timeline).unwrap();
+            let mut later = all.iter().filter(|it| it.timeline > Some(Timeline(lost.accepted.by.timeline)));
+            assert!(later.any(|it| it.wal_lost.text != "none"), "no record has {lost:?}\n{}", evidence());
+        }
     }
 
     /// Each promotion leaves a copy of the current WAL segment. Those would fill the small disks after 20 timelines.

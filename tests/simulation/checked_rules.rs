@@ -13,7 +13,11 @@ thread_local! {
 
 /// [`decide`], checked.
 pub fn checked(view: &View) -> Round {
-    check(decide, view)
+    let round = check(decide, view);
+    if let Round::Done(finish) = &round {
+        super::incidents::cycle(view, finish);
+    }
+    round
 }
 
 /// A round of any rules, checked.

@@ -4,6 +4,7 @@
 use super::checked_rules::take_violations;
 use super::checker::check;
 use super::faulty_dcs::FaultyDcs;
+use super::incidents;
 use super::model_config::{NO_SYNC, SyncWish};
 use super::node::{Agent, Build};
 use super::operator::CATCH_UP;
@@ -154,6 +155,7 @@ impl Cluster {
                 sleep(STEP).await;
                 mover.world.tick();
                 check(&mover.world);
+                incidents::step(&mover.world);
                 mover.release();
             }
         });
@@ -186,6 +188,7 @@ impl Cluster {
                 self.wait(0, 4_000).await;
             }
             self.episode().await;
+            incidents::check_completeness(&self.world);
         }
         steps.abort();
         let world = self.world.lock();

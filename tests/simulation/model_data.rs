@@ -135,6 +135,8 @@ impl ModelPostgres {
         let timeline = inner.wal.timeline(end.branch);
         if let Some(data) = &mut inner.nodes[self.node].server.data {
             data.control = ControlState::ShutDown;
+            // One checkpoint ends the recovery, and another one the shutdown.
+            data.end.lsn = Lsn(data.end.lsn.0 + CHECKPOINT_RECORD);
             data.checkpoint = data.end.lsn;
             data.checkpoint_timeline = timeline;
             data.end.lsn = Lsn(data.end.lsn.0 + CHECKPOINT_RECORD);

@@ -22,6 +22,8 @@ use tokio::sync::{Notify, watch};
 
 /// Bytes of a checkpoint record.
 const CHECKPOINT_RECORD: u64 = 120;
+/// Bytes of the smallest commit record.
+const COMMIT_RECORD: u64 = 40;
 /// Lines that are kept for a failure's report.
 const KEPT_LINES: usize = 400;
 
@@ -432,7 +434,7 @@ impl Inner {
         if self.idle || !self.nodes[node].server.writable(now) {
             return;
         }
-        let bytes = self.rng.u64(0..4000) * 8;
+        let bytes = (self.rng.u64(0..4000) * 8).max(COMMIT_RECORD);
         let server = &mut self.nodes[node].server;
         if let (Some(data), Some(process)) = (&mut server.data, &mut server.process)
             && process.in_flight < IN_FLIGHT

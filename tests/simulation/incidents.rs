@@ -1,0 +1,157 @@
+//! Compares the incident records with what the servers did. The real witness takes the notes; their storage and exchange
+//! are modelled.
+
+use super::wal::Position;
+use super::world::{Inner, World};
+use patroni::diagnosis::incident::{Incident, Note, Witness, incidents, merge};
+use patroni::ha::{Finish, View};
+use patroni::types::{Timeline, Wall};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// An agent that is killed loses the notes of this time. It is longer than the real delay, to make that frequent.
+const UNSAVED: Duration = Duration::from_secs(3);
+/// A server is seen to accept writes one step of the world late at most.
+const SLACK: Duration = Duration::from_millis(250);
+
+thread_local! {
+    /// Each cluster has its own thread.
+    static STATE: RefCell<State> = RefCell::default();
+}
+
+#[derive(Default)]
+struct State {
+    members: BTreeMap<String, Member>,
+    runs: Vec<Run>,
+}
+
+#[derive(Default)]
+struct Member {
+    witness: Witness,
+    cycle: u64,
+    notes: Vec<Note>,
+    saved: Vec<Note>,
+    /// When the notes are saved and exchanged next.
+    due: Option<Wall>,
+    leader: Option<String>,
+}
+
+/// The time in which one postmaster accepted writes.
+#[derive(Debug)]
+struct Run {
+    leader: String,
+    pid: i32,
+    timeline: Timeline,
+    began: Wall,
+    /// The end of its last commit.
+    end: Position,
+    has_commits: bool,
+}
+
+pub fn cycle(view: &View, finish: &Finish) {
+    STATE.with_borrow_mut(|state| {
+        let cluster = view.cluster.as_ref().ok();
+        let member = state.members.entry(view.me.name.clone()).or_default();
+        if view.cycle <= std::mem::replace(&mut member.cycle, view.cycle) {
+            (member.witness, member.notes, member.leader) = (Witness::default(), member.saved.clone(), None);
+        }
+        let new = member.witness.cycle(view, finish, &member.notes);
+        let leader = cluster.and_then(|cluster| cluster.leader_name()).map(ToString::to_string);
+        if !new.is_empty() || leader != member.leader {
+            new.iter().for_each(|note| tracing::info!(target: "patroni", "{note:?}"));
+            merge(&mut member.notes, new);
+            (member.due, member.leader) = (member.due.or(Some(view.wall + UNSAVED)), leader);
+        }
+        if finish.exit.is_some() {
+            member.saved = member.notes.clone();
+        }
+    });
+}
+
+/// Checks that no member reports "none" for lost commits, whichever notes it has.
+pub fn step(world: &World) {
+    let (wall, mut inner) = (world.clock.wall(), world.lock());
+    STATE.with_borrow_mut(|state| {
+        for node in 0..inner.members() {
+            if inner.nodes[node].server.writable(world.now()) {
+                state.extend_run(&inner, node, wall);
+            }
+            let member = state.members.get_mut(&inner.nodes[node].name).filter(|_| has_agent(&inner, node));
+            if member.and_then(|member| member.due.take_if(|due| *due <= wall)).is_none() {
+                continue;
+            }
+            state.exchange(&inner, node);
+            let all = incidents(&state.members[&inner.nodes[node].name].notes);
+            let mut claims = all.iter().rev().take(5).filter(|it| it.wal_lost.text == "none");
+            if let Some((incident, run)) = claims.find_map(|it| Some((it, state.lost_run(&inner, it)?))) {
+                inner.violate_once(world.now(), format!("commits of {run:?} are lost in {incident:?}"));
+            }
+        }
+    });
+}
+
+fn has_agent(inner: &Inner, node: usize) -> bool {
+    inner.nodes[node].agent && !inner.nodes[node].stalled
+}
+
+/// Checks that the notes of all members give one record for each promotion of another member, and for no other.
+pub fn check_completeness(world: &World) {
+    STATE.with_borrow(|state| {
+        let mut notes = Vec::new();
+        merge(&mut notes, state.members.values().flat_map(|member| member.notes.clone()).collect());
+        if state.members.is_empty() {
+            // The rules of this cluster are deliberately broken.
+            return;
+        }
+        let all = incidents(&notes);
+        // The oldest notes have been dropped, and the newest are not written yet.
+        let period = notes.len().checked_sub(300).map_or(Wall::MIN, |index| notes[index].at)..world.clock.wall();
+        let describes =
+            |it: &Incident, run: &Run| (it.new_leader.as_ref(), it.timeline) == (Some(&run.leader), Some(run.timeline));
+        let mut faults = Vec::new();
+        for runs in state.runs.windows(3).filter(|runs| period.contains(&runs[0].began)) {
+            let count = all.iter().filter(|it| it.changes_leader() && describes(it, &runs[1])).count();
+            if runs[0].leader != runs[1].leader && count != 1 {
+                faults.push(format!("{count} records for the change from {:?} to {:?}", runs[0], runs[1]));
+            }
+        }
+        let resumed = all.iter().filter(|it| it.writes_resumed_at.is_some_and(|at| at + SLACK < period.end));
+        let invented = resumed.filter(|it| !state.runs.iter().any(|run| describes(it, run)));
+        faults.extend(invented.map(|it| format!("no server has led as in {it:?}")));
+        faults.into_iter().for_each(|fault| world.lock().violate_once(world.now(), fault));
+    });
+}
+
+impl State {
+    fn extend_run(&mut self, inner: &Inner, node: usize, began: Wall) {
+        let server = &inner.nodes[node].server;
+        let (pid, end) = (server.process.as_ref().unwrap().postmaster.pid, server.end().unwrap());
+        if let Some(run) = self.runs.iter_mut().rfind(|run| run.pid == pid) {
+            run.has_commits |= std::mem::replace(&mut run.end, end) != end;
+            return;
+        }
+        let (leader, timeline) = (inner.name(node), inner.wal.timeline(end.branch));
+        self.runs.push(Run { leader, pid, timeline, began, end, has_commits: !inner.idle });
+    }
+
+    fn exchange(&mut self, inner: &Inner, node: usize) {
+        let is_reached = |name: &str| inner.find(name).is_some_and(|n| has_agent(inner, n) && inner.linked(node, n));
+        let mut reached: Vec<_> = self.members.iter_mut().filter(|(name, _)| is_reached(name)).collect();
+        let mut notes = Vec::new();
+        merge(&mut notes, reached.iter().flat_map(|(_, member)| member.notes.clone()).collect());
+        for (_, member) in &mut reached {
+            (member.notes, member.saved) = (notes.clone(), notes.clone());
+        }
+    }
+
+    /// A run of the old leader, or one between the two leaders, with commits that the new leader lacks.
+    fn lost_run(&self, inner: &Inner, incident: &Incident) -> Option<&Run> {
+        let last = |runs: &[Run], leader: &Option<String>, at: Wall| {
+            runs.iter().rposition(|run| Some(&run.leader) == leader.as_ref() && run.began <= at + SLACK)
+        };
+        let new = last(&self.runs, &incident.new_leader, incident.writes_resumed_at?)?;
+        let old = last(&self.runs[..new], &incident.old_leader, incident.began_at)?;
+        self.runs[old..new].iter().find(|run| run.has_commits && !inner.wal.contains(self.runs[new].end, run.end))
+    }
+}
