@@ -104,7 +104,9 @@ pub fn check_completeness(world: &World) {
             // The rules of this cluster are deliberately broken.
             return;
         }
-        let all = incidents(&notes);
+        let mut all = incidents(&notes);
+        // A standby leader begins no timeline, so its record is not that of a promotion.
+        all.retain(|it| !it.summary.ends_with("leads the standby cluster."));
         // The oldest notes have been dropped, and the newest are not written yet.
         let period = notes.len().checked_sub(300).map_or(Wall::MIN, |index| notes[index].at)..world.clock.wall();
         let describes =

@@ -244,8 +244,8 @@ impl Witness {
         if self.term.is_some_and(|term| (term.postmaster, term.is_standby) == (postmaster, is_standby)) {
             return None;
         }
-        let checkpoint = server.facts.control.as_ref().map(|control| control.timeline).unwrap_or_default();
-        let timeline = if is_standby { self.replayed.max(checkpoint) } else { status.timeline };
+        let on_disk = server.facts.newest_timeline.unwrap_or_default();
+        let timeline = if is_standby { self.replayed.max(on_disk) } else { status.timeline };
         let term = Term { postmaster, is_standby, timeline };
         // An agent that was stalled can see its promotion after that of another member.
         if !is_standby && self.was_idle && (outage::lacks_standbys(status) || !has_lease(view, finish)) {
