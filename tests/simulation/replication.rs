@@ -146,6 +146,8 @@ impl Inner {
         {
             let carried = if self.promise.slow { CARRIED_SLOWLY } else { CARRIED };
             let most = Lsn(self.nodes[node].server.received().unwrap_or_default().0 + carried);
+            // Recovery never ends inside a record, so a standby that lacks the last commit lacks all of it.
+            let most = if most < end.lsn { most.min(Lsn(end.lsn.0 - super::world::COMMIT_RECORD)) } else { most };
             self.receive_up_to(node, end, most);
         }
     }

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 /// Bytes of a checkpoint record.
 const CHECKPOINT_RECORD: u64 = 120;
 /// Bytes of the smallest commit record.
-const COMMIT_RECORD: u64 = 40;
+pub(super) const COMMIT_RECORD: u64 = 40;
 /// Lines that are kept for a failure's report.
 const KEPT_LINES: usize = 400;
 
