@@ -102,6 +102,12 @@ pub struct TimelineStart {
 }
 
 impl NodeStatus {
+    /// Whether the WAL receiver is streaming.
+    #[must_use]
+    pub fn is_streaming(&self) -> bool {
+        self.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming")
+    }
+
     /// The write position on a primary; the larger of the received and replayed positions on a standby.
     #[must_use]
     pub fn position(&self) -> Lsn {

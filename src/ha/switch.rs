@@ -119,7 +119,7 @@ fn of_own_server(side: Side, evidence: Evidence<'_>) -> Option<String> {
     let lag = newest.unwrap_or_default().ahead_of(status.replay_lsn.unwrap_or_default());
     if side == Side::Source {
         None
-    } else if status.receiver.as_ref().is_none_or(|receiver| receiver.status != "streaming") {
+    } else if !status.is_streaming() {
         Some("its leader does not stream; check standby_cluster.host and primary_slot_name".to_owned())
     } else if status.replay_paused {
         Some("its leader has paused replay; run SELECT pg_wal_replay_resume() there".to_owned())

@@ -81,7 +81,7 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
     if cycle.view.cluster.is_err() || cycle.facts.running && status.is_none() {
         return;
     }
-    let streams = status.and_then(|status| status.receiver.as_ref()).is_some_and(|r| r.status == "streaming");
+    let streams = status.is_some_and(NodeStatus::is_streaming);
     let is_known = cycle.memory.rewind == RewindState::Twin || cycle.memory.rewind == RewindState::Need && !streams;
     if !cycle.facts.is_primary && (is_known || is_off_lineage(cycle)) {
         cycle.memory.replication_fault = Some(ReplicationFault::Diverged);

@@ -83,7 +83,7 @@ fn replication_state(cycle: &Cycle<'_>, status: &NodeStatus) -> Option<&'static 
     if !cycle.facts.version_at_least(90_600) {
         return None;
     }
-    if status.receiver.as_ref().is_some_and(|r| r.status == "streaming") {
+    if status.is_streaming() {
         return Some("streaming");
     }
     status.restore_command.as_ref().filter(|c| !c.is_empty()).map(|_| "in archive recovery")

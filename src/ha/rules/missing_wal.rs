@@ -60,7 +60,7 @@ fn stalled(cycle: &Cycle<'_>) -> Option<(Upstream, Lsn)> {
     let status = cycle.view.status.as_ref().filter(|status| status.in_recovery && !status.replay_paused)?;
     // `receive_lsn` is set by the first attempt to stream, to the start of the segment that is needed.
     let has_tried = status.receive_lsn.is_some() && cycle.facts.version_at_least(100_000);
-    let streams = status.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+    let streams = status.is_streaming();
     if streams || !has_tried || cycle.job.is_some() || cycle.facts.has_lock || is_diverged(cycle) {
         return None;
     }

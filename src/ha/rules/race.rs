@@ -200,8 +200,7 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     }
     let since = *cycle.memory.backing_off_since.get_or_insert(cycle.view.now);
     let left = wanted.saturating_sub(cycle.view.now.since(since));
-    let receives = |s: &NodeStatus| s.receiver.as_ref().is_some_and(|r| r.status == "streaming");
-    let moves = cycle.view.status.as_ref().is_some_and(receives) && cycle.facts.position > Some(before);
+    let moves = cycle.view.status.as_ref().is_some_and(NodeStatus::is_streaming) && cycle.facts.position > Some(before);
     let first = left > wanted.saturating_sub(global.loop_wait);
     (!left.is_zero() && (moves || first)).then_some(left)
 }

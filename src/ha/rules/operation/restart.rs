@@ -87,7 +87,7 @@ fn is_back(cycle: &Cycle<'_>) -> bool {
     let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else { return false };
     match cycle.facts.has_lock {
         true => !status.in_recovery || cycle.in_standby_cluster(),
-        false => cycle.view.me.tags.nostream() || status.receiver.as_ref().is_some_and(|r| r.status == "streaming"),
+        false => cycle.view.me.tags.nostream() || status.is_streaming(),
     }
 }
 
