@@ -414,6 +414,7 @@ fn settings_must_not_contradict_each_other() {
 #[test]
 fn the_worst_finding_gives_the_exit_code_and_the_first_line() {
     let finding = |grade, advice: &str| Finding {
+        subject: None,
         check: "disk",
         member: Some("a".into()),
         grade,
@@ -462,6 +463,7 @@ fn short_leases_are_checked_against_members_and_store() {
 #[test]
 fn a_long_series_of_like_findings_is_grouped() {
     let finding = |number: usize| Finding {
+        subject: None,
         check: "slot",
         member: Some(format!("m{}", number % 30)),
         grade: if number == 0 { Grade::Critical } else { Grade::Ok },

@@ -21,12 +21,12 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     clocks(report, out);
     store(report, None, Some(report.store.as_secs_f64()), out);
     for file in &report.own_certificates {
-        certificate(report, None, file, out);
+        out.about(&file.setting, |out| certificate(report, None, file, out));
     }
     for member_report in &report.members {
         let name = Some(member_report.name());
         if let Some(shown) = member_report.shown.as_ref().filter(|_| member_report.status.is_ok()) {
-            certificate(report, name, shown, out);
+            out.about(&shown.setting, |out| certificate(report, name, shown, out));
         }
         match &member_report.checkup {
             Some(checkup) => machine(report, member_report, checkup, out),
@@ -49,18 +49,18 @@ fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup
         out.add(Grade::Unknown, "machine", name, format!("not checked: {missing}"), advice);
     }
     for each in &checkup.server.disks {
-        disk(name, each, checkup, out);
+        out.about(&each.path, |out| disk(name, each, checkup, out));
     }
     let free = checkup.server.disks.last().map(|disk| disk.free);
     for each in &checkup.server.slots {
-        slot(name, each, free, out);
+        out.about(&each.name, |out| slot(name, each, free, out));
     }
     if let Some(segment) = &checkup.server.archiver_fails_at {
         let advice = "Test archive_command manually. WAL accumulates until it succeeds.";
         out.add(Grade::Warning, "archiving", name, format!("{segment} cannot be archived"), advice);
     }
     for file in &checkup.server.certificates {
-        certificate(report, name, file, out);
+        out.about(&file.setting, |out| certificate(report, name, file, out));
     }
     if checkup.watchdog_failed {
         let text = "a watchdog is required and cannot be used: this member cannot become the leader";

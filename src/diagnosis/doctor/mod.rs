@@ -68,6 +68,9 @@ pub struct Finding {
     pub text: String,
     /// What to do; empty if the grade is `Ok`.
     pub advice: String,
+    /// The slot, disk, certificate or parameter, if the check can have several critical findings for one member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -76,7 +79,14 @@ pub struct Findings(Vec<Finding>);
 impl Findings {
     fn add(&mut self, grade: Grade, check: &'static str, member: Option<&str>, text: impl Into<String>, advice: &str) {
         let (text, advice) = (text.into(), advice.to_owned());
-        self.0.push(Finding { check, member: member.map(str::to_owned), grade, text, advice });
+        self.0.push(Finding { check, member: member.map(str::to_owned), grade, text, advice, subject: None });
+    }
+
+    /// Sets the subject of the findings that `check` adds.
+    fn about(&mut self, subject: &str, check: impl FnOnce(&mut Self)) {
+        let before = self.0.len();
+        check(self);
+        self.0.iter_mut().skip(before).for_each(|finding| finding.subject = Some(subject.to_owned()));
     }
 
     fn ok(&mut self, check: &'static str, member: Option<&str>, text: impl Into<String>) {
@@ -218,7 +228,7 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
     );
     for (heading, findings) in parts {
         out += heading;
-        for Finding { check, member, grade, text, advice } in &grouped(findings) {
+        for Finding { check, member, grade, text, advice, .. } in &grouped(findings) {
             let subject = member.as_ref().map_or_else(|| (*check).to_owned(), |name| format!("{check} of {name}"));
             let advice = if advice.is_empty() { String::new() } else { format!("\n{:9} {advice}", "") };
             out += &format!("{:<9} {subject}: {text}{advice}\n", grade.name());

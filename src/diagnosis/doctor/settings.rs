@@ -78,7 +78,7 @@ fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mu
     for parameter in ["fsync", "full_page_writes"] {
         if is(parameter, "off") {
             let text = format!("{parameter} is off: an operating system crash or power loss can corrupt the data");
-            out.add(Grade::Critical, "settings", name, text, "Turn it on.");
+            out.about(parameter, |out| out.add(Grade::Critical, "settings", name, text, "Turn it on."));
         }
     }
     let others = report.members.len().saturating_sub(1);
