@@ -909,6 +909,7 @@ components:
             min_bytes: {type: integer}
             max_bytes: {type: integer, nullable: true}
             synchronous: {type: boolean}
+            unconfirmed_by: {type: array, items: {type: string}}
         others:
           type: array
           items: {type: object, properties: {member: {type: string}, reason: {type: string}}}

@@ -8,13 +8,19 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
 const MAX_FILE_BYTES: u64 = 2 << 20;
+/// The disk can be busy after a shutdown checkpoint.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct IncidentLog {
     path: Option<PathBuf>,
+    /// The file had notes when the agent started.
+    pub(super) has_earlier_notes: bool,
     /// Never held during I/O.
     state: Mutex<State>,
     /// Held by the thread that writes the file.
@@ -55,15 +61,16 @@ impl IncidentLog {
         let read = |path: &PathBuf| {
             serde_json::from_reader(io::BufReader::new(open(path, false).ok()?.take(MAX_FILE_BYTES))).ok()
         };
-        let stored = path.as_ref().and_then(read).unwrap_or_default();
+        let stored = parse_notes(&path.as_ref().and_then(read).unwrap_or_default());
         let log = Self {
             path,
+            has_earlier_notes: !stored.is_empty(),
             state: Mutex::default(),
             writer: Arc::default(),
             changed: watch::Sender::default(),
             to_exchange: watch::Sender::default(),
         };
-        log.merge(parse_notes(&stored));
+        log.merge(stored);
         log
     }
 
@@ -104,13 +111,16 @@ impl IncidentLog {
     /// Writes the file on a separate thread, because the disk may hang. There is at most one such thread.
     pub(super) async fn save(&self) -> io::Result<()> {
         let Some(path) = self.path.clone() else { return Ok(()) };
-        let writer = Arc::clone(&self.writer).lock_owned().await;
-        let (notes, (done, result)) = (self.notes(), oneshot::channel());
-        std::thread::Builder::new().name("incidents".to_owned()).spawn(move || {
-            done.send(write(&path, &notes)).ok();
-            drop(writer);
-        })?;
-        result.await.map_err(io::Error::other)?
+        let saving = async {
+            let writer = Arc::clone(&self.writer).lock_owned().await;
+            let (notes, (done, result)) = (self.notes(), oneshot::channel());
+            std::thread::Builder::new().name("incidents".to_owned()).spawn(move || {
+                done.send(write(&path, &notes)).ok();
+                drop(writer);
+            })?;
+            result.await.map_err(io::Error::other)?
+        };
+        timeout(SAVE_TIMEOUT, saving).await?
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -125,7 +135,6 @@ mod tests {
     use crate::cluster::{NodeStatus, Postmaster, Role};
     use crate::diagnosis::incident::Fact;
     use crate::ha::{Job, JobEnd, JobId, JobResult, Outcome};
-    use std::time::Duration;
 
     #[tokio::test]
     async fn a_save_during_another_one_writes_the_newer_notes() {
@@ -139,6 +148,14 @@ mod tests {
         };
         tokio::try_join!(log.save(), at_exit).unwrap();
         assert_eq!(IncidentLog::open(path).notes(), [note]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_save_does_not_wait_indefinitely_for_a_hung_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = IncidentLog::open(Some(dir.path().join("patroni.incidents")));
+        let _hung = log.writer.lock().await;
+        assert_eq!(log.save().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! involved, and no cycle waits for any of this.
 
 mod log;
+mod reports;
 mod webhook;
 
 pub use log::IncidentLog;
@@ -12,6 +13,7 @@ use crate::config::Settings;
 use crate::diagnosis::incident::parse_notes;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -20,10 +22,8 @@ use tokio::time::{sleep, timeout};
 const SETTLE: Duration = Duration::from_millis(500);
 /// The pauses after an exchange that did not reach every member. One that stays away asks when it is back.
 const RETRIES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
-/// How long an exiting agent tries to pass on why it stopped.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it waits for its disk, which can be busy after the shutdown checkpoint.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an exit or a post waits for the other members.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct Keeper {
@@ -38,8 +38,8 @@ impl Keeper {
     pub fn start(self) -> Self {
         actix::spawn(self.clone().keep_saved());
         actix::spawn(self.clone().keep_exchanging());
-        actix::spawn(webhook::report_incidents(Arc::clone(&self.log), Arc::clone(&self.gateway)));
-        actix::spawn(webhook::report_findings(Arc::clone(&self.gateway)));
+        actix::spawn(reports::report_incidents(self.clone(), self.gateway.clock().wall()));
+        actix::spawn(reports::report_findings(self.clone()));
         self
     }
 
@@ -47,7 +47,14 @@ impl Keeper {
     pub async fn finish(&self) {
         let is_recent = |at| self.gateway.clock().wall().duration_since(at).as_secs() < 60;
         if self.log.notes().last().is_some_and(|note| is_recent(note.at)) {
-            drop(tokio::join!(timeout(SAVE_TIMEOUT, self.log.save()), timeout(EXIT_TIMEOUT, self.exchange())));
+            self.flush().await;
+        }
+    }
+
+    /// Saves the notes and sends them to the other members now.
+    async fn flush(&self) {
+        if let (Err(error), _) = tokio::join!(self.log.save(), timeout(FLUSH_TIMEOUT, self.exchange())) {
+            log_unsaved(&error);
         }
     }
 
@@ -56,12 +63,12 @@ impl Keeper {
         while changed.changed().await.is_ok() {
             sleep(SETTLE).await;
             changed.mark_unchanged();
-            if let Err(error) = self.log.save().await
-                && !std::mem::replace(&mut has_warned, true)
-            {
-                tracing::info!(
-                    "incidents are not saved on this member: {error}; set PATRONI_JOURNAL_DIR to a writable directory"
-                );
+            let Err(error) = self.log.save().await else { continue };
+            if error.kind() == io::ErrorKind::TimedOut {
+                changed.mark_changed();
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                log_unsaved(&error);
             }
         }
     }
@@ -104,4 +111,10 @@ impl Keeper {
         let urls = members.filter(|it| it.name != settings.name.as_str()).filter_map(|it| it.data.api_url.as_deref());
         join_all(urls.map(with_member)).await.iter().all(Option::is_some)
     }
+}
+
+fn log_unsaved(error: &io::Error) {
+    tracing::info!(
+        "incidents are not saved on this member: {error}; check the disk, or set PATRONI_JOURNAL_DIR to a writable directory"
+    );
 }

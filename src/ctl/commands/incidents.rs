@@ -74,6 +74,10 @@ fn details(incident: &Incident) -> String {
     if incident.wal_lost.synchronous {
         lines.push("  No commit was lost that a synchronous standby had confirmed.".to_owned());
     }
+    if !incident.wal_lost.unconfirmed_by.is_empty() {
+        let names = incident.wal_lost.unconfirmed_by.join(", ");
+        lines.push(format!("  Not ruled out as a leader in between: {names}."));
+    }
     lines.extend(incident.others.iter().map(|other| format!("  {} did not win: {}.", other.member, other.reason)));
     lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
 }

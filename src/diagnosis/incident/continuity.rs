@@ -47,7 +47,7 @@ impl Continuity {
         self.track_holder(view, cluster, has_won);
         let mut facts: Vec<Fact> = self.gap(view, cluster, notes, has_won).map(Fact::Gap).into_iter().collect();
         let mut promoted = Vec::new();
-        if has_won || is_first_agent(view, cluster) {
+        if has_won || is_first_agent(&view.me.name, cluster) {
             facts.extend(changed_members(view, cluster, notes));
             let state =
                 (cluster.leader_name().map(ToString::to_string), cluster.history.as_ref().and_then(|it| it.end()));
@@ -163,13 +163,13 @@ fn last_noted_leader(notes: &[Note]) -> Option<&str> {
     subject(start).map(|(leader, _)| leader)
 }
 
-fn reserves_timelines(member: &Member) -> bool {
+pub(super) fn reserves_timelines(member: &Member) -> bool {
     member.data.reserves_timelines == Some(true)
 }
 
 /// One member notes what all can read in the DCS.
-pub(super) fn is_first_agent(view: &View, cluster: &Cluster) -> bool {
-    !cluster.members.iter().any(|member| reserves_timelines(member) && member.name.as_str() < view.me.name.as_str())
+pub(super) fn is_first_agent(me: &str, cluster: &Cluster) -> bool {
+    !cluster.members.iter().any(|member| reserves_timelines(member) && member.name.as_str() < me)
 }
 
 /// Whether each member with a note about it reserves timelines.
@@ -192,10 +192,11 @@ fn changed_members(view: &View, cluster: &Cluster, notes: &[Note]) -> Vec<Fact> 
     let noted = noted_members(notes);
     let changed = |member: &Member| {
         let reserves_timelines = member.name == view.me.name.as_str() || reserves_timelines(member);
+        let known = noted.get(member.name.as_str()).copied();
         // The earlier agent of an upgraded member can have led during the current outage.
-        let is_due = !reserves_timelines || running_leader(cluster).is_some();
-        let is_new = noted.get(member.name.as_str()).copied().unwrap_or(true) != reserves_timelines;
-        (is_due && is_new).then(|| Fact::Member { name: member.name.to_string(), reserves_timelines })
+        let is_due = known != Some(false) || running_leader(cluster).is_some();
+        (is_due && known != Some(reserves_timelines))
+            .then(|| Fact::Member { name: member.name.to_string(), reserves_timelines })
     };
     agents(cluster).filter_map(changed).collect()
 }

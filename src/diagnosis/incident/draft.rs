@@ -100,7 +100,8 @@ impl<'n> Draft<'_, 'n> {
             wal_lost: self.loss(),
             others: others.map(|(member, reason)| Other { member: member.clone(), reason: reason.clone() }).collect(),
             redundant_at: redundant.map(|note| note.at),
-            report: self.new.and_then(|new| self.report(new)),
+            is_standby: !has_writes,
+            report: self.new.and_then(|new| Report::of_start(new, self.all)),
         })
     }
 
@@ -110,23 +111,6 @@ impl<'n> Draft<'_, 'n> {
             Fact::Reserved { leader, timeline, .. } if self.old?.last_timeline < *timeline => Some(leader.as_str()),
             _ => None,
         })
-    }
-
-    /// The incident can have been reported when another note was the only one about the new leader.
-    fn report(&self, new: &Term<'n>) -> Option<Report> {
-        let can_begin = |note: &&&Note| {
-            matches!(
-                note.fact,
-                Fact::Observed { .. }
-                    | Fact::Promoted { .. }
-                    | Fact::Reserved { .. }
-                    | Fact::Vacancy(_)
-                    | Fact::Stopped { .. }
-                    | Fact::Ended { .. }
-            )
-        };
-        Report::unless_done(new.start, self.all)
-            .filter(|_| new.notes.iter().filter(can_begin).all(|note| Report::unless_done(note, self.all).is_some()))
     }
 
     /// A manual failover can also end an outage that had another cause.

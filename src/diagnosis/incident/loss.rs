@@ -3,7 +3,7 @@
 use super::Loss;
 use super::continuity::is_mixed;
 use super::draft::Draft;
-use super::note::{Fact, Gap, Note};
+use super::note::{Fact, Gap, Note, until};
 use crate::types::{Lsn, Timeline, Wall};
 
 /// A checkpoint record with a page header. No commit fits into it besides that record.
@@ -24,8 +24,9 @@ impl<'n> Draft<'_, 'n> {
             let unmanaged = self.of_old_leader().filter(|note| matches!(note.fact, Fact::Unmanaged { .. }));
             unmanaged.map(|note| note.at).find(|at| *at >= stopped_at)
         });
+        let unconfirmed_by: Vec<String> = self.unconfirmed().into_iter().map(str::to_owned).collect();
         let max = match resumed.promoted_from {
-            _ if !self.excludes_other_leader() => None,
+            _ if !unconfirmed_by.is_empty() || !self.excludes_other_leader() => None,
             // Both positions would come from the disk with which the host has returned.
             _ if leads_again && own_stop.is_none() => None,
             // The same data directory was started again.
@@ -34,7 +35,9 @@ impl<'n> Draft<'_, 'n> {
             Some((timeline, switch)) => self.beyond(timeline, switch, unmanaged_since.unwrap_or(Wall::MAX)),
             None => None,
         };
-        Loss::new(min, max.filter(|max| *max >= in_dcs), resumed.is_synchronous && self.has_dcs_kept_keys())
+        // A synchronous commit of an unknown leader takes two members.
+        let synchronous = resumed.is_synchronous && self.has_dcs_kept_keys() && unconfirmed_by.len() < 2;
+        Loss { unconfirmed_by, ..Loss::new(min, max.filter(|max| *max >= in_dcs), synchronous) }
     }
 
     /// The takeovers since the old leader last noted that it leads.
@@ -47,14 +50,14 @@ impl<'n> Draft<'_, 'n> {
         })
     }
 
-    /// Whether no other member can have accepted writes between the old and the new leader. For the time in which the new
-    /// leader did not watch the lock, the only evidence is that no timeline number was reserved.
+    /// Whether the timeline numbers and the DCS show no leader between the old and the new one. They are the only evidence
+    /// about a member that has joined during a gap.
     fn excludes_other_leader(&self) -> bool {
         let Some((old, new)) = self.old.zip(self.new) else { return false };
-        let until = |gap: &Note| self.all.split_at(self.all.partition_point(|note| note.at <= gap.at)).0;
-        let all_reserve = self.gaps().all(|(note, gap)| !gap.is_mixed && !is_mixed(until(note)));
+        let has_asked = self.gaps().next().is_none() || self.inquiry().is_some();
+        let all_reserve = self.gaps().all(|(note, gap)| !gap.is_mixed && !is_mixed(until(note.at, self.all)));
         let is_next = old.timeline == old.last_timeline && new.timeline.0 <= old.timeline.0.saturating_add(1);
-        is_next && all_reserve && self.has_dcs_kept_keys()
+        is_next && has_asked && all_reserve && self.has_dcs_kept_keys()
     }
 
     /// A DCS that was wiped has no position in `status`, and one that was restored from a backup has an earlier one.

@@ -1,10 +1,12 @@
 //! Incidents: one record for each change of leader and each outage, put together from the notes of all members.
 
+mod confirmation;
 mod continuity;
 mod draft;
 mod loss;
 mod note;
 mod outage;
+mod report;
 mod restore;
 mod terms;
 #[cfg(test)]
@@ -12,6 +14,7 @@ mod tests;
 mod witness;
 
 pub use note::{Cause, Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
+pub use report::{FindingReports, Report, Reporter, unposted};
 pub use witness::Witness;
 
 use super::units::bytes;
@@ -39,26 +42,12 @@ pub struct Incident {
     pub wal_lost: Loss,
     pub others: Vec<Other>,
     pub redundant_at: Option<Wall>,
+    /// The new leader leads a standby cluster.
+    #[serde(skip)]
+    pub is_standby: bool,
     /// `None`: it has not ended, or was reported.
     #[serde(skip)]
     pub report: Option<Report>,
-}
-
-/// Who has to count and post an incident.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
-    pub member: String,
-    /// The time of the note that ended the incident, for [`Fact::Reported`].
-    pub resumed_at: Wall,
-}
-
-impl Report {
-    fn unless_done(end: &Note, notes: &[Note]) -> Option<Self> {
-        let (_, later) = notes.split_at(notes.partition_point(|note| note.at < end.at));
-        let is_done =
-            later.iter().any(|note| matches!(note.fact, Fact::Reported { resumed_at } if resumed_at == end.at));
-        (!is_done).then(|| Self { member: end.member.clone(), resumed_at: end.at })
-    }
 }
 
 /// The WAL that the old leader had and the new one lacks.
@@ -71,6 +60,9 @@ pub struct Loss {
     pub max_bytes: Option<u64>,
     /// The new leader has every commit that was acknowledged in a synchronous mode.
     pub synchronous: bool,
+    /// The members that can have led in between without a note.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed_by: Vec<String>,
 }
 
 /// A member that did not become the leader.
@@ -89,7 +81,7 @@ impl Loss {
             (0, None) => "unknown".to_owned(),
             (min, None) => format!("at least {}", bytes(min)),
         };
-        Self { text, min_bytes, max_bytes, synchronous }
+        Self { text, min_bytes, max_bytes, synchronous, unconfirmed_by: Vec::new() }
     }
 }
 
@@ -123,25 +115,12 @@ pub fn incidents(notes: &[Note]) -> Vec<Incident> {
     let mut all: Vec<Incident> = (first..terms.len()).filter_map(|index| draft(index).finish()).collect();
     let outages = notes.iter().filter(|note| matches!(note.fact, Fact::Unblocked { .. }));
     all.extend(
-        outages.filter_map(|end| Some(Incident { report: Report::unless_done(end, notes), ..outage::incident(end)? })),
+        outages.filter_map(|end| Some(Incident { report: Report::of_outage(end, notes), ..outage::incident(end)? })),
     );
     all.sort_by_key(|incident| incident.ended_at);
-    pass_on_reports(&mut all, &terms);
     all.extend(terms.last().and_then(|last| match last.end() {
         Some(_) => draft(terms.len()).finish(),
         None => last.own_notes().find(|note| matches!(note.fact, Fact::Blocked { .. })).and_then(outage::incident),
     }));
     all
-}
-
-/// What a lost leader has not reported is left to the member that noted the start of its successor.
-fn pass_on_reports(all: &mut [Incident], terms: &[terms::Term<'_>]) {
-    let changes = terms.iter().zip(terms.iter().skip(1));
-    let is_lost = |term: &terms::Term<'_>| !term.own_notes().any(|note| matches!(note.fact, Fact::Stopped { .. }));
-    for (old, new) in changes.filter(|(old, _)| is_lost(old)) {
-        let reports = all.iter_mut().filter_map(|incident| incident.report.as_mut());
-        for report in reports.filter(|report| report.member == old.leader && report.resumed_at < new.since) {
-            report.member.clone_from(&new.start.member);
-        }
-    }
 }

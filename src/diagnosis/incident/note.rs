@@ -3,6 +3,7 @@
 use crate::types::{Lsn, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// About 40 incidents.
 pub const MAX_NOTES: usize = 400;
@@ -44,7 +45,7 @@ pub enum Fact {
     },
     /// A standby streams from the author again.
     Redundant,
-    /// The author has counted the incident that a note of this time ended, and passed it to the webhook.
+    /// The author has counted the incident that a note of this time ended, and is about to post it.
     Reported { resumed_at: Wall },
     /// The author's primary completes no commits, although its postmaster runs.
     Blocked { cause: Cause },
@@ -68,8 +69,17 @@ pub enum Fact {
     Published { timeline: Timeline, lsn: Lsn },
     /// The author holds the leader lock, and cannot tell from its own reads that no member has led unnoticed.
     Gap(Gap),
-    /// A member runs Python Patroni or an older agent, or no longer does.
+    /// A member has joined, or has changed between this agent and Python Patroni or an older agent.
     Member { name: String, reserves_timelines: bool },
+    /// The author's start, which has the same time, follows a gap. These are the members that it knows.
+    Inquiry { members: BTreeSet<String> },
+    /// The response to an inquiry: the author has noted each timeline after this one that it has begun.
+    /// `None`: it cannot tell.
+    Confirmed { resumed_at: Wall, timeline: Option<Timeline> },
+    /// The webhook has accepted the incident that ended at this time, with the preceding ones.
+    Posted { until: Wall },
+    /// The hashes of the critical findings that were reported and still hold. It replaces the earlier such notes.
+    Findings { reported: BTreeSet<u32> },
 }
 
 /// The DCS as the new holder of the lock found it.
@@ -193,6 +203,11 @@ pub(super) fn open_stop<'n>(member: &str, sorted: impl DoubleEndedIterator<Item 
     recent.find(|note| note.member == member && matches!(note.fact, Fact::Stopped { .. } | Fact::Unmanaged { .. }))
 }
 
+/// The sorted notes up to this time, inclusive.
+pub(super) fn until(at: Wall, notes: &[Note]) -> &[Note] {
+    notes.split_at(notes.partition_point(|note| note.at <= at)).0
+}
+
 /// Parses a list of notes. Those of a newer agent, and invalid ones, are skipped.
 #[must_use]
 pub fn parse_notes(list: &Value) -> Vec<Note> {
@@ -206,6 +221,10 @@ pub fn merge(notes: &mut Vec<Note>, more: Vec<Note>) -> bool {
     notes.extend(more);
     notes.sort();
     notes.dedup();
+    // A finding that comes and goes must not displace the incidents.
+    let is_findings = |note: &Note| matches!(note.fact, Fact::Findings { .. });
+    let newest = notes.iter().rfind(|note| is_findings(note)).cloned();
+    notes.retain(|note| !is_findings(note) || Some(note) == newest.as_ref());
     notes.drain(..notes.len().saturating_sub(MAX_NOTES));
     *notes != before
 }

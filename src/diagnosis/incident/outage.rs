@@ -69,6 +69,7 @@ pub(super) fn incident(note: &Note) -> Option<Incident> {
         wal_lost: Loss::new(0, ended_at.map(|_| 0), false),
         others: Vec::new(),
         redundant_at: None,
+        is_standby: false,
         report: None,
     })
 }

@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 /// Matches every timeline. That of a standby leader says nothing about the order of the leaders.
 pub(super) const ANY_TIMELINE: Timeline = Timeline(0);
 /// How late a member can still see the previous leader in the DCS, with the offset of its clock.
-const MAX_DELAY: SignedDuration = SignedDuration::from_secs(5);
+pub(super) const MAX_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
 /// The time in which one server leads, and the outage that follows it.
 pub(super) struct Term<'n> {
@@ -121,12 +121,19 @@ pub(super) fn subject(note: &Note) -> Option<(&str, Timeline)> {
         | Fact::Observed { leader, timeline }
         | Fact::Reserved { leader, timeline, .. }
         | Fact::Promoted { leader, timeline, .. } => Some((leader, *timeline)),
-        Fact::Requested { .. } | Fact::Reported { .. } | Fact::Gap(_) | Fact::Member { .. } => None,
+        Fact::Requested { .. }
+        | Fact::Reported { .. }
+        | Fact::Gap(_)
+        | Fact::Member { .. }
+        | Fact::Inquiry { .. }
+        | Fact::Confirmed { .. }
+        | Fact::Posted { .. }
+        | Fact::Findings { .. } => None,
     }
 }
 
 /// Whether this member has written a note since it last joined with another agent.
-fn takes_notes(member: &str, notes: &[Note]) -> bool {
+pub(super) fn takes_notes(member: &str, notes: &[Note]) -> bool {
     let joins = |note: &Note| matches!(&note.fact, Fact::Member { name, reserves_timelines: false } if name == member);
     notes.iter().rev().take_while(|note| !joins(note)).any(|note| note.member == member)
 }

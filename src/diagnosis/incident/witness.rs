@@ -1,11 +1,12 @@
 //! Derives this member's notes from its cycles. No I/O.
 
+use super::confirmation::{Confirmer, inquiry};
 use super::continuity::{Continuity, is_first_agent, running_leader};
 use super::note::open_stop;
 use super::terms::ANY_TIMELINE;
 use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
-use crate::cluster::{Cluster, ControlState, NodeStatus, PgState, Postmaster, Role};
+use crate::cluster::{Cluster, ControlState, PgState, Postmaster, Role, Status};
 use crate::diagnosis::succession::verdict;
 use crate::ha::election::{Verdict, Victory};
 use crate::ha::{Command, Finish, JobKind, JobResult, Outcome, Rule, View};
@@ -31,9 +32,10 @@ pub struct Witness {
     pending: Option<Term>,
     /// A note says that this member leads, and it has kept the lock since.
     is_announced: bool,
-    /// The position in `status` when this member last held the lock.
+    /// The position in `status` when this member last led. It is cleared by the next election.
     published: Option<Lsn>,
     continuity: Continuity,
+    confirmer: Confirmer,
     /// When the term's checkpointer started.
     checkpointer: Option<Wall>,
     /// Why the term is ending, and the operation's requester.
@@ -61,10 +63,6 @@ fn wall(view: &View, moment: Mono) -> Wall {
     view.wall.checked_sub(view.now.since(moment)).unwrap_or(view.wall)
 }
 
-fn streams(status: &NodeStatus) -> bool {
-    status.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming")
-}
-
 fn has_lock(view: &View) -> bool {
     view.cluster.as_ref().is_ok_and(|cluster| cluster.leader_name().is_some_and(|name| *name == view.me.name.as_str()))
 }
@@ -81,12 +79,12 @@ impl Witness {
         };
         let has_won = view.done.iter().any(acquires);
         if has_won {
-            (self.victory, self.is_announced) = (crate::ha::victory(view), false);
+            (self.victory, self.is_announced, self.published) = (crate::ha::victory(view), false, None);
         }
         // The server can have been started manually while the agent was down.
         self.was_idle |= self.flushed.is_none() && open_stop(&view.me.name, notes.iter()).is_some();
         let stop = self.stop(view, finish);
-        let mut facts = vec![self.published(view, notes, stop.as_ref()), stop, self.end_of_wal(view)];
+        let mut facts = vec![self.published(view, &finish.commands, notes, stop.as_ref()), stop, self.end_of_wal(view)];
         let may_be_restored = self.term.is_none() && restore::is_possible(view, self.flushed);
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
@@ -100,6 +98,7 @@ impl Witness {
         facts.extend(
             self.continuity.cycle(view, notes, has_won).into_iter().map(|(at, fact)| Some((at.min(latest), fact))),
         );
+        facts.extend(self.confirmer.cycle(view, has_lease(view, finish), start.is_some(), notes).into_iter().map(Some));
         facts.extend([start, self.redundancy(view)]);
         if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
             self.flushed = Some(status.write_lsn);
@@ -111,10 +110,11 @@ impl Witness {
                 // The receiver is gone when the leader is.
                 if received.is_none() { self.replayed } else { Timeline::default() },
             );
-            self.last_streamed = streams(status).then_some(view.wall).or(self.last_streamed);
+            self.last_streamed = status.is_streaming().then_some(view.wall).or(self.last_streamed);
         }
         let mut new: Vec<Note> =
             facts.into_iter().flatten().map(|(at, fact)| Note { at, member: view.me.name.clone(), fact }).collect();
+        new.extend(inquiry(view, notes, &new));
         if may_be_restored {
             new.extend(restore::note(view, notes, &new));
         }
@@ -146,15 +146,23 @@ impl Witness {
         Some((wall(view, at), Fact::Stopped { cause, timeline: term.timeline, requested_by }))
     }
 
-    fn published(&mut self, view: &View, notes: &[Note], stop: Option<&(Wall, Fact)>) -> Option<(Wall, Fact)> {
-        if let Some(cluster) = view.cluster.as_ref().ok().filter(|_| has_lock(view)) {
+    fn published(
+        &mut self,
+        view: &View,
+        tail: &[Command],
+        notes: &[Note],
+        stop: Option<&(Wall, Fact)>,
+    ) -> Option<(Wall, Fact)> {
+        let leads = self.term.or(self.pending).is_some() || stop.is_some();
+        if let Some(cluster) = view.cluster.as_ref().ok().filter(|_| leads && has_lock(view)) {
             self.published = cluster.status.optime;
         }
-        // If the last record is a WAL switch, the lock is released with its position, which is an earlier one.
-        let lowered = view.done.iter().find_map(|(command, _)| match command {
-            Command::ReleaseLeader { optime } if *optime < self.published => *optime,
+        // If the last record is a WAL switch, a stopped leader publishes its position, which is an earlier one.
+        let written = view.done.iter().map(|(command, _)| command).chain(tail).filter_map(|command| match command {
+            Command::ReleaseLeader { optime } | Command::WriteStatus(Status { optime, .. }) => *optime,
             _ => None,
         });
+        let lowered = written.min().filter(|lsn| Some(*lsn) < self.published);
         self.published = lowered.or(self.published);
         let (at, timeline) = match stop {
             Some((at, Fact::Stopped { timeline, .. })) => (*at, *timeline),
@@ -190,7 +198,7 @@ impl Witness {
 
     fn other_leader(&mut self, view: &View, cluster: &Cluster, has_won: bool) -> [Option<Fact>; 2] {
         let (me, holder) = (view.me.name.as_str(), cluster.leader_name().map(|name| name.as_str()));
-        let is_first = is_first_agent(view, cluster);
+        let is_first = is_first_agent(me, cluster);
         let lost = self.leader.take_if(|(name, _)| holder != Some(name));
         let vacancy = lost.and_then(|(leader, timeline)| {
             let others = cluster.members.iter().filter(|member| member.name != leader.as_str());
@@ -215,7 +223,7 @@ impl Witness {
         Vacancy {
             published: cluster.status.optime,
             last_commit: commit.filter(|at| Some(*at) > before(global.ttl * 2 + global.loop_wait)),
-            last_streamed: self.last_streamed.filter(|_| status.is_some_and(|status| !streams(status))),
+            last_streamed: self.last_streamed.filter(|_| status.is_some_and(|status| !status.is_streaming())),
             earliest: before(global.ttl),
             ..Vacancy::default()
         }
@@ -346,5 +354,25 @@ pub(super) fn of_victory(victory: Victory, me: &str, promoted_from: Option<(Time
         is_synchronous: victory.is_synchronous,
         furthest: victory.furthest,
         ..Resumed::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ha::{StoreFailure, testing};
+
+    #[test]
+    fn each_way_to_publish_an_earlier_position_is_noted() {
+        let view = View { cluster: Err(StoreFailure { reason: "timeout".to_owned() }), ..testing::view() };
+        let (timeline, optime) = (Timeline(1), Some(Lsn(700)));
+        let fact = Fact::Stopped { cause: Cause::Shutdown, timeline, requested_by: None };
+        let notes = [Note { at: view.wall, member: view.me.name.clone(), fact }];
+        for command in [Command::ReleaseLeader { optime }, Command::WriteStatus(Status { optime, ..Status::default() })]
+        {
+            let mut witness = Witness { published: Some(Lsn(800)), ..Witness::default() };
+            let noted = witness.published(&view, &[command], &notes, None);
+            assert_eq!(noted, Some((view.wall, Fact::Published { timeline, lsn: Lsn(700) })));
+        }
     }
 }

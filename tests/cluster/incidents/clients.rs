@@ -130,6 +130,10 @@ impl Receiver {
 
     /// The contents of the messages of this type.
     pub fn received(&self, kind: &str) -> Vec<Value> {
-        self.bodies.lock().unwrap().iter().filter(|body| body["type"] == kind).map(|body| body[kind].clone()).collect()
+        self.field(kind, kind)
+    }
+
+    pub fn field(&self, kind: &str, name: &str) -> Vec<Value> {
+        self.bodies.lock().unwrap().iter().filter(|body| body["type"] == kind).map(|body| body[name].clone()).collect()
     }
 }

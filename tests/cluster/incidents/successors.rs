@@ -2,22 +2,36 @@
 
 use super::clients::Receiver;
 use super::{is_complete, listed, lose_host, start, wait_incident};
-use crate::harness::{Cluster, NodeOptions, is_etcd, is_kubernetes};
+use crate::harness::{Cluster, NodeOptions, is_etcd, is_kubernetes, is_version_2};
 use crate::python::python_bin;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 
 fn config() -> Value {
     json!({"bootstrap": {"dcs": {"maximum_lag_on_failover": 1 << 30}}})
 }
 
-fn lose_successor(cluster: &mut Cluster, takes_notes: bool) {
+fn wait_published(cluster: &Cluster) {
+    cluster.wait("the position in the DCS", 40, || {
+        let position = cluster.nodes[0].get("/patroni").json()["xlog"]["location"].to_string();
+        cluster.key("status").is_some_and(|status| status.contains(&position))
+    });
+}
+
+fn has_saved_notes(cluster: &Cluster) -> bool {
+    std::fs::read_to_string(notes_of_successor(cluster)).is_ok_and(|notes| notes.contains("resumed"))
+}
+
+fn notes_of_successor(cluster: &Cluster) -> PathBuf {
+    cluster.nodes[1].data_dir.with_file_name(".postgres-1.patroni.incidents")
+}
+
+fn lose_successor(cluster: &mut Cluster, is_ready: impl Fn(&Cluster) -> bool) {
     let before = cluster.key("history");
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.wait("a commit", 40, || cluster.nodes[1].sql("CREATE TABLE lost AS SELECT 1").is_ok());
     cluster.wait("the history", 40, || cluster.key("history") != before);
-    let file = cluster.nodes[1].data_dir.with_file_name(".postgres-1.patroni.incidents");
-    let is_saved = || std::fs::read_to_string(&file).is_ok_and(|notes| notes.contains("resumed"));
-    cluster.wait("its notes on its disk", 40, || !takes_notes || is_saved());
+    cluster.wait("the successor", 40, || is_ready(cluster));
     lose_host(cluster, 1);
     // On Kubernetes, keys do not expire.
     cluster.wait("the end of the lease", 60, || is_kubernetes() || !cluster.ctl(&["list"]).1.contains("postgres-1"));
@@ -40,22 +54,20 @@ fn both_changes() -> Value {
 
 #[test]
 fn both_changes_are_recorded_and_posted_once() {
-    let Some(mut cluster) = start("incidents-successor", 2, &config()) else { return };
+    let (receiver, mut config) = (Receiver::start(), config());
+    config["webhook"] = json!({"url": receiver.url});
+    let Some(mut cluster) = start("incidents-successor", 2, &config) else { return };
     // After a WAL switch, the lock is released with an earlier position. That must not look like a restored DCS.
     cluster.nodes[0].sql("CHECKPOINT; SELECT pg_switch_wal()").unwrap();
-    cluster.wait("the position in the DCS", 40, || {
-        let position = cluster.nodes[0].get("/patroni").json()["xlog"]["location"].to_string();
-        cluster.key("status").is_some_and(|status| status.contains(&position))
-    });
-    lose_successor(&mut cluster, true);
-    let receiver = Receiver::start();
-    for node in &mut cluster.nodes {
-        node.env.push(("PATRONI_WEBHOOK_URL".to_owned(), receiver.url.clone()));
-    }
+    wait_published(&cluster);
+    lose_successor(&mut cluster, |_| receiver.received("incident").len() == 1);
     let incident = restart_old_leader(&mut cluster, 2);
     assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
     assert_eq!(changes(&listed(&cluster)), both_changes());
-    cluster.wait("the reports", 40, || receiver.received("incident").len() == 2);
+    cluster.wait("the reports", 40, || receiver.received("incident").len() >= 2);
+    assert_eq!(changes(&receiver.received("incident")), both_changes());
+    // The old leader cannot know that the first change was posted.
+    assert_eq!(changes(receiver.field("incident", "preceding")[1].as_array().unwrap()), json!([both_changes()[0]]));
 
     // The successor's own notes complete the first record.
     cluster.nodes[1].start();
@@ -69,7 +81,7 @@ fn both_changes_are_recorded_and_posted_once() {
 #[test]
 fn the_loss_is_unknown_after_the_dcs_was_wiped() {
     let Some(mut cluster) = is_etcd().then(|| start("incidents-wiped", 2, &config())).flatten() else { return };
-    lose_successor(&mut cluster, true);
+    lose_successor(&mut cluster, has_saved_notes);
     cluster.store.delete("/service/batman/");
     let incident = restart_old_leader(&mut cluster, 1);
     assert_eq!(json!([incident["timeline"], incident["wal_lost"]["text"]]), json!([2, "unknown"]));
@@ -77,6 +89,28 @@ fn the_loss_is_unknown_after_the_dcs_was_wiped() {
     cluster.nodes[1].start();
     assert_ne!(wait_incident(&cluster, 2, |_| true)["wal_lost"]["text"], "none");
     assert_eq!(changes(&listed(&cluster)), both_changes());
+}
+
+#[test]
+fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
+    let is_etcd3 = is_etcd() && !is_version_2();
+    let Some(mut cluster) = is_etcd3.then(|| start("incidents-backup", 2, &config())).flatten() else { return };
+    wait_published(&cluster);
+    let mut backup = cluster.store.read("/service/batman/").unwrap();
+    backup.retain(|key, _| !key.contains("/members/") && !key.ends_with("/leader"));
+    lose_successor(&mut cluster, has_saved_notes);
+    cluster.store.delete("/service/batman/");
+    assert!(backup.iter().all(|(key, value)| cluster.store.put(key, value)));
+    let loss = |incident: Value| json!([incident["wal_lost"]["text"], incident["wal_lost"]["unconfirmed_by"]]);
+    assert_eq!(loss(restart_old_leader(&mut cluster, 1)), json!(["unknown", ["postgres-1"]]));
+    assert!(cluster.ctl(&["incidents"]).1.contains("Not ruled out as a leader in between: postgres-1."));
+
+    // A new host with that name knows nothing of the promotion.
+    std::fs::remove_dir_all(&cluster.nodes[1].data_dir).unwrap();
+    std::fs::remove_file(notes_of_successor(&cluster)).unwrap();
+    cluster.nodes[1].start();
+    cluster.wait("its response", 60, || cluster.nodes[0].get("/incidents").body.contains("\"confirmed\""));
+    assert_eq!(loss(wait_incident(&cluster, 1, |_| true)), json!(["unknown", ["postgres-1"]]));
 }
 
 #[test]
@@ -90,7 +124,7 @@ fn the_loss_is_unknown_if_a_python_member_can_have_led() {
     assert_eq!(cluster.nodes[0].send("POST", "/restart", &json!({})).code, 200);
     assert_eq!(wait_incident(&cluster, 1, is_complete)["wal_lost"]["text"], "none");
 
-    lose_successor(&mut cluster, false);
+    lose_successor(&mut cluster, |_| true);
     // As if it had been lost before it wrote this key.
     cluster.store.delete("/service/batman/history");
     let incident = restart_old_leader(&mut cluster, 2);

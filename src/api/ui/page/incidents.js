@@ -39,6 +39,8 @@ function incidentCard(incident, events) {
       fact('WAL lost', loss.text + (loss.synchronous && loss.text !== 'none' ? ', but no confirmed commit' : '')),
       fact('Writes resumed', time(incident.writes_resumed_at)), fact('Standby back', time(incident.redundant_at)),
       fact('Requested by', incident.requested_by)),
+    loss.unconfirmed_by?.length > 0
+      && h('p.muted', {}, `Not ruled out as a leader in between: ${loss.unconfirmed_by.join(', ')}.`),
     incident.others.length > 0
       && h('p.muted', {}, incident.others.map(other => `${other.member} did not win: ${other.reason}.`).join(' ')),
     events.length > 0 && h('details', {}, h('summary', {}, count(events.length, 'event')),

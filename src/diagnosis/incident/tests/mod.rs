@@ -1,5 +1,7 @@
 //! `a` leads timeline 1 at first. Times are seconds.
 
+mod confirmations;
+mod reports;
 mod successors;
 
 use super::*;
@@ -40,6 +42,19 @@ fn ended(seconds: i64, lsn: u64, after_crash: bool) -> Note {
 
 fn observed(seconds: i64, leader: &str, timeline: u32) -> Note {
     note(seconds, "c", Fact::Observed { leader: leader.to_owned(), timeline: Timeline(timeline) })
+}
+
+fn joined(seconds: i64, name: &str, reserves_timelines: bool) -> Note {
+    note(seconds, "c", Fact::Member { name: name.to_owned(), reserves_timelines })
+}
+
+/// That of `a`, which has started at 200.
+fn inquiry(members: &[&str]) -> Note {
+    note(200, "a", Fact::Inquiry { members: members.iter().map(ToString::to_string).collect() })
+}
+
+fn confirmed(member: &str, timeline: Option<u32>) -> Note {
+    note(201, member, Fact::Confirmed { resumed_at: time(200), timeline: timeline.map(Timeline) })
 }
 
 fn of(unsorted: Vec<Note>) -> Vec<Incident> {
@@ -169,8 +184,8 @@ fn each_restart_in_place_is_an_incident_of_its_own() {
 
 #[test]
 fn a_leader_that_takes_no_notes_is_seen_by_the_others() {
-    let incident = one(vec![vacancy(130, "c", "a", 1), observed(132, "p", 2)]);
-    assert_eq!((incident.new_leader.as_deref(), incident.report.unwrap().member.as_str()), (Some("p"), "c"));
+    let incident = one(vec![joined(50, "p", false), vacancy(130, "c", "a", 1), observed(132, "p", 2)]);
+    assert_eq!((incident.new_leader.as_deref(), incident.report.unwrap().member), (Some("p"), None));
     assert_eq!(of(vec![vacancy(130, "c", "a", 1), observed(132, "a", 1)]), [], "it has not stopped");
 }
 

@@ -7,7 +7,7 @@ use crate::ha::{StoreFailure, testing};
 use std::sync::Arc;
 use std::time::Duration;
 
-fn returns(timeline: u32, more: &[Note]) -> Vec<Incident> {
+pub(super) fn returns(timeline: u32, more: &[Note]) -> Vec<Incident> {
     let (timeline, promoted_from) = (Timeline(timeline), Some((Timeline(1), Lsn(1000))));
     let resumed = Resumed { timeline, promoted_from, is_synchronous: true, ..Resumed::default() };
     let own = [
@@ -24,7 +24,7 @@ fn changes(all: &[Incident]) -> Vec<String> {
     all.iter().map(|it| format!("{} to {}: {}", name(&it.old_leader), name(&it.new_leader), it.wal_lost.text)).collect()
 }
 
-fn promoted(seconds: i64, is_timed: bool) -> Note {
+pub(super) fn promoted(seconds: i64, is_timed: bool) -> Note {
     note(seconds, "a", Fact::Promoted { leader: "b".to_owned(), timeline: Timeline(2), is_timed })
 }
 
@@ -58,7 +58,8 @@ fn a_reservation_alone_is_no_change_of_leader() {
 #[test]
 fn after_a_gap_the_dcs_must_show_that_no_other_member_has_led() {
     let gap = |lsn: Option<u64>, is_mixed| note(199, "a", Fact::Gap(Gap { published: lsn.map(Lsn), is_mixed }));
-    let member = |at, reserves_timelines| note(at, "c", Fact::Member { name: "p".to_owned(), reserves_timelines });
+    let member = |at, reserves_timelines| joined(at, "p", reserves_timelines);
+    let all_confirm = vec![inquiry(&[]), confirmed("c", Some(1)), confirmed("p", Some(1))];
     let lowered = note(101, "a", Fact::Published { timeline: Timeline(1), lsn: Lsn(700) });
     for (case, notes, expected) in [
         ("intact", vec![gap(Some(880), false)], ("none", true)),
@@ -71,7 +72,7 @@ fn after_a_gap_the_dcs_must_show_that_no_other_member_has_led() {
         ("upgraded member", vec![member(50, false), member(60, true), gap(Some(880), false)], ("none", true)),
         ("Python member, no gap", vec![member(50, false)], ("none", true)),
     ] {
-        let loss = &returns(2, &notes)[0].wal_lost;
+        let loss = &returns(2, &[notes, all_confirm.clone()].concat())[0].wal_lost;
         assert_eq!((loss.text.as_str(), loss.synchronous), expected, "{case}");
     }
 }
@@ -122,20 +123,6 @@ fn a_gap_is_noted_unless_the_lock_was_watched_since_the_last_leader() {
     }
     for cycles in ["", "--", "b?-", "b..-", "bc-", "bp-", "bq-"] {
         assert!(has_gap(cycles), "{cycles}");
-    }
-}
-
-#[test]
-fn the_next_leader_reports_what_a_lost_one_has_not() {
-    let reported = |member, seconds| note(210, member, Fact::Reported { resumed_at: time(seconds) });
-    for (notes, expected) in [
-        (vec![promoted(102, true)], Some("a")),
-        (vec![resumed(103, "b", 2)], Some("a")),
-        (vec![resumed(103, "b", 2), reported("b", 103)], None),
-        (vec![promoted(102, true), reported("a", 102), resumed(103, "b", 2)], None),
-    ] {
-        let report = returns(3, &notes).remove(0).report;
-        assert_eq!(report.map(|report| report.member).as_deref(), expected, "{notes:?}");
     }
 }
 
