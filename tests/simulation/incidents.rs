@@ -4,7 +4,7 @@
 use super::wal::Position;
 use super::world::{Inner, World};
 use patroni::diagnosis::incident::{Incident, Note, Witness, incidents, merge};
-use patroni::ha::{Finish, View};
+use patroni::ha::{Finish, Outcome, Rule, View};
 use patroni::types::{Timeline, Wall};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ thread_local! {
 struct State {
     members: BTreeMap<String, Member>,
     runs: Vec<Run>,
+    /// In the order in which they held the leader lock.
+    holders: Vec<Holder>,
 }
 
 #[derive(Default)]
@@ -35,6 +37,14 @@ struct Member {
     /// When the notes are saved and exchanged next.
     due: Option<Wall>,
     leader: Option<String>,
+}
+
+#[derive(Debug)]
+struct Holder {
+    name: String,
+    since: Wall,
+    /// The cycles in which it has led a standby cluster.
+    standby_cycles: u32,
 }
 
 /// The time in which one postmaster accepted writes.
@@ -52,6 +62,9 @@ struct Run {
 pub fn cycle(view: &View, finish: &Finish) {
     STATE.with_borrow_mut(|state| {
         let cluster = view.cluster.as_ref().ok();
+        if view.done.iter().any(|(_, outcome)| matches!(outcome, Outcome::Leased { .. })) {
+            state.extend_holder(view, finish);
+        }
         let member = state.members.entry(view.me.name.clone()).or_default();
         if view.cycle <= std::mem::replace(&mut member.cycle, view.cycle) {
             (member.witness, member.notes, member.leader) = (Witness::default(), member.saved.clone(), None);
@@ -95,7 +108,7 @@ fn has_agent(inner: &Inner, node: usize) -> bool {
     inner.nodes[node].agent && !inner.nodes[node].stalled
 }
 
-/// Checks that the notes of all members give one record for each promotion of another member, and for no other.
+/// Checks that the notes of all members give one record for each change of primary or standby leader, and invent no primary.
 pub fn check_completeness(world: &World) {
     STATE.with_borrow(|state| {
         let mut notes = Vec::new();
@@ -104,9 +117,8 @@ pub fn check_completeness(world: &World) {
             // The rules of this cluster are deliberately broken.
             return;
         }
-        let mut all = incidents(&notes);
         // A standby leader begins no timeline, so its record is not that of a promotion.
-        all.retain(|it| !it.summary.ends_with("leads the standby cluster."));
+        let (standby, all): (Vec<_>, Vec<_>) = incidents(&notes).into_iter().partition(|it| it.is_standby);
         // The oldest notes have been dropped, and the newest are not written yet.
         let period = notes.len().checked_sub(300).map_or(Wall::MIN, |index| notes[index].at)..world.clock.wall();
         let describes =
@@ -118,6 +130,18 @@ pub fn check_completeness(world: &World) {
                 faults.push(format!("{count} records for the change from {:?} to {:?}", runs[0], runs[1]));
             }
         }
+        // One that is lost before its notes are saved can leave no trace.
+        let have_led = |holders: &&[Holder]| holders[..2].iter().all(|it| it.standby_cycles > 2);
+        for holders in state.holders.windows(3).filter(have_led).filter(|it| period.contains(&it[0].since)) {
+            let is_in_time =
+                |it: &&Incident| it.ended_at.is_some_and(|at| (holders[0].since..holders[2].since).contains(&at));
+            let is_change =
+                |it: &&Incident| it.new_leader != it.old_leader && it.new_leader.as_ref() == Some(&holders[1].name);
+            let count = standby.iter().chain(&all).filter(is_in_time).filter(is_change).count();
+            if count != 1 {
+                faults.push(format!("{count} records for the change from {:?} to {:?}", holders[0], holders[1]));
+            }
+        }
         let resumed = all.iter().filter(|it| it.writes_resumed_at.is_some_and(|at| at + SLACK < period.end));
         let invented = resumed.filter(|it| !state.runs.iter().any(|run| describes(it, run)));
         faults.extend(invented.map(|it| format!("no server has led as in {it:?}")));
@@ -126,6 +150,13 @@ pub fn check_completeness(world: &World) {
 }
 
 impl State {
+    fn extend_holder(&mut self, view: &View, finish: &Finish) {
+        if self.holders.last().is_none_or(|last| last.name != view.me.name) {
+            self.holders.push(Holder { name: view.me.name.clone(), since: view.wall, standby_cycles: 0 });
+        }
+        self.holders.last_mut().unwrap().standby_cycles += u32::from(finish.rule == Rule::StandbyLeader);
+    }
+
     fn extend_run(&mut self, inner: &Inner, node: usize, began: Wall) {
         let server = &inner.nodes[node].server;
         let (pid, end) = (server.process.as_ref().unwrap().postmaster.pid, server.end().unwrap());
