@@ -225,9 +225,19 @@ impl<'n> Sequence<'n> {
             Fact::Observed { .. } if is_own(note, new.leader) => current,
             _ if is_own(note, new.leader) => earlier,
             Fact::Observed { .. } => current.or(next).or(earlier.filter(|_| is_outdated)),
-            Fact::Promoted { .. } => current.or(next).or(earlier),
+            Fact::Promoted { .. } => current.or(next).or(earlier).or_else(|| self.find_by_skipped_timeline(new, begun)),
             _ => earlier.or(next),
         }
+    }
+
+    /// `history` has only the parent of the last timeline, so a note from it is too low if a number was skipped.
+    fn find_by_skipped_timeline(&self, new: &Term<'n>, begun: usize) -> Option<usize> {
+        let mut adjacent = self.terms.iter().enumerate().take(begun + 1).skip(begun.saturating_sub(1));
+        adjacent.find_map(|(index, term)| {
+            let parent = term.resumed().and_then(|resumed| resumed.promoted_from);
+            let has_skipped = parent.map_or(index < begun, |(parent, _)| parent < new.timeline);
+            (term.leader == new.leader && new.timeline < term.timeline && has_skipped).then_some(index)
+        })
     }
 
     /// Adds a term whose leader has not reported its start.

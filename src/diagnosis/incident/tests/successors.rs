@@ -48,6 +48,15 @@ fn any_evidence_of_a_successor_gives_two_records() {
 }
 
 #[test]
+fn a_skipped_timeline_in_history_is_no_second_promotion() {
+    for seconds in [199, 201] {
+        let inferred = Fact::Promoted { leader: "a".to_owned(), timeline: Timeline(2), is_timed: true };
+        let lost = vacancy(300, "c", "a", 3);
+        assert_eq!(changes(&returns(3, &[note(seconds, "c", inferred), lost])), ["a to a: unknown", "a to : unknown"]);
+    }
+}
+
+#[test]
 fn a_reservation_alone_is_no_change_of_leader() {
     let reserved = Fact::Reserved { leader: "b".to_owned(), timeline: Timeline(2), is_timed: false };
     let all = returns(3, &[note(199, "a", reserved)]);
