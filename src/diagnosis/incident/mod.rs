@@ -3,6 +3,7 @@
 mod confirmation;
 mod continuity;
 mod draft;
+mod findings;
 mod loss;
 mod note;
 mod outage;
@@ -13,8 +14,9 @@ mod terms;
 mod tests;
 mod witness;
 
+pub use findings::FindingReports;
 pub use note::{Cause, Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
-pub use report::{FindingReports, Report, Reporter, unposted};
+pub use report::{Report, Reporter, unposted};
 pub use witness::Witness;
 
 use super::units::bytes;
