@@ -82,10 +82,33 @@ fn known_members(notes: &[Note]) -> impl Iterator<Item = &str> {
     named.chain(notes.iter().map(|note| &note.member)).map(String::as_str)
 }
 
+/// The members that the inquiry and its additions list.
+fn listed<'n>(inquiry: &'n Note, notes: &'n [Note]) -> impl Iterator<Item = &'n str> {
+    let members = if let Fact::Inquiry { members } = &inquiry.fact { Some(members) } else { None };
+    let added = notes.iter().filter_map(|note| match &note.fact {
+        Fact::Asked { resumed_at, name } if *resumed_at == inquiry.at => Some(name),
+        _ => None,
+    });
+    members.into_iter().flatten().chain(added).map(String::as_str)
+}
+
+/// Adds the members that only late notes name to each inquiry, because those notes can be dropped before the incident is.
+pub(super) fn additions(now: Wall, notes: &[Note]) -> Vec<(Wall, Fact)> {
+    let (mut known, mut added) = (BTreeSet::new(), Vec::new());
+    for same_time in notes.chunk_by(|a, b| a.at == b.at) {
+        known.extend(known_members(same_time));
+        for inquiry in same_time.iter().filter(|note| matches!(note.fact, Fact::Inquiry { .. })) {
+            let is_missing = |name: &&str| *name != inquiry.member && listed(inquiry, notes).all(|it| it != *name);
+            let add = |name: &str| (now.max(inquiry.at), Fact::Asked { resumed_at: inquiry.at, name: name.to_owned() });
+            added.extend(known.iter().copied().filter(is_missing).map(add));
+        }
+    }
+    added
+}
+
 /// Notes that arrive later can name more members than the inquiry does.
 fn asked<'n>(inquiry: &'n Note, notes: &'n [Note]) -> BTreeSet<&'n str> {
-    let listed = if let Fact::Inquiry { members } = &inquiry.fact { Some(members) } else { None };
-    let all = listed.into_iter().flatten().map(String::as_str).chain(known_members(until(inquiry.at, notes)));
+    let all = listed(inquiry, notes).chain(known_members(until(inquiry.at, notes)));
     all.filter(|name| *name != inquiry.member).collect()
 }
 

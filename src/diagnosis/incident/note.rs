@@ -73,6 +73,8 @@ pub enum Fact {
     Member { name: String, reserves_timelines: bool },
     /// The author's start, which has the same time, follows a gap. These are the members that it knows.
     Inquiry { members: BTreeSet<String> },
+    /// A note that arrived after that inquiry names this member too.
+    Asked { resumed_at: Wall, name: String },
     /// The response to an inquiry: the author has noted each timeline after this one that it has begun.
     /// `None`: it cannot tell.
     Confirmed { resumed_at: Wall, timeline: Option<Timeline> },

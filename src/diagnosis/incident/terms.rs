@@ -126,6 +126,7 @@ pub(super) fn subject(note: &Note) -> Option<(&str, Timeline)> {
         | Fact::Gap(_)
         | Fact::Member { .. }
         | Fact::Inquiry { .. }
+        | Fact::Asked { .. }
         | Fact::Confirmed { .. }
         | Fact::Posted { .. }
         | Fact::Findings { .. } => None,

@@ -1,6 +1,6 @@
 //! Derives this member's notes from its cycles. No I/O.
 
-use super::confirmation::{Confirmer, inquiry};
+use super::confirmation::{Confirmer, additions, inquiry};
 use super::continuity::{Continuity, is_first_agent, running_leader};
 use super::note::open_stop;
 use super::terms::ANY_TIMELINE;
@@ -99,6 +99,7 @@ impl Witness {
             self.continuity.cycle(view, notes, has_won).into_iter().map(|(at, fact)| Some((at.min(latest), fact))),
         );
         facts.extend(self.confirmer.cycle(view, has_lease(view, finish), start.is_some(), notes).into_iter().map(Some));
+        facts.extend(additions(view.wall, notes).into_iter().map(Some));
         facts.extend([start, self.redundancy(view)]);
         if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
             self.flushed = Some(status.write_lsn);

@@ -1,6 +1,6 @@
 //! `a` leads again at 200, after a gap that has left no trace in the DCS.
 
-use super::super::confirmation::Confirmer;
+use super::super::confirmation::{Confirmer, additions};
 use super::successors::returns;
 use super::*;
 use crate::cluster::NodeStatus;
@@ -28,6 +28,21 @@ fn none_needs_the_confirmation_of_each_known_member() {
         let loss = &returns(2, &notes)[0].wal_lost;
         assert_eq!((loss.text.as_str(), loss.unconfirmed_by.concat().as_str(), loss.synchronous), expected, "{case}");
     }
+}
+
+#[test]
+fn a_member_that_a_late_note_names_stays_unconfirmed_when_that_note_is_dropped() {
+    let gap = note(199, "a", Fact::Gap(Gap { published: Some(Lsn(880)), is_mixed: false }));
+    let mut notes = vec![joined(50, "d", true), gap, inquiry(&["a", "c"]), confirmed("c", Some(1))];
+    let added = additions(time(300), &notes);
+    notes.extend(added.into_iter().map(|(at, fact)| Note { at, member: "c".to_owned(), fact }));
+    assert_eq!(additions(time(310), &notes), []);
+
+    notes.remove(0);
+    let loss = &returns(2, &notes)[0].wal_lost;
+    assert_eq!((loss.text.as_str(), loss.unconfirmed_by.concat().as_str()), ("unknown", "d"));
+    notes.push(confirmed("d", Some(1)));
+    assert_eq!(returns(2, &notes)[0].wal_lost.text, "none");
 }
 
 /// What `b` confirms. Each word is a cycle: the state of the server, and the newest timeline in its directory.
