@@ -25,6 +25,13 @@ const RETRIES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)]
 /// How long an exit or a post waits for the other members.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+struct Exchange {
+    /// Every member was reached.
+    is_complete: bool,
+    /// The members that have sent their notes.
+    responders: Vec<String>,
+}
+
 #[derive(Clone)]
 pub struct Keeper {
     pub log: Arc<IncidentLog>,
@@ -79,7 +86,7 @@ impl Keeper {
             sleep(SETTLE).await;
             for pause in RETRIES.map(Some).into_iter().chain([None]) {
                 due.mark_unchanged();
-                let is_complete = self.exchange().await;
+                let is_complete = self.exchange().await.is_complete;
                 let Some(pause) = pause.filter(|_| !is_complete) else { break };
                 if timeout(pause, due.changed()).await.is_ok() {
                     due.mark_changed();
@@ -89,12 +96,12 @@ impl Keeper {
         }
     }
 
-    /// Sends all notes to each member and takes its notes. Returns whether all have responded.
-    async fn exchange(&self) -> bool {
+    /// Sends all notes to each member and takes its notes.
+    async fn exchange(&self) -> Exchange {
         let snapshot = self.gateway.snapshot();
         let (settings, transport) = (&snapshot.settings, (self.transport)(&snapshot.settings));
         let body = json!({"scope": settings.scope, "notes": self.log.notes()});
-        let with_member = async |api_url: &str| {
+        let with_member = async |(name, api_url): (String, &str)| {
             let url = endpoint(api_url, "incidents");
             let answer = transport.post(&url, &body, POLL_TIMEOUT).await.ok()?;
             // A member that does not admit this one can still be read.
@@ -102,14 +109,18 @@ impl Keeper {
             let text =
                 if is_refused { transport.get(&url, POLL_TIMEOUT).await.ok()? } else { answer.body.into_bytes() };
             let theirs: Value = serde_json::from_slice(&text).unwrap_or_default();
-            if theirs.get("scope") == body.get("scope") {
+            let has_notes = theirs.get("scope") == body.get("scope");
+            if has_notes {
                 self.log.merge(parse_notes(theirs.get("notes")?));
             }
-            Some(())
+            Some(has_notes.then_some(name))
         };
         let members = snapshot.cluster.iter().flat_map(|(cluster, _)| &cluster.members);
-        let urls = members.filter(|it| it.name != settings.name.as_str()).filter_map(|it| it.data.api_url.as_deref());
-        join_all(urls.map(with_member)).await.iter().all(Option::is_some)
+        let others = members.filter(|it| it.name != settings.name.as_str());
+        let urls = others.filter_map(|it| Some((it.name.to_string(), it.data.api_url.as_deref()?)));
+        let results = join_all(urls.map(with_member)).await;
+        let is_complete = results.iter().all(Option::is_some);
+        Exchange { is_complete, responders: results.into_iter().flatten().flatten().collect() }
     }
 }
 

@@ -4,10 +4,12 @@ use super::Keeper;
 use super::webhook::post;
 use crate::api::own_metrics;
 use crate::api::ui::collect::Collector;
-use crate::diagnosis::incident::{Fact, FindingReports, Incident, Note, Reporter, incidents, unposted};
+use crate::config::Settings;
+use crate::diagnosis::incident::{Duty, Fact, FindingReports, Incident, Note, Report, Reporter, incidents, unposted};
 use crate::types::digest::sha256;
 use crate::types::{Mono, Wall};
 use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -15,100 +17,95 @@ use tokio::time::{sleep, timeout};
 /// An incident is reported this long after its end, when the notes of the other members have arrived.
 const DELAY: Duration = Duration::from_secs(5);
 
-enum Work {
-    Report(Box<Pending>),
-    /// A report passes to this member if another one leaves the DCS.
-    CheckAgain,
-    None,
-}
-
 struct Pending {
+    duty: Duty,
     incident: Incident,
-    resumed_at: Wall,
+    report: Report,
     preceding: Vec<Incident>,
 }
 
 /// Reports the incidents that are assigned to this member.
 pub(super) async fn report_incidents(keeper: Keeper, started_at: Wall) {
-    let mut changed = keeper.log.changed.subscribe();
-    let mut learned: Option<(Wall, Mono)> = None;
+    let (gateway, mut changed) = (&keeper.gateway, keeper.log.changed.subscribe());
+    let (name, has_earlier_notes) = (gateway.snapshot().settings.name.clone(), keeper.log.has_earlier_notes);
+    let mut reporter = Reporter { name, started_at, has_earlier_notes, ..Reporter::default() };
+    let mut learned: Option<((Duty, Wall), Mono)> = None;
     loop {
         changed.mark_unchanged();
-        let next = match next_work(&keeper, started_at) {
-            Work::Report(next) => *next,
-            Work::CheckAgain => {
-                drop(timeout(DELAY, changed.changed()).await);
-                continue;
-            }
-            Work::None => {
-                drop(changed.changed().await);
-                continue;
-            }
+        reporter.made.retain(|report| report.is_recent(gateway.clock().wall()));
+        let Some(next) = next_pending(&keeper, &reporter) else {
+            drop(changed.changed().await);
+            continue;
         };
-        let now = keeper.gateway.clock().mono();
-        learned.take_if(|(known, _)| *known != next.resumed_at);
-        let mut due = learned.get_or_insert((next.resumed_at, now)).1 + DELAY;
+        let (now, key) = (gateway.clock().mono(), (next.duty, next.report.resumed_at));
+        learned.take_if(|(known, _)| *known != key);
+        let left = (learned.get_or_insert((key, now)).1 + delay(&next, &gateway.snapshot().settings)).since(now);
+        if !left.is_zero() {
+            drop(timeout(left.min(DELAY), changed.changed()).await);
+            continue;
+        }
+        learned = None;
+        match next.duty {
+            Duty::None | Duty::Wait => {}
+            Duty::Ask => reporter.responders.extend(keeper.exchange().await.responders),
+            Duty::Report => {
+                reporter.made.push(next.report.clone());
+                report(&keeper, next).await;
+            }
+        }
+    }
+}
+
+fn delay(pending: &Pending, settings: &Settings) -> Duration {
+    match pending.duty {
+        // By then, the other agents have seen this one in the DCS, and leave the report to it.
+        Duty::Ask => settings.global.ttl,
         // Members confirm in their next cycle.
-        if !next.incident.wal_lost.unconfirmed_by.is_empty() {
-            due = due + keeper.gateway.snapshot().settings.global.loop_wait;
-        }
-        match due.since(now) {
-            Duration::ZERO => report(&keeper, next).await,
-            left => drop(timeout(left, changed.changed()).await),
-        }
+        _ if !pending.incident.wal_lost.unconfirmed_by.is_empty() => DELAY + settings.global.loop_wait,
+        _ => DELAY,
     }
 }
 
-fn next_work(keeper: &Keeper, started_at: Wall) -> Work {
+/// The oldest incident of those with the most urgent duty.
+fn next_pending(keeper: &Keeper, reporter: &Reporter) -> Option<Pending> {
     let (snapshot, notes, now) = (keeper.gateway.snapshot(), keeper.log.notes(), keeper.gateway.clock().wall());
-    let reporter = Reporter {
-        name: &snapshot.settings.name,
-        cluster: snapshot
-            .cluster
-            .as_ref()
-            .map(|(cluster, _)| &**cluster)
-            .filter(|_| !keeper.gateway.latest().store_failed),
-        started_at,
-        has_earlier_notes: keeper.log.has_earlier_notes,
-    };
-    let (all, mut work) = (incidents(&notes), Work::None);
-    for (index, incident) in all.iter().enumerate() {
-        let Some(report) = incident.report.as_ref().filter(|report| report.is_recent(now)) else { continue };
-        if reporter.is_responsible(incident, &notes) {
-            let preceding = unposted(all.split_at(index).0, &notes).to_vec();
-            return Work::Report(Box::new(Pending {
-                incident: incident.clone(),
-                resumed_at: report.resumed_at,
-                preceding,
-            }));
-        }
-        if report.member.is_none() {
-            work = Work::CheckAgain;
-        }
-    }
-    work
+    let cluster = snapshot.cluster.as_ref().filter(|_| !keeper.gateway.latest().store_failed);
+    let all = incidents(&notes);
+    let duties = all.iter().enumerate().filter_map(|(index, incident)| {
+        let report = incident.report.as_ref().filter(|report| report.is_recent(now))?;
+        let duty = reporter.duty(incident, cluster.map(|(cluster, _)| &**cluster), &notes);
+        (duty != Duty::None).then_some((duty, index, incident, report))
+    });
+    let (duty, index, incident, report) = duties.min_by_key(|(duty, ..)| Reverse(*duty))?;
+    let preceding = unposted(all.split_at(index).0, &notes).to_vec();
+    Some(Pending { duty, incident: incident.clone(), report: report.clone(), preceding })
 }
 
-async fn report(keeper: &Keeper, Pending { incident, resumed_at, preceding }: Pending) {
-    tracing::info!("Incident: {} WAL lost: {}", incident.summary, incident.wal_lost.text);
-    if incident.changes_leader() {
-        metrics::counter!(own_metrics::FAILOVERS, "cause" => incident.cause.name()).increment(1);
-    }
-    let settings = Arc::clone(&keeper.gateway.snapshot().settings);
+async fn report(keeper: &Keeper, Pending { incident, report, preceding, .. }: Pending) {
+    let (settings, resumed_at) = (Arc::clone(&keeper.gateway.snapshot().settings), report.resumed_at);
     let note = |fact| {
         let at = keeper.gateway.clock().wall().max(resumed_at);
         keeper.log.add(vec![Note { at, member: settings.name.clone(), fact }]);
     };
-    // Saved before the post, so that a restarted agent does not repeat it. If it fails, the next post has the incident.
-    note(Fact::Reported { resumed_at });
+    if !report.is_retry {
+        tracing::info!("Incident: {} WAL lost: {}", incident.summary, incident.wal_lost.text);
+        if incident.changes_leader() {
+            metrics::counter!(own_metrics::FAILOVERS, "cause" => incident.cause.name()).increment(1);
+        }
+        note(Fact::Reported { resumed_at });
+    }
     if settings.webhook.url.is_none() {
         return;
     }
+    // Saved before the post, so that only this member continues it, and with the same ID.
+    let until = incident.ended_at.unwrap_or(resumed_at);
+    note(Fact::Posting { resumed_at, until });
     keeper.flush().await;
     let id = format!("incident-{}", resumed_at.as_microsecond());
     let content = vec![("id", json!(id)), ("incident", json!(incident)), ("preceding", json!(preceding))];
     if post(&settings, "incident", content).await {
-        note(Fact::Posted { until: incident.ended_at.unwrap_or(resumed_at) });
+        note(Fact::Posted { until });
+        keeper.flush().await;
     }
 }
 

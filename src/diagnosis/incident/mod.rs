@@ -16,7 +16,7 @@ mod witness;
 
 pub use findings::FindingReports;
 pub use note::{Cause, Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
-pub use report::{Report, Reporter, unposted};
+pub use report::{Duty, Report, Reporter, unposted};
 pub use witness::Witness;
 
 use super::units::bytes;
@@ -47,7 +47,7 @@ pub struct Incident {
     /// The new leader leads a standby cluster.
     #[serde(skip)]
     pub is_standby: bool,
-    /// `None`: it has not ended, or was reported.
+    /// `None`: it has not ended, or its report is finished.
     #[serde(skip)]
     pub report: Option<Report>,
 }

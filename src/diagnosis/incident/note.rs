@@ -45,7 +45,7 @@ pub enum Fact {
     },
     /// A standby streams from the author again.
     Redundant,
-    /// The author has counted the incident that a note of this time ended, and is about to post it.
+    /// The author has counted the incident that a note of this time ended. No other member posts it.
     Reported { resumed_at: Wall },
     /// The author's primary completes no commits, although its postmaster runs.
     Blocked { cause: Cause },
@@ -78,6 +78,8 @@ pub enum Fact {
     /// The response to an inquiry: the author has noted each timeline after this one that it has begun.
     /// `None`: it cannot tell.
     Confirmed { resumed_at: Wall, timeline: Option<Timeline> },
+    /// The author begins a series of attempts to post that incident. If one is accepted, `Posted` has the same `until`.
+    Posting { resumed_at: Wall, until: Wall },
     /// The webhook has accepted the incident that ended at this time, with the preceding ones.
     Posted { until: Wall },
     /// The hashes of the critical findings that were reported and still hold. It replaces the earlier such notes.

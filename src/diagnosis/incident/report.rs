@@ -7,10 +7,13 @@ use super::terms::Term;
 use crate::cluster::Cluster;
 use crate::types::Wall;
 use jiff::SignedDuration;
+use std::collections::BTreeSet;
 
 /// An agent that was down for longer does not report an incident any more.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(1);
 const MAX_PRECEDING: usize = 5;
+/// Each run of the sender makes one series of attempts.
+const MAX_SERIES: usize = 3;
 
 /// Who has to count and post an incident. No other member takes that over, because it cannot know whether a lost one
 /// has posted.
@@ -20,6 +23,8 @@ pub struct Report {
     pub member: Option<String>,
     /// The time of the note that ended the incident, for [`Fact::Reported`].
     pub resumed_at: Wall,
+    /// It was counted, but no attempt to post it is known to have been accepted.
+    pub is_retry: bool,
 }
 
 impl Report {
@@ -29,7 +34,10 @@ impl Report {
     }
 
     pub(super) fn of_outage(end: &Note, notes: &[Note]) -> Option<Self> {
-        (!is_reported(end, notes)).then(|| Self { member: Some(end.member.clone()), resumed_at: end.at })
+        if is_reported(end, notes) {
+            return Self::retry(end, notes);
+        }
+        Some(Self { member: Some(end.member.clone()), resumed_at: end.at, is_retry: false })
     }
 
     /// The incident can have been reported when another note was the only one about the new leader.
@@ -46,16 +54,32 @@ impl Report {
             )
         };
         let mut starts = std::iter::once(new.start).chain(new.notes.iter().copied().filter(can_begin));
-        (!starts.any(|note| is_reported(note, notes))).then(|| Self {
-            member: reports_itself(new, notes).then(|| new.leader.to_owned()),
-            resumed_at: new.start.at,
-        })
+        if let Some(end) = starts.find(|note| is_reported(note, notes)) {
+            return Self::retry(end, notes);
+        }
+        let member = reports_itself(new, notes).then(|| new.leader.to_owned());
+        Some(Self { member, resumed_at: new.start.at, is_retry: false })
+    }
+
+    fn retry(end: &Note, notes: &[Note]) -> Option<Self> {
+        let later = since(end, notes);
+        let series = later.iter().filter_map(|note| match note.fact {
+            Fact::Posting { resumed_at, until } if resumed_at == end.at => Some((&note.member, until)),
+            _ => None,
+        });
+        let (sender, _) = series.clone().next()?;
+        let is_accepted = series.clone().any(|(_, until)| later.iter().any(|note| note.fact == Fact::Posted { until }));
+        let is_open = !is_accepted && series.count() < MAX_SERIES;
+        is_open.then(|| Self { member: Some(sender.clone()), resumed_at: end.at, is_retry: true })
     }
 }
 
+fn since<'n>(end: &Note, notes: &'n [Note]) -> &'n [Note] {
+    notes.split_at(notes.partition_point(|note| note.at < end.at)).1
+}
+
 fn is_reported(end: &Note, notes: &[Note]) -> bool {
-    let (_, later) = notes.split_at(notes.partition_point(|note| note.at < end.at));
-    later.iter().any(|note| matches!(note.fact, Fact::Reported { resumed_at } if resumed_at == end.at))
+    since(end, notes).iter().any(|note| matches!(note.fact, Fact::Reported { resumed_at } if resumed_at == end.at))
 }
 
 /// False if the leader is known to have run Python Patroni when its term began.
@@ -68,31 +92,49 @@ fn reports_itself(term: &Term<'_>, notes: &[Note]) -> bool {
     until(term.start.at, notes).iter().rev().chain(notes).find_map(is_agent).unwrap_or(true)
 }
 
-/// This agent.
-pub struct Reporter<'a> {
-    pub name: &'a str,
-    /// `None`: the last read of the DCS has failed.
-    pub cluster: Option<&'a Cluster>,
+/// What an agent has to do about an incident, in the order of priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Duty {
+    None,
+    /// The report passes to this agent if another one leaves the DCS.
+    Wait,
+    /// Another agent can have reported it before this one started, so their notes are needed.
+    Ask,
+    Report,
+}
+
+/// This run of this agent.
+#[derive(Debug, Default)]
+pub struct Reporter {
+    pub name: String,
     pub started_at: Wall,
     /// It has read the notes of its last run from its file.
     pub has_earlier_notes: bool,
+    /// The members that have sent their notes after [`Duty::Ask`].
+    pub responders: BTreeSet<String>,
+    /// The reports that it has made.
+    pub made: Vec<Report>,
 }
 
-impl Reporter<'_> {
-    /// Whether the report is assigned to this member, and cannot have been made without its knowledge.
+impl Reporter {
+    /// `cluster` is `None` if the last read of the DCS has failed.
     #[must_use]
-    pub fn is_responsible(&self, incident: &Incident, notes: &[Note]) -> bool {
-        let Some(report) = &incident.report else { return false };
+    pub fn duty(&self, incident: &Incident, cluster: Option<&Cluster>, notes: &[Note]) -> Duty {
+        let is_new = |report: &&Report| self.made.iter().all(|made| made.resumed_at != report.resumed_at);
+        let Some(report) = incident.report.as_ref().filter(is_new) else { return Duty::None };
         // The key of the old leader can outlast its agent.
-        let agents = self.cluster.iter().flat_map(|cluster| &cluster.members).filter(|it| reserves_timelines(it));
+        let agents = cluster.iter().flat_map(|cluster| &cluster.members).filter(|it| reserves_timelines(it));
         let first = agents.map(|it| it.name.as_str()).min_by_key(|name| Some(*name) == incident.old_leader.as_deref());
-        let (is_assigned, knows_past) = match &report.member {
-            Some(member) => (member == self.name, self.has_earlier_notes),
-            None => {
-                (first == Some(self.name), self.has_earlier_notes && notes.iter().all(|note| note.member == self.name))
-            }
-        };
-        is_assigned && (knows_past || self.started_at <= report.resumed_at)
+        let was_running = self.started_at <= report.resumed_at;
+        let has_responded = |note: &Note| note.member == self.name || self.responders.contains(&note.member);
+        match &report.member {
+            // Its last run can have posted.
+            _ if !was_running && !self.has_earlier_notes => Duty::None,
+            Some(member) if *member != self.name => Duty::None,
+            None if first != Some(&self.name) => Duty::Wait,
+            None if !was_running && !notes.iter().all(has_responded) => Duty::Ask,
+            _ => Duty::Report,
+        }
     }
 }
 

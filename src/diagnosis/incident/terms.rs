@@ -128,6 +128,7 @@ pub(super) fn subject(note: &Note) -> Option<(&str, Timeline)> {
         | Fact::Inquiry { .. }
         | Fact::Asked { .. }
         | Fact::Confirmed { .. }
+        | Fact::Posting { .. }
         | Fact::Posted { .. }
         | Fact::Findings { .. } => None,
     }

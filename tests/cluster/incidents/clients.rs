@@ -99,10 +99,17 @@ impl Drop for Writers {
     }
 }
 
-/// Fails the first request, and keeps the bodies of the others.
+/// Fails the first request, and all while it is down.
 pub struct Receiver {
     pub url: String,
-    bodies: Arc<Mutex<Vec<Value>>>,
+    state: Arc<Mutex<Received>>,
+}
+
+#[derive(Default)]
+struct Received {
+    is_down: bool,
+    accepted: Vec<Value>,
+    refused: Vec<Value>,
 }
 
 fn receive(mut stream: &TcpStream, status: u16) -> Option<Value> {
@@ -112,20 +119,31 @@ fn receive(mut stream: &TcpStream, status: u16) -> Option<Value> {
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
     write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
-    serde_json::from_slice(&body).ok().filter(|_| status == 200 && head[0].starts_with("POST /hook?token=secret "))
+    serde_json::from_slice(&body).ok().filter(|_| head[0].starts_with("POST /hook?token=secret "))
 }
 
 impl Receiver {
     pub fn start() -> Self {
-        let (listener, bodies) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<Value>>>::default());
-        let (url, kept) = (format!("http://{}/hook?token=secret", listener.local_addr().unwrap()), Arc::clone(&bodies));
+        let (listener, state) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Received>>::default());
+        let (url, kept) = (format!("http://{}/hook?token=secret", listener.local_addr().unwrap()), Arc::clone(&state));
         std::thread::spawn(move || {
             for (number, stream) in listener.incoming().flatten().enumerate() {
-                let body = receive(&stream, if number == 0 { 503 } else { 200 });
-                kept.lock().unwrap().extend(body);
+                let accepts = number > 0 && !kept.lock().unwrap().is_down;
+                let body = receive(&stream, if accepts { 200 } else { 503 });
+                let kept = &mut *kept.lock().unwrap();
+                if accepts { kept.accepted.extend(body) } else { kept.refused.extend(body) }
             }
         });
-        Self { url, bodies }
+        Self { url, state }
+    }
+
+    pub fn set_down(&self, is_down: bool) {
+        self.state.lock().unwrap().is_down = is_down;
+    }
+
+    /// The `id` of the first message of this type that was refused.
+    pub fn refused_id(&self, kind: &str) -> Option<Value> {
+        self.state.lock().unwrap().refused.iter().find(|body| body["type"] == kind).map(|body| body["id"].clone())
     }
 
     /// The contents of the messages of this type.
@@ -134,6 +152,7 @@ impl Receiver {
     }
 
     pub fn field(&self, kind: &str, name: &str) -> Vec<Value> {
-        self.bodies.lock().unwrap().iter().filter(|body| body["type"] == kind).map(|body| body[name].clone()).collect()
+        let state = self.state.lock().unwrap();
+        state.accepted.iter().filter(|body| body["type"] == kind).map(|body| body[name].clone()).collect()
     }
 }

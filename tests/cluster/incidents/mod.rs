@@ -3,9 +3,10 @@
 mod clients;
 mod restores;
 mod successors;
+mod webhook;
 
 use super::harness::process::kill;
-use super::harness::{Cluster, NodeOptions, is_etcd};
+use super::harness::{Cluster, NodeOptions};
 use clients::{Receiver, Writers};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -176,35 +177,6 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     cluster.wait("a critical finding", 40, || !receiver.received("finding").is_empty());
     let findings = receiver.received("finding");
     assert!(findings.iter().all(|finding| finding["grade"] == "critical"), "{findings:?}");
-}
-
-#[test]
-fn a_new_leader_does_not_post_a_finding_again() {
-    let receiver = Receiver::start();
-    let config = json!({"webhook": {"url": receiver.url}, "postgresql": {"parameters": {"full_page_writes": "off"}}});
-    let Some(cluster) = start("incidents-findings", 2, &config) else { return };
-    let posts = || receiver.received("finding").iter().filter(|it| it["check"] == "settings").count();
-    cluster.wait("fsync and full_page_writes of each member", 40, || posts() == 4);
-    cluster.switch_over(0, 1);
-    // The checks run every 6 s.
-    std::thread::sleep(std::time::Duration::from_secs(19));
-    assert_eq!(posts(), 4, "{:?}", receiver.received("finding"));
-}
-
-#[test]
-fn one_agent_posts_for_a_python_leader() {
-    let (Some(bin), receiver) = (crate::python::python_bin().filter(|_| is_etcd()), Receiver::start()) else { return };
-    let Some(mut cluster) = start("incidents-deputy", 2, &json!({"webhook": {"url": receiver.url}})) else { return };
-    cluster.add(NodeOptions { program: Some(bin.join("patroni")), ..NodeOptions::new(2) });
-    cluster.wait_streaming(2, 60);
-    cluster.wait_running();
-    cluster.switch_over(0, 2);
-    cluster.wait("the report", 40, || !receiver.received("incident").is_empty());
-    cluster.nodes[1].sql("ALTER SYSTEM SET full_page_writes = off").unwrap();
-    cluster.nodes[1].sql("SELECT pg_reload_conf()").unwrap();
-    cluster
-        .wait("the finding", 40, || receiver.received("finding").iter().any(|it| it["subject"] == "full_page_writes"));
-    assert_eq!(receiver.field("incident", "sender"), ["postgres-1"]);
 }
 
 #[test]

@@ -18,8 +18,8 @@ fn wait_published(cluster: &Cluster) {
     });
 }
 
-fn has_saved_notes(cluster: &Cluster) -> bool {
-    std::fs::read_to_string(notes_of_successor(cluster)).is_ok_and(|notes| notes.contains("resumed"))
+fn has_saved(cluster: &Cluster, fact: &str) -> bool {
+    std::fs::read_to_string(notes_of_successor(cluster)).is_ok_and(|notes| notes.contains(fact))
 }
 
 fn notes_of_successor(cluster: &Cluster) -> PathBuf {
@@ -60,7 +60,7 @@ fn both_changes_are_recorded_and_posted_once() {
     // After a WAL switch, the lock is released with an earlier position. That must not look like a restored DCS.
     cluster.nodes[0].sql("CHECKPOINT; SELECT pg_switch_wal()").unwrap();
     wait_published(&cluster);
-    lose_successor(&mut cluster, |_| receiver.received("incident").len() == 1);
+    lose_successor(&mut cluster, |it| receiver.received("incident").len() == 1 && has_saved(it, "posted"));
     let incident = restart_old_leader(&mut cluster, 2);
     assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
     assert_eq!(changes(&listed(&cluster)), both_changes());
@@ -81,7 +81,7 @@ fn both_changes_are_recorded_and_posted_once() {
 #[test]
 fn the_loss_is_unknown_after_the_dcs_was_wiped() {
     let Some(mut cluster) = is_etcd().then(|| start("incidents-wiped", 2, &config())).flatten() else { return };
-    lose_successor(&mut cluster, has_saved_notes);
+    lose_successor(&mut cluster, |it| has_saved(it, "resumed"));
     cluster.store.delete("/service/batman/");
     let incident = restart_old_leader(&mut cluster, 1);
     assert_eq!(json!([incident["timeline"], incident["wal_lost"]["text"]]), json!([2, "unknown"]));
@@ -98,7 +98,7 @@ fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
     wait_published(&cluster);
     let mut backup = cluster.store.read("/service/batman/").unwrap();
     backup.retain(|key, _| !key.contains("/members/") && !key.ends_with("/leader"));
-    lose_successor(&mut cluster, has_saved_notes);
+    lose_successor(&mut cluster, |it| has_saved(it, "resumed"));
     cluster.store.delete("/service/batman/");
     assert!(backup.iter().all(|(key, value)| cluster.store.put(key, value)));
     let loss = |incident: Value| json!([incident["wal_lost"]["text"], incident["wal_lost"]["unconfirmed_by"]]);

@@ -45,9 +45,51 @@ fn an_agent_reports_only_what_cannot_have_been_posted_without_its_knowledge() {
         (&to_python, "cp", 200, true, "c"),
     ] {
         let (cluster, incident, started_at) = (cluster(members), one(notes.clone()), time(started_at));
-        let reporter = |name| Reporter { name, cluster: Some(&cluster), started_at, has_earlier_notes };
-        let reporters = ["a", "b", "c"].into_iter().filter(|name| reporter(name).is_responsible(&incident, notes));
+        let reporter =
+            |name: &str| Reporter { name: name.to_owned(), started_at, has_earlier_notes, ..Reporter::default() };
+        let reports = |name: &&str| reporter(name).duty(&incident, Some(&cluster), notes) == Duty::Report;
+        let reporters = ["a", "b", "c"].into_iter().filter(reports);
         assert_eq!(reporters.collect::<String>(), expected, "{members} {started_at} {notes:?}");
+    }
+}
+
+#[test]
+fn a_restarted_agent_reports_for_a_python_leader_when_it_has_the_notes_of_all_agents() {
+    let notes = vec![joined(50, "p", false), stopped(130, Cause::Shutdown), observed(132, "p", 2)];
+    for (name, responders, expected) in [("b", "c", Duty::Ask), ("b", "ac", Duty::Report), ("c", "ab", Duty::Wait)] {
+        let reporter = Reporter { responders: responders.chars().map(String::from).collect(), ..restarted(name) };
+        assert_eq!(reporter.duty(&one(notes.clone()), Some(&cluster("bcp")), &notes), expected, "{name} {responders}");
+    }
+}
+
+fn restarted(name: &str) -> Reporter {
+    Reporter { name: name.to_owned(), started_at: time(200), has_earlier_notes: true, ..Reporter::default() }
+}
+
+#[test]
+fn the_sender_continues_a_post_in_two_more_runs_until_it_is_accepted() {
+    let posting = |seconds| note(seconds, "b", Fact::Posting { resumed_at: time(131), until: time(131) });
+    let posted = |until| note(170, "b", Fact::Posted { until: time(until) });
+    let outage = Fact::Unblocked { cause: Cause::CommitsBlocked, timeline: Timeline(2), since: time(120) };
+    let to_python = vec![joined(50, "p", false), vacancy(130, "c", "a", 1), observed(131, "p", 2)];
+    for events in [vec![resumed(131, "b", 2)], vec![note(131, "b", outage)], to_python] {
+        for (case, mut notes, expected) in [
+            ("older agent, or no webhook", vec![], Duty::None),
+            ("interrupted", vec![posting(136)], Duty::Report),
+            ("twice", vec![posting(136), posting(150)], Duty::Report),
+            ("three times", vec![posting(136), posting(150), posting(160)], Duty::None),
+            ("accepted", vec![posting(136), posted(131)], Duty::None),
+            ("another one accepted", vec![posting(136), posted(160)], Duty::Report),
+        ] {
+            notes.extend(events.clone());
+            notes.push(note(136, "b", Fact::Reported { resumed_at: time(131) }));
+            let incident = one(notes.clone());
+            let same_run = Reporter { made: incident.report.iter().cloned().collect(), ..restarted("b") };
+            let duties =
+                [restarted("b"), restarted("c"), same_run].map(|it| it.duty(&incident, Some(&cluster("cp")), &notes));
+            assert_eq!(duties, [expected, Duty::None, Duty::None], "{case}: {events:?}");
+            assert!(incident.report.is_none_or(|report| report.is_retry), "{case}");
+        }
     }
 }
 
