@@ -93,6 +93,16 @@ fn the_sender_continues_a_post_in_two_more_runs_until_it_is_accepted() {
     }
 }
 
+/// The file and the expected records are those of commit 477e1e4, which has posted both incidents.
+#[test]
+fn the_incidents_in_the_file_of_an_older_agent_are_not_posted_again() {
+    let notes = parse_notes(&serde_json::from_str(include_str!("posted.json")).unwrap());
+    let all = incidents(&notes);
+    assert_eq!(json!(all), serde_json::from_str::<serde_json::Value>(include_str!("posted-records.json")).unwrap());
+    assert!(all.iter().all(|incident| incident.report.is_none()), "{all:#?}");
+    assert_eq!(unposted(&all, &notes), []);
+}
+
 #[test]
 fn a_post_has_the_last_incidents_that_are_not_known_to_have_arrived() {
     let all = of((2..10).map(|n| resumed(n.into(), "b", n)).collect());
