@@ -45,12 +45,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use table::Route;
 
-/// A server status younger than this is reused.
-const STATUS_AGE: Duration = Duration::from_millis(250);
-/// Maximum wait for the server's status, so that a frozen PostgreSQL does not delay the response.
-const TIMEOUT: Duration = Duration::from_millis(30);
-/// The same for a request from a member, which compares WAL positions in the leader race and allows 2 s.
-const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How current the server's status in a response has to be.
+#[derive(Clone, Copy)]
+struct Freshness {
+    /// A status younger than this is reused.
+    max_age: Duration,
+    /// Maximum wait for a new one, so that a frozen PostgreSQL does not delay the response.
+    timeout: Duration,
+}
+
+const HEALTH_CHECK: Freshness = Freshness { max_age: Duration::from_millis(250), timeout: Duration::from_millis(30) };
+/// A member compares WAL positions in the leader race, and allows 2 s. A reused status can be from before the last commits.
+const MEMBER: Freshness = Freshness { max_age: Duration::ZERO, timeout: Duration::from_millis(500) };
 /// Margin for a gateway that exceeds its own timeout.
 const GATEWAY_SLACK: Duration = Duration::from_millis(10);
 /// Maximum wait for the coordinator to accept a request that needs no work.
@@ -138,11 +144,11 @@ impl Call<'_> {
         match (table::find(method, &self.target, &self.snapshot.settings), method) {
             (Some(route), _) => self.handle(route, payload).await,
             (None, "GET") => {
-                let facts = self.facts(TIMEOUT).await;
+                let facts = self.facts(HEALTH_CHECK).await;
                 Ok(Reply::json(health::code(&self.target, &facts), &status::status(&facts)))
             }
             (None, "HEAD" | "OPTIONS") => {
-                let facts = self.facts(TIMEOUT).await;
+                let facts = self.facts(HEALTH_CHECK).await;
                 Ok(Reply::bare(health::code(&self.target, &facts)))
             }
             (None, _) => Ok(Reply::unsupported(method)),
@@ -156,7 +162,7 @@ impl Call<'_> {
             Route::Liveness => Ok(Reply::bare(health::liveness(&self.snapshot, self.now()))),
             Route::Readiness => Ok(self.readiness().await),
             Route::Status => {
-                let facts = self.facts(self.status_timeout()).await;
+                let facts = self.facts(self.freshness()).await;
                 let progress = self.app.gateway.progress();
                 let (guard, newest_timeline) = (facts.snapshot.guard, facts.newest_on_disk());
                 let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
@@ -166,7 +172,7 @@ impl Call<'_> {
             Route::Cluster => info::cluster(self).await,
             Route::History => info::history(self).await,
             Route::Config => config::get(self).await,
-            Route::Metrics => Ok(info::metrics(&self.facts(TIMEOUT).await)),
+            Route::Metrics => Ok(info::metrics(&self.facts(HEALTH_CHECK).await)),
             Route::FailsafeMembers => Ok(failsafe::get(self)),
             Route::Doctor => Ok(info::doctor(self).await),
             Route::Explain => Ok(info::explain(self).await),
@@ -217,7 +223,7 @@ impl Call<'_> {
     }
 
     async fn readiness(&self) -> Reply {
-        let facts = self.facts(TIMEOUT).await;
+        let facts = self.facts(HEALTH_CHECK).await;
         match health::readiness(&self.target, &facts) {
             Ok(()) => Reply::bare(200),
             Err(reason) => {
@@ -228,10 +234,10 @@ impl Call<'_> {
     }
 
     /// Both implementations of the agent send this `User-Agent` prefix.
-    fn status_timeout(&self) -> Duration {
+    fn freshness(&self) -> Freshness {
         let agent = self.request.headers().get(header::USER_AGENT);
         let is_member = agent.is_some_and(|name| name.as_bytes().starts_with(b"Patroni/"));
-        if is_member { MEMBER_TIMEOUT } else { TIMEOUT }
+        if is_member { MEMBER } else { HEALTH_CHECK }
     }
 
     fn now(&self) -> crate::types::Mono {
@@ -239,12 +245,12 @@ impl Call<'_> {
     }
 
     /// The agent's state, including the server's status if it responds in time.
-    async fn facts(&self, time_limit: Duration) -> Facts {
+    async fn facts(&self, Freshness { max_age, timeout }: Freshness) -> Facts {
         let gateway = &self.app.gateway;
         let server = &self.snapshot.server;
         let status = if facts::may_answer(server.state) {
-            let time_limit = facts::status_timeout(time_limit, server.state, self.now().since(server.state_since));
-            let answer = gateway.live_status(STATUS_AGE, time_limit);
+            let time_limit = facts::status_timeout(timeout, server.state, self.now().since(server.state_since));
+            let answer = gateway.live_status(max_age, time_limit);
             tokio::time::timeout(time_limit + GATEWAY_SLACK, answer).await.unwrap_or_default()
         } else {
             None
