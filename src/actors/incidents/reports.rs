@@ -4,7 +4,6 @@ use super::Keeper;
 use super::webhook::post;
 use crate::api::own_metrics;
 use crate::api::ui::collect::Collector;
-use crate::config::Settings;
 use crate::diagnosis::incident::{Duty, Fact, FindingReports, Incident, Note, Report, Reporter, incidents, unposted};
 use crate::types::digest::sha256;
 use crate::types::{Mono, Wall};
@@ -14,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// An incident is reported this long after its end, when the notes of the other members have arrived.
-const DELAY: Duration = Duration::from_secs(5);
+/// The duty depends on the members in the DCS, which can change without a new note.
+const RECHECK: Duration = Duration::from_secs(5);
 
 struct Pending {
     duty: Duty,
@@ -39,9 +38,10 @@ pub(super) async fn report_incidents(keeper: Keeper, started_at: Wall) {
         };
         let (now, key) = (gateway.clock().mono(), (next.duty, next.report.resumed_at));
         learned.take_if(|(known, _)| *known != key);
-        let left = (learned.get_or_insert((key, now)).1 + delay(&next, &gateway.snapshot().settings)).since(now);
+        let delay = next.duty.delay(&next.incident, &gateway.snapshot().settings.global);
+        let left = (learned.get_or_insert((key, now)).1 + delay).since(now);
         if !left.is_zero() {
-            drop(timeout(left.min(DELAY), changed.changed()).await);
+            drop(timeout(left.min(RECHECK), changed.changed()).await);
             continue;
         }
         learned = None;
@@ -53,16 +53,6 @@ pub(super) async fn report_incidents(keeper: Keeper, started_at: Wall) {
                 report(&keeper, next).await;
             }
         }
-    }
-}
-
-fn delay(pending: &Pending, settings: &Settings) -> Duration {
-    match pending.duty {
-        // By then, the other agents have seen this one in the DCS, and leave the report to it.
-        Duty::Ask => settings.global.ttl,
-        // Members confirm in their next cycle.
-        _ if !pending.incident.wal_lost.unconfirmed_by.is_empty() => DELAY + settings.global.loop_wait,
-        _ => DELAY,
     }
 }
 

@@ -5,10 +5,14 @@ use super::continuity::reserves_timelines;
 use super::note::{Fact, Note, until};
 use super::terms::Term;
 use crate::cluster::Cluster;
+use crate::config::Global;
 use crate::types::Wall;
 use jiff::SignedDuration;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+/// An incident is reported this long after its end, when the notes of the other members have arrived.
+const DELAY: Duration = Duration::from_secs(5);
 /// An agent that was down for longer does not report an incident any more.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(1);
 const MAX_PRECEDING: usize = 5;
@@ -101,6 +105,20 @@ pub enum Duty {
     /// Another agent can have reported it before this one started, so their notes are needed.
     Ask,
     Report,
+}
+
+impl Duty {
+    /// How long an agent must have had this duty before it acts.
+    #[must_use]
+    pub fn delay(self, incident: &Incident, global: &Global) -> Duration {
+        match self {
+            // By then, the other agents have seen this one in the DCS, and leave the report to it.
+            Self::Ask => global.ttl,
+            // Members confirm in their next cycle.
+            _ if !incident.wal_lost.unconfirmed_by.is_empty() => DELAY + global.loop_wait,
+            _ => DELAY,
+        }
+    }
 }
 
 /// This run of this agent.
