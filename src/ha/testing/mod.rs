@@ -69,6 +69,11 @@ pub(crate) fn view() -> View {
     view.replica(1000).member("a", 1000)
 }
 
+/// The result of a cycle with this view.
+pub(crate) fn finish(view: &View) -> super::Finish {
+    run(view, &world()).finish
+}
+
 fn server() -> ServerReport {
     ServerReport {
         state: PgState::Running,

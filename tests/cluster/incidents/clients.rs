@@ -108,17 +108,20 @@ pub struct Receiver {
 #[derive(Default)]
 struct Received {
     is_down: bool,
+    is_silent: bool,
     accepted: Vec<Value>,
     refused: Vec<Value>,
 }
 
-fn receive(mut stream: &TcpStream, status: u16) -> Option<Value> {
+fn receive(mut stream: &TcpStream, status: Option<u16>) -> Option<Value> {
     let mut reader = BufReader::new(stream);
     let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok())?;
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
-    write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
+    if let Some(status) = status {
+        write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
+    }
     serde_json::from_slice(&body).ok().filter(|_| head[0].starts_with("POST /hook?token=secret "))
 }
 
@@ -127,9 +130,12 @@ impl Receiver {
         let (listener, state) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Received>>::default());
         let (url, kept) = (format!("http://{}/hook?token=secret", listener.local_addr().unwrap()), Arc::clone(&state));
         std::thread::spawn(move || {
+            let mut unanswered = Vec::new();
             for (number, stream) in listener.incoming().flatten().enumerate() {
                 let accepts = number > 0 && !kept.lock().unwrap().is_down;
-                let body = receive(&stream, if accepts { 200 } else { 503 });
+                let status = if accepts { (!kept.lock().unwrap().is_silent).then_some(200) } else { Some(503) };
+                let body = receive(&stream, status);
+                unanswered.extend(status.is_none().then_some(stream));
                 let kept = &mut *kept.lock().unwrap();
                 if accepts { kept.accepted.extend(body) } else { kept.refused.extend(body) }
             }
@@ -139,6 +145,11 @@ impl Receiver {
 
     pub fn set_down(&self, is_down: bool) {
         self.state.lock().unwrap().is_down = is_down;
+    }
+
+    /// While it is silent, it accepts messages but does not respond.
+    pub fn set_silent(&self, is_silent: bool) {
+        self.state.lock().unwrap().is_silent = is_silent;
     }
 
     /// The `id` of the first message of this type that was refused.

@@ -1,6 +1,6 @@
 //! `a` leads again at 200, after a gap that has left no trace in the DCS.
 
-use super::super::confirmation::{Confirmer, additions};
+use super::super::confirmation::Confirmer;
 use super::successors::returns;
 use super::*;
 use crate::cluster::NodeStatus;
@@ -34,9 +34,15 @@ fn none_needs_the_confirmation_of_each_known_member() {
 fn a_member_that_a_late_note_names_stays_unconfirmed_when_that_note_is_dropped() {
     let gap = note(199, "a", Fact::Gap(Gap { published: Some(Lsn(880)), is_mixed: false }));
     let mut notes = vec![joined(50, "d", true), gap, inquiry(&["a", "c"]), confirmed("c", Some(1))];
-    let added = additions(time(300), &notes);
-    notes.extend(added.into_iter().map(|(at, fact)| Note { at, member: "c".to_owned(), fact }));
-    assert_eq!(additions(time(310), &notes), []);
+    let (mut witness, mut view) = (Witness::default(), testing::view());
+    (view.me.name, view.wall) = ("c".to_owned(), time(300));
+    let finish = testing::finish(&view);
+    for expected in [1, 0] {
+        let mut added = witness.cycle(&view, &finish, &notes);
+        added.retain(|note| matches!(note.fact, Fact::Asked { .. }));
+        assert_eq!(added.len(), expected, "{added:?}");
+        notes.extend(added);
+    }
 
     notes.remove(0);
     let loss = &returns(2, &notes)[0].wal_lost;
