@@ -1,6 +1,7 @@
 //! Messages shared by several actors. No handler awaits another actor: a request carries a ticket, and the reply is a
 //! separate message with the same ticket.
 
+use crate::api::Freshness;
 pub use crate::api::Verdict;
 use crate::cluster::{Cluster, FailsafeCall, NodeStatus};
 use crate::config::Settings;
@@ -133,9 +134,8 @@ pub struct HearPrimary {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AskStatus {
-    /// Maximum age of a cached status.
-    pub max_age: Duration,
-    /// After this time the last known status is returned.
+    pub freshness: Freshness,
+    /// After this time the last known status is returned, if `freshness` accepts it.
     pub time_limit: Duration,
     /// `None`: the server does not respond.
     pub answer: tokio::sync::oneshot::Sender<Option<Told>>,
@@ -153,8 +153,8 @@ pub struct Told {
 impl Told {
     /// Whether the status can be reused without a new query.
     #[must_use]
-    pub fn is_fresh(&self, now: Mono, max_age: Duration) -> bool {
-        now.since(self.at) <= max_age && !self.session_end.has_come()
+    pub fn is_fresh(&self, now: Mono, freshness: Freshness) -> bool {
+        matches!(freshness, Freshness::Recent(max_age) if now.since(self.at) <= max_age) && !self.session_end.has_come()
     }
 }
 

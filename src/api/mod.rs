@@ -6,6 +6,7 @@ mod allowlist;
 pub mod call;
 mod connections;
 pub mod facts;
+mod freshness;
 pub mod health;
 mod listen;
 pub mod metrics;
@@ -20,6 +21,7 @@ mod tls;
 pub mod ui;
 
 pub use facts::Facts;
+pub use freshness::Freshness;
 pub use listen::{bind_all, same_port};
 pub use reply::Reply;
 pub use routes::{ROUTES, bodies};
@@ -51,9 +53,8 @@ pub trait Gateway: Send + Sync {
 
     fn clock(&self) -> &crate::clock::Clock;
 
-    /// The server's status, no older than `max_age` if it responds within `time_limit`, else the last known one.
-    /// Concurrent requests share one query. `None` if the server does not respond.
-    async fn live_status(&self, max_age: Duration, time_limit: Duration) -> Option<Arc<NodeStatus>>;
+    /// The server's status. Concurrent requests share one query. `None` if the server does not respond.
+    async fn live_status(&self, freshness: Freshness, time_limit: Duration) -> Option<Arc<NodeStatus>>;
 
     /// Reads the DCS, bypassing any cache.
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError>;

@@ -3,7 +3,7 @@
 use super::fixture::{NOW, cluster, primary_status, standby_status};
 use async_trait::async_trait;
 use patroni::api::ui::history::Event;
-use patroni::api::{Gateway, MemberRequest, Snapshot, Verdict};
+use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
 use patroni::cluster::{
     Checkup, Cluster, Failover, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
@@ -105,7 +105,7 @@ impl Gateway for Fake {
         &self.clock
     }
 
-    async fn live_status(&self, _max_age: Duration, _time_limit: Duration) -> Option<Arc<NodeStatus>> {
+    async fn live_status(&self, _freshness: Freshness, _time_limit: Duration) -> Option<Arc<NodeStatus>> {
         let (hangs, role) = self.with(|s| (s.status_hangs, s.snapshot.server.role));
         if hangs {
             std::future::pending::<()>().await;

@@ -36,13 +36,13 @@ fn a_hanging_server_delays_only_requests_from_members() {
         // Takes the minimum, because the machine may be busy.
         (0..5).map(took).min().unwrap()
     };
-    // These endpoints wait 40 ms for the status; requests from members wait more than 500 ms.
+    // These endpoints wait 40 ms for the status; requests from members wait 1.5 s.
     for path in ["/primary", "/patroni", "/health", "/replica", "/readiness", "/metrics", "/liveness"] {
         let took = fastest(path, &["User-Agent: curl/8"]);
         assert!(took < Duration::from_millis(400), "{path}: {took:?}");
     }
     let member = fastest("/patroni", &["User-Agent: Patroni/4.1.5 Python/3.11 Linux"]);
-    assert!(member >= Duration::from_millis(500), "{member:?}");
+    assert!(member >= Duration::from_millis(1500), "{member:?}");
 }
 
 #[test]

@@ -49,4 +49,5 @@ mod surroundings;
 mod switchover;
 mod sync;
 mod ui;
+mod votes;
 mod watchdog;

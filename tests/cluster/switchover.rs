@@ -1,8 +1,7 @@
 //! Switchovers.
 
 use super::harness::Cluster;
-use serde_json::{Value, json};
-use std::io::Write;
+use serde_json::json;
 
 #[test]
 fn there_and_back_by_rest_and_by_patronictl() {
@@ -115,25 +114,4 @@ fn a_scheduled_switchover_happens_at_its_time() {
     });
     cluster.wait_other_leader(old, 30);
     cluster.wait_streaming(1, 60);
-}
-
-/// The leader race of a switchover can begin a few milliseconds after the last commit.
-#[test]
-fn a_member_gets_a_wal_position_that_includes_the_last_commit() {
-    let Some(cluster) = Cluster::with_members("position", 1) else { return };
-    let node = &cluster.nodes[0];
-    let reported = || {
-        let mut stream = std::net::TcpStream::connect(("127.0.0.1", node.api_port)).unwrap();
-        stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-        stream.write_all(b"GET /patroni HTTP/1.0\r\nUser-Agent: Patroni/4.1.5\r\n\r\n").unwrap();
-        let response = std::io::read_to_string(stream).unwrap();
-        let status: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
-        status["xlog"]["location"].as_u64().unwrap()
-    };
-    for number in 0..5 {
-        node.sql(&format!("CREATE TABLE t{number} ()")).unwrap();
-        let flushed: u64 = node.sql("SELECT pg_current_wal_flush_lsn() - '0/0'").unwrap().parse().unwrap();
-        let reported = reported();
-        assert!(reported >= flushed, "{reported} < {flushed}");
-    }
 }

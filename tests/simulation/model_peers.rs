@@ -52,8 +52,8 @@ impl PeerTransport for ModelPeers {
             world.nodes[other].server.frozen
         };
         if frozen {
-            // The API queries its server with a short timeout and then responds from memory.
-            sleep(Duration::from_millis(500)).await;
+            // The API queries its server until the timeout and then responds from memory.
+            sleep(Duration::from_millis(1500)).await;
         }
         answer(&self.world, other)
     }

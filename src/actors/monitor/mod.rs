@@ -7,6 +7,7 @@ mod tests;
 
 use super::messages::{AskStatus, QueryStatus, StatusAnswered, StatusSeen, Told, Wake};
 use super::monitor::checkup::Waiters;
+use crate::api::Freshness;
 use crate::clock::Clock;
 use crate::cluster::{NodeStatus, ServerCheckup};
 use crate::ha::sync::stalls::Stalls;
@@ -48,7 +49,14 @@ pub struct PostgresMonitor {
 struct Waiting {
     since: Mono,
     cycles: Vec<QueryStatus>,
-    asks: Vec<(u64, oneshot::Sender<Option<Told>>)>,
+    asks: Vec<WaitingAsk>,
+}
+
+struct WaitingAsk {
+    id: u64,
+    request: AskStatus,
+    /// The running query began too early for this request.
+    needs_next_query: bool,
 }
 
 /// The query has finished.
@@ -164,7 +172,7 @@ impl Handler<AskStatus> for PostgresMonitor {
 
     fn handle(&mut self, message: AskStatus, context: &mut Self::Context) {
         let now = self.clock.mono();
-        if self.last.as_ref().is_some_and(|last| last.is_fresh(now, message.max_age)) {
+        if self.last.as_ref().is_some_and(|last| last.is_fresh(now, message.freshness)) {
             return give(message.answer, self.last.clone());
         }
         if self.is_silent(now) {
@@ -172,8 +180,9 @@ impl Handler<AskStatus> for PostgresMonitor {
         }
         let id = self.next_ask;
         self.next_ask += 1;
-        self.join(context).asks.push((id, message.answer));
         context.notify_later(Impatient(id), message.time_limit);
+        let needs_next_query = message.freshness == Freshness::Current && self.running.is_some();
+        self.join(context).asks.push(WaitingAsk { id, request: message, needs_next_query });
     }
 }
 
@@ -181,11 +190,12 @@ impl Handler<Impatient> for PostgresMonitor {
     type Result = ();
 
     fn handle(&mut self, message: Impatient, _: &mut Self::Context) {
-        let last = self.last.clone().filter(|_| !self.is_silent(self.clock.mono()));
         let Some(waiting) = &mut self.running else { return };
-        if let Some(place) = waiting.asks.iter().position(|(id, _)| *id == message.0) {
-            give(waiting.asks.swap_remove(place).1, last);
-        }
+        let Some(place) = waiting.asks.iter().position(|ask| ask.id == message.0) else { return };
+        let AskStatus { freshness, answer, .. } = waiting.asks.swap_remove(place).request;
+        // Members wait for longer than `SILENCE`, and must still see a slow primary.
+        let is_reusable = freshness == Freshness::Current || !self.is_silent(self.clock.mono());
+        give(answer, self.last.clone().filter(|last| is_reusable && freshness.accepts_earlier(&last.status)));
     }
 }
 
@@ -215,8 +225,12 @@ impl Handler<Queried> for PostgresMonitor {
             let status = status.as_deref().cloned();
             question.reply.do_send(StatusAnswered { ticket: question.ticket, status });
         }
-        for (_, answer) in waiting.asks {
-            give(answer, self.last.clone());
+        for ask in waiting.asks {
+            if ask.needs_next_query {
+                self.join(context).asks.push(WaitingAsk { needs_next_query: false, ..ask });
+            } else {
+                give(ask.request.answer, self.last.clone());
+            }
         }
     }
 }

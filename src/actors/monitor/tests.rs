@@ -4,9 +4,11 @@ use crate::actors::messages::{AskStatus, Execute, QueryStatus};
 use crate::actors::testing::scripted_postgres::ScriptedPostgres;
 use crate::actors::testing::stage::{SECOND, Stage, TICKET, ear, ms, paused};
 use crate::actors::{CallbackRunner, PostgresMonitor, SlotManager};
-use crate::cluster::{CallbackEvent, Role, SlotKind, SlotPlan, SlotReport, WantedSlot};
+use crate::api::Freshness;
+use crate::cluster::{CallbackEvent, NodeStatus, Role, SlotKind, SlotPlan, SlotReport, WantedSlot};
 use crate::ha::{Command, Outcome};
-use actix::Actor;
+use crate::types::Lsn;
+use actix::{Actor, Addr};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -27,7 +29,7 @@ fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
         assert_eq!(stage.postgres.called(), ["status"]);
         let ask = |max_age: Duration| {
             let (answer, given) = tokio::sync::oneshot::channel();
-            monitor.do_send(AskStatus { max_age, time_limit: ms(500), answer });
+            monitor.do_send(AskStatus { freshness: Freshness::Recent(max_age), time_limit: ms(500), answer });
             given
         };
         assert!(ask(SECOND).await.unwrap().is_some());
@@ -51,6 +53,45 @@ fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
         sleep(20 * SECOND).await;
         assert!(ask(SECOND).await.unwrap().is_none());
     });
+}
+
+/// Sends the request of a member at once, and returns the future position.
+fn ask_position(monitor: &Addr<PostgresMonitor>) -> impl Future<Output = Option<Lsn>> {
+    let (answer, given) = tokio::sync::oneshot::channel();
+    monitor.do_send(AskStatus { freshness: Freshness::Current, time_limit: ms(1500), answer });
+    async { given.await.unwrap().map(|told| told.status.position()) }
+}
+
+#[test]
+fn a_member_gets_no_position_of_a_standby_from_before_its_request() {
+    for (in_recovery, query_takes, expected) in [(true, 700, Some(2)), (true, 900, None), (false, 900, Some(1))] {
+        paused(async move {
+            let stage = Stage::primary().await;
+            let (postgres, seen) = (ScriptedPostgres::new(), stage.supervisor.clone().recipient());
+            let monitor = PostgresMonitor::new(postgres.clone(), stage.clock.clone(), seen).start();
+            let move_to = |lsn| {
+                let status =
+                    NodeStatus { in_recovery, write_lsn: lsn, receive_lsn: Some(lsn), ..NodeStatus::default() };
+                *postgres.status.borrow_mut() = Ok(status);
+            };
+            move_to(Lsn(1));
+            postgres.status_takes.set(ms(query_takes));
+            let first = ask_position(&monitor);
+            sleep(ms(100)).await;
+            let during_query = [ask_position(&monitor), ask_position(&monitor)];
+            assert_eq!(first.await, Some(Lsn(1)));
+            move_to(Lsn(2));
+            for position in during_query {
+                assert_eq!(position.await, expected.map(Lsn), "{in_recovery} {query_takes}");
+            }
+            assert_eq!(postgres.called(), ["status", "status"]);
+
+            sleep(SECOND).await;
+            postgres.status_takes.set(3600 * SECOND);
+            assert_eq!(ask_position(&monitor).await, (!in_recovery).then_some(Lsn(2)), "frozen");
+            assert_eq!(ask_position(&monitor).await, None, "unresponsive");
+        });
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, Told};
 use crate::actors::monitor::checkup::AskCheckup;
 use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
 use crate::api::ui::history::{Event, History, Latest};
-use crate::api::{Gateway, MemberRequest, Snapshot, Verdict};
+use crate::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{
@@ -169,21 +169,26 @@ impl Gateway for RestGateway {
         &self.clock
     }
 
-    async fn live_status(&self, max_age: Duration, time_limit: Duration) -> Option<Arc<NodeStatus>> {
+    async fn live_status(&self, freshness: Freshness, time_limit: Duration) -> Option<Arc<NodeStatus>> {
         self.snapshot().server.facts.postmaster?;
         let known = self.told().clone();
         // Clients wait for the end of a promotion, so a status from before it is always stale.
         let promoted = matches!(self.snapshot().server.role, Role::Promoted | Role::Primary);
         let outdated = promoted && known.as_ref().is_some_and(|known| known.status.in_recovery);
-        let max_age = if outdated { Duration::ZERO } else { max_age };
-        if let Some(known) = known.as_ref().filter(|known| known.is_fresh(self.clock.mono(), max_age)) {
+        let freshness = match freshness {
+            Freshness::Recent(_) if outdated => Freshness::Recent(Duration::ZERO),
+            other => other,
+        };
+        if let Some(known) = known.as_ref().filter(|known| known.is_fresh(self.clock.mono(), freshness)) {
             return Some(Arc::clone(&known.status));
         }
         let (answer, status) = oneshot::channel();
-        self.lines().status.do_send(AskStatus { max_age, time_limit, answer });
+        self.lines().status.do_send(AskStatus { freshness, time_limit, answer });
         let answer = within(time_limit + STATUS_SLACK, status).await;
         let mut unresponsive_at = self.unresponsive_at.lock().unwrap_or_else(PoisonError::into_inner);
         match answer {
+            // Its timeout does not show whether health checks should count the server as unresponsive.
+            Some(told) if freshness == Freshness::Current => told.map(|told| told.status),
             Some(told) => {
                 *unresponsive_at = told.is_none().then(|| self.clock.mono());
                 self.told().clone_from(&told);
@@ -193,7 +198,8 @@ impl Gateway for RestGateway {
             None => {
                 let (snapshot, now) = (self.snapshot(), self.clock.mono());
                 let fresh = |at| now.since(at) < snapshot.settings.global.ttl && Some(at) > *unresponsive_at;
-                snapshot.status.as_ref().filter(|(_, at)| fresh(*at)).map(|(status, _)| status.clone())
+                let (status, at) = snapshot.status.as_ref()?;
+                (fresh(*at) && freshness.accepts_earlier(status)).then(|| Arc::clone(status))
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::actors::testing::stage::{SECOND, paused};
-use crate::api::{Snapshot, Verdict};
+use crate::api::{Freshness, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::{Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision};
 use crate::dcs::{DcsError, FailoverRequest};
@@ -47,7 +47,7 @@ impl Gateway for Nobody {
     fn clock(&self) -> &Clock {
         &self.0
     }
-    async fn live_status(&self, _: Duration, _: Duration) -> Option<Arc<NodeStatus>> {
+    async fn live_status(&self, _: Freshness, _: Duration) -> Option<Arc<NodeStatus>> {
         None
     }
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {

@@ -34,7 +34,7 @@ use super::call::{self, Body, Target};
 use super::tls::Secured;
 use super::ui::collect::Collector;
 use super::ui::origin;
-use super::{Facts, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
+use super::{Facts, Freshness, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
 use crate::cluster::WorkerEvent;
 use crate::config::settings::RestApi;
 use crate::ha::{Answer, AnswerKind, Request};
@@ -45,18 +45,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use table::Route;
 
-/// How current the server's status in a response has to be.
+/// How a response gets the server's status.
 #[derive(Clone, Copy)]
-struct Freshness {
-    /// A status younger than this is reused.
-    max_age: Duration,
-    /// Maximum wait for a new one, so that a frozen PostgreSQL does not delay the response.
+struct StatusPolicy {
+    freshness: Freshness,
+    /// Maximum wait for a query, so that a frozen PostgreSQL does not delay the response.
     timeout: Duration,
 }
 
-const HEALTH_CHECK: Freshness = Freshness { max_age: Duration::from_millis(250), timeout: Duration::from_millis(30) };
-/// A member compares WAL positions in the leader race, and allows 2 s. A reused status can be from before the last commits.
-const MEMBER: Freshness = Freshness { max_age: Duration::ZERO, timeout: Duration::from_millis(500) };
+const HEALTH_CHECK: StatusPolicy =
+    StatusPolicy { freshness: Freshness::Recent(Duration::from_millis(250)), timeout: Duration::from_millis(30) };
+/// A member compares WAL positions in the leader race, and waits 2 s for the response.
+const MEMBER: StatusPolicy = StatusPolicy { freshness: Freshness::Current, timeout: Duration::from_millis(1500) };
 /// Margin for a gateway that exceeds its own timeout.
 const GATEWAY_SLACK: Duration = Duration::from_millis(10);
 /// Maximum wait for the coordinator to accept a request that needs no work.
@@ -162,7 +162,7 @@ impl Call<'_> {
             Route::Liveness => Ok(Reply::bare(health::liveness(&self.snapshot, self.now()))),
             Route::Readiness => Ok(self.readiness().await),
             Route::Status => {
-                let facts = self.facts(self.freshness()).await;
+                let facts = self.facts(self.status_policy()).await;
                 let progress = self.app.gateway.progress();
                 let (guard, newest_timeline) = (facts.snapshot.guard, facts.newest_on_disk());
                 let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
@@ -234,7 +234,7 @@ impl Call<'_> {
     }
 
     /// Both implementations of the agent send this `User-Agent` prefix.
-    fn freshness(&self) -> Freshness {
+    fn status_policy(&self) -> StatusPolicy {
         let agent = self.request.headers().get(header::USER_AGENT);
         let is_member = agent.is_some_and(|name| name.as_bytes().starts_with(b"Patroni/"));
         if is_member { MEMBER } else { HEALTH_CHECK }
@@ -245,12 +245,12 @@ impl Call<'_> {
     }
 
     /// The agent's state, including the server's status if it responds in time.
-    async fn facts(&self, Freshness { max_age, timeout }: Freshness) -> Facts {
+    async fn facts(&self, StatusPolicy { freshness, timeout }: StatusPolicy) -> Facts {
         let gateway = &self.app.gateway;
         let server = &self.snapshot.server;
         let status = if facts::may_answer(server.state) {
             let time_limit = facts::status_timeout(timeout, server.state, self.now().since(server.state_since));
-            let answer = gateway.live_status(max_age, time_limit);
+            let answer = gateway.live_status(freshness, time_limit);
             tokio::time::timeout(time_limit + GATEWAY_SLACK, answer).await.unwrap_or_default()
         } else {
             None

@@ -1,10 +1,10 @@
 //! Requests that concern another cluster: POST /probe, and the checks before a switch to or from it.
 
 use super::{Call, Refusal, refusal};
-use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
+use crate::api::{Freshness, Reply};
 use crate::cluster::operation::{OtherCluster, Side, abridged};
 use crate::cluster::{Cluster, ServerProbe};
 use crate::config::StandbyCluster;
@@ -61,7 +61,7 @@ pub(super) async fn check(call: &Call<'_>, cluster: &Cluster, wish: &SwitchWish)
     }
     let servers = wish.other.servers.iter().map(|server| (server.host.clone(), server.port)).collect();
     let probes = probe_all(call, servers).await?;
-    let status = call.app.gateway.live_status(Duration::ZERO, STATUS_TIMEOUT).await;
+    let status = call.app.gateway.live_status(Freshness::Recent(Duration::ZERO), STATUS_TIMEOUT).await;
     let evidence = Evidence {
         system_id: cluster.initialize.as_deref(),
         status: status.as_deref(),
@@ -94,6 +94,6 @@ pub async fn probe(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
         return Err(refusal(400, format!("at most {} hosts can be probed", ServerProbe::LIMIT)));
     }
     let servers = probe_all(call, servers).await?;
-    let status = call.app.gateway.live_status(Duration::ZERO, STATUS_TIMEOUT).await;
+    let status = call.app.gateway.live_status(Freshness::Recent(Duration::ZERO), STATUS_TIMEOUT).await;
     Ok(Reply::json(200, &json!({"position": status.map(|status| status.position()), "servers": servers})))
 }

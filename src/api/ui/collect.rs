@@ -2,7 +2,7 @@
 
 use super::cache::{Cache, Timing};
 use super::{origin, overview};
-use crate::api::{Facts, Gateway, MemberRequest, facts, status};
+use crate::api::{Facts, Freshness, Gateway, MemberRequest, facts, status};
 use crate::cluster::{Cluster, Groups, Member};
 use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
@@ -216,7 +216,7 @@ async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, question: Qu
 pub async fn own_status(gateway: &dyn Gateway) -> Value {
     let mut server = None;
     if facts::may_answer(gateway.snapshot().server.state) {
-        let answer = gateway.live_status(SERVER_AGE, SERVER_TIMEOUT);
+        let answer = gateway.live_status(Freshness::Recent(SERVER_AGE), SERVER_TIMEOUT);
         server = tokio::time::timeout(SERVER_TIMEOUT * 2, answer).await.unwrap_or_default();
     }
     let facts =

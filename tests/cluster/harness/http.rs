@@ -33,11 +33,23 @@ pub fn request_at(
     body: Option<&Value>,
     time_limit: Duration,
 ) -> Option<Reply> {
+    request_with_headers(address, method, path, "", body, time_limit)
+}
+
+/// Like [`request_at`]. Each line of `headers` ends with CRLF.
+pub fn request_with_headers(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: Option<&Value>,
+    time_limit: Duration,
+) -> Option<Reply> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
     stream.set_read_timeout(Some(time_limit)).ok()?;
     let body = body.map(Value::to_string).unwrap_or_default();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     stream.write_all(head.as_bytes()).ok()?;

@@ -1,6 +1,6 @@
 //! A member: its configuration, its agent, its PostgreSQL.
 
-use super::http::{Reply, request};
+use super::http::{Reply, request, request_with_headers};
 use super::process::{self, Program, as_postgres, free_ports, give_to_postgres, pg_bin};
 use super::{Cluster, wait_for};
 use serde_json::{Value, json};
@@ -195,6 +195,12 @@ impl Node {
     /// The status code is 0 if there is no response.
     pub fn get(&self, path: &str) -> Reply {
         request(self.api_port, "GET", path, None).unwrap_or(Reply { code: 0, body: String::new() })
+    }
+
+    /// GET /patroni, as another member sends it in an election.
+    pub fn poll(&self) -> Value {
+        let (address, timeout) = (([127, 0, 0, 1], self.api_port).into(), std::time::Duration::from_secs(30));
+        request_with_headers(address, "GET", "/patroni", "User-Agent: Patroni/4.1.5\r\n", None, timeout).unwrap().json()
     }
 
     /// Any method with a JSON body.

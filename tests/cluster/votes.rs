@@ -1,0 +1,81 @@
+//! The WAL positions that standbys report in an election, which can begin a few milliseconds after the last commit.
+
+use super::harness::{Cluster, Node, is_etcd, kill};
+use serde_json::json;
+
+/// `postgres-0` is the primary, and a commit needs one standby.
+fn quorum_cluster(test: &str, count: usize) -> Option<Cluster> {
+    let cluster = Cluster::with_members(test, count)?;
+    let config = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
+    cluster.nodes[0].sql("CREATE TABLE t (lsn pg_lsn)").unwrap();
+    assert_eq!(cluster.nodes[0].send("PATCH", "/config", &config).code, 200);
+    cluster.wait("the quorum", 30, || {
+        let listed = cluster.nodes[0].sql("SELECT count(*) + 1 FROM pg_stat_replication WHERE sync_state = 'quorum'");
+        listed == Ok(count.to_string()) && cluster.nodes[1..].iter().all(|node| node.get("/quorum").code == 200)
+    });
+    Some(cluster)
+}
+
+/// Commits a row, and returns the WAL position before it.
+fn commit(primary: &Node) -> u64 {
+    let insert = "INSERT INTO t VALUES (pg_current_wal_insert_lsn()) RETURNING lsn - '0/0'";
+    primary.sql(insert).unwrap().parse().unwrap()
+}
+
+/// Stops the backend that runs the agent's status query. Replication continues.
+fn block_status_query(cluster: &Cluster, node: &Node) -> u32 {
+    let mut pid = None;
+    cluster.wait("the agent's session", 30, || {
+        let found = node.sql("SELECT pid FROM pg_stat_activity WHERE application_name = 'Patroni heartbeat'");
+        pid = found.unwrap().parse().ok();
+        pid.is_some()
+    });
+    kill("STOP", pid.unwrap());
+    pid.unwrap()
+}
+
+#[test]
+fn a_standby_reports_a_position_that_includes_the_last_commit_or_none() {
+    let Some(cluster) = quorum_cluster("votes-position", 2) else { return };
+    let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let reports_a_commit = || {
+        let before = commit(primary);
+        let reported = standby.poll()["xlog"]["received_location"].as_u64();
+        assert!(reported.is_none_or(|reported| reported > before), "{reported:?} <= {before}");
+        reported.is_some()
+    };
+    for _ in 0..3 {
+        let backend = block_status_query(&cluster, standby);
+        reports_a_commit();
+        kill("CONT", backend);
+        for _ in 0..3 {
+            // A health check fills the cache.
+            cluster.wait("a position", 30, || standby.get("/replica").code == 200 && reports_a_commit());
+        }
+    }
+}
+
+#[test]
+fn a_slow_standby_does_not_vote_for_a_candidate_that_lacks_its_commits() {
+    // Another DCS can store more than the lock in the leader key, which the test deletes.
+    let Some(mut cluster) = is_etcd().then(|| quorum_cluster("votes-failover", 3)).flatten() else { return };
+    let sender = cluster.nodes[0].sql("SELECT pid FROM pg_stat_replication WHERE application_name = 'postgres-2'");
+    let sender = sender.unwrap().parse().unwrap();
+    // No cycle may publish the commit or find the blocked query before the election.
+    let config = json!({"ttl": 60, "loop_wait": 20});
+    assert_eq!(cluster.nodes[0].send("PATCH", "/config", &config).code, 200);
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.nodes[0].agent.signal("STOP");
+    kill("STOP", sender);
+    let backend = block_status_query(&cluster, &cluster.nodes[1]);
+    commit(&cluster.nodes[0]);
+    cluster.nodes[0].kill_postmaster();
+    kill("KILL", sender);
+    cluster.nodes[0].kill_agent();
+    cluster.store.delete(&format!("/service/{}/leader", cluster.scope));
+
+    cluster.wait("a new leader", 90, || cluster.leader().is_some_and(|leader| leader != 0));
+    kill("CONT", backend);
+    let new = cluster.wait_other_leader(0, 60);
+    assert_eq!(cluster.nodes[new].sql("SELECT count(*) FROM t").as_deref(), Ok("1"), "{}", cluster.logs());
+}
