@@ -1,7 +1,9 @@
 //! The WAL positions that standbys report in an election, which can begin a few milliseconds after the last commit.
 
-use super::harness::{Cluster, Node, is_etcd, kill};
+use super::harness::process::{Program, without};
+use super::harness::{Cluster, Node, is_etcd, kill, missing};
 use serde_json::json;
+use std::process::Command;
 
 /// `postgres-0` is the primary, and a commit needs one standby.
 fn quorum_cluster(test: &str, count: usize) -> Option<Cluster> {
@@ -53,6 +55,24 @@ fn a_standby_reports_a_position_that_includes_the_last_commit_or_none() {
             cluster.wait("a position", 30, || standby.get("/replica").code == 200 && reports_a_commit());
         }
     }
+}
+
+#[test]
+fn an_agent_with_a_blocked_main_thread_does_not_report_the_position_of_its_last_cycle() {
+    if let Some(program) = missing(&["strace"]) {
+        without(program);
+        return;
+    }
+    let Some(cluster) = quorum_cluster("votes-agent", 2) else { return };
+    let (standby, trace) = (&cluster.nodes[1], cluster.dir.join("strace.out"));
+    let mut strace = Command::new("strace");
+    strace.args(["-e", "trace=/epoll_p?wait", "-e", "inject=/epoll_p?wait:delay_enter=300000000", "-p"]);
+    strace.arg(standby.agent.pid().to_string());
+    let _strace = Program::start(strace, &trace);
+    cluster.wait("the blocked thread", 30, || std::fs::read_to_string(&trace).unwrap().contains("wait("));
+    let status = standby.poll();
+    assert!(status["state"] == "unknown" && status["xlog"].is_null(), "{status}");
+    assert_eq!(standby.get("/replica").code, 200);
 }
 
 #[test]

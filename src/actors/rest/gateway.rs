@@ -187,7 +187,7 @@ impl Gateway for RestGateway {
         let answer = within(time_limit + STATUS_SLACK, status).await;
         let mut unresponsive_at = self.unresponsive_at.lock().unwrap_or_else(PoisonError::into_inner);
         match answer {
-            // Its timeout does not show whether health checks should count the server as unresponsive.
+            // Not cached: a standby that is too slow for an election can still pass health checks.
             Some(told) if freshness == Freshness::Current => told.map(|told| told.status),
             Some(told) => {
                 *unresponsive_at = told.is_none().then(|| self.clock.mono());
