@@ -5,6 +5,8 @@ import re
 import socket
 import ssl
 import subprocess
+import threading
+import time
 import urllib.request
 
 
@@ -97,11 +99,19 @@ class ZooKeeper(Store):
 
 
 class Raft(Store):
-    """There is no server to query, so the kernel counts what the nodes send over the connections that stay open."""
+    """There is no server to query, so the kernel counts what the nodes send over their connections."""
     unit = 'TCP segments with data'
 
-    def start(self):
-        pass
+    def start(self) -> None:
+        self.segments: dict[str, int] = {}
+        self.lock = threading.Lock()
+        threading.Thread(target=self.sample, daemon=True).start()
+
+    def sample(self) -> None:
+        # Nodes close unused connections, and the kernel discards their counters.
+        while True:
+            self.count()
+            time.sleep(1)
 
     def ready(self):
         return True
@@ -110,9 +120,13 @@ class Raft(Store):
         others = [f'127.0.0.1:222{n}' for n in (1, 2, 3) if n != number]
         return {'self_addr': f'127.0.0.1:222{number}', 'partner_addrs': others, 'data_dir': f'{self.base}/n{number}/raft'}
 
-    def count(self):
-        sockets = subprocess.check_output(['ss', '-tin', 'sport >= :2221 and sport <= :2223'], text=True)
-        return sum(map(int, re.findall(r'data_segs_(?:in|out):(\d+)', sockets)))
+    def count(self) -> int:
+        command = ['ss', '-HOtine', 'state', 'established', 'sport >= :2221 and sport <= :2223']
+        with self.lock:
+            for line in subprocess.check_output(command, text=True).splitlines():
+                cookie = line.split(' sk:')[1].split()[0]
+                self.segments[cookie] = sum(map(int, re.findall(r'data_segs_(?:in|out):(\d+)', line)))
+            return sum(self.segments.values())
 
 
 class Kubernetes(Store):
