@@ -46,6 +46,8 @@ impl Election<'_> {
         refuse(needs_key && !is_forced && !self.cluster.sync.matches(&peer.name, true), Obstacle::NotSynchronous)?;
         let confirmed = self.confirmed().filter(|_| !is_planned);
         self.has_reached(entry, confirmed)?;
+        let behind = self.lost_own_wal(entry, all);
+        refuse(behind > 0, Obstacle::LacksConfirmedCommits { behind })?;
         // The former leader can have acknowledged commits without any standby.
         if reached.is_none() && (confirmed.is_none() || self.is_former_leader(&peer.name)) {
             let behind = self.cluster.last_lsn().ahead_of(self.shared_with_leader(entry));
@@ -125,11 +127,31 @@ impl Election<'_> {
         refuse(behind > 0, Obstacle::LacksConfirmedCommits { behind })
     }
 
+    /// Whether this member is on the timeline that the writer of the `sync` key has reserved but not published.
+    /// That timeline contains all acknowledged commits.
+    pub(super) fn is_on_reserved_timeline(&self, entry: &Entry<'_>) -> bool {
+        let Some(key) = self.cluster.timeline_key().filter(|_| self.mode() != Off) else { return false };
+        key.reserved_by.as_deref().is_some_and(|name| self.cluster.sync.leader_matches(name))
+            && entry.position.is_some_and(|at| matches!(at.branch, Branch::Unpublished(own, _) if own == key.reserved))
+    }
+
+    /// How many bytes the last leader lacks if it was restored to a state before its unpublished promotion.
+    fn lost_own_wal(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> u64 {
+        if !self.is_former_leader(&entry.peer.name) || self.is_on_reserved_timeline(entry) {
+            return 0;
+        }
+        let followers = all.iter().filter(|other| self.is_on_reserved_timeline(other));
+        let ahead = followers.filter(|other| other.compare(entry) == Some(Ordering::Greater));
+        ahead.map(|other| other.peer.position.ahead_of(entry.peer.position)).max().unwrap_or(0)
+    }
+
     /// The members of the `sync` key that are proven to have no commit that `entry` lacks. Ineligible members vote too.
     pub(super) fn votes<'e>(&self, entry: &'e Entry<'e>, all: &'e [Entry<'e>]) -> impl Iterator<Item = &'e Entry<'e>> {
         let has_no_more = move |voter: &Entry<'_>| {
             let peer = voter.peer;
-            let is_exact = !peer.replays_own_wal && !self.may_be_on_newer_timeline(voter, entry);
+            let is_exact = !peer.replays_own_wal
+                && !self.may_be_on_newer_timeline(voter, entry)
+                && self.lost_own_wal(voter, all) == 0;
             let is_contained = voter.shares_history(entry) && voter.compare(entry) != Some(Ordering::Greater);
             // A standby that an upgrade keeps on the old version has confirmed no commit of the new one.
             let is_kept = !peer.reachable && self.cluster.kept_version(&peer.name).is_some();

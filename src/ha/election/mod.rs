@@ -109,8 +109,11 @@ pub fn elect(election: &Election<'_>) -> ElectionResult {
     let mut verdicts: Vec<Verdict> = entries.iter().map(|entry| election.eligibility(entry, &entries)).collect();
     let choice = election.choose(&entries, &mut verdicts);
     let candidate = |(entry, verdict): (&Entry<'_>, Verdict)| {
-        // An eligible member stays on its history: on another one it would discard WAL that it has not replayed yet.
-        let may_follow = |other: &Entry<'_>| verdict != Verdict::Eligible || other.shares_history(entry);
+        // On another history a member discards WAL that it has not replayed yet, so an eligible one changes only to
+        // the last leader's.
+        let may_follow = |other: &Entry<'_>| {
+            verdict != Verdict::Eligible || other.shares_history(entry) || election.is_on_reserved_timeline(other)
+        };
         let is_ahead = |other: &&Entry<'_>| other.compare(entry) == Some(Ordering::Greater);
         let is_usable = |other: &&Entry<'_>| !other.is_primary() && !election.may_exceed_switch_point(other);
         let sources = entries.iter().filter(is_ahead).filter(is_usable).filter(|other| may_follow(other));

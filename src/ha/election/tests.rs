@@ -233,3 +233,44 @@ fn a_member_with_a_full_disk_waits_one_ttl_for_another_to_catch_up() {
         assert_eq!(result.candidate("c").unwrap().source.as_deref(), (lsn < OPTIME).then_some("b"));
     }
 }
+
+/// `a` wrote the `sync` key, and `reserved_by` has reserved timeline 3.
+fn after_reservation(
+    mode: SynchronousMode,
+    standbys: &[&str],
+    reserved_by: &str,
+    states: [State; 3],
+) -> ElectionResult {
+    let mut cluster = cluster(Some((standbys, 0)));
+    cluster.timeline_state.reserved = Timeline(3);
+    cluster.timeline_state.reserved_by = Some(reserved_by.to_owned());
+    let global = Global { synchronous_mode: mode, ..Global::default() };
+    let answers: Vec<_> = states.iter().zip(NAMES).map(|(state, name)| state.answer(name)).collect();
+    let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: Duration::ZERO };
+    elect(&Election { cluster: &cluster, global: &global, answers: &answers, request: None, occasion })
+}
+
+#[test]
+fn a_leader_that_has_lost_its_unpublished_timeline_neither_votes_nor_leads_until_it_has_caught_up() {
+    for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
+        let with = |a, c| after_reservation(mode, &[], "a", [a, State::At(OPTIME), c]);
+        let result = with(State::At(CONFIRMED), State::Unpublished);
+        assert_eq!(result.choice, Choice::Nobody, "{result:#?}");
+        assert_eq!(result.candidate("a").unwrap().source.as_deref(), Some("c"));
+        assert_eq!(with(State::Unpublished, State::Unpublished).winners()[0], "a");
+        // A reservation alone does not show that the promotion took place.
+        assert_eq!(with(State::At(OPTIME), State::Unreachable).winners()[0], "a");
+    }
+}
+
+#[test]
+fn the_winner_catches_up_on_an_unpublished_timeline_only_if_the_last_leader_began_it() {
+    for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
+        for (reserved_by, source) in [("a", Some("c")), ("c", None)] {
+            let states = [State::Unreachable, State::At(CONFIRMED), State::Unpublished];
+            let result = after_reservation(mode, &["b"], reserved_by, states);
+            assert_eq!(result.winners(), ["b"]);
+            assert_eq!(result.candidate("b").unwrap().source.as_deref(), source);
+        }
+    }
+}
