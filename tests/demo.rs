@@ -155,6 +155,11 @@ fn a_cluster_starts_and_is_cleaned_up() {
     assert_eq!(sql(leaders[0], "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"), "1");
     let messages = demo.errors();
     assert!(messages.lines().next().is_some_and(|line| line.ends_with("/ui")), "the page comes first: {messages}");
+    let mut files = std::fs::read_dir(&demo.tmp).unwrap().map(|entry| entry.unwrap().path().join("patronictl"));
+    let mut query = Command::new(files.find(|file| file.exists()).unwrap());
+    query.args(["query", "-c", "SELECT current_user"]).env_remove("PGUSER");
+    let (code, output) = process::run(query);
+    assert_eq!((code, output.trim()), (0, "current_user\npostgres"));
     demo.stop();
     assert_eq!(demo.lines.iter().count(), 0, "one line and no more");
 }

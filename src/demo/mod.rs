@@ -178,7 +178,9 @@ fn patronictl(program: &Path, workspace: &Workspace, plan: &Plan) -> Result<Stri
     let words = [tool.to_string_lossy(), "-c".into(), config.to_string_lossy()];
     let words = words.iter().map(|word| shlex::try_quote(word)).collect::<Result<Vec<_>, _>>();
     let words = words.map_err(|error| DemoError::File(config.clone(), io::Error::other(error)))?;
-    let script = workspace.write_script(name, &format!("#!/bin/sh\nexec {} \"$@\"\n", words.join(" ")))?;
+    // `query` would otherwise connect as the operating system's user, which has no role.
+    let text = format!("#!/bin/sh\nexport PGUSER=\"${{PGUSER:-postgres}}\"\nexec {} \"$@\"\n", words.join(" "));
+    let script = workspace.write_script(name, &text)?;
     Ok(script.display().to_string())
 }
 
