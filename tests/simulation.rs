@@ -205,7 +205,8 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     let hours = number("PATRONI_SIM_HOURS").unwrap_or(DEFAULT_HOURS) / divisor;
     let lives = (hours * 3600).div_ceil(LIFE.as_secs());
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    let first = number("PATRONI_SIM_FROM").unwrap_or(0).min(lives);
+    let first = number("PATRONI_SIM_FROM").unwrap_or(0);
+    let end = first + lives;
     let (next, failed) = (AtomicU64::new(first), std::sync::Mutex::new(Vec::new()));
     let totals = std::sync::Mutex::new(Totals::default());
     std::thread::scope(|scope| {
@@ -213,7 +214,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= lives || !failed.lock().unwrap().is_empty() {
+                    if seed >= end || !failed.lock().unwrap().is_empty() {
                         return;
                     }
                     let outcome = life(options(seed, LIFE));
@@ -227,7 +228,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     });
     let failed = failed.into_inner().unwrap();
     let totals = totals.into_inner().unwrap();
-    let tried = next.into_inner().min(lives) - first;
+    let tried = next.into_inner().min(end) - first;
     println!("{} of {hours} cluster-hours: {totals:?}", tried * LIFE.as_secs() / 3600);
     if let Some((seed, outcome)) = failed.first() {
         panic!("{}", report(*seed, outcome));
