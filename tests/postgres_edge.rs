@@ -197,6 +197,11 @@ fn a_server_lives_and_is_adopted() {
         assert!(point.release < point.checkpoint, "WAL is switched before the last checkpoint: {point:?}");
         let end = member.server.record_end(Timeline(1), point.checkpoint).await.unwrap();
         assert!(end > point.checkpoint);
+        for (lsn, expected) in [(end.0, true), (end.0 + 8, false), (end.0 + 9000, false), (end.0 + (1 << 30), false)] {
+            assert_eq!(member.server.wal_reaches(Timeline(1), Lsn(lsn)).await, Ok(expected), "{lsn:X}");
+        }
+        let after_switch = Lsn(end.0 - end.0 % (16 << 20));
+        assert_eq!(member.server.wal_reaches(Timeline(1), after_switch).await, Ok(true));
         member.server.remove_data().await.unwrap();
         let facts = member.server.look().await;
         assert_eq!((facts.data_dir, facts.newest_timeline), (DataDir::Empty, Some(Timeline(0))));

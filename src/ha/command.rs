@@ -149,6 +149,11 @@ pub enum Command {
         /// The start of the record.
         lsn: Lsn,
     },
+    /// Check whether the WAL of the stopped server reaches this position. [`Outcome::WalReaches`].
+    CheckOwnWal {
+        timeline: Timeline,
+        lsn: Lsn,
+    },
     /// Read the local history file of this timeline. Its last line gets the file's modification time and this member's
     /// name. [`Outcome::History`].
     ReadHistory(Timeline),
@@ -237,6 +242,7 @@ pub enum Outcome {
     /// The server has the same history and is ahead of the local standby. `true`: it has removed the WAL that the
     /// standby needs next.
     WalRemoved(bool),
+    WalReaches(bool),
     Archiving(bool),
     /// The new revision of the key.
     Written(Revision),

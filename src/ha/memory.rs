@@ -68,6 +68,9 @@ pub struct Memory {
     /// Promotions that were started under the current lock and have not led to a running primary.
     #[serde(default)]
     pub promotion_attempts: u32,
+    /// The server has been down since this member last won an election, began a promotion or ran as a primary.
+    #[serde(default)]
+    pub was_down: bool,
     /// The `pre_promote` script failed, so the lock must be released.
     pub pre_promote_failed: bool,
     /// Until when the leader race waits for other members to reappear in the DCS. Set once, at this process's first

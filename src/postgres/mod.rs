@@ -328,6 +328,9 @@ pub trait PostgresControl {
     /// The end of the record that starts at `lsn`, according to pg_waldump.
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError>;
 
+    /// Whether the stopped server's WAL reaches a position after its last checkpoint.
+    async fn wal_reaches(&self, timeline: Timeline, lsn: Lsn) -> Result<bool, PgError>;
+
     /// The server's history file of this timeline.
     async fn history(&self, timeline: Timeline) -> Result<History, PgError>;
 

@@ -427,6 +427,10 @@ impl PostgresControl for Server {
         waldump::record_end(&self.instance, timeline, lsn).await
     }
 
+    async fn wal_reaches(&self, timeline: Timeline, lsn: Lsn) -> Result<bool, PgError> {
+        self.timeline_files.reaches(timeline, lsn).await
+    }
+
     async fn history(&self, timeline: Timeline) -> Result<History, PgError> {
         history::read(&self.instance, timeline)
     }

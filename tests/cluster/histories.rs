@@ -1,6 +1,8 @@
 //! Sequences of faults: no acknowledged commit is lost, there is one primary, and `pg_rewind` repairs the cluster.
 
-use super::harness::{Cluster, Node, NodeOptions, is_etcd, kill, shell};
+mod snapshots;
+
+use super::harness::{Cluster, Node, NodeOptions, kill, shell};
 use patroni::types::Lsn;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -213,64 +215,6 @@ fn the_first_commit_after_a_restart_of_the_primary_is_synchronous() {
     }
     lose(&mut cluster, A);
     expect_takeover(&cluster, A, "a:5 first:1");
-}
-
-fn take_snapshot(cluster: &Cluster, node: usize) {
-    let data = cluster.nodes[node].data_dir.display().to_string();
-    signal_server(&cluster.nodes[node], "STOP");
-    let copied = shell(&cluster.dir, &format!("cp -a {data} snapshot && rm snapshot/postmaster.pid"));
-    signal_server(&cluster.nodes[node], "CONT");
-    assert_eq!(copied, (0, String::new()));
-}
-
-fn restore_snapshot(cluster: &Cluster, node: usize) {
-    let data = cluster.nodes[node].data_dir.display();
-    assert_eq!(shell(&cluster.dir, &format!("rm -r {data} && mv snapshot {data}")), (0, String::new()));
-}
-
-#[test]
-fn a_synchronous_standby_restored_from_a_snapshot_does_not_lead_without_confirmed_commits() {
-    let Some(mut cluster) = start("snapshot", 3, synchronous()) else { return };
-    take_snapshot(&cluster, B);
-    insert(&cluster.nodes[A], "a", 2000);
-    wait_rows(&cluster, C, "a:2000 first:1");
-    wait_synchronous(&cluster, A, B);
-    wait_published(&cluster, A, "/confirmed/lsn");
-    // A must not have time to choose another synchronous standby.
-    cluster.nodes[A].agent.signal("STOP");
-    lose(&mut cluster, B);
-    lose(&mut cluster, A);
-    restore_snapshot(&cluster, B);
-    cluster.nodes[B].start();
-    expect_takeover(&cluster, A, "a:2000 first:1");
-}
-
-#[test]
-fn a_leader_restored_to_before_its_unpublished_promotion_gets_its_commits_from_a_standby() {
-    let Some(mut cluster) = is_etcd().then(|| start("own-timeline", 3, synchronous())).flatten() else { return };
-    wait_published(&cluster, A, "/confirmed/lsn");
-    let status = key(&cluster, "status");
-    take_snapshot(&cluster, B);
-    lose(&mut cluster, A);
-    assert_eq!(expect_takeover(&cluster, A, "first:1"), B);
-    insert(&cluster.nodes[B], "b", 100);
-    wait_rows(&cluster, C, "b:100 first:1");
-    cluster.nodes[C].kill_agent();
-    lose(&mut cluster, B);
-    restore_snapshot(&cluster, B);
-
-    // The keys as a DCS outage leaves them if it begins during the promotion.
-    let path = |name: &str| format!("/service/{}/{name}", cluster.scope);
-    let timeline = json!({"system_id": cluster.key("initialize"), "reserved": 2, "reserved_by": "postgres-1"});
-    for (name, value) in [("status", status), ("timeline", timeline), ("sync", json!({"leader": "postgres-1"}))] {
-        assert!(cluster.store.put(&path(name), &value.to_string()));
-    }
-    cluster.store.delete(&path("history"));
-    cluster.store.delete(&path("leader"));
-    cluster.nodes[C].start();
-    cluster.wait("the standby", 30, || cluster.nodes[C].get("/health").code == 200);
-    cluster.nodes[B].start();
-    expect_takeover(&cluster, A, "b:100 first:1");
 }
 
 #[test]

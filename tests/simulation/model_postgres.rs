@@ -1,6 +1,7 @@
 //! `PostgresControl` over a model server of the world.
 
 use super::server::{Server, Source};
+use super::wal::Position;
 use super::world::World;
 use async_trait::async_trait;
 use patroni::cluster::{
@@ -361,6 +362,16 @@ impl PostgresControl for ModelPostgres {
     async fn record_end(&self, _: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {
         self.disk().await;
         Ok(Lsn(lsn.0 + CHECKPOINT_RECORD))
+    }
+
+    async fn wal_reaches(&self, timeline: Timeline, lsn: Lsn) -> Result<bool, PgError> {
+        self.disk().await;
+        let inner = self.world.lock();
+        let end = inner.nodes[self.node].server.end().ok_or_else(refused)?;
+        Ok(inner
+            .wal
+            .ancestor(end.branch, timeline)
+            .is_some_and(|branch| inner.wal.contains(end, Position { branch, lsn })))
     }
 
     async fn history(&self, timeline: Timeline) -> Result<History, PgError> {

@@ -66,6 +66,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::ProbeServer(_)
         | Command::ProbeWal { .. }
         | Command::QueryCheckpointEnd { .. }
+        | Command::CheckOwnWal { .. }
         | Command::ReadHistory(_)
         | Command::RunTask(_)
         | Command::PausePools
@@ -98,7 +99,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::DeleteSync(_) => one_try(global),
         Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::ReadOperation { .. } => PEER_BUDGET,
         Command::CallFailsafe { .. } => FAILSAFE_BUDGET,
-        Command::QueryLeader(_) | Command::QueryCheckpointEnd { .. } => LONG_STEP_BUDGET,
+        Command::QueryLeader(_) | Command::QueryCheckpointEnd { .. } | Command::CheckOwnWal { .. } => LONG_STEP_BUDGET,
         Command::StartJob(_)
         | Command::CancelJob
         | Command::SetRole(_)

@@ -61,6 +61,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             answer(control.wal_is_removed(&upstream, from).await, Outcome::WalRemoved)
         }
         Command::QueryCheckpointEnd { timeline, lsn } => answer(control.record_end(timeline, lsn).await, Outcome::Lsn),
+        Command::CheckOwnWal { timeline, lsn } => answer(control.wal_reaches(timeline, lsn).await, Outcome::WalReaches),
         Command::ReadHistory(timeline) => answer(control.history(timeline).await, Outcome::History),
         Command::QueryArchiving => Outcome::Archiving(control.archives().await),
         Command::PausePools => {

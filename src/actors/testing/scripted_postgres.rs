@@ -414,6 +414,10 @@ impl PostgresControl for ScriptedPostgres {
         Ok(Lsn(lsn.0 + 120))
     }
 
+    async fn wal_reaches(&self, _: Timeline, _: Lsn) -> Result<bool, PgError> {
+        Ok(true)
+    }
+
     async fn history(&self, _: Timeline) -> Result<History, PgError> {
         Ok(History::default())
     }

@@ -218,10 +218,14 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
     Ok(Some(refused.unwrap_or(Rule::Rewinding(name))))
 }
 
-/// Starts crash recovery in single-user mode if it is useful, once per outage.
+/// Crash recovery in single-user mode runs once per outage, before an election or pg_rewind.
+pub(super) fn is_crash_recovery_due(cycle: &Cycle<'_>) -> bool {
+    cycle.memory.crash_recovery.is_none() && (cycle.facts.unlocked || cycle.facts.can_rewind)
+}
+
+/// Starts crash recovery in single-user mode if it is due.
 pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> Maybe {
-    let of_use = cycle.facts.unlocked || cycle.facts.can_rewind;
-    if cycle.memory.crash_recovery.is_some() || !of_use {
+    if !is_crash_recovery_due(cycle) {
         return Ok(None);
     }
     let refused = cycle.start("doing crash recovery in a single user mode", Job::CrashRecovery)?.err();

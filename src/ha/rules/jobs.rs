@@ -33,6 +33,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     super::missing_wal::bookkeeping(cycle);
     super::wal_stall::bookkeeping(cycle);
     super::promotion::bookkeeping(cycle);
+    super::restored::bookkeeping(cycle);
     requests::settle(cycle);
     Ok(None)
 }

@@ -1,8 +1,8 @@
 //! The cycle of the member that holds the leader lock.
 
 use super::{
-    candidates, demote, diverged, failover, failsafe, full_disk, history, promotion, replica, retention, slots,
-    sync_primary, timelines, unresponsive, wal_stall,
+    candidates, demote, diverged, failover, failsafe, full_disk, history, promotion, replica, restored, retention,
+    slots, sync_primary, timelines, unresponsive, wal_stall,
 };
 use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
@@ -39,7 +39,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return lead_standby_cluster(cycle).map(Some);
     }
     if cycle.role != Role::Promoted
-        && let Some(rule) = candidates::check_own_data(cycle)?
+        && let Some(rule) = restored::check_lock_holder(cycle)?
     {
         return Ok(Some(rule));
     }
@@ -165,6 +165,7 @@ fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
         cycle.memory.last_timeline = None;
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.recovering = false;
+        cycle.memory.was_down = false;
         // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
         cycle.memory.pre_promote_failed = false;
     }

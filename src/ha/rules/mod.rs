@@ -27,6 +27,7 @@ mod recover;
 mod replica;
 mod requests;
 mod restart;
+mod restored;
 mod retention;
 mod silent;
 mod slots;

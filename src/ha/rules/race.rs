@@ -219,6 +219,7 @@ fn stand_back(cycle: &mut Cycle<'_>, source: Option<Upstream>) -> Step {
 }
 
 fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
+    cycle.memory.was_down = false;
     failsafe::end(cycle);
     settle_request(cycle);
     if cycle.in_standby_cluster() {

@@ -1,6 +1,6 @@
 //! Starts a server that is down.
 
-use super::{candidates, demote, diverged, new_leader};
+use super::{candidates, demote, diverged, new_leader, restored};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -116,6 +116,17 @@ fn clean_up(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.info(
             "Skipping single-user crash recovery because backup_label exists; PostgreSQL will handle it during normal startup",
         );
+        return Ok(None);
+    }
+    // Single-user mode writes WAL and ends in the next segment. A restored primary would then seem to be ahead of its
+    // standbys, and could neither stream the missing WAL nor be rewound.
+    if diverged::is_crash_recovery_due(cycle)
+        && let Some(lsn) = restored::missing_position(cycle)?
+    {
+        cycle.warn(format!(
+            "Skipping single-user crash recovery because the local WAL ends before {lsn}, which a standby had \
+             received. The data directory was probably restored to an older state"
+        ));
         return Ok(None);
     }
     diverged::crash_recovery(cycle)

@@ -28,6 +28,7 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) own_status: Option<NodeStatus>,
     pub(in crate::ha) leader_point: Option<Outcome>,
     pub(in crate::ha) checkpoint_end: Option<u64>,
+    pub(in crate::ha) wal_end: Option<u64>,
     pub(in crate::ha) history: Option<History>,
     pub(in crate::ha) slots: Vec<(String, Option<Lsn>, bool)>,
     pub(in crate::ha) write_sync: Option<Outcome>,
@@ -147,6 +148,9 @@ impl World {
             }
             Command::QueryCheckpointEnd { .. } => {
                 self.checkpoint_end.map_or_else(|| Outcome::Failed("no".to_owned()), |l| Outcome::Lsn(Lsn(l)))
+            }
+            Command::CheckOwnWal { lsn, .. } => {
+                self.wal_end.map_or_else(|| Outcome::Failed("no".to_owned()), |end| Outcome::WalReaches(end >= lsn.0))
             }
             Command::ReadHistory(_) => {
                 self.history.clone().map_or_else(|| Outcome::Failed("no".to_owned()), Outcome::History)

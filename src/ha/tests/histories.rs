@@ -8,15 +8,15 @@ use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, Outcome, View};
 use crate::types::{Lsn, Timeline};
 
-const WON: &str = "promoted self to leader by acquiring session lock";
-const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
-const PROMOTED: &str = "promoted self to leader because I had the session lock";
+pub(super) const WON: &str = "promoted self to leader by acquiring session lock";
+pub(super) const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
+pub(super) const PROMOTED: &str = "promoted self to leader because I had the session lock";
 
 fn cluster() -> View {
     view().member("b", 1000).member("c", 1000)
 }
 
-fn reserved(view: View, number: u32, by: Option<&str>) -> View {
+pub(super) fn reserved(view: View, number: u32, by: Option<&str>) -> View {
     view.cluster_with(|c| {
         let state = &mut c.timeline_state;
         (state.revision, state.system_id) = (Some(Revision(4)), SYSTEM_ID.to_string());
@@ -64,7 +64,7 @@ fn promoted_to(course: &Course) -> Option<u32> {
     }
 }
 
-fn synchronous(mode: SynchronousMode, confirmed: u64, optime: u64) -> View {
+pub(super) fn synchronous(mode: SynchronousMode, confirmed: u64, optime: u64) -> View {
     let standbys: &[&str] = if mode == On { &["a"] } else { &["a", "c"] };
     key(cluster(), "b", u32::from(mode == Quorum), standbys).change(|v| v.global.synchronous_mode = mode).cluster_with(
         |c| {

@@ -14,6 +14,7 @@ mod properties;
 mod publish;
 mod race;
 mod requests;
+mod restored;
 mod returning;
 mod sites;
 mod slots;

@@ -271,6 +271,7 @@ fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
             .to_vec(),
         Command::QueryArchiving => vec![Outcome::Archiving(true), Outcome::Archiving(false)],
         Command::QueryCheckpointEnd { .. } => vec![Outcome::Lsn(Lsn(2000)), Outcome::Lsn(Lsn(1))],
+        Command::CheckOwnWal { .. } => vec![Outcome::WalReaches(true), Outcome::WalReaches(false)],
         Command::ReadHistory(_) => {
             let some = view.clone().history(&[(1, 900)]).cluster.ok().and_then(|c| c.history.clone());
             vec![Outcome::History(History::default()), Outcome::History(some.as_deref().cloned().unwrap_or_default())]

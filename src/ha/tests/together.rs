@@ -123,6 +123,7 @@ impl World3 {
                 | Command::SetRole(_)
                 | Command::ReloadRecovery { .. }
                 | Command::QueryCheckpointEnd { .. }
+                | Command::CheckOwnWal { .. }
                 | Command::ReadHistory(_)
         );
         if of_store && !self.up {

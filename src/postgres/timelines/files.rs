@@ -1,15 +1,15 @@
-//! Writes and removes placeholders and the identity file. The work runs in order on another thread.
+//! The files of a timeline: placeholders, the identity file and WAL. The work runs in order on another thread.
 
 use super::first_record::Layout;
 use super::identity::{self, Stored};
-use super::placeholders;
+use super::{extent, placeholders};
 use crate::cluster::{ControlData, TimelineStart};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history::HistoryFiles;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
 use crate::postgres::{PgError, files};
-use crate::types::{Mono, Timeline};
+use crate::types::{Lsn, Mono, Timeline};
 use std::cell::Cell;
 use std::io;
 use std::path::Path;
@@ -130,6 +130,16 @@ impl TimelineFiles {
             _ => Ok(()),
         };
         self.run(work).await.map_err(|reason| PgError::File(format!("could not update {}: {reason}", identity::FILE)))
+    }
+
+    /// Whether the stopped server has the WAL of this timeline up to `lsn`.
+    pub async fn reaches(&self, timeline: Timeline, lsn: Lsn) -> Result<bool, PgError> {
+        let layout = self.control.read().await.as_ref().and_then(layout_in);
+        let work = move |_: &Path, wal_dir: &Path| {
+            let layout = layout.ok_or_else(|| io::Error::other("the size of a segment is unknown"))?;
+            extent::reaches(wal_dir, &layout, timeline, lsn)
+        };
+        self.run(work).await.map_err(|reason| PgError::File(format!("could not read the WAL before {lsn}: {reason}")))
     }
 
     /// Runs `work` with the data directory and the WAL directory, after all earlier work.

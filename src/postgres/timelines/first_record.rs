@@ -6,8 +6,8 @@ use crate::types::{Lsn, Timeline};
 pub const WANTED_BYTES: u64 = 96;
 
 /// `SizeOfXLogShortPHD` and `SizeOfXLogLongPHD`.
-const PAGE_HEADER: u64 = 24;
-const SEGMENT_HEADER: u64 = 40;
+pub(super) const PAGE_HEADER: u64 = 24;
+pub(super) const SEGMENT_HEADER: u64 = 40;
 /// Offsets in a WAL record. The timelines are at the same offset in `xl_end_of_recovery` and in `CheckPoint`.
 const AT_INFO: usize = 16;
 const AT_RESOURCE_MANAGER: usize = 17;
@@ -21,8 +21,8 @@ const END_OF_RECOVERY: u8 = 0x90;
 
 /// Sizes in bytes.
 pub struct Layout {
-    page: u64,
-    segment: u64,
+    pub(super) page: u64,
+    pub(super) segment: u64,
 }
 
 impl Layout {
@@ -37,10 +37,13 @@ impl Layout {
         let first = self.behind_header(from.0);
         let length = WANTED_BYTES.min(self.page - first % self.page);
         let second = self.behind_header(first.saturating_add(length));
-        [(first, length), (second, WANTED_BYTES - length)].map(|(at, length)| {
-            let (high, low) = (at >> 32, (at & 0xFFFF_FFFF) / self.segment);
-            (format!("{:08X}{high:08X}{low:08X}", timeline.0), at % self.segment, length)
-        })
+        [(first, length), (second, WANTED_BYTES - length)]
+            .map(|(at, length)| (self.file_name(timeline, at), at % self.segment, length))
+    }
+
+    /// The name of the segment that contains this byte.
+    pub(super) fn file_name(&self, timeline: Timeline, at: u64) -> String {
+        format!("{:08X}{:08X}{:08X}", timeline.0, at >> 32, (at & 0xFFFF_FFFF) / self.segment)
     }
 
     fn behind_header(&self, at: u64) -> u64 {

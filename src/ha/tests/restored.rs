@@ -1,0 +1,79 @@
+//! A leader whose data directory was restored to an older state.
+
+use super::histories::{NOT_FIRST, PROMOTED, WON, reserved, synchronous};
+use super::sync::key;
+use crate::cluster::*;
+use crate::config::settings::SynchronousMode::{self, Off, On, Quorum};
+use crate::ha::testing::*;
+use crate::ha::{Command, JobKind, View};
+use crate::types::{Lsn, Timeline};
+
+fn last_leader(mode: SynchronousMode, confirmed: u64) -> View {
+    key(synchronous(mode, confirmed, 1000), "a", 0, &["b"])
+}
+
+fn restarted(mode: SynchronousMode, confirmed: u64) -> View {
+    last_leader(mode, confirmed).leader("a").change(|v| v.memory.was_down = true)
+}
+
+#[test]
+fn a_restarted_lock_holder_is_not_promoted_while_a_standby_has_more_wal() {
+    let standby_at = |position| world().peer(peer("b", position));
+    for mode in [On, Quorum] {
+        for holder in [restarted(mode, 900), reserved(restarted(mode, 900), 2, Some("a"))] {
+            assert_eq!(says(holder.clone(), standby_at(1008), NOT_FIRST).release(), Some(None));
+            does(holder.clone(), standby_at(1000), PROMOTED, Some(JobKind::Promote));
+            does(holder, world(), PROMOTED, Some(JobKind::Promote));
+        }
+    }
+    does(restarted(Off, 900), standby_at(1008), PROMOTED, Some(JobKind::Promote));
+}
+
+#[test]
+fn an_election_does_not_cover_a_server_that_was_down_afterwards() {
+    let elected = || reserved(restarted(On, 1001), 2, Some("a"));
+    assert_eq!(says(elected(), world(), NOT_FIRST).release(), Some(None));
+    let running = elected().change(|v| v.memory.was_down = false);
+    does(running, world().peer(peer("b", 1008)), PROMOTED, Some(JobKind::Promote));
+}
+
+#[test]
+fn a_stop_is_remembered_until_an_election_or_a_promotion() {
+    assert!(run(&view().down(ControlState::ShutDown), &world()).finish.memory.was_down);
+    let after_stop = |view: View| view.change(|v| v.memory.was_down = true);
+    assert!(run(&after_stop(view().leader("b")), &world()).finish.memory.was_down);
+    assert!(!does(after_stop(view()), world(), WON, Some(JobKind::Promote)).finish.memory.was_down);
+    assert!(!does(restarted(On, 900), world(), PROMOTED, Some(JobKind::Promote)).finish.memory.was_down);
+}
+
+fn crashed(view: View) -> View {
+    let view = view.down(ControlState::InProduction);
+    view.change(|v| v.server.facts.control.as_mut().unwrap().checkpoint_lsn = Lsn(500))
+}
+
+#[test]
+fn a_primary_that_lacks_replicated_wal_is_started_without_single_user_mode() {
+    for (evidence, view, standby) in [
+        ("the confirmed position", last_leader(On, 800), 600),
+        ("a standby", last_leader(On, 600), 800),
+        ("the switch point", view().history(&[(1, 800)]), 900),
+    ] {
+        for (end, job) in
+            [(Some(792), JobKind::Follow), (Some(800), JobKind::CrashRecovery), (None, JobKind::CrashRecovery)]
+        {
+            let standby = PeerStatus { timeline: Some(Timeline(1)), ..peer("b", standby) };
+            let course = run(&crashed(view.clone()), &world().peer(standby).change(|w| w.wal_end = end));
+            assert_eq!(course.job().map(|job| job.kind()), Some(job), "{evidence}, {end:?}");
+        }
+    }
+}
+
+#[test]
+fn wal_before_the_checkpoint_or_of_another_timeline_is_not_required() {
+    let promoted = crashed(last_leader(On, 800)).change(|v| v.server.facts.newest_timeline = Some(Timeline(2)));
+    for view in [crashed(last_leader(On, 500)), promoted] {
+        let course = run(&view, &world());
+        assert!(!course.all().any(|command| matches!(command, Command::CheckOwnWal { .. })));
+        assert_eq!(course.job().map(|job| job.kind()), Some(JobKind::CrashRecovery));
+    }
+}
