@@ -148,11 +148,12 @@ fn agents(cluster: &Cluster) -> impl Iterator<Item = &Member> {
     cluster.members.iter().filter(|member| member.data.api_url.is_some())
 }
 
-/// The holder of the lock and its timeline, if its server leads. Python Patroni can publish the role before the timeline.
+/// The holder of the lock and its timeline, if its server leads.
 pub(super) fn running_leader(cluster: &Cluster) -> Option<(&Member, Timeline)> {
     let leader = cluster.leader_member().filter(|it| it.is_running())?;
     match leader.data.role? {
-        Role::Primary => Some((leader, leader.data.timeline?)),
+        // After a promotion, the key can have the new role with no timeline, or with the status of the standby.
+        Role::Primary if leader.data.replay_lsn.is_none() => Some((leader, leader.data.timeline?)),
         Role::StandbyLeader => Some((leader, ANY_TIMELINE)),
         _ => None,
     }

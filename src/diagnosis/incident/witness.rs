@@ -235,8 +235,9 @@ impl Witness {
         let starts = [JobKind::Promote, JobKind::StartPrimary, JobKind::Restart];
         let started =
             server.ended.iter().rfind(|end| starts.contains(&end.job.kind()) && end.result == JobResult::Done);
-        // The restart of a standby, or a start before the current job, is not when writes resumed.
-        let is_current = server.job.is_none() && matches!(server.role, Role::Promoted | Role::Primary);
+        // The restart of a standby, or a start before the current job, is not when writes resumed. Nor is the end of
+        // a job that has stopped waiting for the promotion, which leaves the role `promoted`.
+        let is_current = server.job.is_none() && server.role == Role::Primary;
         self.started_at = started.map(|end| wall(view, end.at)).or(self.started_at).filter(|_| is_current);
         if view.memory.bootstrapping || finish.memory.bootstrapping {
             self.was_idle = false;

@@ -157,7 +157,7 @@ impl View {
         self.member_with(name, |m| m.data.xlog_location = Some(Lsn(lsn)))
     }
 
-    pub(in crate::ha) fn member_with(self, name: &str, f: impl FnOnce(&mut Member)) -> Self {
+    pub(crate) fn member_with(self, name: &str, f: impl FnOnce(&mut Member)) -> Self {
         self.cluster_with(|c| {
             let mut new = member(name, 1000);
             if let Some(at) = c.members.iter().position(|m| m.name == name) {
@@ -170,7 +170,7 @@ impl View {
     }
 
     /// Makes this member the leader. Any member other than the local one is added as a primary.
-    pub(in crate::ha) fn leader(self, name: &str) -> Self {
+    pub(crate) fn leader(self, name: &str) -> Self {
         let me = self.me.name.clone();
         let view = self.member_with(name, |m| m.data.role = Some(Role::Primary));
         let view = view.cluster_with(|c| {
@@ -184,7 +184,7 @@ impl View {
         self.change(|v| v.memory.lease_until = Some(v.now + secs(seconds)))
     }
 
-    pub(in crate::ha) fn primary(mut self) -> Self {
+    pub(crate) fn primary(mut self) -> Self {
         self.server.role = Role::Primary;
         self.server.facts.recovery_files = false;
         if let Some(control) = &mut self.server.facts.control {
@@ -302,7 +302,7 @@ impl View {
         self
     }
 
-    pub(in crate::ha) fn ended(mut self, job: Job, result: JobResult) -> Self {
+    pub(crate) fn ended(mut self, job: Job, result: JobResult) -> Self {
         self.server.ended.push(JobEnd { id: JobId(40), job, result, at: self.now });
         self
     }

@@ -1,6 +1,7 @@
 //! `a` leads timeline 1 at first. Times are seconds.
 
 mod confirmations;
+mod promotions;
 mod reports;
 mod successors;
 

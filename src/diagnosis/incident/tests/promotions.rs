@@ -1,0 +1,38 @@
+//! What a member notes while a promotion ends.
+
+use super::*;
+use crate::cluster::Role;
+use crate::ha::{Job, JobResult, View, testing};
+use std::time::Duration;
+
+fn notes_of(views: &[View]) -> Vec<Note> {
+    let (mut witness, mut notes) = (Witness::default(), Vec::new());
+    for view in views {
+        notes.extend(witness.cycle(view, &testing::finish(view), &notes));
+    }
+    notes
+}
+
+#[test]
+fn writes_do_not_resume_when_the_wait_for_a_promotion_times_out() {
+    for (role, expected) in [(Role::Primary, (time(100), false)), (Role::Promoted, (time(130), true))] {
+        let job = Job::Promote { wait: Duration::from_secs(10), timeline: None };
+        let mut ended = testing::view().leader("a").ended(job, JobResult::Done);
+        let mut writable = testing::view().leader("a").primary();
+        (ended.wall, ended.server.role, writable.wall, writable.server.role) = (time(100), role, time(130), role);
+        let resumed = notes_of(&[ended, writable]).into_iter().find_map(|note| match note.fact {
+            Fact::Resumed(resumed) => Some((note.at, resumed.is_estimate)),
+            _ => None,
+        });
+        assert_eq!(resumed, Some(expected), "{role:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_is_not_noted_with_the_timeline_that_it_had_as_a_standby() {
+    let stale = testing::view().leader("b").member_with("b", |b| b.data.replay_lsn = Some(Lsn(1000)));
+    let current = testing::view().leader("b").member_with("b", |b| b.data.timeline = Some(Timeline(2)));
+    let facts = notes_of(&[stale, current]).into_iter().map(|note| note.fact);
+    let observed: Vec<_> = facts.filter(|fact| matches!(fact, Fact::Observed { .. })).collect();
+    assert_eq!(observed, [Fact::Observed { leader: "b".to_owned(), timeline: Timeline(2) }]);
+}
