@@ -68,7 +68,8 @@ pub struct Memory {
     /// Promotions that were started under the current lock and have not led to a running primary.
     #[serde(default)]
     pub promotion_attempts: u32,
-    /// The server has been down since this member last won an election, began a promotion or ran as a primary.
+    /// The server or the agent has been down since this member last won an election, began a promotion or ran as a
+    /// primary.
     #[serde(default)]
     pub was_down: bool,
     /// The `pre_promote` script failed, so the lock must be released.

@@ -5,7 +5,7 @@ use super::harness::{Cluster, Node, pg_bin, shell, wait_for};
 use serde_json::json;
 use std::time::Duration;
 
-fn pg_ctl(cluster: &Cluster, node: usize, action: &str) {
+pub fn pg_ctl(cluster: &Cluster, node: usize, action: &str) {
     let data = cluster.nodes[node].data_dir.display();
     let (code, text) = shell(&cluster.dir, &format!("{}/pg_ctl -D {data} -w {action}", pg_bin().display()));
     assert_eq!(code, 0, "{text}\n{}", cluster.logs());

@@ -1,10 +1,11 @@
 //! A data directory can have been restored to an older state while its server was down.
 
-use super::{candidates, poll, sync};
+use super::{candidates, demote, poll, sync};
 use crate::cluster::PeerStatus;
 use crate::config::settings::SynchronousMode;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::election::{Election, Obstacle, Occasion, elect};
+use crate::ha::memory::DemoteMode;
 use crate::ha::{Command, Outcome, Rule};
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use std::time::Duration;
 const REPLAY_CHECK: Duration = Duration::from_millis(250);
 
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    if !cycle.facts.running {
-        cycle.memory.was_down = true;
-    } else if cycle.facts.is_primary || cycle.in_standby_cluster() {
+    // A new agent does not know what happened to a server that it finds running.
+    let is_new_agent = cycle.memory.members_awaited.is_none();
+    if cycle.facts.running && (cycle.facts.is_primary || cycle.in_standby_cluster()) {
         cycle.memory.was_down = false;
+    } else if !cycle.facts.running || is_new_agent {
+        cycle.memory.was_down = true;
     }
 }
 
@@ -37,8 +40,17 @@ pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Sto
     let Some(lsn) = replicated_until(cycle, timeline)?.filter(|lsn| *lsn > control.checkpoint_lsn) else {
         return Ok(None);
     };
-    let outcome = cycle.ask(Command::CheckOwnWal { timeline, lsn })?;
-    Ok((outcome == Outcome::WalReaches(false)).then_some(lsn))
+    match cycle.ask(Command::CheckOwnWal { timeline, lsn })? {
+        Outcome::WalReaches(reaches) => Ok((!reaches).then_some(lsn)),
+        failure => {
+            cycle.warn(format!(
+                "Could not check that the local WAL reaches {lsn}: {}. If the data directory was restored from a \
+                 snapshot, stop this agent until another member leads, then reinitialize this member",
+                describe(&failure)
+            ));
+            Ok(None)
+        }
+    }
 }
 
 /// The furthest position on this timeline that a standby is known to have received.
@@ -85,6 +97,11 @@ pub(super) fn check_lock_holder(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.warn("Releasing the leader key: the data directory lacks WAL that the last primary had");
+    if was_down {
+        // An earlier agent can have begun a promotion, which only a stop prevents from completing.
+        demote::begin(cycle, DemoteMode::Immediate)?;
+        return Ok(Some(Rule::NotHealthiestDemoted));
+    }
     cycle.release(None)?;
     Ok(Some(Rule::NotHealthiestFollowing))
 }

@@ -9,7 +9,7 @@ use crate::ha::{Command, Job, JobKind, Outcome, View};
 use crate::types::{Lsn, Timeline};
 
 pub(super) const WON: &str = "promoted self to leader by acquiring session lock";
-pub(super) const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
+const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
 pub(super) const PROMOTED: &str = "promoted self to leader because I had the session lock";
 
 fn cluster() -> View {

@@ -1,6 +1,6 @@
 //! A leader whose data directory was restored to an older state.
 
-use super::histories::{NOT_FIRST, PROMOTED, WON, reserved, synchronous};
+use super::histories::{PROMOTED, WON, reserved, synchronous};
 use super::sync::key;
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{self, Off, On, Quorum};
@@ -16,12 +16,32 @@ fn restarted(mode: SynchronousMode, confirmed: u64) -> View {
     last_leader(mode, confirmed).leader("a").change(|v| v.memory.was_down = true)
 }
 
+/// The server is stopped first, and then the lock is released.
+#[track_caller]
+fn steps_down(holder: View, world: World) {
+    let sentence = "demoting self because i am not the healthiest node";
+    let course = does(holder.clone(), world.clone(), sentence, Some(JobKind::Stop));
+    assert_eq!(course.release(), None);
+    let stopped = holder.down(ControlState::InArchiveRecovery).change(|v| v.memory = course.finish.memory.clone());
+    assert_eq!(run(&stopped, &world).release(), Some(None));
+}
+
+#[test]
+fn a_new_agent_checks_a_lock_holder_that_it_finds_running() {
+    let found = || last_leader(On, 900).leader("a").change(|v| v.memory.members_awaited = None);
+    for holder in [found(), reserved(found(), 2, Some("a"))] {
+        steps_down(holder.clone(), world().peer(peer("b", 1008)));
+        does(holder, world().peer(peer("b", 1000)), PROMOTED, Some(JobKind::Promote));
+    }
+    assert!(!run(&found().primary(), &world()).finish.memory.was_down);
+}
+
 #[test]
 fn a_restarted_lock_holder_is_not_promoted_while_a_standby_has_more_wal() {
     let standby_at = |position| world().peer(peer("b", position));
     for mode in [On, Quorum] {
         for holder in [restarted(mode, 900), reserved(restarted(mode, 900), 2, Some("a"))] {
-            assert_eq!(says(holder.clone(), standby_at(1008), NOT_FIRST).release(), Some(None));
+            steps_down(holder.clone(), standby_at(1008));
             does(holder.clone(), standby_at(1000), PROMOTED, Some(JobKind::Promote));
             does(holder, world(), PROMOTED, Some(JobKind::Promote));
         }
@@ -32,7 +52,7 @@ fn a_restarted_lock_holder_is_not_promoted_while_a_standby_has_more_wal() {
 #[test]
 fn an_election_does_not_cover_a_server_that_was_down_afterwards() {
     let elected = || reserved(restarted(On, 1001), 2, Some("a"));
-    assert_eq!(says(elected(), world(), NOT_FIRST).release(), Some(None));
+    steps_down(elected(), world());
     let running = elected().change(|v| v.memory.was_down = false);
     does(running, world().peer(peer("b", 1008)), PROMOTED, Some(JobKind::Promote));
 }
@@ -64,6 +84,7 @@ fn a_primary_that_lacks_replicated_wal_is_started_without_single_user_mode() {
             let standby = PeerStatus { timeline: Some(Timeline(1)), ..peer("b", standby) };
             let course = run(&crashed(view.clone()), &world().peer(standby).change(|w| w.wal_end = end));
             assert_eq!(course.job().map(|job| job.kind()), Some(job), "{evidence}, {end:?}");
+            assert_eq!(course.logged("Could not check that the local WAL reaches 0/320"), end.is_none());
         }
     }
 }

@@ -60,6 +60,16 @@ fn a_primary_that_is_restored_within_its_lease_is_not_promoted_without_its_commi
 }
 
 #[test]
+fn a_restored_primary_that_was_started_as_a_standby_before_its_agent_is_not_promoted_without_its_commits() {
+    let Some(mut cluster) = start("restored-running", 2, synchronous()) else { return };
+    restore_primary(&mut cluster);
+    std::fs::write(cluster.nodes[A].data_dir.join("standby.signal"), "").unwrap();
+    crate::maintenance::pg_ctl(&cluster, A, "-l /dev/null start");
+    cluster.nodes[A].start();
+    expect_no_loss(&cluster);
+}
+
+#[test]
 fn a_restored_primary_that_is_the_only_candidate_catches_up() {
     let Some(mut cluster) = is_etcd().then(|| start("restored-alone", 2, synchronous())).flatten() else { return };
     restore_primary(&mut cluster);
