@@ -60,6 +60,9 @@ pub struct NodeStatus {
     /// The last periods in which no synchronous standby confirmed the commits that waited, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub commit_waits: Vec<CommitWait>,
+    /// When the synchronous standbys were last seen to connect to a primary that had too few of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standbys_connected_at: Option<Wall>,
     /// When a primary's background processes started (10+).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process_starts: Option<ProcessStarts>,
@@ -138,6 +141,13 @@ impl NodeStatus {
         let mut positions: Vec<Lsn> = rows.map(|row| self.confirmed_by(row).unwrap_or_default()).collect();
         positions.sort_unstable_by_key(|lsn| std::cmp::Reverse(*lsn));
         positions.get(last).copied()
+    }
+
+    /// Whether a primary's commits would wait for synchronous standbys that are not connected.
+    #[must_use]
+    pub fn lacks_standbys(&self) -> bool {
+        let waits = !self.waits_for_nobody_yet && !matches!(self.synchronous_commit.as_str(), "off" | "local");
+        !self.in_recovery && waits && self.confirmed().is_none()
     }
 
     /// Whether a primary has WAL that its synchronous standbys have not confirmed.

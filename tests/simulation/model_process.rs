@@ -49,6 +49,7 @@ impl ModelPostgres {
             connect_at: now,
             unusable: None,
             promote_at: None,
+            promoted: None,
             promote_to: None,
             stopping: None,
             in_flight: 0,

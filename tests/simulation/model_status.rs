@@ -2,9 +2,9 @@
 
 use super::model_postgres::{ModelPostgres, refused};
 use super::world::Inner;
-use patroni::cluster::{History, HistoryLine, NodeStatus, ReplicationConnection, WalReceiver};
+use patroni::cluster::{History, HistoryLine, NodeStatus, ProcessStarts, ReplicationConnection, WalReceiver};
 use patroni::postgres::PgError;
-use patroni::types::{Lsn, Mono, Timeline};
+use patroni::types::{Lsn, Mono, Timeline, Wall};
 
 impl Inner {
     /// The result of the status query. `None`: the server does not accept connections.
@@ -68,7 +68,14 @@ impl Inner {
 impl ModelPostgres {
     pub(super) async fn answer_status(&self) -> Result<NodeStatus, PgError> {
         self.connect().await?;
-        self.world.lock().status(self.node, self.world.now()).ok_or_else(refused)
+        let (now, wall, inner) = (self.world.now(), self.world.clock.wall(), self.world.lock());
+        let primary = inner.nodes[self.node].server.process.as_ref().filter(|process| !process.in_recovery);
+        let process_starts = primary.map(|process| ProcessStarts {
+            // The model has no backend crashes, so any constant will do.
+            checkpointer: Wall::UNIX_EPOCH,
+            wal_writer: Some(wall - now.since(process.promoted.unwrap_or(process.ready_at))),
+        });
+        Ok(NodeStatus { process_starts, ..inner.status(self.node, now).ok_or_else(refused)? })
     }
 
     /// The history file of a later timeline comes from the server's configured upstream.

@@ -77,6 +77,7 @@ impl Inner {
             connect_at: now,
             unusable: None,
             promote_at: None,
+            promoted: None,
             promote_to: None,
             stopping: None,
         });

@@ -425,6 +425,7 @@ impl Inner {
             process.streaming = false;
             process.unusable = None;
             process.promote_at = None;
+            process.promoted = Some(now);
         }
         let name = self.name(node);
         self.log(now, format!("{name} promoted to timeline {timeline} (branch {}) at {}", branch.0, at.lsn));

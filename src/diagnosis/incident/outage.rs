@@ -5,12 +5,6 @@ use crate::cluster::{ControlState, NodeStatus};
 use crate::ha::View;
 use crate::types::Wall;
 
-/// Whether commits would wait for synchronous standbys that are not connected.
-pub(super) fn lacks_standbys(status: &NodeStatus) -> bool {
-    let waits = !status.waits_for_nobody_yet && !matches!(status.synchronous_commit.as_str(), "off" | "local");
-    waits && status.confirmed().is_none()
-}
-
 /// The notes that begin or end outages of this member's primary. `checkpointer` is the start of that process before
 /// an outage. The other state is taken from the notes, so that a restarted agent ends an outage too.
 pub(super) fn observe(view: &View, notes: &[Note], checkpointer: &mut Option<Wall>) -> Vec<(Wall, Fact)> {
@@ -32,7 +26,7 @@ fn next_turn(view: &View, last: Option<(Wall, &Fact)>, checkpointer: &mut Option
     let blocked = waits.iter().find(|wait| last.is_none_or(|(at, _)| at <= wait.since));
     let (began, cause) = open.or(crash).or(blocked.map(|wait| (wait.since, Cause::CommitsBlocked)))?;
     let wait = waits.iter().find(|wait| wait.until.is_none_or(|until| began < until));
-    let commits = |status: &&NodeStatus| !lacks_standbys(status) && wait.is_none_or(|wait| wait.until.is_some());
+    let commits = |status: &&NodeStatus| !status.lacks_standbys() && wait.is_none_or(|wait| wait.until.is_some());
     let Some(status) = status.filter(commits) else {
         return open.is_none().then_some((began, Fact::Blocked { cause }));
     };

@@ -71,6 +71,13 @@ fn has_lease(view: &View, finish: &Finish) -> bool {
     finish.memory.leads_until() > Some(view.now)
 }
 
+/// Since when a new primary can commit, if it has had a lease since the last cycle.
+fn commits_since(view: &View) -> Option<Wall> {
+    let status = view.status.as_ref().filter(|_| view.memory.leads_until() > Some(view.now))?;
+    let recovered = status.process_starts?.wal_writer?;
+    Some(recovered.max(status.standbys_connected_at.unwrap_or(recovered)).min(view.wall))
+}
+
 impl Witness {
     /// The new notes of this cycle. `notes` are the known ones.
     pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
@@ -258,7 +265,7 @@ impl Witness {
         let timeline = if is_standby { self.replayed.max(on_disk) } else { status.timeline };
         let term = Term { postmaster, is_standby, timeline };
         // An agent that was stalled can see its promotion after that of another member.
-        if !is_standby && self.was_idle && (outage::lacks_standbys(status) || !has_lease(view, finish)) {
+        if !is_standby && self.was_idle && (status.lacks_standbys() || !has_lease(view, finish)) {
             (self.pending, self.started_at) = (Some(term), None);
             return None;
         }
@@ -286,7 +293,7 @@ impl Witness {
             requested_by: switch.map(|operation| operation.requested_by.clone()),
             ..of_election
         };
-        Some((started_at.unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
+        Some((started_at.or_else(|| commits_since(view)).unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
     }
 
     /// Notes a leader that was bootstrapped, ran before its agent started, or has taken the lock again.

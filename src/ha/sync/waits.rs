@@ -9,7 +9,7 @@ use std::time::Duration;
 const MIN_WAIT: SignedDuration = SignedDuration::from_secs(1);
 /// How often a primary is queried while its commits need a confirmation.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the primary is queried during a wait, to date its end.
+/// How often the primary is queried during a wait or a lack of standbys, to date its end.
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_millis(250);
 /// Several waits can begin and end between two cycles.
 const MAX_WAITS: usize = 16;
@@ -21,6 +21,8 @@ pub struct Waits {
     waits: Vec<CommitWait>,
     /// The position that was confirmed when the last wait began.
     blocked_at: Option<Lsn>,
+    lacks_standbys: bool,
+    connected_at: Option<Wall>,
 }
 
 /// A statement that was seen waiting. PostgreSQL shows when the statement began, but not when its wait did.
@@ -33,7 +35,8 @@ struct Suspect {
 }
 
 impl Waits {
-    /// Records a status and sets its `commit_waits`. Returns how soon the primary has to be queried again.
+    /// Records a status and sets its `commit_waits` and `standbys_connected_at`. Returns how soon the primary has to be
+    /// queried again.
     pub fn note(&mut self, status: &mut NodeStatus, now: Wall) -> Option<Duration> {
         let (confirmed, before) = (status.confirmed(), self.last_status_at.replace(now));
         if let Some(wait) = self.waits.last_mut().filter(|wait| wait.until.is_none()) {
@@ -57,9 +60,14 @@ impl Waits {
             }
         }
         status.commit_waits.clone_from(&self.waits);
+        if std::mem::replace(&mut self.lacks_standbys, status.lacks_standbys()) && !self.lacks_standbys {
+            self.connected_at = Some(now);
+        }
+        status.standbys_connected_at = self.connected_at;
         // A busy primary nearly always has a commit that has just begun to wait.
         let is_suspect = |it: Suspect| confirmed.is_none() || now.duration_since(it.since) >= POLL_INTERVAL;
-        if self.suspect.is_some_and(is_suspect) || self.waits.last().is_some_and(|wait| wait.until.is_none()) {
+        let is_blocked = self.lacks_standbys || self.waits.last().is_some_and(|wait| wait.until.is_none());
+        if is_blocked || self.suspect.is_some_and(is_suspect) {
             return Some(POLL_INTERVAL.unsigned_abs());
         }
         (!status.in_recovery && !status.synchronous_standby_names.is_empty()).then_some(IDLE_POLL_INTERVAL)
@@ -107,6 +115,19 @@ mod tests {
     }
 
     #[test]
+    fn the_connection_of_a_missing_standby_is_dated_without_a_waiting_commit() {
+        let mut waits = Waits::default();
+        let mut note = |second, is_connected: bool| {
+            let mut status = NodeStatus { synchronous_standby_names: "b".to_owned(), ..NodeStatus::default() };
+            status.replication.extend(is_connected.then(|| standby("b", "sync", 0)));
+            let poll = waits.note(&mut status, Wall::from_second(second).unwrap());
+            (status.standbys_connected_at.map(Wall::as_second), poll == Some(POLL_INTERVAL.unsigned_abs()))
+        };
+        let seen = [note(1, true), note(2, false), note(3, true), note(4, true)];
+        assert_eq!(seen, [(None, false), (None, true), (Some(3), false), (Some(3), false)]);
+    }
+
+    #[test]
     fn the_last_waits_are_kept() {
         let wait = |n: i64| [(n * 5000 + 2000, None, Some(n * 5000)), (n * 5000 + 3000, Some(100), None)];
         let (waits, _) = after(&(0..20).flat_map(wait).collect::<Vec<_>>());
@@ -121,6 +142,7 @@ mod tests {
         {
             let mut status =
                 NodeStatus { in_recovery, synchronous_standby_names: names.to_owned(), ..NodeStatus::default() };
+            status.replication.extend((!in_recovery).then(|| standby("b", "sync", 0)));
             assert_eq!(
                 Waits::default().note(&mut status, Wall::UNIX_EPOCH),
                 polls.then_some(IDLE_POLL_INTERVAL),

@@ -1,4 +1,4 @@
-//! Reads the times that date an outage of a running primary. No rule depends on them, so errors are ignored.
+//! Reads the times that date an outage of a primary. No rule depends on them, so errors are ignored.
 
 use crate::cluster::{NodeStatus, ProcessStarts};
 use crate::postgres::connection::session::Session;
@@ -24,7 +24,8 @@ impl OutageProbe {
             return;
         }
         self.starts.borrow_mut().take_if(|(of, _)| !of.ptr_eq(&Rc::downgrade(session)));
-        if self.starts.borrow().is_none()
+        // The WAL writer starts a moment after the end of recovery.
+        if self.starts.borrow().as_ref().is_none_or(|(_, starts)| starts.wal_writer.is_none())
             && let [Some(checkpointer), wal_writer] = times(session, STARTS).await
         {
             self.starts.replace(Some((Rc::downgrade(session), ProcessStarts { checkpointer, wal_writer })));

@@ -2,6 +2,7 @@
 
 mod clients;
 mod restores;
+mod slow_starts;
 mod successors;
 mod webhook;
 
