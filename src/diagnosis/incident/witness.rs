@@ -99,7 +99,9 @@ impl Witness {
         if let Ok(cluster) = &view.cluster {
             facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));
         }
-        let start = self.start(view, finish).or_else(|| self.announce(view, finish));
+        let own = notes.iter().filter(|note| note.member == view.me.name).map(|note| note.at);
+        let last_note = own.chain(facts.iter().flatten().map(|(at, _)| *at)).max();
+        let start = self.start(view, finish, last_note).or_else(|| self.announce(view, finish));
         // They describe the time before the start.
         let latest = start.as_ref().map_or(view.wall, |(at, _)| *at);
         facts.extend(
@@ -237,7 +239,7 @@ impl Witness {
         }
     }
 
-    fn start(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+    fn start(&mut self, view: &View, finish: &Finish, last_note: Option<Wall>) -> Option<(Wall, Fact)> {
         let server = &view.server;
         let starts = [JobKind::Promote, JobKind::StartPrimary, JobKind::Restart];
         let started =
@@ -293,7 +295,9 @@ impl Witness {
             requested_by: switch.map(|operation| operation.requested_by.clone()),
             ..of_election
         };
-        Some((started_at.or_else(|| commits_since(view)).unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
+        // A stalled agent can have noticed the last server's stop after this one's start. The notes must stay in order.
+        let inferred = commits_since(view).filter(|at| Some(*at) > last_note);
+        Some((started_at.or(inferred).unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
     }
 
     /// Notes a leader that was bootstrapped, ran before its agent started, or has taken the lock again.

@@ -50,6 +50,20 @@ fn writes_resume_between_two_cycles_when_recovery_has_ended_and_the_standbys_are
 }
 
 #[test]
+fn writes_do_not_resume_before_a_stop_that_was_noticed_late() {
+    let [mut old, mut new] = [(); 2].map(|()| testing::view().leader("a").primary());
+    (old.wall, new.wall, new.memory.lease_until) = (time(120), time(130), Some(new.now + Duration::from_secs(20)));
+    new.server.facts.postmaster.as_mut().unwrap().pid += 1;
+    let starts = ProcessStarts { checkpointer: time(125), wal_writer: Some(time(125)) };
+    new.status.as_mut().unwrap().process_starts = Some(starts);
+    let silent = View { wall: time(128), status: None, ..new.clone() };
+    for views in [vec![old.clone(), new.clone()], vec![old, silent, new]] {
+        let resumed = notes_of(&views).into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
+        assert_eq!(resumed.map(|note| note.at), Some(time(130)));
+    }
+}
+
+#[test]
 fn a_new_leader_is_not_noted_with_the_timeline_that_it_had_as_a_standby() {
     let stale = testing::view().leader("b").member_with("b", |b| b.data.replay_lsn = Some(Lsn(1000)));
     let current = testing::view().leader("b").member_with("b", |b| b.data.timeline = Some(Timeline(2)));
