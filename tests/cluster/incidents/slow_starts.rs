@@ -10,7 +10,13 @@ fn the_downtime_ends_with_a_promotion_that_takes_longer_than_loop_wait() {
     let Some(cluster) = start("incidents-slow", 2, &config) else { return };
     let (writers, new) = (Writers::start(&cluster), &cluster.nodes[1]);
     let (since, flag) = (writers.wait_commits(&cluster), new.data_dir.with_file_name("promoting"));
-    cluster.nodes[0].send("POST", "/switchover", &json!({"leader": "postgres-0", "candidate": "postgres-1"}));
+    let request = json!({"leader": "postgres-0", "candidate": "postgres-1"});
+    // On a busy machine, the leader refuses if the candidate responds late.
+    cluster.wait("the switchover", 60, || {
+        let reply = cluster.nodes[0].send("POST", "/switchover", &request);
+        eprintln!("switchover: {} {}", reply.code, reply.body);
+        reply.code == 200 || flag.exists()
+    });
     cluster.wait("the slow promotion", 40, || flag.exists() && new.log().contains("after the promotion began"));
 
     // The next cycle is late.
@@ -39,6 +45,7 @@ fn the_downtime_of_a_restart_ends_when_the_synchronous_standby_has_connected() {
     std::thread::sleep(Duration::from_secs(3));
     kill("CONT", startup);
     let incident = wait_incident(&cluster, 1, |_| true);
+    writers.wait_commits(&cluster);
     let (seen, reported) = (writers.longest_gap(since), incident["downtime_seconds"].as_f64().unwrap());
     eprintln!("restart: reported {reported} s, seen {seen:.3} s");
     assert!(incident["cause"] == "restart" && (reported - seen).abs() <= 0.5, "{seen}: {incident}");
