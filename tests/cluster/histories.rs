@@ -79,17 +79,12 @@ fn expect_takeover(cluster: &Cluster, old: usize, expected: &str) -> usize {
     new
 }
 
-fn signal_server(node: &Node, signal: &str) {
-    let processes = patroni::sys::server_processes(&node.data_dir, "postgres", None);
-    processes.iter().for_each(|process| kill(signal, u32::try_from(process.pid).unwrap()));
-}
-
 /// Kills the server and the agent. The guard is left to release the leader key, which saves waiting for the lease.
 fn lose(cluster: &mut Cluster, node: usize) {
     let node = &mut cluster.nodes[node];
     node.agent.signal("STOP");
-    signal_server(node, "STOP");
-    signal_server(node, "KILL");
+    node.signal_server("STOP");
+    node.signal_server("KILL");
     node.kill_agent();
 }
 
@@ -339,6 +334,6 @@ fn no_standby_is_promoted_while_a_primary_without_agent_and_guard_is_writable() 
         assert!(!are_two, "two primaries\n{}", cluster.logs());
         Instant::now() > end
     });
-    signal_server(&cluster.nodes[A], "KILL");
+    cluster.nodes[A].signal_server("KILL");
     expect_takeover(&cluster, A, "first:1");
 }

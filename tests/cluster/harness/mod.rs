@@ -3,6 +3,7 @@
 mod http;
 mod node;
 pub mod process;
+mod snapshot;
 mod store;
 mod way;
 

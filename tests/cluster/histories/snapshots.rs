@@ -7,14 +7,6 @@ fn path(cluster: &Cluster, key: &str) -> String {
     format!("/service/{}/{key}", cluster.scope)
 }
 
-fn take_snapshot(cluster: &Cluster, node: usize) {
-    let data = cluster.nodes[node].data_dir.display().to_string();
-    signal_server(&cluster.nodes[node], "STOP");
-    let copied = shell(&cluster.dir, &format!("cp -a {data} snapshot && rm snapshot/postmaster.pid"));
-    signal_server(&cluster.nodes[node], "CONT");
-    assert_eq!(copied, (0, String::new()));
-}
-
 fn restore_snapshot(cluster: &Cluster, node: usize) {
     let data = cluster.nodes[node].data_dir.display();
     // The socket's lock file would fail the next start until the killed postmaster has been reaped.
@@ -31,8 +23,7 @@ fn lose_host(cluster: &mut Cluster, node: usize) {
 
 /// The primary A is restored to before commits that are later than the last position that it has published.
 fn restore_primary(cluster: &mut Cluster) {
-    cluster.nodes[A].agent.signal("STOP");
-    take_snapshot(cluster, A);
+    cluster.freeze_agent_and_snapshot(A, "snapshot");
     insert(&cluster.nodes[A], "a", 100);
     wait_rows(cluster, B, "a:100 first:1");
     lose_host(cluster, A);
@@ -83,7 +74,7 @@ fn a_restored_primary_that_is_the_only_candidate_catches_up() {
 #[test]
 fn a_primary_that_is_restored_after_a_failover_follows_without_a_rewind() {
     let Some(mut cluster) = start("restored-late", 2, json!({})) else { return };
-    take_snapshot(&cluster, A);
+    cluster.snapshot(A, "snapshot");
     insert(&cluster.nodes[A], "a", 100);
     wait_rows(&cluster, B, "a:100 first:1");
     lose(&mut cluster, A);
@@ -96,7 +87,7 @@ fn a_primary_that_is_restored_after_a_failover_follows_without_a_rewind() {
 #[test]
 fn a_synchronous_standby_restored_from_a_snapshot_does_not_lead_without_confirmed_commits() {
     let Some(mut cluster) = start("snapshot", 3, synchronous()) else { return };
-    take_snapshot(&cluster, B);
+    cluster.snapshot(B, "snapshot");
     insert(&cluster.nodes[A], "a", 2000);
     wait_rows(&cluster, C, "a:2000 first:1");
     wait_synchronous(&cluster, A, B);
@@ -124,7 +115,7 @@ fn restore_to_before_promotion(test: &str, keeps_lock: bool) {
     let Some(mut cluster) = is_etcd().then(|| start(test, 3, synchronous())).flatten() else { return };
     wait_published(&cluster, A, "/confirmed/lsn");
     let status = key(&cluster, "status");
-    take_snapshot(&cluster, B);
+    cluster.snapshot(B, "snapshot");
     lose(&mut cluster, A);
     assert_eq!(expect_takeover(&cluster, A, "first:1"), B);
     insert(&cluster.nodes[B], "b", 100);

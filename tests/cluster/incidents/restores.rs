@@ -27,13 +27,8 @@ fn wait_whole_cycle(cluster: &Cluster) {
     cluster.wait("a cycle of the leader", 20, || cluster.nodes[0].log()[logged..].matches("no action").count() > 1);
 }
 
-/// Copies the data directory as a file system snapshot would.
 fn snapshot(cluster: &Cluster) {
-    let server = patroni::sys::server_processes(&cluster.nodes[0].data_dir, "postgres", None);
-    let send = |signal| server.iter().for_each(|process| kill(signal, u32::try_from(process.pid).unwrap()));
-    send("STOP");
-    run(cluster, "cp -a $PGDATA backup && rm backup/postmaster.pid");
-    send("CONT");
+    cluster.snapshot(0, "backup");
 }
 
 fn write_rows(cluster: &Cluster) {
