@@ -2,7 +2,7 @@
 
 CARGO ?= cargo
 
-.PHONY: help demo test test-full test-image test-kubernetes lint fuzz build release package clean
+.PHONY: help demo check test test-full test-image test-kubernetes lint fuzz build release package clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -13,13 +13,17 @@ demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync"
 	@$(CARGO) build --bins
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/patroni" demo $(DEMO)
 
-test: ## Run formatting checks, lints, unit tests, the simulation and cluster tests
+check: ## Check formatting and clippy, and run the unit tests; do this before each commit
+	@scripts/install-deps build
+	@scripts/check
+
+test: ## Also check the documentation, and run the simulation and the tests on real servers; ONLY=NAME selects tests
 	@scripts/install-deps
-	@scripts/test
+	@scripts/test $(ONLY)
 
 test-full: ## Also run 20,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
 	@scripts/install-deps
-	@PATRONI_TEST_FULL=1 scripts/test $(PART)
+	@scripts/test-full $(PART)
 
 test-image: ## Test the images, the compose demos and the Debian package on a Docker engine
 	@scripts/test-image

@@ -30,6 +30,9 @@ pub mod sys;
 pub mod types;
 
 #[cfg(test)]
+#[path = "../tests/floors.rs"]
+mod floors;
+#[cfg(test)]
 #[path = "../tests/common/markdown.rs"]
 mod markdown;
 #[cfg(test)]

@@ -1,30 +1,15 @@
 //! The REST API over real sockets, with an in-memory gateway.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
-
-#[path = "api/access.rs"]
 mod access;
-#[path = "api/client.rs"]
 mod client;
-#[path = "api/fixture.rs"]
-#[allow(dead_code)]
+#[allow(dead_code, reason = "shared with the unit tests")]
 mod fixture;
-#[path = "api/gateway.rs"]
 mod gateway;
-#[path = "api/join.rs"]
 mod join;
-#[path = "api/openapi.rs"]
 mod openapi;
-#[path = "api/operation.rs"]
 mod operation;
-#[path = "api/requests.rs"]
 mod requests;
-#[path = "api/strangers.rs"]
 mod strangers;
-#[path = "common/settings.rs"]
-mod test_settings;
-#[path = "api/tls.rs"]
 mod tls;
-#[path = "api/ui.rs"]
 mod ui;
 
 use client::{Reply, send};
@@ -49,7 +34,7 @@ fn ask(server: &ServerHandle, method: &str, path: &str, body: Option<Value>) -> 
     send(server.addresses()[0], method, path, body.map(|b| b.to_string()).as_deref(), &[])
 }
 
-#[test]
+#[apply(system_test)]
 fn health_checks_answer_get_head_and_options() {
     for (snapshot, good, bad) in [
         (
@@ -82,7 +67,7 @@ fn health_checks_answer_get_head_and_options() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn old_protocol_and_kept_connections_work() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
@@ -95,7 +80,7 @@ fn old_protocol_and_kept_connections_work() {
     assert_eq!((two.matches("HTTP/1.1 200 OK").count(), two.matches("HTTP/1.1 503 ").count()), (1, 1), "{two}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_silent_server_does_not_hold_answers_back() {
     let fake = Fake::new(snapshot());
     fake.with(|state| state.status_hangs = true);
@@ -105,7 +90,7 @@ fn a_silent_server_does_not_hold_answers_back() {
     assert_eq!(ask(&server, "GET", "/health", None).code, 503);
 }
 
-#[test]
+#[apply(system_test)]
 fn views_of_the_cluster() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -126,7 +111,7 @@ fn views_of_the_cluster() {
     assert_eq!((reply.code, reply.body.as_str()), (503, "DCS is not accessible: etcd is away"));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_member_explains_and_examines_itself() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -152,7 +137,7 @@ fn a_member_explains_and_examines_itself() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_failsafe_call_is_delivered() {
     let fake = Fake::new(standby_snapshot());
     let server = start(&fake);
@@ -185,7 +170,7 @@ fn a_failsafe_call_is_delivered() {
     assert_eq!((reply.code, reply.body.as_str()), (200, text));
 }
 
-#[test]
+#[apply(system_test)]
 fn failsafe_mode_is_shown_until_it_expires() {
     let fake = Fake::new(standby_snapshot());
     let server = start(&fake);
@@ -221,7 +206,7 @@ fn failsafe_mode_is_shown_until_it_expires() {
     assert_eq!(metric("patroni_failover_priority"), "5");
 }
 
-#[test]
+#[apply(system_test)]
 fn the_configuration_is_patched_and_replaced() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -239,7 +224,7 @@ fn the_configuration_is_patched_and_replaced() {
     assert_eq!(ask(&server, "PATCH", "/config", Some(json!({"ttl": 40}))).code, 503);
 }
 
-#[test]
+#[apply(system_test)]
 fn bad_requests_are_refused() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
@@ -271,7 +256,7 @@ fn bad_requests_are_refused() {
     assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");
 }
 
-#[test]
+#[apply(system_test)]
 fn restarts_are_handed_to_the_coordinator() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -312,7 +297,7 @@ fn restarts_are_handed_to_the_coordinator() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_switchover_is_written_and_followed() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -333,7 +318,7 @@ fn a_switchover_is_written_and_followed() {
     assert_eq!((reply.code, reply.body.as_str()), (503, "failed to write failover key into DCS"));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_scheduled_switchover_is_noted_and_forgotten() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -348,7 +333,7 @@ fn a_scheduled_switchover_is_noted_and_forgotten() {
     assert_eq!(fake.with(|s| s.written_failover.take()).unwrap().1, Some(9));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_server_stops_and_frees_its_port() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
@@ -359,7 +344,7 @@ async fn a_server_stops_and_frees_its_port() {
     assert!(std::net::TcpListener::bind(address).is_ok());
 }
 
-#[test]
+#[apply(system_test)]
 fn another_address_needs_a_new_server() {
     let fake = Fake::new(snapshot());
     let mut server = start(&fake);
@@ -371,7 +356,7 @@ fn another_address_needs_a_new_server() {
     assert_eq!(ask(&server, "GET", "/patroni", None).code, 200, "this one serves until it is stopped");
 }
 
-#[test]
+#[apply(system_test)]
 fn headers_are_added_and_the_server_names_itself() {
     let mut snapshot = snapshot();
     let restapi = &mut Arc::make_mut(&mut snapshot.settings).restapi;

@@ -1,56 +1,25 @@
 //! One contract for every DCS. The same cases run on all implementations. Server faults, authentication and TLS have
 //! additional tests.
 //!
-//! etcd and Consul are taken from PATH, and ZooKeeper from its Debian package. The tests of a missing server are
-//! skipped with a message.
+//! etcd and Consul are taken from PATH, and ZooKeeper from its Debian package.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "dcs_conformance/bench.rs"]
 mod bench;
-#[path = "dcs_conformance/cases.rs"]
 mod cases;
-#[path = "dcs_conformance/consul.rs"]
 mod consul;
-#[path = "dcs_conformance/etcd.rs"]
 mod etcd;
-#[path = "dcs_conformance/etcd2.rs"]
 mod etcd2;
-#[path = "dcs_conformance/etcd_cache.rs"]
 mod etcd_cache;
-#[path = "dcs_conformance/etcd_faults.rs"]
 mod etcd_faults;
-#[path = "dcs_conformance/etcd_health.rs"]
 mod etcd_health;
-#[path = "dcs_conformance/etcd_renewal.rs"]
 mod etcd_renewal;
-#[path = "dcs_conformance/group_cases.rs"]
 mod group_cases;
-#[path = "common/kube_api.rs"]
-mod kube_api;
-#[path = "dcs_conformance/kubernetes.rs"]
-mod kubernetes;
-#[path = "common/ports.rs"]
-mod ports;
-#[path = "dcs_conformance/proxy.rs"]
+pub mod kubernetes;
 mod proxy;
-#[path = "dcs_conformance/python.rs"]
 mod python;
-#[path = "dcs_conformance/raft.rs"]
 mod raft;
-#[path = "dcs_conformance/raft_programs.rs"]
 mod raft_programs;
-#[path = "common/signal.rs"]
-mod signal;
-#[path = "common/skip.rs"]
-mod skip;
-#[path = "common/settings.rs"]
-mod test_settings;
-#[path = "dcs_conformance/watch_cases.rs"]
 mod watch_cases;
-#[path = "dcs_conformance/zookeeper.rs"]
 mod zookeeper;
-#[path = "dcs_conformance/zookeeper_access.rs"]
 mod zookeeper_access;
 
 use bench::{BUDGET, EtcdBench, MemoryBench};
@@ -61,7 +30,7 @@ use patroni::dcs::memory::MemoryStore;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-#[test]
+#[apply(system_test)]
 fn the_store_in_memory_keeps_the_contract() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     runtime.block_on(async {
@@ -69,7 +38,7 @@ fn the_store_in_memory_keeps_the_contract() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn the_store_in_memory_serves_threads_with_runtimes_of_their_own() {
     let store = MemoryStore::new(Clock::system());
     let holders = AtomicUsize::new(0);
@@ -95,36 +64,42 @@ fn the_store_in_memory_serves_threads_with_runtimes_of_their_own() {
     });
 }
 
-#[tokio::test]
+#[apply(system_test)]
+#[real_time]
 async fn etcd_keeps_the_contract() {
-    let Some(server) = etcd::Server::start(&[]).await else { return };
+    let server = etcd::Server::start(&[]).await;
     bench::run_all(&EtcdBench::new(server)).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
+#[real_time]
 async fn etcd_by_its_version_2_keeps_the_contract() {
-    let Some(bench) = etcd2::Etcd2Bench::start().await else { return };
+    let bench = etcd2::Etcd2Bench::start().await;
     bench::run_all(&bench).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
+#[real_time]
 async fn a_node_alone_keeps_the_contract() {
     bench::run_all(&raft::RaftBench::new(1).await).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
+#[real_time]
 async fn three_nodes_keep_the_contract() {
     bench::run_all(&raft::RaftBench::new(3).await).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
+#[real_time]
 async fn zookeeper_keeps_the_contract() {
-    let Some(server) = zookeeper::Server::start() else { return };
+    let server = zookeeper::Server::start();
     bench::run_all(&zookeeper::ZooKeeperBench(server)).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
+#[real_time]
 async fn consul_keeps_the_contract() {
-    let Some(server) = consul::Server::start(serde_json::json!({})).await else { return };
+    let server = consul::Server::start(serde_json::json!({})).await;
     bench::run_all(&consul::ConsulBench(server)).await;
 }

@@ -1,12 +1,6 @@
 //! `patroni demo`: starts clusters with `--json`, and checks that the demo always cleans up.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
-
-#[allow(dead_code, reason = "shared with the tests of clusters")]
-#[path = "cluster/harness/process.rs"]
-mod process;
-
-use process::{deadline, free_ports, kill, kill_everything_below, missing};
+use crate::common::process::{self, deadline, free_ports, kill, kill_everything_below};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -42,9 +36,7 @@ fn command(tmp: &Path, options: &[&str]) -> Command {
 }
 
 fn folder(test: &str) -> PathBuf {
-    let tmp = std::env::temp_dir().join(format!("patroni-test-demo-{test}-{}", std::process::id()));
-    std::fs::create_dir(&tmp).unwrap();
-    tmp
+    crate::common::scratch::directory(&format!("demo-{test}"))
 }
 
 impl Demo {
@@ -133,20 +125,8 @@ fn sql(member: &Member, sql: &str) -> String {
     output.trim().to_owned()
 }
 
-/// Prints a message and returns `false` if a program is missing.
-fn can_run(programs: &[&str]) -> bool {
-    let missing = missing(programs);
-    if let Some(program) = missing {
-        process::without(program);
-    }
-    missing.is_none()
-}
-
-#[test]
+#[apply(system_test)]
 fn a_cluster_starts_and_is_cleaned_up() {
-    if !can_run(&["psql"]) {
-        return;
-    }
     let mut demo = Demo::start("whole", &["--mode", "sync"]);
     let members = demo.members();
     let (leaders, standbys): (Vec<_>, Vec<_>) =
@@ -164,11 +144,8 @@ fn a_cluster_starts_and_is_cleaned_up() {
     assert_eq!(demo.lines.iter().count(), 0, "one line and no more");
 }
 
-#[test]
+#[apply(system_test)]
 fn an_etcd_of_its_own_and_what_people_do_to_a_cluster() {
-    if !can_run(&["psql", "etcd"]) {
-        return;
-    }
     let mut demo = Demo::start("etcd", &["--dcs", "etcd3"]);
     let members = demo.members();
     kill("KILL", members[0].agent);
@@ -178,11 +155,8 @@ fn an_etcd_of_its_own_and_what_people_do_to_a_cluster() {
     demo.stop();
 }
 
-#[test]
+#[apply(system_test)]
 fn nothing_outlives_a_killed_demo() {
-    if !can_run(&["psql"]) {
-        return;
-    }
     let mut demo = Demo::start("killed", &[]);
     let members = demo.members();
     kill("KILL", members[0].agent);
@@ -198,7 +172,7 @@ fn nothing_outlives_a_killed_demo() {
     demo.nothing_is_left();
 }
 
-#[test]
+#[apply(system_test)]
 fn an_agent_that_breaks_down_ends_it_with_its_log() {
     let mut demo = Demo::start("broken", &["--nodes", "1"]);
     let members = demo.members();
@@ -210,7 +184,7 @@ fn an_agent_that_breaks_down_ends_it_with_its_log() {
     demo.nothing_is_left();
 }
 
-#[test]
+#[apply(system_test)]
 fn startup_errors_are_reported_at_once() {
     let tmp = folder("wrong");
     let run = |options: &[&str], path: Option<&str>| {

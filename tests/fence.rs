@@ -1,10 +1,5 @@
 //! The fence against a real server: if a lease is not renewed, no server process is left when it expires.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
-
-#[path = "common/skip.rs"]
-mod skip;
-
 use patroni::clock::Clock;
 use patroni::cluster::Postmaster;
 use patroni::fencing::{Fence, Fencing};
@@ -14,11 +9,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const TTL: Duration = Duration::from_secs(20);
-
-fn bin() -> Option<PathBuf> {
-    let entries = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-    entries.map(|e| e.path().join("bin")).filter(|b| b.join("postgres").exists()).max()
-}
 
 /// A command that runs as an unprivileged user, as PostgreSQL requires.
 fn as_postgres(program: &Path) -> Command {
@@ -41,11 +31,8 @@ struct Server {
 }
 
 impl Server {
-    fn start() -> Option<Self> {
-        let Some(bin) = bin() else {
-            skip::without("PostgreSQL");
-            return None;
-        };
+    fn start() -> Self {
+        let bin = crate::common::installed::pg_bin();
         let dir = tempfile::tempdir().unwrap();
         if rustix::process::geteuid().is_root() {
             assert!(Command::new("chown").arg("postgres").arg(dir.path()).status().unwrap().success());
@@ -65,7 +52,7 @@ impl Server {
             .arg(server.dir.path().join("log"))
             .arg("start");
         assert!(start.status().unwrap().success());
-        Some(server)
+        server
     }
 
     fn data(&self) -> PathBuf {
@@ -156,25 +143,28 @@ fn fence_in_time(server: &Server) {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[real_time]
 fn a_busy_primary_is_gone_before_its_lease_ends() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     server.busy();
     fence_in_time(&server);
 }
 
-#[test]
+#[apply(system_test)]
+#[real_time]
 fn a_backend_that_heeds_no_signal_is_gone_before_the_lease_ends() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     server.busy();
     let stuck = server.busy();
     signal(stuck, rustix::process::Signal::STOP);
     fence_in_time(&server);
 }
 
-#[test]
+#[apply(system_test)]
+#[real_time]
 fn a_suspended_postmaster_is_gone_before_its_lease_ends() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     server.busy();
     signal(server.postmaster().pid, rustix::process::Signal::STOP);
     fence_in_time(&server);

@@ -1,9 +1,9 @@
 //! The layering of the crate: a module may use only the lower layers that are listed for it.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
 #[path = "floors/imports.rs"]
 mod imports;
+#[path = "floors/programs.rs"]
+mod programs;
 #[path = "floors/sizes.rs"]
 mod sizes;
 

@@ -1,8 +1,5 @@
 //! Checks the Kubernetes manifests and the Helm chart against the API types and against the agent's configuration parser.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "manifests/chart.rs"]
 mod chart;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -71,7 +68,7 @@ fn fits_its_kind(name: &str, manifest: &Value) {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn manifests_fit_the_types_of_the_api() {
     let all = manifests();
     assert!(all.len() > 10);
@@ -87,7 +84,7 @@ fn manifests_fit_the_types_of_the_api() {
 }
 
 /// At each start the controller manager deletes Endpoints without a service. It overwrites those whose service has a selector.
-#[test]
+#[apply(system_test)]
 fn all_endpoints_of_the_cluster_have_a_service() {
     let all = manifests();
     for name in ["demo", "demo-config", "demo-sync", "demo-failover"] {
@@ -131,7 +128,7 @@ fn agent_settings(config_map: &Value, stateful_set: &Value) -> Arc<Settings> {
     config.settings()
 }
 
-#[test]
+#[apply(system_test)]
 fn the_agent_takes_the_configuration_of_the_manifests() {
     let all = manifests();
     let of_kind = |kind: &str| all.iter().map(|(_, value)| value).find(|value| value["kind"] == kind).unwrap();
@@ -140,7 +137,7 @@ fn the_agent_takes_the_configuration_of_the_manifests() {
     assert_eq!(settings.restapi.api_url(), "http://10.0.0.1:8008/patroni");
 }
 
-#[test]
+#[apply(system_test)]
 fn each_group_of_the_citus_variant_has_one_number() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/kubernetes-citus");
     let load = |folder: &Path| {

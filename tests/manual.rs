@@ -1,12 +1,7 @@
 //! Checks the manual against the code: configuration keys, routes, options, log messages and links. Further checks are
 //! in `src/config/manual_tests.rs` (key behaviour), `src/ctl/manual_tests.rs` (commands) and `src/api/` (metrics).
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "common/markdown.rs"]
-mod markdown;
-
-use markdown::{codes, table};
+use crate::common::markdown::{codes, table};
 use patroni::api::ROUTES;
 use patroni::config::keys::{self, Change, Check, Key, Kind, Layer, Rule};
 use patroni::config::{environment, yaml};
@@ -117,7 +112,7 @@ fn with_keys(page: &str) -> String {
 }
 
 /// `PATRONI_WRITE_MANUAL=1` writes the tables into the page.
-#[test]
+#[apply(system_test)]
 fn configuration_keys() {
     let page = read(KEYS_PAGE);
     let wanted = with_keys(&page);
@@ -126,12 +121,12 @@ fn configuration_keys() {
         return;
     }
     for (line, wanted) in page.lines().zip(wanted.lines()) {
-        assert_eq!(line, wanted, "run `PATRONI_WRITE_MANUAL=1 cargo test --test manual configuration_keys`");
+        assert_eq!(line, wanted, "run `PATRONI_WRITE_MANUAL=1 make test ONLY=manual::configuration_keys`");
     }
     assert_eq!(page.lines().count(), wanted.lines().count());
 }
 
-#[test]
+#[apply(system_test)]
 fn rest_endpoints() {
     let page = read("docs/manual/rest.md");
     let mut listed = BTreeSet::new();
@@ -154,7 +149,7 @@ fn rest_endpoints() {
     assert_eq!(listed, wanted);
 }
 
-#[test]
+#[apply(system_test)]
 fn rest_parameters() {
     let page = read("docs/manual/rest.md");
     let listed: BTreeSet<String> =
@@ -189,7 +184,7 @@ fn help(arguments: &[&str]) -> (String, BTreeSet<String>) {
     (help, known)
 }
 
-#[test]
+#[apply(system_test)]
 fn options_of_the_agent() {
     let (help, known) = help(&["--help"]);
     let page = read("docs/manual/patronictl.md");
@@ -202,7 +197,7 @@ fn options_of_the_agent() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn options_of_the_demo() {
     let (_, known) = help(&["demo", "--help"]);
     let page = read("docs/manual/patronictl.md");
@@ -210,7 +205,7 @@ fn options_of_the_demo() {
     assert_eq!(rows.iter().flat_map(|row| options(&row[0])).collect::<BTreeSet<String>>(), known);
 }
 
-#[test]
+#[apply(system_test)]
 fn options_of_init_and_join() {
     let page = read("docs/manual/patronictl.md");
     for command in ["init", "join"] {
@@ -220,7 +215,7 @@ fn options_of_init_and_join() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn options_of_the_programs_that_agents_call() {
     let page = read("docs/manual/companions.md");
     let listed = |head: &str| -> Vec<String> { table(&page, head).iter().map(|row| row[0].clone()).collect() };
@@ -252,7 +247,7 @@ fn sources(folder: &Path, out: &mut String) {
 }
 
 /// The messages quoted in the page exist in the source. `...` stands for a variable part.
-#[test]
+#[apply(system_test)]
 fn sentences_of_the_log() {
     let mut text = String::new();
     sources(&root().join("src"), &mut text);
@@ -290,7 +285,7 @@ fn anchor(heading: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-#[test]
+#[apply(system_test)]
 fn links_resolve() {
     let mut all = vec![root().join("README.md")];
     for folder in ["docs", "deploy"] {

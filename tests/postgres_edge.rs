@@ -1,20 +1,10 @@
 //! The server's files and processes through `PostgresControl`, with a real PostgreSQL.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "postgres_sql/node.rs"]
-#[allow(dead_code)]
-mod node;
-#[path = "postgres_edge/standbys.rs"]
 mod standbys;
-#[path = "postgres_edge/starts.rs"]
 mod starts;
-#[path = "common/settings.rs"]
-mod test_settings;
-#[path = "postgres_edge/timelines.rs"]
 mod timelines;
 
-use node::{as_postgres, settings};
+use crate::postgres_sql::node::{self, as_postgres, settings};
 use patroni::clock::Clock;
 use patroni::cluster::{ControlState, DataDir, Postmaster, Readiness, StopMode, Upstream};
 use patroni::config::Settings;
@@ -53,7 +43,7 @@ impl Drop for Member {
 impl Member {
     fn new(name: &str, change: impl FnOnce(&mut Settings)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let port = node::ports::free_ports(1)[0];
+        let port = crate::common::ports::free_ports(1)[0];
         let mut settings = settings(name, &dir.path().join("data"), port);
         let parameters = &mut settings.postgresql.parameters;
         parameters.insert("unix_socket_directories".to_owned(), dir.path().join("run").display().to_string());
@@ -162,9 +152,9 @@ async fn show(server: &Server, name: &str) -> Result<String, SqlError> {
     Ok(rows.first().and_then(|row| row.text(0)).unwrap_or_default().to_owned())
 }
 
-#[test]
+#[apply(system_test)]
 fn a_server_lives_and_is_adopted() {
-    as_postgres("a_server_lives_and_is_adopted", async {
+    as_postgres(async {
         let (member, postmaster) = primary(|s| {
             s.postgresql.parameters.insert("archive_mode".to_owned(), "on".to_owned());
             s.postgresql.parameters.insert("archive_command".to_owned(), "true".to_owned());
@@ -208,9 +198,9 @@ fn a_server_lives_and_is_adopted() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn with_archiving_wal_ends_before_the_switch_to_the_shutdown_checkpoint() {
-    as_postgres("with_archiving_wal_ends_before_the_switch_to_the_shutdown_checkpoint", async {
+    as_postgres(async {
         let (member, postmaster) = primary(|s| {
             for (name, value) in [("archive_mode", "on"), ("archive_command", "true")] {
                 s.postgresql.parameters.insert(name.to_owned(), value.to_owned());
@@ -227,9 +217,10 @@ fn with_archiving_wal_ends_before_the_switch_to_the_shutdown_checkpoint() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Postgres18)]
 fn changed_settings_reach_the_server() {
-    as_postgres("changed_settings_reach_the_server", async {
+    as_postgres(async {
         // The server chooses these sizes, if its version has the parameters.
         let automatic = [("wal_buffers", "-1"), ("transaction_buffers", "0"), ("io_max_concurrency", "-1")];
         let automatic = automatic.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -272,9 +263,9 @@ fn changed_settings_reach_the_server() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn impossible_settings_do_not_keep_a_server_from_starting() {
-    as_postgres("impossible_settings_do_not_keep_a_server_from_starting", async {
+    as_postgres(async {
         let (mut member, postmaster) = primary(|s| {
             for (name, value) in [
                 ("work_mem", "1"),
@@ -316,9 +307,9 @@ fn impossible_settings_do_not_keep_a_server_from_starting() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_follows_and_is_promoted() {
-    as_postgres("a_standby_follows_and_is_promoted", async {
+    as_postgres(async {
         let (first, _) = primary(|s| {
             s.postgresql.parameters.insert("max_connections".to_owned(), "150".to_owned());
         })
@@ -384,9 +375,9 @@ fn a_standby_follows_and_is_promoted() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn backends_of_a_killed_postmaster_are_killed_too() {
-    as_postgres("backends_of_a_killed_postmaster_are_killed_too", async {
+    as_postgres(async {
         let (member, postmaster) = primary(|_| {}).await;
         let session = member.session().await;
         let backend: i32 = session.query("SELECT pg_catalog.pg_backend_pid()").await.unwrap()[0].parse(0).unwrap();
@@ -409,9 +400,9 @@ fn backends_of_a_killed_postmaster_are_killed_too() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_promotion_is_known_from_the_disk_although_the_server_died_at_once() {
-    as_postgres("a_promotion_is_known_from_the_disk_although_the_server_died_at_once", async {
+    as_postgres(async {
         let (first, _) = primary(|_| ()).await;
         let (second, postmaster, _) = standby(&first, |_| ()).await;
         assert_eq!(second.server.look().await.newest_timeline, Some(Timeline(1)));

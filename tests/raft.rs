@@ -3,19 +3,15 @@
 //! `PATRONI_RAFT_SEED=n` runs one seed, and `PATRONI_RAFT_LIVES=n` sets the number of simulated runs.
 //! `PATRONI_RAFT_LOG=1` prints the nodes' log, and `PATRONI_RAFT_LOG=openraft` prints openraft's.
 
-#![allow(clippy::unwrap_used)]
-
-mod raft {
-    pub mod asking;
-    pub mod checker;
-    pub mod client;
-    pub mod disk;
-    pub mod heartbeats;
-    pub mod life;
-    pub mod log;
-    pub mod membership;
-    pub mod sessions;
-    pub mod storage;
-    pub mod thread;
-    pub mod world;
-}
+mod asking;
+mod checker;
+mod client;
+mod disk;
+mod heartbeats;
+mod life;
+mod log;
+mod membership;
+mod sessions;
+mod storage;
+mod thread;
+mod world;

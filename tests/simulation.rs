@@ -41,6 +41,7 @@ mod simulation {
     pub mod wal;
     pub mod world;
 }
+mod raft;
 #[path = "common/settings.rs"]
 mod test_settings;
 

@@ -1,19 +1,12 @@
 //! Runs the commands of docs/manual/install.md and tutorial.md as written, and compares their output with the pages.
 //! `membership` tests `patroni init` and `patroni join` on the same hosts.
 //!
-//! The hosts are namespaces of this machine, so the tests need root and are skipped with a message otherwise.
+//! The hosts are namespaces of this machine, so the tests need root.
 //! With `--nocapture` they print a transcript, from which the pages can be updated.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
-
-#[path = "tutorial/lab.rs"]
 mod lab;
-#[path = "tutorial/membership.rs"]
 mod membership;
-#[path = "tutorial/page.rs"]
 mod page;
-#[path = "common/skip.rs"]
-mod skip;
 
 use lab::{Lab, TIMEOUT};
 use page::Step;
@@ -27,16 +20,18 @@ const POWER_OFF: &str = "systemctl poweroff --force --force";
 /// A switchover is refused if a busy machine delays the candidate's response.
 const REPEATED: [&str; 5] = [" list", "patronictl switchover", "systemctl is-active", "-c 'SELECT ", "-c 'SHOW "];
 
-#[test]
+#[apply(system_test)]
+#[needs(Hosts)]
 fn the_install_page_works() {
-    let Some(mut lab) = Lab::new(&["etcd"]) else { return };
+    let mut lab = Lab::new();
     lab.start_etcd();
     follow(&mut lab, "docs/manual/install.md", &["db1", "db2"]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Hosts)]
 fn the_tutorial_works() {
-    let Some(mut lab) = Lab::new(&[]) else { return };
+    let mut lab = Lab::new();
     follow(&mut lab, "docs/manual/tutorial.md", &["db1", "db2", "db3"]);
 }
 

@@ -287,13 +287,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a PID namespace; `make check` runs it if possible"]
     fn pid_1_gets_its_signals_and_reaps_orphans() {
         // Two orphans of an inner shell are reparented to PID 1. The outer shell then waits for the signal.
         let script = "sh -c 'true & true &'; trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done";
-        let Some((middle, mut output)) = pid_1_with(script) else {
-            eprintln!("skipped: no permission to create a PID namespace");
-            return;
-        };
+        let (middle, mut output) = pid_1_with(script).expect("permission to create a PID namespace");
         let mut line = String::new();
         output.read_line(&mut line).unwrap();
         assert_eq!(line, "ready\n");

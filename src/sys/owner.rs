@@ -53,10 +53,8 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
+    #[ignore = "needs root; `make check` runs it if possible"]
     fn rights_are_given_back() {
-        if !geteuid().is_root() {
-            return eprintln!("skipped: only root can take another user's rights");
-        }
         let dir = tempfile::tempdir().unwrap();
         let owner = |name: &str| {
             let file = dir.path().join(name);
@@ -71,27 +69,21 @@ mod tests {
 
     /// Runs once with the current capabilities and once without `CAP_SYS_PTRACE`, as in a container.
     #[test]
+    #[ignore = "needs root; `make check` runs it if possible"]
     fn another_users_process_is_seen() {
-        if !geteuid().is_root() {
-            return eprintln!("skipped: only root can start another user's process");
-        }
         let mut sleep = Command::new("sleep").arg("60").current_dir("/").uid(65_534).gid(65_534).spawn().unwrap();
         let pid = i32::try_from(sleep.id()).unwrap();
         assert_eq!(look(pid, || std::fs::read_link(format!("/proc/{pid}/cwd"))), Some("/".into()));
         let mut seen = Command::new("setpriv");
         seen.args(["--bounding-set=-sys_ptrace", "--inh-caps=-sys_ptrace"])
             .arg(std::env::current_exe().unwrap())
-            .args(["--exact", "sys::owner::tests::another_users_process_is_seen"])
+            .args(["--ignored", "--exact", "sys::owner::tests::another_users_process_is_seen"])
             .env("PATRONI_TEST_WITHOUT_PTRACE", "1")
             .stdout(Stdio::null());
         let inner = std::env::var_os("PATRONI_TEST_WITHOUT_PTRACE").is_some();
         let status = (!inner).then(|| seen.status());
         sleep.kill().unwrap();
         sleep.wait().unwrap();
-        match status {
-            Some(Ok(status)) => assert!(status.success()),
-            Some(Err(error)) => eprintln!("skipped: setpriv: {error}"),
-            None => {}
-        }
+        assert!(status.is_none_or(|status| status.unwrap().success()));
     }
 }

@@ -284,6 +284,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs user and mount namespaces; `make check` runs it if possible"]
     fn the_same_path_in_another_container_is_another_directory() {
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let script = "mount -t tmpfs none \"$1\" && exec /bin/sh \"$2\" -D \"$1\"";
@@ -292,9 +293,7 @@ mod tests {
         let mut server = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
         let pid = i32::try_from(server.id()).unwrap();
         while !arguments(pid).iter().any(|word| word == b"-D") {
-            if server.try_wait().unwrap().is_some() {
-                return eprintln!("skipped: no permission to create a mount namespace");
-            }
+            assert!(server.try_wait().unwrap().is_none(), "no permission to create a mount namespace");
             std::thread::yield_now();
         }
         assert!(!is_bound_for(pid, dir.path(), "postgres"));

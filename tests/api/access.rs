@@ -7,7 +7,7 @@ use super::{ask, start};
 use patroni::config::settings::{BasicAuth, Secret};
 use std::sync::Arc;
 
-#[test]
+#[apply(system_test)]
 fn unsafe_requests_need_the_password() {
     let mut snapshot = snapshot();
     Arc::make_mut(&mut snapshot.settings).restapi.authentication =
@@ -46,7 +46,7 @@ fn unsafe_requests_need_the_password() {
     assert_eq!(ask(&server, "POST", "/reload", None).code, 202);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_allow_list_admits_its_addresses() {
     for (list, members, code) in [
         (None, false, 202),
@@ -68,7 +68,7 @@ fn the_allow_list_admits_its_addresses() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn pages_of_other_origins_change_nothing_unless_cors_allows_them() {
     const FOREIGN: &str = "Origin: http://other.example";
     // This member has all routes.

@@ -45,7 +45,7 @@ pub fn request(token: &str, major: u32) -> Value {
     json!({"token": if token.is_empty() { TOKEN } else { token }, "step": "join", "host": host})
 }
 
-#[test]
+#[apply(system_test)]
 fn only_a_valid_token_gets_the_secrets_and_failures_are_limited() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(&founder(dir.path()));
@@ -67,7 +67,7 @@ fn only_a_valid_token_gets_the_secrets_and_failures_are_limited() {
     assert_eq!(codes, [403, 403, 403, 403, 403, 429, 429]);
 }
 
-#[test]
+#[apply(system_test)]
 fn other_clusters_have_no_join_endpoint() {
     let server = start(&Fake::new(snapshot()));
     assert_eq!(ask(&server, "POST", "/join", Some(request("", 15))).code, 501);

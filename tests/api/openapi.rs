@@ -239,7 +239,7 @@ fn check(document: &Value, operation: &Operation, reply: &Reply, what: &str) {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn every_answer_is_described_and_every_description_is_true() {
     let document = document();
     let operations = operations(&document);
@@ -297,7 +297,7 @@ fn nulls(value: &Value, at: &str, found: &mut Vec<String>) {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn every_route_is_described_and_no_other() {
     let document = document();
     let mut empty = Vec::new();

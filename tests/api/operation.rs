@@ -24,7 +24,7 @@ pub fn switch(changes: &Value) -> Value {
     body
 }
 
-#[test]
+#[apply(system_test)]
 fn a_request_that_is_refused_writes_nothing() {
     let fake = Fake::new(snapshot());
     fake.with(|s| s.cluster.as_mut().unwrap().members[1].data.replication_state = Some("streaming".into()));
@@ -55,7 +55,7 @@ fn a_request_that_is_refused_writes_nothing() {
     assert_eq!(fake.with(|s| s.written_operation.take()), None);
 }
 
-#[test]
+#[apply(system_test)]
 fn only_a_standby_with_its_token_gets_the_parcel_and_only_while_it_relinks() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);

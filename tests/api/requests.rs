@@ -21,7 +21,8 @@ fn on(stream: &mut TcpStream, text: &str) -> String {
 
 const KEPT: &str = "OPTIONS /primary HTTP/1.1\r\nHost: x\r\n\r\n";
 
-#[test]
+#[apply(system_test)]
+#[real_time]
 fn a_hanging_server_delays_only_requests_from_members() {
     let fake = Fake::new(snapshot());
     fake.with(|state| state.status_hangs = true);
@@ -45,7 +46,7 @@ fn a_hanging_server_delays_only_requests_from_members() {
     assert!(member >= Duration::from_millis(1500), "{member:?}");
 }
 
-#[test]
+#[apply(system_test)]
 fn slow_clients_are_not_waited_for() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
@@ -68,7 +69,7 @@ fn slow_clients_are_not_waited_for() {
     assert!(nothing.join().unwrap().1 < 30);
 }
 
-#[test]
+#[apply(system_test)]
 fn malformed_requests_are_refused() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -106,7 +107,7 @@ fn malformed_requests_are_refused() {
     assert!(fake.with(|s| s.requests.is_empty()));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_check_without_a_host_is_answered_as_one_of_http_1_0() {
     let server = start(&Fake::new(snapshot()));
     for head in ["OPTIONS /primary HTTP/1.1\r\n\r\n", "GET /primary HTTP/1.1\r\nAccept: */*\r\nX-Host: x\r\n\r\n"] {
@@ -121,7 +122,7 @@ fn a_check_without_a_host_is_answered_as_one_of_http_1_0() {
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
 }
 
-#[test]
+#[apply(system_test)]
 fn old_clients_may_send_no_length_and_a_broken_body_is_explained() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -145,7 +146,7 @@ fn old_clients_may_send_no_length_and_a_broken_body_is_explained() {
     assert!(reply.code == 400 && reply.body.contains("not a JSON object"), "{}", reply.body);
 }
 
-#[test]
+#[apply(system_test)]
 fn many_connections_at_once_all_get_their_answer() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
@@ -172,7 +173,7 @@ fn many_connections_at_once_all_get_their_answer() {
     assert!(on(&mut kept[last], KEPT).starts_with("HTTP/1.1 200"));
 }
 
-#[test]
+#[apply(system_test)]
 fn connections_are_kept_as_the_client_wants_it() {
     let server = start(&Fake::new(snapshot()));
     let open = || TcpStream::connect(server.addresses()[0]).unwrap();
@@ -194,11 +195,9 @@ fn connections_are_kept_as_the_client_wants_it() {
     assert!(on(&mut old, text).starts_with("HTTP/1.0 200"));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Ipv6)]
 fn either_address_family_is_served() {
-    if std::net::TcpListener::bind("[::1]:0").is_err() {
-        return eprintln!("skipped: no IPv6 on this machine");
-    }
     for (listen, families) in
         [("[::1]:0", vec!["[::1]"]), ("*:0", vec!["[::1]", "127.0.0.1"]), ("::1:0", vec!["[::1]"])]
     {
@@ -216,7 +215,7 @@ fn either_address_family_is_served() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_switchover_without_a_result_is_given_up() {
     let fake = Fake::new(snapshot());
     fake.with(|s| {
@@ -230,7 +229,7 @@ fn a_switchover_without_a_result_is_given_up() {
     assert!(begin.elapsed() >= Duration::from_secs(20), "{:?}", begin.elapsed());
 }
 
-#[test]
+#[apply(system_test)]
 fn keys_of_the_configuration_keep_their_order() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
@@ -244,7 +243,7 @@ fn keys_of_the_configuration_keep_their_order() {
     assert_eq!(reply.body, r#"{"zoo": 1, "a": {"y": [1.5, null], "x": "\u00fc", "w": true}, "b": 2}"#);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_oldest_silent_connection_makes_room_for_a_check() {
     let server = start(&Fake::new(snapshot()));
     let mut silent: Vec<_> = (0..512).map(|_| TcpStream::connect(server.addresses()[0]).unwrap()).collect();
@@ -253,7 +252,7 @@ fn the_oldest_silent_connection_makes_room_for_a_check() {
     assert!(on(silent.last_mut().unwrap(), KEPT).starts_with("HTTP/1.1 200"));
 }
 
-#[test]
+#[apply(system_test)]
 fn the_configuration_is_read_from_the_store_while_it_answers() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);

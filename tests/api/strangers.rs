@@ -1,11 +1,12 @@
 //! How malformed requests from unauthenticated clients are logged.
 
-use super::{client, snapshot, start, test_settings};
-use crate::gateway::Fake;
+use super::gateway::Fake;
+use super::{client, snapshot, start};
+use crate::test_settings;
 use patroni::clock::Clock;
 
 /// A client must not be able to fill the log.
-#[test]
+#[apply(system_test)]
 fn invalid_requests_are_not_logged() {
     let dir = tempfile::tempdir().unwrap();
     let logging = patroni::logging::init(Clock::system()).unwrap();

@@ -118,7 +118,7 @@ impl Authority {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn client_certificates_are_asked_for_as_configured() {
     let authority = Authority::new();
     let (client, _) = authority.issue("client", 3, None);
@@ -146,7 +146,7 @@ fn client_certificates_are_asked_for_as_configured() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn headers_for_https_are_added() {
     let authority = Authority::new();
     let change = |r: &mut RestApi| drop(r.https_extra_headers.insert("X-Two".into(), "2".into()));
@@ -155,7 +155,7 @@ fn headers_for_https_are_added() {
     assert_eq!(reply.header("x-two"), Some("2"));
 }
 
-#[test]
+#[apply(system_test)]
 fn an_encrypted_key_needs_its_password() {
     let authority = Authority::new();
     let (crt, key) = authority.issue("locked", 4, Some("geheim"));
@@ -171,7 +171,7 @@ fn an_encrypted_key_needs_its_password() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn wrong_settings_are_named() {
     let authority = Authority::new();
     type Spoiled = fn(&mut RestApi);
@@ -187,7 +187,7 @@ fn wrong_settings_are_named() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     let authority = Authority::new();
     let (mut server, fake) = authority.server(|_| {}).unwrap();
@@ -219,7 +219,7 @@ fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     assert_eq!(authority.ask(&server, ("GET", "/patroni"), None).map(|r| r.code), Some(200));
 }
 
-#[test]
+#[apply(system_test)]
 fn only_the_configured_ciphers_are_spoken() {
     let authority = Authority::new();
     let (server, _) = authority.server(|r| r.ciphers = Some("ECDHE-RSA-AES256-GCM-SHA384".into())).unwrap();
@@ -239,7 +239,7 @@ fn only_the_configured_ciphers_are_spoken() {
     assert!(connector.build().connect("localhost", tcp).is_err());
 }
 
-#[test]
+#[apply(system_test)]
 fn actions_of_the_page_need_the_certificate_of_the_viewer() {
     use patroni::config::settings::BasicAuth;
     let authority = Authority::new();

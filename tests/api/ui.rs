@@ -25,7 +25,7 @@ fn agent(change: impl FnOnce(&mut RestApi)) -> Arc<Fake> {
     Fake::new(snapshot)
 }
 
-#[test]
+#[apply(system_test)]
 fn the_page_is_small_and_strict_and_can_be_switched_off() {
     let fake = agent(|_| ());
     let server = start(&fake);
@@ -43,7 +43,7 @@ fn the_page_is_small_and_strict_and_can_be_switched_off() {
     assert_eq!(send(server.addresses()[0], "POST", "/ui/action?endpoint=restart", None, &LOGGED_IN).code, 501);
 }
 
-#[test]
+#[apply(system_test)]
 fn only_the_own_page_with_the_login_may_act() {
     let only = |network: &str| agent(|restapi| restapi.allowlist = Some(vec![network.into()]));
     for (fake, headers, code) in [
@@ -70,7 +70,7 @@ fn only_the_own_page_with_the_login_may_act() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn actions_are_forwarded_to_members_only_and_name_the_viewer() {
     let fake = agent(|_| ());
     let server = start(&fake);
@@ -90,7 +90,7 @@ fn actions_are_forwarded_to_members_only_and_name_the_viewer() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_refusal_is_recorded() {
     let fake = agent(|_| ());
     fake.with(|s| s.answer = answer(AnswerKind::NotDone, "I am the leader"));
@@ -101,7 +101,7 @@ fn a_refusal_is_recorded() {
     assert_eq!(fake.with(|s| s.events.iter().map(|event| event.why.clone()).collect::<Vec<_>>()), ["I am the leader"]);
 }
 
-#[test]
+#[apply(system_test)]
 fn viewers_are_limited_and_share_the_requests_to_members() {
     let fake = agent(|_| ());
     // This keeps the first requests open for a second.

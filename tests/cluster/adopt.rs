@@ -23,9 +23,9 @@ pub fn foreign_data_dir(cluster: &Cluster, node: usize) {
     assert_eq!(code, 0, "{text}{log}{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn an_existing_data_directory_becomes_the_cluster() {
-    let Some(mut cluster) = Cluster::new("convert") else { return };
+    let mut cluster = Cluster::new("convert");
     cluster.prepare(NodeOptions::new(0));
     foreign_data_dir(&cluster, 0);
     cluster.nodes[0].start();
@@ -38,9 +38,9 @@ fn an_existing_data_directory_becomes_the_cluster() {
 }
 
 /// As after `pg_upgrade`: new data on timeline 1, and only the `initialize` key was removed.
-#[test]
+#[apply(system_test)]
 fn new_data_replace_the_old_data() {
-    let Some(mut cluster) = Cluster::with_members("upgrade", 1) else { return };
+    let mut cluster = Cluster::with_members("upgrade", 1);
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.nodes[0].start();
     cluster.wait("a second timeline", 40, || cluster.key("history").is_some_and(|text| text.contains("postgres-0")));
@@ -56,9 +56,9 @@ fn new_data_replace_the_old_data() {
     assert!(cluster.nodes[0].log().contains("Cleared the history key in the DCS"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_directory_of_another_cluster_is_refused_and_left_alone() {
-    let Some(mut cluster) = Cluster::with_members("foreign", 1) else { return };
+    let mut cluster = Cluster::with_members("foreign", 1);
     let other = cluster.prepare(NodeOptions::new(1));
     foreign_data_dir(&cluster, other);
     cluster.nodes[other].start();
@@ -73,9 +73,9 @@ fn a_directory_of_another_cluster_is_refused_and_left_alone() {
     assert_eq!(cluster.leader(), Some(0));
 }
 
-#[test]
+#[apply(system_test)]
 fn two_members_of_one_name_are_one_too_many() {
-    let Some(mut cluster) = Cluster::with_members("twice", 1) else { return };
+    let mut cluster = Cluster::with_members("twice", 1);
     let twin = cluster.prepare(NodeOptions::new(0));
     let own_data = cluster.dir.join("data/twin");
     cluster.nodes[twin].data_dir = own_data;
@@ -92,9 +92,9 @@ fn two_members_of_one_name_are_one_too_many() {
     assert_eq!(cluster.writable().first(), Some(&0));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_new_member_whose_name_postgresql_cuts_to_that_of_another_is_refused_where_commits_wait() {
-    let Some(mut cluster) = Cluster::new("cut-name") else { return };
+    let mut cluster = Cluster::new("cut-name");
     let long = "x".repeat(63);
     let named = |last: &str| json!({"name": format!("{long}{last}"), "bootstrap": {"dcs": {"synchronous_mode": true}}});
     cluster.add(NodeOptions::new(0).with(named("1")));

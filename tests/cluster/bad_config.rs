@@ -1,7 +1,7 @@
 //! An invalid configuration is reported and changes nothing.
 
-use super::harness::process::free_ports;
 use super::harness::{Cluster, NodeOptions, Store, pg_bin, shell, wait_for};
+use crate::common::process::free_ports;
 use serde_json::{Value, json};
 
 /// Starts the agent with an invalid configuration. Returns its exit code and output.
@@ -20,9 +20,9 @@ fn without_store() -> Value {
     Store::SECTIONS.into_iter().map(|name| (name, Value::Null)).collect()
 }
 
-#[test]
+#[apply(system_test)]
 fn each_mistake_has_its_message() {
-    let Some(mut cluster) = Cluster::new("bad") else { return };
+    let mut cluster = Cluster::new("bad");
     for (over, words) in [
         (json!({"scope": null}), vec!["scope"]),
         (json!({"name": null}), vec!["name"]),
@@ -66,9 +66,9 @@ fn a_reload_does_not_end_a_start(cluster: &mut Cluster) {
     assert_eq!(node.stop(), 0);
 }
 
-#[test]
+#[apply(system_test)]
 fn invalid_yaml_is_reported_with_its_location() {
-    let Some(cluster) = Cluster::new("yaml") else { return };
+    let cluster = Cluster::new("yaml");
     let file = cluster.dir.join("broken.yml");
     std::fs::write(&file, "scope: batman\nname: [a\nrestapi: {\n").unwrap();
     let (code, text) =
@@ -80,9 +80,9 @@ fn invalid_yaml_is_reported_with_its_location() {
     assert!(text.contains("/nowhere.yml"), "{text}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_bad_file_on_reload_keeps_what_was_in_force() {
-    let Some(cluster) = Cluster::with_members("reload", 1) else { return };
+    let cluster = Cluster::with_members("reload", 1);
     let node = &cluster.nodes[0];
     let good = std::fs::read_to_string(&node.config_file).unwrap();
     std::fs::write(&node.config_file, "postgresql: [").unwrap();

@@ -3,9 +3,11 @@
 use super::harness::{Cluster, NodeOptions};
 use serde_json::{Value, json};
 
-#[test]
+#[apply(system_test)]
+#[also_on(Raft)]
 fn three_members_from_nothing() {
-    let Some(mut cluster) = Cluster::new("three") else { return };
+    let mut cluster = Cluster::new("three");
+    cluster.uses_template = false;
     for n in 0..3 {
         cluster.add(NodeOptions::new(n));
     }
@@ -46,9 +48,10 @@ fn three_members_from_nothing() {
     assert_eq!(cluster.writable(), [leader]);
 }
 
-#[test]
+#[apply(system_test)]
 fn users_and_script_of_a_new_cluster() {
-    let Some(mut cluster) = Cluster::new("users") else { return };
+    let mut cluster = Cluster::new("users");
+    cluster.uses_template = false;
     let marker = cluster.dir.join("post_bootstrap.txt");
     let script = cluster.dir.join("post_bootstrap.sh");
     let text =
@@ -66,9 +69,10 @@ fn users_and_script_of_a_new_cluster() {
     assert_eq!(roles, Ok("postgres:true:true replicator:false:true rewinder:false:false".to_owned()));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_failed_bootstrap_cleans_up_and_gives_the_key_back() {
-    let Some(mut cluster) = Cluster::new("failed") else { return };
+    let mut cluster = Cluster::new("failed");
+    cluster.uses_template = false;
     cluster.add(NodeOptions::new(0).with(json!({"bootstrap": {"post_bootstrap": "false"}})));
     let mut code = None;
     super::harness::wait_for("the agent to give up", 60, || {
@@ -86,9 +90,10 @@ fn a_failed_bootstrap_cleans_up_and_gives_the_key_back() {
     assert_eq!(cluster.wait_leader(40), 1);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_member_waits_while_there_is_no_member_to_copy() {
-    let Some(mut cluster) = Cluster::new("waiting") else { return };
+    let mut cluster = Cluster::new("waiting");
+    cluster.uses_template = false;
     // A `nofailover` member must not bootstrap.
     cluster.add(NodeOptions::new(0).with(json!({"tags": {"nofailover": true}})));
     cluster.wait("the member to say that it waits", 20, || {
@@ -100,9 +105,10 @@ fn a_member_waits_while_there_is_no_member_to_copy() {
     cluster.wait_streaming(1, 60);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_clonefrom_member_is_copied_and_replicatefrom_cascades() {
-    let Some(mut cluster) = Cluster::new("cascade") else { return };
+    let mut cluster = Cluster::new("cascade");
+    cluster.uses_template = false;
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);
     cluster.add(NodeOptions::new(1).with(json!({"tags": {"clonefrom": true}})));

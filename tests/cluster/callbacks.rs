@@ -17,10 +17,10 @@ fn member(cluster: &Cluster, number: usize) -> NodeOptions {
     }}))
 }
 
-fn cluster(test: &str) -> Option<Cluster> {
-    let cluster = Cluster::new(test)?;
+fn cluster(test: &str) -> Cluster {
+    let cluster = Cluster::new(test);
     std::fs::write(cluster.dir.join("tell.sh"), "file=$1\nshift\necho \"$*\" >> $file\n").unwrap();
-    Some(cluster)
+    cluster
 }
 
 /// Returns and clears the recorded calls, except reloads.
@@ -48,9 +48,9 @@ fn wait_told(cluster: &Cluster, number: usize, wanted: &[&str]) {
     std::fs::remove_file(cluster.dir.join(format!("told-{number}"))).unwrap();
 }
 
-#[test]
+#[apply(system_test)]
 fn callbacks_report_state_changes() {
-    let Some(mut cluster) = cluster("scripts") else { return };
+    let mut cluster = cluster("scripts");
     let options = member(&cluster, 0);
     cluster.add(options);
     cluster.wait_leader(40);
@@ -84,9 +84,9 @@ fn callbacks_report_state_changes() {
     wait_told(&cluster, 1, &["before_stop", "on_stop primary batman"]);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_script_that_forbids_the_promotion_gives_the_key_back_for_a_while() {
-    let Some(mut cluster) = cluster("forbidden") else { return };
+    let mut cluster = cluster("forbidden");
     for number in 0..2 {
         let options = member(&cluster, number);
         cluster.add(options);

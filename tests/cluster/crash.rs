@@ -4,9 +4,9 @@ use super::harness::{Cluster, shell};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-#[test]
+#[apply(system_test)]
 fn a_killed_postmaster_is_started_again_at_once() {
-    let Some(cluster) = Cluster::with_members("crash", 2) else { return };
+    let cluster = Cluster::with_members("crash", 2);
     let leader = cluster.leader().unwrap();
     let node = &cluster.nodes[leader];
     let mut timeline = json!(null);
@@ -19,7 +19,7 @@ fn a_killed_postmaster_is_started_again_at_once() {
     cluster.wait("the new loop_wait to be in force", 15, || {
         cluster.key("config").unwrap_or_default().contains("\"loop_wait\":10")
     });
-    std::thread::sleep(Duration::from_secs(3));
+    cluster.wait_cycles(leader, 1);
     let begun = || node.sql("SELECT pg_postmaster_start_time()").ok();
     let (started, before) = (Instant::now(), begun());
     node.kill_postmaster();
@@ -32,23 +32,24 @@ fn a_killed_postmaster_is_started_again_at_once() {
     cluster.wait_streaming(1, 40);
 }
 
-#[test]
+#[apply(system_test)]
 fn with_primary_start_timeout_zero_another_member_takes_over() {
-    let Some(cluster) = Cluster::with_members("crash0", 2) else { return };
+    let cluster = Cluster::with_members("crash0", 2);
     let old = cluster.leader().unwrap();
     assert_eq!(cluster.nodes[old].send("PATCH", "/config", &json!({"primary_start_timeout": 0})).code, 200);
     cluster
         .wait("the setting to arrive", 10, || cluster.nodes[old].get("/config").json()["primary_start_timeout"] == 0);
-    std::thread::sleep(Duration::from_secs(3));
+    cluster.wait_cycles(old, 1);
     cluster.nodes[old].kill_postmaster();
     let new = cluster.wait_other_leader(old, 20);
     cluster.wait_streaming(1, 60);
     assert_eq!(cluster.writable(), [new]);
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn agent_and_postmaster_killed() {
-    let Some(mut cluster) = Cluster::with_members("kill9", 3) else { return };
+    let mut cluster = Cluster::with_members("kill9", 3);
     let old = cluster.leader().unwrap();
     cluster.nodes[old].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
     cluster.wait("the table everywhere", 20, || cluster.nodes.iter().all(|n| n.sql("SELECT x FROM t").is_ok()));
@@ -66,9 +67,9 @@ fn agent_and_postmaster_killed() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_killed_agent_leaves_postgresql_running_and_adopts_it_again() {
-    let Some(mut cluster) = Cluster::with_members("adopt", 1) else { return };
+    let mut cluster = Cluster::with_members("adopt", 1);
     let before = cluster.nodes[0].postmaster().unwrap();
     cluster.nodes[0].kill_agent();
     assert!(cluster.nodes[0].is_writable());
@@ -77,9 +78,9 @@ fn a_killed_agent_leaves_postgresql_running_and_adopts_it_again() {
     assert_eq!(cluster.nodes[0].postmaster(), Some(before), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn sigterm_stops_postgresql_and_hands_over() {
-    let Some(mut cluster) = Cluster::with_members("term", 2) else { return };
+    let mut cluster = Cluster::with_members("term", 2);
     let old = cluster.leader().unwrap();
     assert_eq!(cluster.nodes[old].stop(), 0, "{}", cluster.logs());
     assert!(cluster.nodes[old].postmaster().is_none());
@@ -93,9 +94,9 @@ fn sigterm_stops_postgresql_and_hands_over() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_api_stops_first_at_shutdown() {
-    let Some(mut cluster) = Cluster::new("order") else { return };
+    let mut cluster = Cluster::new("order");
     let hold = format!("sh -c 'while [ -e {}/hold ]; do sleep 0.1; done'", cluster.dir.display());
     cluster.add(super::harness::NodeOptions::new(0).with(json!({"postgresql": {"before_stop": hold}})));
     cluster.wait_leader(40);
@@ -114,9 +115,9 @@ fn the_api_stops_first_at_shutdown() {
     assert!(member.is_empty() || member.contains("\"state\":\"stopped\""), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_busy_backend_does_not_outlive_its_postmaster() {
-    let Some(cluster) = Cluster::with_members("orphan", 1) else { return };
+    let cluster = Cluster::with_members("orphan", 1);
     let node = &cluster.nodes[0];
     node.sql("CREATE TABLE t(x int)").unwrap();
     let busy = "PGOPTIONS= PGPASSWORD=super psql -h 127.0.0.1 -U postgres -d postgres -p PORT \

@@ -12,8 +12,8 @@ fn script(path: &Path, text: &str) -> PathBuf {
 }
 
 /// A cluster with an archive, a base backup, and rows written before and after the restore point `here`.
-fn with_backup(test: &str) -> Option<Cluster> {
-    let mut cluster = Cluster::new(test)?;
+fn with_backup(test: &str) -> Cluster {
+    let mut cluster = Cluster::new(test);
     let dir = cluster.dir.clone();
     let (code, text) = shell(&dir, "mkdir archive");
     assert_eq!(code, 0, "{text}");
@@ -42,7 +42,7 @@ fn with_backup(test: &str) -> Option<Cluster> {
     cluster.wait("the archive to have all", 30, || {
         std::fs::metadata(dir.join("archive").join(&wal)).is_ok_and(|file| file.len() == 16 << 20)
     });
-    Some(cluster)
+    cluster
 }
 
 /// Adds member 1 as a separate cluster that is restored from the backup.
@@ -80,9 +80,9 @@ fn wait_initialized(cluster: &Cluster, node: usize) {
     cluster.wait("the restored cluster", 60, || cluster.nodes[node].log().contains("initialized a new cluster"));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_cluster_is_restored_to_a_point_in_time() {
-    let Some(mut cluster) = with_backup("pitr") else { return };
+    let mut cluster = with_backup("pitr");
     let dir = cluster.dir.clone();
     // The new cluster has smaller limits than the old: a hot standby would not start with them.
     let new = restore(
@@ -108,7 +108,7 @@ fn a_cluster_is_restored_to_a_point_in_time() {
     );
     assert_eq!(as_new_superuser(&cluster, new, "SELECT pg_is_in_recovery()"), (0, "f".to_owned()));
     // The temporary passwordless access is revoked, and the old password no longer works.
-    cluster.wait("the old password to be refused", 10, || cluster.nodes[new].sql("SELECT 1").is_err());
+    cluster.wait("the old password to be refused", 10, || !cluster.nodes[new].accepts_login());
     let hba = std::fs::read_to_string(node.data_dir.join("pg_hba.conf")).unwrap();
     assert!(hba.contains("host all all all md5") && !hba.contains("/32\ttrust"), "{hba}");
     let conf = std::fs::read_to_string(node.data_dir.join("postgresql.conf")).unwrap();
@@ -125,9 +125,9 @@ fn a_cluster_is_restored_to_a_point_in_time() {
     assert!(!cluster.nodes[new].data_dir.join("recovery.signal").exists());
 }
 
-#[test]
+#[apply(system_test)]
 fn the_recovery_settings_of_a_restore_tool_are_kept() {
-    let Some(mut cluster) = with_backup("keep") else { return };
+    let mut cluster = with_backup("keep");
     let dir = cluster.dir.clone();
     let conf = format!(
         "cat >> $d/postgresql.auto.conf <<EOF\nrestore_command = 'cp {}/archive/%f %p'\nrecovery_target_name = 'here'\n\
@@ -154,15 +154,15 @@ fn the_recovery_settings_of_a_restore_tool_are_kept() {
     assert_eq!(as_new_superuser(&cluster, new, "SELECT count(*) FROM t"), (0, "2".to_owned()));
     let shown = as_new_superuser(&cluster, new, "SHOW hba_file");
     assert_eq!(shown, (0, dir.join("hba").display().to_string()));
-    assert!(cluster.nodes[new].sql("SELECT 1").is_err(), "the old password is refused");
+    assert!(!cluster.nodes[new].accepts_login(), "the old password is refused");
     let auto = std::fs::read_to_string(data.join("postgresql.auto.conf")).unwrap();
     assert!(!auto.contains("recovery_target") && !auto.contains("restore_command"), "{auto}");
     assert!(!data.join("recovery.signal").exists());
 }
 
-#[test]
+#[apply(system_test)]
 fn stopping_the_agent_cancels_a_bootstrap_and_releases_the_key() {
-    let Some(mut cluster) = Cluster::new("cutshort") else { return };
+    let mut cluster = Cluster::new("cutshort");
     let dir = cluster.dir.clone();
     let slow = script(
         &dir.join("slow.sh"),
@@ -187,9 +187,9 @@ fn stopping_the_agent_cancels_a_bootstrap_and_releases_the_key() {
     assert_eq!(cluster.wait_leader(40), 1);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_failed_initdb_gives_the_key_back_and_moves_the_rest_aside() {
-    let Some(mut cluster) = Cluster::new("initdb") else { return };
+    let mut cluster = Cluster::new("initdb");
     let dir = cluster.dir.clone();
     let initdb = pg_bin().join("initdb");
     // The script fails after initdb, so that files are left behind.

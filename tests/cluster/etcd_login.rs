@@ -1,7 +1,8 @@
 //! Changing the etcd credentials while a primary runs.
 
-use super::harness::{Cluster, NodeOptions, process, request};
+use super::harness::{Cluster, NodeOptions, request};
 use super::rest::reconfigure;
+use crate::common::process;
 use serde_json::json;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -22,13 +23,10 @@ fn etcdctl(cluster: &Cluster, password: Option<&str>, arguments: &[&str]) {
     assert_eq!(code, 0, "{arguments:?}: {text}");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd3)]
 fn a_password_is_changed_without_a_restart_or_a_demotion() {
-    if let Some(program) = process::missing(&["etcdctl"]) {
-        process::without(program);
-        return;
-    }
-    let Some(mut cluster) = Cluster::on_etcd3("login") else { return };
+    let mut cluster = Cluster::new("login");
     let login = json!({"etcd3": {"username": "root", "password": "first"}});
     cluster.add(NodeOptions::new(0).with(login));
     cluster.wait_leader(40);

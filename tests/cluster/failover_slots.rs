@@ -3,9 +3,11 @@
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
 
-#[test]
+#[apply(system_test)]
+#[needs(FailoverSlots)]
+#[also_on(Postgres18)]
 fn a_failover_slot_follows_a_switchover() {
-    let Some(mut cluster) = Cluster::new("failover-slots") else { return };
+    let mut cluster = Cluster::new("failover-slots");
     let parameters =
         json!({"wal_level": "logical", "hot_standby_feedback": "on", "wal_receiver_status_interval": "1s"});
     let dcs = json!({
@@ -16,9 +18,6 @@ fn a_failover_slot_follows_a_switchover() {
     let options = |number| NodeOptions::new(number).with(json!({"bootstrap": {"dcs": dcs}}));
     cluster.add(options(0));
     cluster.wait_leader(40);
-    if cluster.nodes[0].sql("SELECT current_setting('server_version_num')::int >= 170000").unwrap() != "t" {
-        return;
-    }
     cluster.add(options(1));
     let says = |node: usize, sql: &str, wanted: &str| {
         cluster.wait(sql, 60, || cluster.nodes[node].sql(sql).is_ok_and(|answer| answer == wanted));

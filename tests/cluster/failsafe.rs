@@ -5,8 +5,8 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// A cluster whose leader has read the complete `failsafe` key.
-fn cluster(test: &str, count: usize, options: impl Fn(NodeOptions) -> NodeOptions) -> Option<Cluster> {
-    let mut cluster = Cluster::new(test)?;
+fn cluster(test: &str, count: usize, options: impl Fn(NodeOptions) -> NodeOptions) -> Cluster {
+    let mut cluster = Cluster::new(test);
     for number in 0..count {
         let mode = json!({"bootstrap": {"dcs": {"failsafe_mode": true}}});
         cluster.add(options(NodeOptions::new(number).with(mode)));
@@ -17,7 +17,7 @@ fn cluster(test: &str, count: usize, options: impl Fn(NodeOptions) -> NodeOption
     cluster.wait("the map of all members", 60, || {
         (0..count).all(|n| cluster.nodes[n].get("/failsafe").json().as_object().is_some_and(|map| map.len() == count))
     });
-    Some(cluster)
+    cluster
 }
 
 fn is_active(cluster: &Cluster, node: usize) -> bool {
@@ -33,9 +33,9 @@ fn stays(cluster: &Cluster, leader: usize, time: Duration) {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_single_member_continues_without_the_dcs() {
-    let Some(mut cluster) = cluster("fs1", 1, |o| o) else { return };
+    let mut cluster = cluster("fs1", 1, |o| o);
     assert!(!cluster.nodes[0].log().contains("failsafe_mode is not supported"));
     let postmaster = cluster.nodes[0].postmaster();
     cluster.kill_store();
@@ -53,9 +53,9 @@ fn a_single_member_continues_without_the_dcs() {
     assert!(!cluster.nodes[0].log().contains("fence"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn two_members_continue_and_the_primary_steps_down_when_one_is_lost() {
-    let Some(mut cluster) = cluster("fs2", 2, |o| o) else { return };
+    let mut cluster = cluster("fs2", 2, |o| o);
     let leader = cluster.leader().unwrap();
     let other = 1 - leader;
     let postmaster = cluster.nodes[leader].postmaster();
@@ -80,9 +80,10 @@ fn two_members_continue_and_the_primary_steps_down_when_one_is_lost() {
     assert!(!is_active(&cluster, leader) && !cluster.nodes[leader].log().contains("fence:"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_primary_that_alone_lost_the_dcs_stays_the_leader() {
-    let Some(mut cluster) = Cluster::on_etcd("fsalone") else { return };
+    let mut cluster = Cluster::new("fsalone");
     let way = Way::to(cluster.store.etcd_port());
     let mode = json!({"bootstrap": {"dcs": {"failsafe_mode": true}}});
     let (section, _) = cluster.store.section(&cluster.scope, "postgres-0");
@@ -107,14 +108,14 @@ fn a_primary_that_alone_lost_the_dcs_stays_the_leader() {
     assert!(new == 1 && gone.elapsed() > Duration::from_secs(10), "{:?}: {}", gone.elapsed(), cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn slots_of_three_members_move_on_without_the_store() {
     let cascade = |o: NodeOptions| match o.number {
         2 => o.with(json!({"tags": {"replicatefrom": "postgres-1"}})),
         _ => o,
     };
     // The third streams from the second.
-    let Some(cluster) = cluster("fs3", 3, cascade) else { return };
+    let cluster = cluster("fs3", 3, cascade);
     let position = |node: usize, slot: &str| -> u64 {
         let sql = format!("SELECT restart_lsn - '0/0' FROM pg_replication_slots WHERE slot_name = '{slot}'");
         cluster.nodes[node].sql(&sql).ok().and_then(|text| text.parse().ok()).unwrap_or_default()

@@ -1,14 +1,14 @@
 //! The guard: a killed or frozen agent leaves no primary running when its lease expires.
 
-use super::harness::process::{can_make_containers, deadline};
 use super::harness::{Cluster, NodeOptions, is_version_2, kill, shell};
+use crate::common::process::deadline;
 use serde_json::{Value, json};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// A cluster whose members do not use a watchdog device, even if this machine has one.
-fn guarded(test: &str, count: usize) -> Option<Cluster> {
-    let mut cluster = Cluster::new(test)?;
+fn guarded(test: &str, count: usize) -> Cluster {
+    let mut cluster = Cluster::new(test);
     for number in 0..count {
         cluster.add(NodeOptions::new(number).with(json!({"watchdog": {"driver": "guard"}})));
         if number == 0 {
@@ -22,7 +22,7 @@ fn guarded(test: &str, count: usize) -> Option<Cluster> {
     wait_armed(&cluster, leader);
     cluster.nodes[leader].sql("CREATE TABLE t (x int)").unwrap();
     cluster.wait("the table everywhere", 20, || cluster.nodes.iter().all(|n| n.sql("SELECT x FROM t").is_ok()));
-    Some(cluster)
+    cluster
 }
 
 fn state(cluster: &Cluster, node: usize) -> Value {
@@ -55,9 +55,17 @@ fn the_guard(cluster: &Cluster, node: usize) -> u32 {
     found[0]
 }
 
-/// A client whose transaction runs until it is terminated.
+/// A client that commits until it is terminated. Its backend never waits, so it does not notice the postmaster's exit.
 fn busy_client(cluster: &Cluster, node: usize) -> std::process::Child {
-    let sql = "DO $$ BEGIN LOOP INSERT INTO t VALUES (0); COMMIT; END LOOP; END $$";
+    client(cluster, node, "DO $$ BEGIN LOOP INSERT INTO t VALUES (0); COMMIT; END LOOP; END $$")
+}
+
+/// Like [`busy_client`], but it leaves the CPU to other tests.
+fn steady_client(cluster: &Cluster, node: usize) -> std::process::Child {
+    client(cluster, node, "DO $$ BEGIN LOOP INSERT INTO t VALUES (0); COMMIT; PERFORM pg_sleep(0.02); END LOOP; END $$")
+}
+
+fn client(cluster: &Cluster, node: usize, sql: &str) -> std::process::Child {
     let port = cluster.nodes[node].pg_port.to_string();
     Command::new("psql")
         .args(["-h", "127.0.0.1", "-U", "postgres", "-d", "postgres", "-p", &port, "-c", sql])
@@ -85,18 +93,19 @@ fn no_two_primaries(cluster: &Cluster, old: usize, seconds: u64) -> usize {
             }
         }
         assert!(Instant::now() < end, "no other leader\n{}", cluster.logs());
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_killed_agent_leaves_no_primary_behind_when_its_lease_ends() {
-    let Some(mut cluster) = guarded("guard-kill", 2) else { return };
+    let mut cluster = guarded("guard-kill", 2);
     let old = cluster.leader().unwrap();
-    let mut client = busy_client(&cluster, old);
     let killed = Instant::now();
     cluster.nodes[old].kill_agent();
     std::thread::sleep(Duration::from_secs(5));
     assert!(cluster.nodes[old].sql("INSERT INTO t VALUES (2)").is_ok(), "it is left alone as long as the lease lasts");
+    let mut client = busy_client(&cluster, old);
     let new = no_two_primaries(&cluster, old, 40);
     eprintln!("agent killed: another leads after {:?}", killed.elapsed());
     client.wait().unwrap();
@@ -107,11 +116,12 @@ fn a_killed_agent_leaves_no_primary_behind_when_its_lease_ends() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Kubernetes)]
 fn a_frozen_agent_leaves_no_primary_behind_and_rejoins_when_it_thaws() {
-    let Some(cluster) = guarded("guard-stop", 2) else { return };
+    let cluster = guarded("guard-stop", 2);
     let old = cluster.leader().unwrap();
-    let mut client = busy_client(&cluster, old);
+    let mut client = steady_client(&cluster, old);
     cluster.nodes[old].agent.signal("STOP");
     let new = no_two_primaries(&cluster, old, 40);
     client.wait().unwrap();
@@ -126,9 +136,9 @@ fn a_frozen_agent_leaves_no_primary_behind_and_rejoins_when_it_thaws() {
     cluster.wait("one guard", 15, || guards(&cluster, old).len() == 1);
 }
 
-#[test]
+#[apply(system_test)]
 fn with_agent_and_postmaster_gone_the_key_is_given_up_at_once() {
-    let Some(mut cluster) = guarded("guard-both", 3) else { return };
+    let mut cluster = guarded("guard-both", 3);
     let old = cluster.leader().unwrap();
     let mut client = busy_client(&cluster, old);
     // A guard that is being replaced would not release the key.
@@ -148,11 +158,11 @@ fn with_agent_and_postmaster_gone_the_key_is_given_up_at_once() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-#[test]
+#[apply(system_test)]
 fn an_agent_that_comes_back_in_time_takes_over_without_a_blip() {
-    let Some(mut cluster) = guarded("guard-back", 2) else { return };
+    let mut cluster = guarded("guard-back", 2);
     let old = cluster.leader().unwrap();
-    let mut client = busy_client(&cluster, old);
+    let mut client = steady_client(&cluster, old);
     cluster.wait("one guard", 15, || guards(&cluster, old).len() == 1);
     let (postmaster, before) = (cluster.nodes[old].postmaster(), guards(&cluster, old));
     cluster.nodes[old].kill_agent();
@@ -176,9 +186,9 @@ fn an_agent_that_comes_back_in_time_takes_over_without_a_blip() {
     assert!(!cluster.nodes[old].log().contains("giving up the leader key"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_guard_that_dies_or_hangs_is_replaced() {
-    let Some(cluster) = guarded("guard-dies", 1) else { return };
+    let cluster = guarded("guard-dies", 1);
     let first = the_guard(&cluster, 0);
     let postmaster = cluster.nodes[0].postmaster();
     kill("KILL", first);
@@ -207,12 +217,10 @@ fn a_guard_that_dies_or_hangs_is_replaced() {
 }
 
 /// As PID 1, the binary leaves an init process that has the same command line as the agent.
-#[test]
+#[apply(system_test)]
+#[needs(Containers)]
 fn in_a_container_the_server_of_a_frozen_agent_is_stopped_at_once() {
-    if !can_make_containers() {
-        return;
-    }
-    let Some(mut cluster) = guarded("guard-container", 1) else { return };
+    let mut cluster = guarded("guard-container", 1);
     let node = &mut cluster.nodes[0];
     assert_eq!(node.stop(), 0);
     node.start_in_container();
@@ -231,9 +239,9 @@ fn in_a_container_the_server_of_a_frozen_agent_is_stopped_at_once() {
     assert!(!node.log().contains("could not be stopped"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_member_that_lost_its_guard_does_not_lead() {
-    let Some(cluster) = guarded("guard-lost", 2) else { return };
+    let cluster = guarded("guard-lost", 2);
     let old = cluster.leader().unwrap();
     let processes = |limit: &str| {
         let pid = cluster.nodes[old].agent.pid();
@@ -255,9 +263,9 @@ fn a_member_that_lost_its_guard_does_not_lead() {
     cluster.wait_streaming(1, 60);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_guard_is_idle_in_pause_and_absent_when_off() {
-    let Some(mut cluster) = guarded("guard-pause", 1) else { return };
+    let mut cluster = guarded("guard-pause", 1);
     assert_eq!(cluster.ctl(&["pause", "batman", "--wait"]).0, 0);
     cluster.wait("the guard to be idle", 10, || state(&cluster, 0) == "idle");
     cluster.nodes[0].kill_agent();
@@ -282,13 +290,13 @@ fn the_guard_is_idle_in_pause_and_absent_when_off() {
     std::fs::write(&file, config.to_string()).unwrap();
     assert_eq!(cluster.nodes[0].send("POST", "/reload", &json!({})).code, 202);
     wait_armed(&cluster, 0);
-    std::thread::sleep(Duration::from_secs(5));
+    cluster.wait_cycles(0, 2);
     assert!(cluster.nodes[0].is_writable() && cluster.leader() == Some(0), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn an_agent_without_a_guard_stops_the_previous_guard() {
-    let Some(mut cluster) = guarded("guard-former", 1) else { return };
+    let mut cluster = guarded("guard-former", 1);
     cluster.wait("one guard", 15, || guards(&cluster, 0).len() == 1);
     let postmaster = cluster.nodes[0].postmaster();
     cluster.nodes[0].kill_agent();
@@ -304,9 +312,9 @@ fn an_agent_without_a_guard_stops_the_previous_guard() {
     assert!(cluster.nodes[0].is_writable(), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn neither_name_nor_command_line_of_the_guard_contains_patroni() {
-    let Some(mut cluster) = guarded("guard-name", 1) else { return };
+    let mut cluster = guarded("guard-name", 1);
     let check = |cluster: &Cluster| {
         let guard = the_guard(cluster, 0);
         let read = |file: &str| std::fs::read_to_string(format!("/proc/{guard}/{file}")).unwrap();

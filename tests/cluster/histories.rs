@@ -12,8 +12,8 @@ const B: usize = 1;
 const C: usize = 2;
 
 /// A cluster with leader A and a table `t`. In a synchronous mode, B is the synchronous standby.
-fn start(test: &str, count: usize, dcs: Value) -> Option<Cluster> {
-    let mut cluster = Cluster::new(&format!("histories-{test}"))?;
+fn start(test: &str, count: usize, dcs: Value) -> Cluster {
+    let mut cluster = Cluster::new(&format!("histories-{test}"));
     let archive = cluster.dir.join("archive");
     assert_eq!(shell(&cluster.dir, "mkdir archive").0, 0);
     for number in 0..count {
@@ -39,7 +39,7 @@ fn start(test: &str, count: usize, dcs: Value) -> Option<Cluster> {
     for node in 0..count {
         wait_rows(&cluster, node, "first:1");
     }
-    Some(cluster)
+    cluster
 }
 
 fn synchronous() -> Value {
@@ -118,9 +118,9 @@ fn expect_rewind(cluster: &Cluster, node: usize, lost: &str, expected: &str) {
     assert!(log.contains("pg_rewind exit code=0") && !log.contains("Removing data directory"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_succeeds_a_leader_that_it_never_followed_and_skips_its_timeline() {
-    let Some(mut cluster) = start("skipped", 3, json!({})) else { return };
+    let mut cluster = start("skipped", 3, json!({}));
     cluster.nodes[C].agent.signal("STOP");
     lose(&mut cluster, A);
     assert_eq!(expect_takeover(&cluster, A, "first:1"), B);
@@ -141,9 +141,9 @@ fn a_standby_succeeds_a_leader_that_it_never_followed_and_skips_its_timeline() {
     cluster.wait("the skipped number in the archive", 30, || placeholder.exists());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_whose_recovery_target_is_an_abandoned_timeline_is_restarted() {
-    let Some(cluster) = start("retarget", 3, json!({})) else { return };
+    let cluster = start("retarget", 3, json!({}));
     let standby = &cluster.nodes[C];
     // As if it had fetched the history file of a primary that was lost right after its promotion.
     std::fs::write(standby.data_dir.join("pg_wal/00000002.history"), "1\t0/FF000000\tlost\n").unwrap();
@@ -160,9 +160,9 @@ fn a_standby_whose_recovery_target_is_an_abandoned_timeline_is_restarted() {
     assert!(standby.log().contains("follows timeline 3 instead of an abandoned one"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_member_of_an_abandoned_timeline_confirms_commits_only_after_its_repair() {
-    let Some(mut cluster) = start("abandoned", 2, synchronous()) else { return };
+    let mut cluster = start("abandoned", 2, synchronous());
     cluster.nodes[A].stop();
     expect_takeover(&cluster, A, "first:1");
     insert(&cluster.nodes[B], "lost", 20_000);
@@ -182,9 +182,9 @@ fn a_member_of_an_abandoned_timeline_confirms_commits_only_after_its_repair() {
     expect_takeover(&cluster, A, "a:1000 first:1");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_switchover_scheduled_for_tomorrow_does_not_steer_a_failover() {
-    let Some(mut cluster) = start("scheduled", 3, json!({})) else { return };
+    let mut cluster = start("scheduled", 3, json!({}));
     let tomorrow = (jiff::Timestamp::now() + Duration::from_secs(86_400)).strftime("%FT%T+00:00").to_string();
     let request =
         json!({"leader": cluster.nodes[A].name, "candidate": cluster.nodes[B].name, "scheduled_at": tomorrow});
@@ -197,9 +197,9 @@ fn a_switchover_scheduled_for_tomorrow_does_not_steer_a_failover() {
     assert_eq!(expect_takeover(&cluster, A, "a:50000 first:1"), C);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_first_commit_after_a_restart_of_the_primary_is_synchronous() {
-    let Some(mut cluster) = start("restart", 2, synchronous()) else { return };
+    let mut cluster = start("restart", 2, synchronous());
     let restart = cluster.nodes[A].send("POST", "/restart", &json!({}));
     assert_eq!(restart.code, 200, "{restart:?}\n{}", cluster.logs());
     // The cycle after the restart sees no standby yet.
@@ -212,9 +212,9 @@ fn the_first_commit_after_a_restart_of_the_primary_is_synchronous() {
     expect_takeover(&cluster, A, "a:5 first:1");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_synchronous_standby_that_lacks_only_uncommitted_wal_takes_over() {
-    let Some(mut cluster) = start("bulk", 2, synchronous()) else { return };
+    let mut cluster = start("bulk", 2, synchronous());
     stall_stream(&cluster, B);
     let load = "BEGIN; INSERT INTO t SELECT 'bulk' FROM generate_series(1, 100000); ROLLBACK; CHECKPOINT";
     cluster.nodes[A].sql(load).unwrap();
@@ -223,9 +223,9 @@ fn a_synchronous_standby_that_lacks_only_uncommitted_wal_takes_over() {
     expect_takeover(&cluster, A, "first:1");
 }
 
-#[test]
+#[apply(system_test)]
 fn the_dry_run_of_a_failover_to_a_diverged_standby_reports_the_loss() {
-    let Some(mut cluster) = start("dry-run", 2, json!({"postgresql": {"use_pg_rewind": false}})) else { return };
+    let mut cluster = start("dry-run", 2, json!({"postgresql": {"use_pg_rewind": false}}));
     stall_stream(&cluster, B);
     // A ends up with the higher LSN.
     insert(&cluster.nodes[A], "lost", 8000);
@@ -239,9 +239,9 @@ fn the_dry_run_of_a_failover_to_a_diverged_standby_reports_the_loss() {
     assert!(code == 0 && text.contains("All commits since it diverged would be lost"), "{text}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_diverged_former_primary_is_not_offered_before_it_is_rewound() {
-    let Some(mut cluster) = start("diverged", 2, json!({})) else { return };
+    let mut cluster = start("diverged", 2, json!({}));
     stall_stream(&cluster, B);
     insert(&cluster.nodes[A], "lost", 1);
     // pg_rewind has to wait for the first checkpoint of the new primary.
@@ -261,10 +261,10 @@ fn a_diverged_former_primary_is_not_offered_before_it_is_rewound() {
     expect_rewind(&cluster, A, "lost", "first:1");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_failed_rewind_is_repeated_on_a_standby_that_must_not_connect() {
     let dcs = json!({"synchronous_mode": true, "postgresql": {"rewind": ["no-such-option"]}});
-    let Some(mut cluster) = start("failed-rewind", 2, dcs) else { return };
+    let mut cluster = start("failed-rewind", 2, dcs);
     stall_stream(&cluster, B);
     let local = "SET synchronous_commit = local; INSERT INTO t SELECT 'lost' FROM generate_series(1, 20000)";
     cluster.nodes[A].sql(local).unwrap();
@@ -280,11 +280,11 @@ fn a_failed_rewind_is_repeated_on_a_standby_that_must_not_connect() {
 }
 
 /// With the list `*`, any standby that connects confirms commits.
-#[test]
+#[apply(system_test)]
 fn a_former_primary_that_is_not_rewound_confirms_no_commit() {
     let dcs =
         json!({"synchronous_mode": true, "synchronous_mode_strict": true, "postgresql": {"use_pg_rewind": false}});
-    let Some(mut cluster) = start("unrewound", 2, dcs) else { return };
+    let mut cluster = start("unrewound", 2, dcs);
     stall_stream(&cluster, B);
     let local = "SET synchronous_commit = local; INSERT INTO t SELECT 'lost' FROM generate_series(1, 20000)";
     cluster.nodes[A].sql(local).unwrap();
@@ -316,10 +316,10 @@ fn guards(node: &Node) -> Vec<u32> {
     pids.filter(is_guard).map(|pid| u32::try_from(pid).unwrap()).collect()
 }
 
-#[test]
+#[apply(system_test)]
 fn no_standby_is_promoted_while_a_primary_without_agent_and_guard_is_writable() {
     let timing = json!({"short_leases": true, "ttl": 9, "loop_wait": 1, "retry_timeout": 4});
-    let Some(mut cluster) = start("unguarded", 2, timing) else { return };
+    let mut cluster = start("unguarded", 2, timing);
     cluster.wait("the guard", 30, || cluster.nodes[A].get("/patroni").json()["guard"] == "armed");
     cluster.nodes[A].agent.signal("STOP");
     let guards = guards(&cluster.nodes[A]);

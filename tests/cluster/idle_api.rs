@@ -1,9 +1,9 @@
 //! Measures the Kubernetes API requests of an idle cluster.
 //!
-//! `PATRONI_TEST_DCS=kubernetes cargo test --test cluster idle_api -- --ignored --nocapture`
+//! `PATRONI_TEST_DCS=kubernetes cargo test --test system cluster::idle_api -- --ignored --nocapture`
 
 use super::harness::{Cluster, NodeOptions};
-use super::python::python_bin;
+use crate::common::installed::python_bin;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const REST: Duration = Duration::from_secs(390);
 const MINUTES: u64 = 10;
 
 fn count(test: &str, program: Option<PathBuf>) {
-    let Some(mut cluster) = Cluster::new(test) else { return };
+    let mut cluster = Cluster::new(test);
     let pace = json!({"bootstrap": {"dcs": {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}}});
     for number in 0..3 {
         let mut options = NodeOptions::new(number).with(pace.clone());
@@ -30,16 +30,14 @@ fn count(test: &str, program: Option<PathBuf>) {
     }
 }
 
-#[test]
-#[ignore = "takes 17 minutes"]
+#[apply(system_test)]
+#[needs(Request)]
 fn ours() {
     count("idle-ours", None);
 }
 
-#[test]
-#[ignore = "takes 17 minutes"]
+#[apply(system_test)]
+#[needs(Request, Python, NotRaft)]
 fn pythons() {
-    if let Some(bin) = python_bin() {
-        count("idle-python", Some(bin.join("patroni")));
-    }
+    count("idle-python", Some(python_bin().join("patroni")));
 }

@@ -11,8 +11,8 @@ fn report(cluster: &Cluster, arguments: &[&str]) -> (i32, Value) {
 }
 
 /// Three members: postgres-0 is the leader, and postgres-2 has `nofailover`.
-fn three(test: &str) -> Option<Cluster> {
-    let mut cluster = Cluster::new(test)?;
+fn three(test: &str) -> Cluster {
+    let mut cluster = Cluster::new(test);
     for number in 0..3 {
         let mut options = NodeOptions::new(number).with(json!({"postgresql": {"parameters": {"fsync": "on"}}}));
         if number == 2 {
@@ -24,12 +24,12 @@ fn three(test: &str) -> Option<Cluster> {
         }
     }
     cluster.wait_streaming(2, 60);
-    Some(cluster)
+    cluster
 }
 
-#[test]
+#[apply(system_test)]
 fn explain_shows_decisions_and_candidates() {
-    let Some(mut cluster) = three("explain") else { return };
+    let mut cluster = three("explain");
     cluster.wait("an answer of all", 20, || {
         let (_, text) = cluster.ctl(&["explain", "batman"]);
         text.contains("postgres-1 would take over.") && text.matches("is following the leader: postgres-0").count() == 2
@@ -60,9 +60,9 @@ fn explain_shows_decisions_and_candidates() {
     assert_eq!(json["members"][1]["reachable"], false);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_doctor_finds_what_is_wrong() {
-    let Some(mut cluster) = three("doctor") else { return };
+    let mut cluster = three("doctor");
     let grade = |json: &Value, check: &str, member: Option<&str>| {
         let found =
             json["checks"].as_array().unwrap().iter().find(|c| c["check"] == check && c["member"] == json!(member));
@@ -129,9 +129,9 @@ fn the_doctor_finds_what_is_wrong() {
     assert_eq!(cluster.ctl(&["doctor", "batman"]).0, 3);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_copy_reports_its_progress() {
-    let Some(mut cluster) = Cluster::new("progress") else { return };
+    let mut cluster = Cluster::new("progress");
     let slow = json!({"postgresql": {"basebackup": [{"max-rate": "2M"}, {"checkpoint": "fast"}]}});
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);
@@ -162,9 +162,9 @@ fn a_copy_reports_its_progress() {
     assert!(text.contains("postgres-1: base backup "), "{text}");
 }
 
-#[test]
+#[apply(system_test)]
 fn crash_recovery_reports_its_progress() {
-    let Some(mut cluster) = Cluster::new("recovering") else { return };
+    let mut cluster = Cluster::new("recovering");
     let rare = json!({"postgresql": {"parameters": {"checkpoint_timeout": "1h", "max_wal_size": "4GB"}}});
     cluster.add(NodeOptions::new(0).with(rare));
     cluster.wait_leader(40);
@@ -188,10 +188,11 @@ fn crash_recovery_reports_its_progress() {
     assert!(node.get("/patroni").json().get("progress").is_none());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn a_python_member_is_explained_and_examined_from_outside() {
-    let Some(bin) = super::python::python_bin() else { return };
-    let Some(mut cluster) = Cluster::with_members("insightpy", 1) else { return };
+    let bin = crate::common::installed::python_bin();
+    let mut cluster = Cluster::with_members("insightpy", 1);
     let mut options = NodeOptions::new(1);
     options.program = Some(bin.join("patroni"));
     cluster.add(options);

@@ -1,14 +1,15 @@
 //! DCS outages and recovery from them.
 
 use super::clients::client;
-use super::harness::process::Program;
 use super::harness::{Cluster, NodeOptions};
+use crate::common::process::Program;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-#[test]
+#[apply(system_test)]
+#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn the_primary_steps_down_before_its_lease_ends_and_comes_back() {
-    let Some(cluster) = Cluster::with_members("lost", 2) else { return };
+    let cluster = Cluster::with_members("lost", 2);
     let leader = cluster.leader().unwrap();
     let frozen = Instant::now();
     cluster.freeze_store();
@@ -27,25 +28,26 @@ fn the_primary_steps_down_before_its_lease_ends_and_comes_back() {
     assert_eq!(cluster.writable().len(), 1, "first leader was {leader}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_short_silence_changes_no_role() {
-    let Some(cluster) = Cluster::with_members("blink", 2) else { return };
+    let cluster = Cluster::with_members("blink", 2);
     let leader = cluster.leader().unwrap();
     let before = cluster.nodes[leader].postmaster();
     cluster.freeze_store();
     // Shorter than retry_timeout (3 s).
     std::thread::sleep(Duration::from_millis(1500));
     cluster.thaw_store();
-    std::thread::sleep(Duration::from_secs(5));
+    cluster.wait_cycles(leader, 2);
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.nodes[leader].postmaster(), before, "{}", cluster.logs());
     assert_eq!(cluster.writable(), [leader]);
 }
 
 /// Its standbys report later positions than the one that it has read at the start of the cycle.
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_busy_primary_in_quorum_mode_takes_its_lock_back() {
-    let Some(mut cluster) = Cluster::on_etcd("busy") else { return };
+    let mut cluster = Cluster::new("busy");
     for number in 0..3 {
         cluster.add(NodeOptions::new(number).with(json!({"bootstrap": {"dcs": {"synchronous_mode": "quorum"}}})));
         cluster.wait_leader(40);
@@ -66,9 +68,9 @@ fn a_busy_primary_in_quorum_mode_takes_its_lock_back() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn the_api_of_a_primary_that_steps_down_says_so_at_once() {
-    let Some(mut cluster) = Cluster::new("lostapi") else { return };
+    let mut cluster = Cluster::new("lostapi");
     // The stop is slow but finishes in time, because the demotion begins 5 s before the lease expires.
     let slow = json!({"bootstrap": {"dcs": {"ttl": 30}}, "postgresql": {"before_stop": "sleep 5"}});
     cluster.add(NodeOptions::new(0).with(slow));
@@ -87,9 +89,9 @@ fn the_api_of_a_primary_that_steps_down_says_so_at_once() {
 
 /// Another member was the leader in the meantime. The DCS has no record of it and its server does not start, so only
 /// its data directory shows the newer timeline.
-#[test]
+#[apply(system_test)]
 fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
-    let Some(mut cluster) = Cluster::new("newer") else { return };
+    let mut cluster = Cluster::new("newer");
     for number in 0..2 {
         // The guard would stop a primary whose agent has died.
         cluster.add(NodeOptions::new(number).with(json!({"watchdog": {"mode": "off"}})));
@@ -126,7 +128,7 @@ fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
     let behind = format!("My timeline 1 is behind timeline 2 of {}", cluster.nodes[new].name);
     assert!(cluster.nodes[old].log().contains(&behind), "{}", cluster.logs());
     // The old primary leaves the leader lock to the other member, whose server is still within its start timeout.
-    std::thread::sleep(Duration::from_secs(5));
+    cluster.wait_cycles(old, 2);
     assert_eq!((cluster.leader(), cluster.writable()), (None, Vec::new()), "{}", cluster.logs());
 
     std::fs::write(&broken, whole).unwrap();

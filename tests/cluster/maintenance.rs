@@ -3,7 +3,6 @@
 use super::adopt::foreign_data_dir;
 use super::harness::{Cluster, Node, pg_bin, shell, wait_for};
 use serde_json::json;
-use std::time::Duration;
 
 pub fn pg_ctl(cluster: &Cluster, node: usize, action: &str) {
     let data = cluster.nodes[node].data_dir.display();
@@ -20,9 +19,9 @@ fn pending_restart(node: &Node) -> bool {
     node.get("/patroni").json()["pending_restart"] == json!(true)
 }
 
-#[test]
+#[apply(system_test)]
 fn explicit_requests_work_in_pause() {
-    let Some(cluster) = Cluster::with_members("asked", 2) else { return };
+    let cluster = Cluster::with_members("asked", 2);
     let leader = cluster.leader().unwrap();
     let replica = 1 - leader;
     cluster.pause();
@@ -39,7 +38,7 @@ fn explicit_requests_work_in_pause() {
         cluster.wait("the parameter", 15, || node.sql("SHOW work_mem").is_ok_and(|v| v == "5MB"));
         cluster.wait("the pending restart", 15, || pending_restart(node));
     }
-    std::thread::sleep(Duration::from_secs(5));
+    (0..cluster.nodes.len()).for_each(|node| cluster.wait_cycles(node, 2));
     assert_eq!(cluster.nodes.iter().map(Node::postmaster).collect::<Vec<_>>(), before);
 
     // An immediate restart is allowed; a scheduled one is not.
@@ -69,9 +68,9 @@ fn explicit_requests_work_in_pause() {
     assert_eq!(cluster.writable(), [replica]);
 }
 
-#[test]
+#[apply(system_test)]
 fn what_is_done_by_hand_in_pause_is_respected() {
-    let Some(cluster) = Cluster::with_members("byhand", 2) else { return };
+    let cluster = Cluster::with_members("byhand", 2);
     let old = cluster.leader().unwrap();
     let new = 1 - old;
     cluster.pause();
@@ -79,7 +78,8 @@ fn what_is_done_by_hand_in_pause_is_respected() {
     // When the primary is stopped, its key is released, no member takes over and nothing is started.
     pg_ctl(&cluster, old, "-m fast stop");
     cluster.wait("the key to be given up", 15, || cluster.key("leader").as_deref() == Some(""));
-    std::thread::sleep(Duration::from_secs(6));
+    cluster.wait_cycles(old, 1);
+    cluster.wait_cycles(new, 2);
     assert!(cluster.nodes[old].postmaster().is_none() && cluster.writable().is_empty(), "{}", cluster.logs());
     let status = cluster.nodes[old].get("/patroni").json();
     assert_eq!((&status["state"], &status["role"]), (&json!("stopped"), &json!("primary")), "{status}");
@@ -113,9 +113,9 @@ fn what_is_done_by_hand_in_pause_is_respected() {
     cluster.wait("the new one's rows", 20, || cluster.nodes[old].sql("SELECT x FROM t") == Ok("1".to_owned()));
 }
 
-#[test]
+#[apply(system_test)]
 fn another_database_put_in_place_in_pause_is_refused_after_it() {
-    let Some(mut cluster) = Cluster::with_members("sysid", 2) else { return };
+    let mut cluster = Cluster::with_members("sysid", 2);
     let leader = cluster.leader().unwrap();
     let other = 1 - leader;
     cluster.pause();

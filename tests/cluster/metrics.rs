@@ -1,28 +1,16 @@
 //! `GET /metrics` of real members: compared with Python Patroni, checked by promtool, and checked against deploy/.
 
 use super::harness::{Cluster, NodeOptions};
-use super::python::python_bin;
+use crate::common::installed::python_bin;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Prometheus' tool: `PATRONI_PROMTOOL`, or the one in PATH.
-fn promtool() -> Option<PathBuf> {
-    let given = std::env::var_os("PATRONI_PROMTOOL").map(PathBuf::from);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found =
-        given.or_else(|| std::env::split_paths(&path).map(|dir| dir.join("promtool")).find(|file| file.is_file()));
-    if found.is_none() {
-        eprintln!("skipped in part: no promtool (Debian's package prometheus has it)");
-    }
-    found
-}
-
 /// Runs promtool with this input. Returns its exit code and output.
-fn run(tool: &Path, arguments: &[&str], input: &str) -> (i32, String) {
-    let mut child = Command::new(tool)
+fn promtool(arguments: &[&str], input: &str) -> (i32, String) {
+    let mut child = Command::new("promtool")
         .args(arguments)
         .current_dir(deploy("prometheus"))
         .stdin(Stdio::piped())
@@ -115,9 +103,9 @@ const NAMES_KEPT: [&str; 3] =
 /// Only a cluster with sites has these. tests/faults/sites.rs finds them on its pages.
 const WITH_SITES: [&str; 2] = ["patroni_commits_cross_sites", "patroni_raft_depends_on_one_site"];
 
-#[test]
+#[apply(system_test)]
 fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
-    let Some(cluster) = Cluster::with_members("metrics", 2) else { return };
+    let cluster = Cluster::with_members("metrics", 2);
     let leader = cluster.leader().unwrap();
     let pages = || -> Vec<String> { cluster.nodes.iter().map(|node| node.get("/metrics").body).collect() };
     cluster.nodes[leader].get("/primary");
@@ -162,9 +150,8 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
         assert!(unknown.is_empty(), "{unknown:?} are in no page");
     }
 
-    let Some(tool) = promtool() else { return };
     for page in &pages {
-        let (_, said) = run(&tool, &["check", "metrics"], page);
+        let (_, said) = promtool(&["check", "metrics"], page);
         let complaints: Vec<&str> = said
             .lines()
             .filter(|line| !line.trim().is_empty())
@@ -182,7 +169,7 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
         &["test", "rules", "patroni.rules.test.yml"],
         &["check", "config", "--syntax-only", "scrape.yml"],
     ] {
-        let (code, said) = run(&tool, arguments, "");
+        let (code, said) = promtool(arguments, "");
         assert_eq!(code, 0, "{arguments:?}: {said}");
     }
 }
@@ -221,10 +208,11 @@ fn shape(page: &str, name: &str) -> Vec<String> {
     page.lines().map(line).collect()
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn the_first_part_of_the_page_is_pythons() {
-    let Some(bin) = python_bin() else { return };
-    let Some(mut cluster) = Cluster::with_members("metricspy", 1) else { return };
+    let bin = python_bin();
+    let mut cluster = Cluster::with_members("metricspy", 1);
     let mut options = NodeOptions::new(1).with(json!({"tags": {"failover_priority": 2}}));
     options.program = Some(bin.join("patroni"));
     cluster.add(options);

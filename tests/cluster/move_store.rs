@@ -1,7 +1,7 @@
 //! The procedure in docs/manual/migrate.md for moving to another DCS. It starts on the DCS in `PATRONI_TEST_DCS`.
 
-use super::harness::process::{free_ports, give_to_postgres};
 use super::harness::{Cluster, Node, Store, shell};
+use crate::common::process::{free_ports, give_to_postgres};
 use serde_json::{Value, json};
 
 /// The name of a DCS section and its content.
@@ -68,13 +68,13 @@ fn move_to(cluster: &mut Cluster, sections: Vec<Section>) -> Vec<Section> {
     former
 }
 
-#[test]
+#[apply(system_test)]
 fn to_etcd3_back_and_to_raft_without_a_restart() {
-    let Some(mut cluster) = Cluster::with_members("move", 2) else { return };
+    let mut cluster = Cluster::with_members("move", 2);
     let dir = cluster.dir.join("next");
     std::fs::create_dir(&dir).unwrap();
     give_to_postgres(&dir);
-    let Some(etcd) = Store::start_etcd3(&dir) else { return };
+    let etcd = Store::start_etcd3(&dir);
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"maximum_lag_on_failover": 7_654_321})).code, 200);
     let postmasters = |cluster: &Cluster| cluster.nodes.iter().map(|n| n.postmaster().unwrap()).collect::<Vec<_>>();
     let before = postmasters(&cluster);
@@ -93,9 +93,9 @@ fn to_etcd3_back_and_to_raft_without_a_restart() {
     cluster.wait("the other member to accept writes", 30, || cluster.writable() == [1]);
 }
 
-#[test]
+#[apply(system_test)]
 fn an_agent_that_is_stopped_waits_for_a_slow_disk_to_save_the_pause() {
-    let Some(mut cluster) = Cluster::with_members("move-slow", 1) else { return };
+    let mut cluster = Cluster::with_members("move-slow", 1);
     let cache = cluster.nodes[0].data_dir.join("patroni.dynamic.json");
     cluster.wait("the first save", 30, || cache.exists());
     // A FIFO replaces the temporary file. Opening it blocks until it is read, and then the save fails once.

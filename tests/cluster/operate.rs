@@ -3,9 +3,9 @@
 use super::harness::Cluster;
 use serde_json::json;
 
-#[test]
+#[apply(system_test)]
 fn pause_leaves_everything_alone_until_resume() {
-    let Some(mut cluster) = Cluster::with_members("pause", 2) else { return };
+    let mut cluster = Cluster::with_members("pause", 2);
     let leader = cluster.leader().unwrap();
     let replica = 1 - leader;
     cluster.pause();
@@ -15,7 +15,7 @@ fn pause_leaves_everything_alone_until_resume() {
     let pg_ctl = super::harness::pg_bin().join("pg_ctl");
     let (code, text) = super::harness::shell(&cluster.dir, &format!("{} -D {data} -m fast -w stop", pg_ctl.display()));
     assert_eq!(code, 0, "{text}");
-    std::thread::sleep(std::time::Duration::from_secs(6));
+    cluster.wait_cycles(replica, 2);
     assert!(cluster.nodes[replica].postmaster().is_none());
     assert_eq!(cluster.nodes[leader].stop(), 0);
     assert!(cluster.nodes[leader].is_writable());
@@ -28,9 +28,9 @@ fn pause_leaves_everything_alone_until_resume() {
     assert_eq!(cluster.writable(), [leader]);
 }
 
-#[test]
+#[apply(system_test)]
 fn settings_are_shown_and_changed() {
-    let Some(cluster) = Cluster::with_members("settings", 1) else { return };
+    let cluster = Cluster::with_members("settings", 1);
     let node = &cluster.nodes[0];
     let (code, text) = cluster.ctl(&["show-config", "batman"]);
     assert_eq!(code, 0, "{text}");
@@ -56,11 +56,11 @@ fn settings_are_shown_and_changed() {
     assert_eq!(node.send("PATCH", "/config", &json!([1])).code, 400);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_new_port_waits_for_a_restart() {
-    let Some(cluster) = Cluster::with_members("port", 1) else { return };
+    let cluster = Cluster::with_members("port", 1);
     let node = &cluster.nodes[0];
-    let port = super::harness::process::free_ports(1)[0];
+    let port = crate::common::process::free_ports(1)[0];
     let address = format!("127.0.0.1:{port}");
     let told = || {
         let member = cluster.key("members/postgres-0").unwrap_or_default();
@@ -79,9 +79,9 @@ fn a_new_port_waits_for_a_restart() {
     cluster.wait("the new address", 20, || told() == json!(format!("postgres://{address}/postgres")));
 }
 
-#[test]
+#[apply(system_test)]
 fn tags_are_read_again() {
-    let Some(cluster) = Cluster::with_members("tags", 1) else { return };
+    let cluster = Cluster::with_members("tags", 1);
     let node = &cluster.nodes[0];
     let tags = |key: &str| {
         let key: serde_json::Value = serde_json::from_str(&cluster.key(key).unwrap_or_default()).unwrap_or_default();
@@ -100,9 +100,9 @@ fn tags_are_read_again() {
     assert_eq!(node.get("/read-only?tag_zone=us").code, 503);
 }
 
-#[test]
+#[apply(system_test)]
 fn tables_topology_and_metrics() {
-    let Some(cluster) = Cluster::with_members("tables", 2) else { return };
+    let cluster = Cluster::with_members("tables", 2);
     let leader = cluster.leader().unwrap();
     cluster.wait("both members to be seen as streaming", 20, || {
         let (code, text) = cluster.ctl(&["list", "batman"]);

@@ -1,28 +1,14 @@
-//! Mixed clusters with Python Patroni's members and tools. Skipped if Python Patroni is not installed.
+//! Mixed clusters with Python Patroni's members and tools.
 
-use super::harness::{Cluster, NodeOptions, is_embedded, shell};
+use super::harness::{Cluster, NodeOptions, shell};
+use crate::common::installed::python_bin;
 use serde_json::json;
-use std::path::PathBuf;
 
-/// The directory of Python Patroni's programs: `PATRONI_PYTHON_BIN`, or the one created by scripts/python-patroni.
-pub fn python_bin() -> Option<PathBuf> {
-    if is_embedded() {
-        eprintln!("skipped: Python Patroni cannot use the embedded store");
-        return None;
-    }
-    let given = std::env::var_os("PATRONI_PYTHON_BIN").map(PathBuf::from);
-    let bin = given.unwrap_or_else(|| std::env::temp_dir().join("patroni-python-venv/bin"));
-    if bin.join("patronictl").exists() {
-        return Some(bin);
-    }
-    eprintln!("skipped: no Python Patroni in {} (scripts/python-patroni installs one)", bin.display());
-    None
-}
-
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn a_python_member_follows_leads_and_gives_back() {
-    let Some(bin) = python_bin() else { return };
-    let Some(mut cluster) = Cluster::with_members("mixed", 1) else { return };
+    let bin = python_bin();
+    let mut cluster = Cluster::with_members("mixed", 1);
     let mut options = NodeOptions::new(1);
     options.program = Some(bin.join("patroni"));
     cluster.add(options);
@@ -49,8 +35,8 @@ fn a_python_member_follows_leads_and_gives_back() {
 
 /// The first member is the leader. `python` is the index of the Python member.
 fn without_store(test: &str, python: usize) {
-    let Some(bin) = python_bin() else { return };
-    let Some(mut cluster) = Cluster::new(test) else { return };
+    let bin = python_bin();
+    let mut cluster = Cluster::new(test);
     for number in 0..2 {
         let mut options = NodeOptions::new(number).with(json!({"bootstrap": {"dcs": {"failsafe_mode": true}}}));
         options.program = (number == python).then(|| bin.join("patroni"));
@@ -70,20 +56,23 @@ fn without_store(test: &str, python: usize) {
     assert_eq!(cluster.writable(), [0]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn a_python_member_accepts_our_failsafe_calls() {
     without_store("fsours", 1);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn our_member_accepts_failsafe_calls_from_python() {
     without_store("fstheirs", 0);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn both_patronictl_print_the_same_table() {
-    let Some(bin) = python_bin() else { return };
-    let Some(cluster) = Cluster::with_members("same", 2) else { return };
+    let bin = python_bin();
+    let cluster = Cluster::with_members("same", 2);
     for arguments in [
         "list batman",
         "topology batman",

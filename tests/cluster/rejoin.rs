@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 /// Two members with these local settings and this dynamic `postgresql` section.
-fn two(test: &str, local: impl Fn(&Cluster) -> Value, dynamic: Value) -> Option<Cluster> {
-    let mut cluster = Cluster::new(test)?;
+fn two(test: &str, local: impl Fn(&Cluster) -> Value, dynamic: Value) -> Cluster {
+    let mut cluster = Cluster::new(test);
     let local = local(&cluster);
     // Without the guard, the old primary keeps accepting writes after its agent dies.
     let unguarded = json!({"watchdog": {"mode": "off"}});
@@ -17,7 +17,7 @@ fn two(test: &str, local: impl Fn(&Cluster) -> Value, dynamic: Value) -> Option<
     cluster.wait_streaming(1, 60);
     let leader = cluster.leader().unwrap();
     assert_eq!(cluster.nodes[leader].send("PATCH", "/config", &json!({"postgresql": dynamic})).code, 200);
-    Some(cluster)
+    cluster
 }
 
 /// Writes a script for the members' configuration.
@@ -48,36 +48,36 @@ fn diverge(cluster: &mut Cluster) -> usize {
     old
 }
 
-#[test]
+#[apply(system_test)]
 fn a_member_that_cannot_be_rewound_is_copied_again() {
     let settings = json!({"use_pg_rewind": false, "remove_data_directory_on_diverged_timelines": true});
-    let Some(mut cluster) = two("diverged", |_| json!({}), settings) else { return };
+    let mut cluster = two("diverged", |_| json!({}), settings);
     let old = diverge(&mut cluster);
     assert!(cluster.nodes[old].log().contains("reinitializing due to diverged timelines"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_rewind_that_fails_is_followed_by_a_copy() {
     let settings = json!({"use_pg_rewind": true, "remove_data_directory_on_rewind_failure": true});
     let broken = |cluster: &Cluster| {
         let rewind = program(cluster, "pg_rewind", "test \"$1\" = --help");
         json!({"postgresql": {"bin_name": {"pg_rewind": rewind}}})
     };
-    let Some(mut cluster) = two("norewind", broken, settings) else { return };
+    let mut cluster = two("norewind", broken, settings);
     let old = diverge(&mut cluster);
     let log = cluster.nodes[old].log();
     assert!(log.contains("Failed to rewind from healthy primary"), "{}", cluster.logs());
     assert!(log.contains("remove_data_directory_on_rewind_failure is set. removing..."), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn reinitialize_from_the_leader_uses_no_other_method() {
     let methods = |cluster: &Cluster| {
         let note = cluster.dir.join("called");
         let own = program(cluster, "own", &format!("echo >> {}; exit 1", note.display()));
         json!({"postgresql": {"create_replica_methods": ["own", "basebackup"], "own": {"command": own}}})
     };
-    let Some(cluster) = two("fromleader", methods, json!({})) else { return };
+    let cluster = two("fromleader", methods, json!({}));
     let replica = &cluster.nodes[1 - cluster.leader().unwrap()];
     let calls = || std::fs::read_to_string(cluster.dir.join("called")).unwrap_or_default().lines().count();
     let first = calls();
@@ -96,7 +96,7 @@ fn reinitialize_from_the_leader_uses_no_other_method() {
     assert!(text.contains(&format!("Reinitialize is completed on: {}", replica.name)), "{text}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_method_that_keeps_the_data_finds_them_at_a_new_copy() {
     // The custom method accepts existing data. On an empty directory it fails, and `pg_basebackup` is used.
     let methods = |cluster: &Cluster| {
@@ -105,7 +105,7 @@ fn a_method_that_keeps_the_data_finds_them_at_a_new_copy() {
         json!({"postgresql": {
             "create_replica_methods": ["delta", "basebackup"], "delta": {"command": delta, "keep_data": true}}})
     };
-    let Some(cluster) = two("keepdata", methods, json!({})) else { return };
+    let cluster = two("keepdata", methods, json!({}));
     let replica = &cluster.nodes[1 - cluster.leader().unwrap()];
     assert!(replica.log().contains("replica has been created using basebackup"), "{}", cluster.logs());
     std::fs::write(replica.data_dir.join("leftover"), "x").unwrap();
@@ -116,9 +116,10 @@ fn a_method_that_keeps_the_data_finds_them_at_a_new_copy() {
     assert!(replica.data_dir.join("leftover").exists(), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Postgres18)]
 fn divergent_writes_are_rewound() {
-    let Some(mut cluster) = two("rewind", |_| json!({}), json!({})) else { return };
+    let mut cluster = two("rewind", |_| json!({}), json!({}));
     let old = cluster.leader().unwrap();
     cluster.nodes[old].sql("CREATE TABLE t AS SELECT 'both' AS x").unwrap();
     let new = 1 - old;
@@ -142,9 +143,9 @@ fn divergent_writes_are_rewound() {
     assert_eq!(cluster.writable(), [new]);
 }
 
-#[test]
+#[apply(system_test)]
 fn reinitialize_creates_a_new_copy() {
-    let Some(cluster) = Cluster::with_members("reinit", 2) else { return };
+    let cluster = Cluster::with_members("reinit", 2);
     let leader = cluster.leader().unwrap();
     let replica = &cluster.nodes[1 - leader];
     std::fs::write(replica.data_dir.join("leftover"), "x").unwrap();
@@ -158,14 +159,14 @@ fn reinitialize_creates_a_new_copy() {
 }
 
 /// pg_rewind removes the files that the source lacks before it has copied the others.
-#[test]
+#[apply(system_test)]
 fn pg_rewind_does_not_remove_the_marker_of_an_unfinished_rewind() {
     let local = |cluster: &Cluster| {
         let (real, seen) = (super::harness::pg_bin().join("pg_rewind"), cluster.dir.join("seen"));
         let script = format!("{} \"$@\" || exit\nls \"$2\" >>{} 2>&1\ntrue", real.display(), seen.display());
         json!({"postgresql": {"bin_name": {"pg_rewind": program(cluster, "rewind", &script)}}})
     };
-    let Some(mut cluster) = two("marker", local, json!({"use_pg_rewind": true})) else { return };
+    let mut cluster = two("marker", local, json!({"use_pg_rewind": true}));
     let old = diverge(&mut cluster);
     let seen = std::fs::read_to_string(cluster.dir.join("seen")).unwrap();
     assert!(seen.contains("backup_label") && seen.contains("patroni.rewinding"), "{seen}");

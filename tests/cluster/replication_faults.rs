@@ -3,9 +3,9 @@
 use super::harness::{Cluster, NodeOptions};
 use serde_json::json;
 
-#[test]
+#[apply(system_test)]
 fn a_member_is_not_synchronous_while_another_standby_has_its_name() {
-    let Some(mut cluster) = Cluster::with_members("same-name", 2) else { return };
+    let mut cluster = Cluster::with_members("same-name", 2);
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"synchronous_mode": true})).code, 200);
     let is_synchronous = |cluster: &Cluster| cluster.key("sync").unwrap_or_default().contains("postgres-1");
     cluster.wait("the synchronous standby", 30, || is_synchronous(&cluster));
@@ -23,9 +23,9 @@ fn a_member_is_not_synchronous_while_another_standby_has_its_name() {
     cluster.wait("its return", 30, || is_synchronous(&cluster));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_with_missing_wal_is_reported_and_copied_again_if_allowed() {
-    let Some(mut cluster) = Cluster::with_members("wal-gone", 2) else { return };
+    let mut cluster = Cluster::with_members("wal-gone", 2);
     let patch = |cluster: &Cluster, section| {
         assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"postgresql": section})).code, 200);
     };

@@ -28,13 +28,13 @@ fn server_processes(node: &Node) -> Vec<u32> {
 
 fn signal(name: &str, processes: &[u32]) {
     for pid in processes {
-        super::harness::process::kill(name, *pid);
+        crate::common::process::kill(name, *pid);
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn checks_are_answered_and_true_while_postgres_is_frozen() {
-    let Some(cluster) = Cluster::with_members("frozen", 1) else { return };
+    let cluster = Cluster::with_members("frozen", 1);
     let node = &cluster.nodes[0];
     cluster.wait("the first check", 10, || node.get("/primary").code == 200);
     let frozen = server_processes(node);
@@ -114,7 +114,7 @@ impl Authority {
         let certificate = Self::sign(name, serial, &key, Some(&self.certificate), &self.key);
         std::fs::write(self.file(&format!("{name}.crt")), certificate.to_pem().unwrap()).unwrap();
         std::fs::write(self.file(&format!("{name}.key")), key.private_key_to_pem_pkcs8().unwrap()).unwrap();
-        super::harness::process::give_to_postgres(&self.dir);
+        crate::common::process::give_to_postgres(&self.dir);
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -161,9 +161,9 @@ pub fn reconfigure(node: &Node, section: &str, change: &Value) {
     node.agent.signal("HUP");
 }
 
-#[test]
+#[apply(system_test)]
 fn listener_and_certificates_follow_a_reload() {
-    let Some(cluster) = Cluster::with_members("relisten", 1) else { return };
+    let cluster = Cluster::with_members("relisten", 1);
     let node = &cluster.nodes[0];
     let authority = Authority::new(&cluster.dir);
     authority.issue("server", 2);
@@ -196,7 +196,7 @@ fn listener_and_certificates_follow_a_reload() {
     cluster.wait("the next certificate", 10, || authority.serial(port).as_deref() == Some("4"));
 
     // Move to another port, which is in use at first.
-    let other = super::harness::process::free_ports(1)[0];
+    let other = crate::common::process::free_ports(1)[0];
     let squatter = std::net::TcpListener::bind(("127.0.0.1", other)).unwrap();
     let address = format!("127.0.0.1:{other}");
     reconfigure(node, "restapi", &json!({"listen": address, "connect_address": address}));
@@ -218,9 +218,9 @@ fn listener_and_certificates_follow_a_reload() {
     assert_eq!(node.sql("SELECT pg_is_in_recovery()"), Ok("f".to_owned()));
 }
 
-#[test]
+#[apply(system_test)]
 fn members_show_each_other_certificate_and_password() {
-    let Some(mut cluster) = Cluster::new("mutual") else { return };
+    let mut cluster = Cluster::new("mutual");
     let authority = Authority::new(&cluster.dir);
     authority.issue("server", 2);
     let (crt, key, ca) = (authority.file("server.crt"), authority.file("server.key"), authority.file("ca.crt"));

@@ -2,7 +2,7 @@
 //! responses.
 
 use super::harness::{Cluster, Node, NodeOptions, wait_for};
-use super::python::python_bin;
+use crate::common::installed::python_bin;
 use serde_json::{Map, Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -329,10 +329,11 @@ fn views_are_the_same(cluster: &Cluster) -> Vec<String> {
     differ
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn both_implementations_give_the_same_answers() {
-    let Some(bin) = python_bin() else { return };
-    let Some(mut cluster) = Cluster::new("sweep") else { return };
+    let bin = python_bin();
+    let mut cluster = Cluster::new("sweep");
     for number in 0..2 {
         let mut options = NodeOptions::new(number).with(json!({
             "restapi": {"authentication": {"username": "u", "password": "p"}},

@@ -5,9 +5,9 @@ use serde_json::json;
 
 const HBA: [&str; 3] = ["local all all trust", "host replication replicator all md5", "host all all all md5"];
 
-#[test]
+#[apply(system_test)]
 fn each_member_has_the_settings_of_its_role_before_and_after_a_switchover() {
-    let Some(mut cluster) = Cluster::new("roles") else { return };
+    let mut cluster = Cluster::new("roles");
     let dynamic = json!({
         "parameters": {"work_mem": "5MB"},
         "parameters_primary": {"work_mem": "6MB", "max_logical_replication_workers": 5, "max_connections": 77},

@@ -3,9 +3,9 @@
 use super::harness::{Cluster, NodeOptions, shell};
 use serde_json::{Value, json};
 
-#[test]
+#[apply(system_test)]
 fn checks_change_nothing_and_strict_reports_refusals() {
-    let Some(mut cluster) = Cluster::new("scripts") else { return };
+    let mut cluster = Cluster::new("scripts");
     for number in 0..2 {
         let login = json!({"restapi": {"authentication": {"username": "admin", "password": "right"}}});
         cluster.add(NodeOptions::new(number).with(login));

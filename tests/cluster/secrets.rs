@@ -29,9 +29,9 @@ fn secrets_in(bytes: &[u8]) -> Vec<&'static str> {
     found
 }
 
-#[test]
+#[apply(system_test)]
 fn passwords_are_in_no_log_key_answer_or_server_file() {
-    let Some(mut cluster) = Cluster::new("secrets") else { return };
+    let mut cluster = Cluster::new("secrets");
     let secret = json!({
         "log": {"level": "DEBUG", "traceback_level": "DEBUG"},
         "restapi": {"authentication": {"username": "admin", "password": SECRETS[3]}, "keyfile_password": SECRETS[4]},

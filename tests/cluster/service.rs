@@ -50,9 +50,9 @@ fn monotonic() -> u64 {
     u64::try_from(now.tv_sec).unwrap() * 1_000_000 + u64::try_from(now.tv_nsec).unwrap() / 1000
 }
 
-#[test]
+#[apply(system_test)]
 fn the_service_manager_is_notified_of_start_reload_and_stop() {
-    let Some(mut cluster) = Cluster::new("notify") else { return };
+    let mut cluster = Cluster::new("notify");
     let mut manager = Manager::listen(&cluster);
     let socket = cluster.dir.join("notify");
     cluster.freeze_store();
@@ -103,9 +103,9 @@ fn the_service_manager_is_notified_of_start_reload_and_stop() {
     assert!(cluster.nodes[0].postmaster().is_none());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_signal_while_the_store_is_silent_ends_the_start() {
-    let Some(mut cluster) = Cluster::new("early") else { return };
+    let mut cluster = Cluster::new("early");
     cluster.freeze_store();
     for signal in ["TERM", "INT"] {
         cluster.add(NodeOptions::new(cluster.nodes.len()));
@@ -122,9 +122,9 @@ fn a_signal_while_the_store_is_silent_ends_the_start() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_blocked_log_loses_lines_but_no_heartbeat_and_reports_it() {
-    let Some(mut cluster) = Cluster::new("stuck") else { return };
+    let mut cluster = Cluster::new("stuck");
     let log = json!({"log": {"level": "DEBUG", "max_queue_size": 20}});
     // Otherwise the server would block on the same pipe as the agent's log and would have to be killed.
     let own_log = json!({"postgresql": {"parameters": {"logging_collector": "on"}}});
@@ -171,9 +171,9 @@ fn a_blocked_log_loses_lines_but_no_heartbeat_and_reports_it() {
     assert_eq!(code.unwrap().code(), Some(5));
 }
 
-#[test]
+#[apply(system_test)]
 fn files_are_where_tools_expect_them() {
-    let Some(mut cluster) = Cluster::new("files") else { return };
+    let mut cluster = Cluster::new("files");
     let logs = cluster.dir.join("data");
     let log = json!({"log": {
         "dir": logs, "file_size": 4000, "file_num": 2, "mode": 0o640, "type": "json", "dateformat": "%H:%M:%S",
@@ -232,21 +232,19 @@ fn files_are_where_tools_expect_them() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn versions_are_reported() {
-    let Some(cluster) = Cluster::new("version") else { return };
+    let cluster = Cluster::new("version");
     let ask = |arguments: &str| shell(&cluster.dir, &format!("{}/bin/{arguments}", cluster.dir.display()));
     assert_eq!(ask("patroni --version"), (0, "patroni 4.1.5\n".to_owned()));
     assert_eq!(ask("patronictl version"), (0, "patronictl version 4.1.5\n".to_owned()));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Root)]
 fn root_may_not_run_a_server() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: not root");
-        return;
-    }
-    let Some(mut cluster) = Cluster::new("root") else { return };
+    let mut cluster = Cluster::new("root");
+    cluster.uses_template = false;
     let index = cluster.prepare(NodeOptions::new(0));
     let node = &cluster.nodes[index];
     let output = std::process::Command::new("timeout")
@@ -263,7 +261,7 @@ fn root_may_not_run_a_server() {
     assert_eq!(cluster.key("initialize").as_deref(), Some(""), "the next one may begin");
 }
 
-#[test]
+#[apply(system_test)]
 fn systemd_accepts_the_units() {
     let deploy = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
     for name in ["systemd/patroni.service", "debian/units/patroni.service", "debian/units/patroni@.service"] {
@@ -278,10 +276,8 @@ fn systemd_accepts_the_units() {
         let unit =
             unit.replace("ExecStart=/usr/local/bin/patroni", &program).replace("ExecStart=/usr/bin/patroni", &program);
         std::fs::write(&file, unit).unwrap();
-        let Ok(output) = std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).output()
-        else {
-            return crate::harness::process::skip::without("systemd-analyze");
-        };
+        let output =
+            std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && !said.contains("patroni"), "{name}: {said}");
     }

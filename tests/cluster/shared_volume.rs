@@ -1,18 +1,17 @@
 //! Two members with one data directory. Containers that share a volume cannot see each other's processes.
 
-use super::harness::process::{can_make_containers, give_to_postgres, missing, without};
 use super::harness::{Cluster, NodeOptions};
+use crate::common::process::give_to_postgres;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-#[test]
+#[apply(system_test)]
+#[needs(Containers)]
 fn a_data_directory_has_one_agent_and_one_server() {
-    if !can_make_containers() {
-        return;
-    }
-    let Some(mut cluster) = Cluster::new("shared-volume") else { return };
+    let mut cluster = Cluster::new("shared-volume");
+    cluster.uses_template = false;
     let volume = json!({"postgresql": {"data_dir": cluster.dir.join("data/shared")}, "watchdog": {"driver": "guard"}});
     for number in 0..2 {
         cluster.prepare(NodeOptions::new(number).with(volume.clone()));
@@ -51,11 +50,12 @@ fn a_data_directory_has_one_agent_and_one_server() {
 struct Mount(PathBuf);
 
 impl Mount {
-    fn new(volume: &Path, at: PathBuf) -> Option<Self> {
+    fn new(volume: &Path, at: PathBuf) -> Self {
         std::fs::create_dir(&at).unwrap();
         let mut bindfs = Command::new("bindfs");
         let status = bindfs.args(["-o", "attr_timeout=0,entry_timeout=0"]).arg(volume).arg(&at).status().unwrap();
-        status.success().then_some(Self(at))
+        assert!(status.success());
+        Self(at)
     }
 }
 
@@ -65,21 +65,15 @@ impl Drop for Mount {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Fuse)]
 fn a_heartbeat_stands_in_for_locks_that_other_hosts_do_not_see() {
-    if let Some(program) = missing(&["bindfs"]) {
-        return without(program);
-    }
-    if !can_make_containers() {
-        return;
-    }
-    let Some(mut cluster) = Cluster::new("no-locks") else { return };
+    let mut cluster = Cluster::new("no-locks");
     let volume = cluster.dir.join("volume");
     std::fs::create_dir(&volume).unwrap();
     give_to_postgres(&volume);
     let mounts = ["one", "two"].map(|host| Mount::new(&volume, cluster.dir.join(host)));
     for (number, mount) in mounts.iter().enumerate() {
-        let Some(mount) = mount else { return eprintln!("skipped: FUSE cannot be mounted here") };
         cluster.prepare(NodeOptions::new(number).with(json!({"postgresql": {"data_dir": mount.0.join("data")}})));
     }
     cluster.nodes[0].start();

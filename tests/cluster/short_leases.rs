@@ -1,7 +1,7 @@
 //! `short_leases` takes effect only while all members support it.
 
 use super::harness::{Cluster, NodeOptions};
-use super::python::python_bin;
+use crate::common::installed::python_bin;
 use serde_json::json;
 
 /// The remaining time of the first member's lease, in seconds.
@@ -11,10 +11,11 @@ fn lease(cluster: &Cluster) -> f64 {
     line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or_default()
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd3, Python)]
 fn a_python_member_brings_the_usual_bounds_back() {
-    let Some(bin) = python_bin() else { return };
-    let Some(mut cluster) = Cluster::on_etcd3("short-leases") else { return };
+    let bin = python_bin();
+    let mut cluster = Cluster::new("short-leases");
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);
     let postmaster = cluster.nodes[0].postmaster();

@@ -1,7 +1,7 @@
 //! Replication slots of absent members, and logical slots that survive a failover.
 
-use super::harness::process::free_ports;
 use super::harness::{Cluster, NodeOptions, pg_bin, shell};
+use crate::common::process::free_ports;
 use serde_json::json;
 
 fn slot_names(cluster: &Cluster, node: usize) -> String {
@@ -9,9 +9,9 @@ fn slot_names(cluster: &Cluster, node: usize) -> String {
     cluster.nodes[node].sql(sql).unwrap_or_default()
 }
 
-#[test]
+#[apply(system_test)]
 fn slots_outlive_absence_and_failover() {
-    let Some(mut cluster) = Cluster::with_members("slots", 2) else { return };
+    let mut cluster = Cluster::with_members("slots", 2);
     let old = cluster.leader().unwrap();
     let new = 1 - old;
     let own = |n: usize| format!("postgres_{n}");
@@ -113,9 +113,9 @@ impl Subscriber {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
-    let Some(mut cluster) = Cluster::new("foreign-slots") else { return };
+    let mut cluster = Cluster::new("foreign-slots");
     let logical = json!({"postgresql": {"parameters": {"wal_level": "logical"}}});
     cluster.add(NodeOptions::new(0).with(json!({"bootstrap": {"dcs": logical}})));
     cluster.wait_leader(40);
@@ -154,9 +154,9 @@ fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     cluster.wait("the unused slot to be dropped", 20, || slot_names(&cluster, 0) == "sub");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_typing_error_in_the_configuration_drops_no_slot() {
-    let Some(mut cluster) = Cluster::new("misspelt-slots") else { return };
+    let mut cluster = Cluster::new("misspelt-slots");
     let slots = json!({"capture": {"type": "logical", "database": "postgres", "plugin": "test_decoding"}, "other": {}});
     let dcs = json!({"slots": slots, "postgresql": {"parameters": {"wal_level": "logical"}}});
     cluster.add(NodeOptions::new(0).with(json!({"bootstrap": {"dcs": dcs}})));

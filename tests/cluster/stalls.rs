@@ -1,7 +1,7 @@
 //! Servers and clients that are alive but make no progress.
 
-use super::harness::process::{Program, without};
-use super::harness::{Cluster, Node, NodeOptions, as_postgres, kill, missing, pg_bin};
+use super::harness::{Cluster, Node, NodeOptions, as_postgres, kill, pg_bin};
+use crate::common::process::Program;
 use serde_json::json;
 use std::process::Command;
 
@@ -17,13 +17,9 @@ fn pid(node: &Node, query: &str) -> u32 {
     node.sql(query).unwrap().parse().unwrap()
 }
 
-#[test]
+#[apply(system_test)]
 fn a_stalled_synchronous_standby_and_a_stalled_wal_disk_are_left_behind() {
-    if let Some(program) = missing(&["strace"]) {
-        without(program);
-        return;
-    }
-    let Some(cluster) = Cluster::with_members("stalls", 3) else { return };
+    let cluster = Cluster::with_members("stalls", 3);
     let old = cluster.leader().unwrap();
     let primary = &cluster.nodes[old];
     primary.sql("CREATE TABLE t (x int)").unwrap();
@@ -56,9 +52,9 @@ fn a_stalled_synchronous_standby_and_a_stalled_wal_disk_are_left_behind() {
     assert_eq!(cluster.nodes[new].sql("SELECT count(*) FROM t WHERE x = 1").as_deref(), Ok("1"));
 }
 
-#[test]
+#[apply(system_test)]
 fn neither_a_logical_client_nor_a_long_query_holds_up_a_switchover() {
-    let Some(mut cluster) = Cluster::new("blockers") else { return };
+    let mut cluster = Cluster::new("blockers");
     let parameters = json!({
         "wal_level": "logical", "wal_sender_timeout": 0, "max_standby_streaming_delay": -1, "max_standby_archive_delay": -1,
     });

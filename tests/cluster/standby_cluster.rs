@@ -32,9 +32,9 @@ fn sees(cluster: &Cluster, node: usize, rows: &str) -> bool {
     cluster.nodes[node].sql("SELECT count(*) FROM t").is_ok_and(|n| n == rows)
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_cluster_is_made_switched_over_and_promoted() {
-    let Some(mut cluster) = Cluster::with_members("far", 1) else { return };
+    let mut cluster = Cluster::with_members("far", 1);
     let slots = json!({"slots": {"far": {"type": "physical"}}});
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &slots).code, 200);
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
@@ -87,9 +87,9 @@ fn far_id(cluster: &Cluster) -> Value {
     serde_json::from_str(&cluster.key("initialize").unwrap()).unwrap()
 }
 
-#[test]
+#[apply(system_test)]
 fn a_primary_cluster_changes_places_with_its_standby_cluster_without_rewind() {
-    let Some(mut cluster) = Cluster::new("places") else { return };
+    let mut cluster = Cluster::new("places");
     let archive = cluster.dir.join("archive");
     let (code, text) = super::harness::shell(&cluster.dir, &format!("mkdir {}", archive.display()));
     assert_eq!(code, 0, "{text}");

@@ -1,7 +1,7 @@
 //! Data directories with symbolic links, or with WAL, tablespaces or configuration in other locations.
 
-use super::harness::process::give_to_postgres;
 use super::harness::{Cluster, NodeOptions};
+use crate::common::process::give_to_postgres;
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -21,9 +21,9 @@ fn with_config_dir(cluster: &Cluster, number: usize) -> NodeOptions {
     NodeOptions::new(number).with(json!({"postgresql": {"config_dir": etc}}))
 }
 
-#[test]
+#[apply(system_test)]
 fn a_replica_is_recreated_according_to_its_links_and_options() {
-    let Some(mut cluster) = Cluster::new("storage") else { return };
+    let mut cluster = Cluster::new("storage");
     let dir = fs::canonicalize(&cluster.dir).unwrap();
     let (volume, wal, data) = (dir.join("volume/pg"), dir.join("wal-1"), dir.join("data/postgres-1"));
     let spaces = ["space-0", "space-1"].map(|name| dir.join(name));

@@ -26,9 +26,9 @@ fn member(cluster: &mut Cluster, number: usize, name: &str) {
 }
 
 /// Cloning, replication, rewinding and synchronous commits still work.
-#[test]
+#[apply(system_test)]
 fn neither_variables_nor_names_nor_defaults_are_in_the_way() {
-    let Some(mut cluster) = Cluster::new("surroundings") else { return };
+    let mut cluster = Cluster::new("surroundings");
     // The name of a pod is ASCII.
     member(&mut cluster, 0, if is_kubernetes() { "postgres-zurich" } else { "postgres-z\u{fc}rich" });
     cluster.wait_leader(40);

@@ -3,9 +3,10 @@
 use super::harness::Cluster;
 use serde_json::json;
 
-#[test]
+#[apply(system_test)]
+#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn there_and_back_by_rest_and_by_patronictl() {
-    let Some(cluster) = Cluster::with_members("switch", 3) else { return };
+    let cluster = Cluster::with_members("switch", 3);
     let first = cluster.leader().unwrap();
     let second = (first + 1) % 3;
     cluster.nodes[first].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
@@ -30,9 +31,9 @@ fn there_and_back_by_rest_and_by_patronictl() {
     assert_eq!(cluster.key("failover").as_deref(), Some("{}"));
 }
 
-#[test]
+#[apply(system_test)]
 fn requests_that_cannot_be_met_are_refused_and_change_nothing() {
-    let Some(cluster) = Cluster::with_members("refuse", 2) else { return };
+    let cluster = Cluster::with_members("refuse", 2);
     let leader = cluster.leader().unwrap();
     let replica = 1 - leader;
     let name = |i: usize| cluster.nodes[i].name.clone();
@@ -48,9 +49,9 @@ fn requests_that_cannot_be_met_are_refused_and_change_nothing() {
     assert_eq!(cluster.writable(), [leader]);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
-    let Some(mut cluster) = Cluster::new("archive") else { return };
+    let mut cluster = Cluster::new("archive");
     let slow = cluster.dir.join("slow");
     let command = format!("while test -e {}; do sleep 0.1; done", slow.display());
     let parameters = json!({"archive_mode": "on", "archive_command": command});
@@ -74,9 +75,9 @@ fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
     assert!(!cluster.nodes[old].log().contains("running pg_rewind from"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn a_member_that_may_not_lead_is_not_taken() {
-    let Some(mut cluster) = Cluster::with_members("nofailover", 1) else { return };
+    let mut cluster = Cluster::with_members("nofailover", 1);
     let options = super::harness::NodeOptions::new(1).with(json!({"tags": {"nofailover": true}}));
     cluster.add(options);
     cluster.wait_streaming(1, 60);
@@ -88,16 +89,18 @@ fn a_member_that_may_not_lead_is_not_taken() {
     assert_eq!(reply.code, 412, "{}", reply.body);
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].kill_postmaster();
-    // Longer than the lease, to show that no member takes over.
-    std::thread::sleep(std::time::Duration::from_secs(25));
+    cluster.wait("the end of the lease", 40, || {
+        cluster.nodes[1].log().contains("following a different leader because I am not allowed to promote")
+    });
+    cluster.wait_cycles(1, 2);
     assert_eq!(cluster.writable(), Vec::<usize>::new());
     cluster.nodes[0].start();
     assert_eq!(cluster.wait_leader(40), 0);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_scheduled_switchover_happens_at_its_time() {
-    let Some(cluster) = Cluster::with_members("schedule", 2) else { return };
+    let cluster = Cluster::with_members("schedule", 2);
     let old = cluster.leader().unwrap();
     // A request lapses if the leader processes it more than 1.5 `loop_wait` late, or if the candidate responds slowly.
     assert_eq!(cluster.nodes[old].send("PATCH", "/config", &json!({"loop_wait": 10, "ttl": 30})).code, 200);

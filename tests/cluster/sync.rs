@@ -18,7 +18,7 @@ fn write_rows(node: &Node, stop: &AtomicBool, acknowledged: &AtomicU64) {
 
 /// Kills the primary and its agent while a client writes. Every acknowledged row must be on the new primary.
 fn nothing_is_lost(test: &str, mode: serde_json::Value) {
-    let Some(mut cluster) = Cluster::with_members(test, 3) else { return };
+    let mut cluster = Cluster::with_members(test, 3);
     let old = cluster.leader().unwrap();
     let config = json!({"synchronous_mode": mode, "maximum_lag_on_failover": 1_048_576});
     assert_eq!(cluster.nodes[old].send("PATCH", "/config", &config).code, 200);
@@ -52,12 +52,12 @@ fn nothing_is_lost(test: &str, mode: serde_json::Value) {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn no_acknowledged_row_is_lost_by_priority() {
     nothing_is_lost("sync", json!(true));
 }
 
-#[test]
+#[apply(system_test)]
 fn no_acknowledged_row_is_lost_with_a_quorum() {
     nothing_is_lost("quorum", json!("quorum"));
 }

@@ -1,13 +1,13 @@
 //! The WAL positions that standbys report in an election, which can begin a few milliseconds after the last commit.
 
-use super::harness::process::{Program, without};
-use super::harness::{Cluster, Node, is_etcd, kill, missing};
+use super::harness::{Cluster, Node, kill};
+use crate::common::process::Program;
 use serde_json::json;
 use std::process::Command;
 
 /// `postgres-0` is the primary, and a commit needs one standby.
-fn quorum_cluster(test: &str, count: usize) -> Option<Cluster> {
-    let cluster = Cluster::with_members(test, count)?;
+fn quorum_cluster(test: &str, count: usize) -> Cluster {
+    let cluster = Cluster::with_members(test, count);
     let config = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
     cluster.nodes[0].sql("CREATE TABLE t (lsn pg_lsn)").unwrap();
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &config).code, 200);
@@ -15,7 +15,7 @@ fn quorum_cluster(test: &str, count: usize) -> Option<Cluster> {
         let listed = cluster.nodes[0].sql("SELECT count(*) + 1 FROM pg_stat_replication WHERE sync_state = 'quorum'");
         listed == Ok(count.to_string()) && cluster.nodes[1..].iter().all(|node| node.get("/quorum").code == 200)
     });
-    Some(cluster)
+    cluster
 }
 
 /// Commits a row, and returns the WAL position before it.
@@ -36,9 +36,9 @@ fn block_status_query(cluster: &Cluster, node: &Node) -> u32 {
     pid.unwrap()
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_reports_a_position_that_includes_the_last_commit_or_none() {
-    let Some(cluster) = quorum_cluster("votes-position", 2) else { return };
+    let cluster = quorum_cluster("votes-position", 2);
     let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
     let reports_a_commit = || {
         let before = commit(primary);
@@ -57,13 +57,9 @@ fn a_standby_reports_a_position_that_includes_the_last_commit_or_none() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn an_agent_with_a_blocked_main_thread_does_not_report_the_position_of_its_last_cycle() {
-    if let Some(program) = missing(&["strace"]) {
-        without(program);
-        return;
-    }
-    let Some(cluster) = quorum_cluster("votes-agent", 2) else { return };
+    let cluster = quorum_cluster("votes-agent", 2);
     let (standby, trace) = (&cluster.nodes[1], cluster.dir.join("strace.out"));
     let mut strace = Command::new("strace");
     strace.args(["-e", "trace=/epoll_p?wait", "-e", "inject=/epoll_p?wait:delay_enter=300000000", "-p"]);
@@ -75,10 +71,11 @@ fn an_agent_with_a_blocked_main_thread_does_not_report_the_position_of_its_last_
     assert_eq!(standby.get("/replica").code, 200);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_slow_standby_does_not_vote_for_a_candidate_that_lacks_its_commits() {
     // Another DCS can store more than the lock in the leader key, which the test deletes.
-    let Some(mut cluster) = is_etcd().then(|| quorum_cluster("votes-failover", 3)).flatten() else { return };
+    let mut cluster = quorum_cluster("votes-failover", 3);
     let sender = cluster.nodes[0].sql("SELECT pid FROM pg_stat_replication WHERE application_name = 'postgres-2'");
     let sender = sender.unwrap().parse().unwrap();
     // No cycle may publish the commit or find the blocked query before the election.

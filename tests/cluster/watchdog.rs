@@ -23,9 +23,9 @@ fn reader(cluster: &Cluster) -> (Value, Arc<Mutex<String>>) {
     (json!({"watchdog": {"driver": "testing", "device": pipe, "mode": "require"}}), seen)
 }
 
-#[test]
+#[apply(system_test)]
 fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
-    let Some(mut cluster) = Cluster::new("watched") else { return };
+    let mut cluster = Cluster::new("watched");
     let (section, seen) = reader(&cluster);
     let has = |text: &str| seen.lock().unwrap().contains(text);
     cluster.add(NodeOptions::new(0).with(section));
@@ -38,7 +38,7 @@ fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
     assert_eq!(cluster.ctl(&["pause", "batman"]).0, 0);
     cluster.wait("the end of the watch", 20, || has("V"));
     seen.lock().unwrap().clear();
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.wait_cycles(0, 2);
     assert_eq!(*seen.lock().unwrap(), "", "nothing is fed in pause");
     assert_eq!(cluster.ctl(&["resume", "batman"]).0, 0);
     cluster.wait("the watch to go on", 20, || has("Ctimeout=20\n11"));
@@ -54,9 +54,9 @@ fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
     cluster.wait("the last word", 5, || seen.lock().unwrap().ends_with('V'));
 }
 
-#[test]
+#[apply(system_test)]
 fn without_its_device_a_member_does_not_lead_and_says_so() {
-    let Some(mut cluster) = Cluster::new("unwatched") else { return };
+    let mut cluster = Cluster::new("unwatched");
     let missing = json!({"watchdog": {"device": cluster.dir.join("nothing"), "mode": "required"}});
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);
@@ -70,15 +70,15 @@ fn without_its_device_a_member_does_not_lead_and_says_so() {
     assert!(text.contains("no good candidates"), "{text}");
     cluster.nodes[0].stop();
     cluster.wait("the race", 40, || cluster.nodes[1].log().contains("Watchdog device is not usable"));
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.wait_cycles(1, 2);
     assert_eq!(cluster.writable(), Vec::<usize>::new(), "{}", cluster.logs());
     cluster.nodes[0].start();
     assert_eq!(cluster.wait_leader(40), 0);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_primary_without_its_required_watchdog_steps_down() {
-    let Some(mut cluster) = Cluster::with_members("nodog", 2) else { return };
+    let mut cluster = Cluster::with_members("nodog", 2);
     let leader = cluster.leader().unwrap();
     let file = cluster.nodes[leader].config_file.clone();
     let mut config: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();

@@ -135,7 +135,7 @@ impl Drop for Stage {
 }
 
 pub fn free_port() -> u16 {
-    crate::process::free_ports(1)[0]
+    crate::common::process::free_ports(1)[0]
 }
 
 /// Sends a request with a JSON body and parses the response.
@@ -160,13 +160,11 @@ fn put(etcd_port: u16, key: &str, value: &str) {
 }
 
 impl Stage {
-    /// Prints a message and returns `None` if etcd is missing.
-    #[allow(clippy::disallowed_methods)]
-    pub fn set() -> Option<Self> {
+    pub fn set() -> Self {
         let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
         let (etcd_port, peer_port) = (free_port(), free_port());
         let etcd =
-            start_etcd(dir.path(), "default", etcd_port, peer_port, &format!("default=http://127.0.0.1:{peer_port}"))?;
+            start_etcd(dir.path(), "default", etcd_port, peer_port, &format!("default=http://127.0.0.1:{peer_port}"));
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let api_port = listener.local_addr().unwrap().port();
         let script = Arc::new(Mutex::new(Script::default()));
@@ -182,7 +180,7 @@ impl Stage {
             assert!(Instant::now() < end, "etcd did not start");
             std::thread::sleep(Duration::from_millis(100));
         }
-        Some(stage)
+        stage
     }
 
     fn clear(&self) {
@@ -294,7 +292,6 @@ impl Stage {
         let text =
             regex_lite::Regex::new("Available implementations: .*").unwrap().replace_all(&text, "Available: ...");
         // Mask times within a day of now. The scenario's fixed times are further away.
-        #[allow(clippy::disallowed_methods)]
         let now = jiff::Timestamp::now();
         let mut text = text.into_owned();
         for hours in [-24, 0, 24] {
@@ -325,10 +322,9 @@ fn errors_of(text: &str) -> Value {
     json!(lines.collect::<Vec<_>>())
 }
 
-#[allow(clippy::disallowed_methods)]
-pub fn start_etcd(dir: &Path, name: &str, port: u16, peer_port: u16, cluster: &str) -> Option<Child> {
+pub fn start_etcd(dir: &Path, name: &str, port: u16, peer_port: u16, cluster: &str) -> Child {
     let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer_port}"));
-    let spawned = Command::new("etcd")
+    Command::new("etcd")
         .arg("--data-dir")
         .arg(dir.join(format!("etcd-{name}")))
         .args(["--name", name, "--initial-cluster", cluster, "--unsafe-no-fsync"])
@@ -336,11 +332,8 @@ pub fn start_etcd(dir: &Path, name: &str, port: u16, peer_port: u16, cluster: &s
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        .spawn();
-    if spawned.is_err() {
-        crate::process::without("etcd");
-    }
-    spawned.ok()
+        .spawn()
+        .expect("etcd")
 }
 
 /// Reads a request. Returns the request line, the headers in lower case and the body.

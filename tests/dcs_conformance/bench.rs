@@ -1,6 +1,6 @@
 //! The interface between the cases and each DCS.
 
-use crate::{cases, etcd, group_cases, watch_cases};
+use crate::dcs_conformance::{cases, etcd, group_cases, watch_cases};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use patroni::clock::Clock;

@@ -1,6 +1,6 @@
 //! The DCS operations: their effects and their conflicts.
 
-use crate::bench::{BUDGET, Case, CaseFn, TTL, conflict, data, soon};
+use crate::dcs_conformance::bench::{BUDGET, Case, CaseFn, TTL, conflict, data, soon};
 use patroni::cluster::{History, Member, Revision, Status, SyncState};
 use patroni::dcs::{DcsError, FailoverRequest};
 use patroni::types::{Lsn, SystemId};

@@ -1,9 +1,9 @@
 //! Tests on a private Consul: restarts, tokens, TLS and service registration.
 
-use crate::bench::{BUDGET, Bench, TTL, data, soon};
-use crate::etcd_faults::certificate;
-use crate::ports::free_ports;
-use crate::proxy::Proxy;
+use crate::common::ports::free_ports;
+use crate::dcs_conformance::bench::{BUDGET, Bench, TTL, data, soon};
+use crate::dcs_conformance::etcd_faults::certificate;
+use crate::dcs_conformance::proxy::Proxy;
 use crate::test_settings;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -31,12 +31,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` if Consul is not installed.
-    pub async fn start(options: Value) -> Option<Self> {
-        if Command::new("consul").arg("version").output().is_err() {
-            crate::skip::without("consul");
-            return None;
-        }
+    pub async fn start(options: Value) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports = free_ports(4);
         let common = json!({
@@ -57,7 +52,7 @@ impl Server {
         let token = if options.get("acl").is_some() { "root-token" } else { "" };
         let server = Self { child: spawn(dir.path()), dir, port: ports[0], tls_port: ports[1], token };
         server.ready().await;
-        Some(server)
+        server
     }
 
     /// Waits until Consul has registered its own node, which sessions belong to.
@@ -92,7 +87,7 @@ impl Server {
     }
 
     fn signal(&self, name: &str) {
-        crate::signal::kill(name, self.child.id());
+        crate::common::signal::kill(name, self.child.id());
     }
 
     fn kill(&mut self) {
@@ -188,9 +183,9 @@ impl Bench for ConsulBench {
 }
 
 /// The lock must not pass to another member while a lease lasts.
-#[tokio::test]
+#[apply(system_test)]
 async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
-    let Some(server) = Server::start(json!({})).await else { return };
+    let server = Server::start(json!({})).await;
     let (a, b) = (server.member("lease", "a", TTL), server.member("lease", "b", TTL));
     a.acquire_leader(BUDGET).await.unwrap();
     tokio::time::sleep(TTL / 2).await;
@@ -202,9 +197,9 @@ async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
     assert!(Clock::system().mono() >= lease.until && late < TTL, "{late:?}");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_time_to_live_below_the_minimum_is_raised() {
-    let Some(server) = Server::start(json!({"session_ttl_min": "10s"})).await else { return };
+    let server = Server::start(json!({"session_ttl_min": "10s"})).await;
     let a = server.member("short", "a", Duration::from_secs(8));
     let before = Clock::system().mono();
     assert!(a.acquire_leader(BUDGET).await.unwrap().until >= before + Duration::from_secs(20));
@@ -215,9 +210,9 @@ async fn a_time_to_live_below_the_minimum_is_raised() {
     assert_eq!(session["NodeChecks"], json!([]));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
-    let Some(mut server) = Server::start(json!({})).await else { return };
+    let mut server = Server::start(json!({})).await;
     let a = server.member("faults", "a", Duration::from_secs(60));
     a.load(BUDGET).await.unwrap();
     a.acquire_leader(BUDGET).await.unwrap();
@@ -250,9 +245,9 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
 }
 
 /// Consul deregisters a node whose agent leaves, and a server that the others cannot reach.
-#[tokio::test]
+#[apply(system_test)]
 async fn a_node_that_consul_forgets_costs_no_lock() {
-    let Some(server) = Server::start(json!({})).await else { return };
+    let server = Server::start(json!({})).await;
     let a = server.member("far away", "a", Duration::from_secs(60));
     a.acquire_leader(BUDGET).await.unwrap();
     // With checks, the session is bound to the node that has them.
@@ -267,9 +262,9 @@ async fn a_node_that_consul_forgets_costs_no_lock() {
     assert!(b.load(BUDGET).await.unwrap().leader.is_none());
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn an_answer_that_was_lost_is_found_out() {
-    let Some(server) = Server::start(json!({})).await else { return };
+    let server = Server::start(json!({})).await;
     let proxy = Proxy::start(server.host()).await;
     let a = connect(&json!({"host": proxy.host()}), "lost", Some(("a", Duration::from_secs(60))));
     a.touch_member(&data("x"), BUDGET).await.unwrap();
@@ -311,7 +306,7 @@ fn busy(refusals: usize) -> u16 {
     port
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_request_that_a_busy_consul_rejected_is_retried() {
     let load = async |refusals: usize, budget| {
         let section = json!({"port": busy(refusals)});
@@ -331,9 +326,9 @@ fn serving(role: Role, state: PgState) -> MemberData {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn members_are_services() {
-    let Some(server) = Server::start(json!({})).await else { return };
+    let server = Server::start(json!({})).await;
     let section = json!({"host": server.host(), "register_service": true, "service_tags": ["own"]});
     let a = connect(&section, "My_Cluster", Some(("a", Duration::from_secs(30))));
     let services = async || server.json("GET", "/v1/agent/services", &Value::Null).await;
@@ -372,9 +367,9 @@ async fn members_are_services() {
     assert_eq!(services().await, json!({}));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn tags_that_consul_reverts_are_registered_again() {
-    let Some(server) = Server::start(json!({})).await else { return };
+    let server = Server::start(json!({})).await;
     let section = json!({"host": server.host(), "register_service": true});
     let a = connect(&section, "c", Some(("a", Duration::from_secs(30))));
     let cycle = async |role| {
@@ -396,7 +391,7 @@ async fn tags_that_consul_reverts_are_registered_again() {
     assert_eq!(cycle(Role::Replica).await, json!(["replica", "canary"]));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn tokens_and_certificates_are_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
@@ -405,7 +400,7 @@ async fn tokens_and_certificates_are_used_and_reloaded() {
         "acl": {"enabled": true, "default_policy": "deny", "tokens": {"master": "root-token", "agent": "root-token"}},
         "cert_file": cert, "key_file": key, "ca_file": cert, "verify_incoming_https": true,
     });
-    let Some(server) = Server::start(options).await else { return };
+    let server = Server::start(options).await;
     let rules = "key_prefix \"service/secure\" { policy = \"write\" } session_prefix \"\" { policy = \"write\" }";
     server.json("PUT", "/v1/acl/policy", &json!({"Name": "member", "Rules": rules})).await;
     let policies = json!([{"Name": "member"}]);
@@ -444,16 +439,15 @@ async fn tokens_and_certificates_are_used_and_reloaded() {
     a.renew_leader(BUDGET).await.unwrap();
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_member_leads_in_another_datacenter_than_its_agent() {
     let wan = free_ports(2);
     let options = |name: &str, own: u16, other: u16| {
         json!({"datacenter": name, "ports": {"serf_wan": own}, "retry_join_wan": [format!("127.0.0.1:{other}")],
             "retry_interval_wan": "200ms"})
     };
-    let servers =
+    let (near, far) =
         tokio::join!(Server::start(options("near", wan[0], wan[1])), Server::start(options("far", wan[1], wan[0])));
-    let (Some(near), Some(far)) = servers else { return };
     soon(async {
         while near.json("GET", "/v1/catalog/node/n?dc=far", &Value::Null).await.is_null() {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,6 +1,6 @@
 //! A private etcd in a temporary directory, on free ports.
 
-use crate::ports::free_ports;
+use crate::common::ports::free_ports;
 use crate::test_settings;
 use patroni::config::{Settings, Store};
 use patroni::dcs::etcd3::EtcdSettings;
@@ -18,36 +18,30 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` if etcd is not installed. If `args` start with `--cert-file`, the server uses TLS.
-    pub async fn start(args: &[&str]) -> Option<Self> {
-        if !is_installed() {
-            return None;
-        }
+    /// If `args` start with `--cert-file`, the server uses TLS.
+    pub async fn start(args: &[&str]) -> Self {
         let peer_port = free_port();
         let server = Self::spawn("n", peer_port, &format!("n=http://127.0.0.1:{peer_port}"), args);
         server.ready().await;
-        Some(server)
+        server
     }
 
     /// A TLS server that requires client certificates. The certificate in `dir` is also the CA.
-    pub async fn with_certificates(dir: &Path, args: &[&str]) -> Option<Self> {
+    pub async fn with_certificates(dir: &Path, args: &[&str]) -> Self {
         let file = |option: &str, name: &str| format!("--{option}={}", dir.join(name).display());
         let files = [file("cert-file", "cert.pem"), file("key-file", "key.pem"), file("trusted-ca-file", "cert.pem")];
         Self::start(&[&files.each_ref().map(String::as_str)[..], &["--client-cert-auth"], args].concat()).await
     }
 
     /// A cluster of three servers.
-    pub async fn start_three() -> Option<Vec<Self>> {
-        if !is_installed() {
-            return None;
-        }
+    pub async fn start_three() -> Vec<Self> {
         let members = [("n0", free_port()), ("n1", free_port()), ("n2", free_port())];
         let cluster = members.map(|(name, port)| format!("{name}=http://127.0.0.1:{port}")).join(",");
         let servers: Vec<Self> = members.iter().map(|(name, port)| Self::spawn(name, *port, &cluster, &[])).collect();
         for server in &servers {
             server.ready().await;
         }
-        Some(servers)
+        servers
     }
 
     fn spawn(name: &str, peer_port: u16, cluster: &str, args: &[&str]) -> Self {
@@ -104,7 +98,7 @@ impl Server {
     }
 
     pub fn signal(&self, name: &str) {
-        crate::signal::kill(name, self.child.id());
+        crate::common::signal::kill(name, self.child.id());
     }
 
     pub fn kill(&mut self) {
@@ -131,14 +125,6 @@ impl Drop for Server {
         drop(self.child.kill());
         drop(self.child.wait());
     }
-}
-
-fn is_installed() -> bool {
-    let installed = Command::new("etcd").arg("--version").output().is_ok();
-    if !installed {
-        crate::skip::without("etcd");
-    }
-    installed
 }
 
 fn spawn(args: &[String]) -> Child {

@@ -1,8 +1,8 @@
 //! etcd through its API v2.
 
-use crate::bench::{BUDGET, Bench, soon};
-use crate::etcd::{self, Server};
-use crate::etcd_faults::{certificate, with_login};
+use crate::dcs_conformance::bench::{BUDGET, Bench, soon};
+use crate::dcs_conformance::etcd::{self, Server};
+use crate::dcs_conformance::etcd_faults::{certificate, with_login};
 use patroni::clock::Clock;
 use patroni::config::Settings;
 use patroni::dcs::etcd3::EtcdSettings;
@@ -19,10 +19,9 @@ pub struct Etcd2Bench {
 }
 
 impl Etcd2Bench {
-    /// `None` if etcd is not installed.
-    pub async fn start() -> Option<Self> {
-        let server = Server::start(&["--enable-v2"]).await?;
-        Some(Self { server, http: HttpClient::new(HttpOptions::default()) })
+    pub async fn start() -> Self {
+        let server = Server::start(&["--enable-v2"]).await;
+        Self { server, http: HttpClient::new(HttpOptions::default()) }
     }
 
     async fn ask(&self, method: &str, key: &str, query: &str) -> HttpResponse {
@@ -76,9 +75,9 @@ impl Bench for Etcd2Bench {
 
 /// The key's version does not distinguish a lost agent's lock from its successor's. Releasing it could lead to two
 /// primaries.
-#[tokio::test]
+#[apply(system_test)]
 async fn the_lock_of_a_lost_agent_is_not_released() {
-    let Some(bench) = Etcd2Bench::start().await else { return };
+    let bench = Etcd2Bench::start().await;
     let settings = bench.settings("lost", "a");
     let agent = patroni::dcs::connect(&settings, Clock::system()).unwrap();
     agent.acquire_leader(BUDGET).await.unwrap();
@@ -92,12 +91,12 @@ async fn the_lock_of_a_lost_agent_is_not_released() {
     assert!(next.load(BUDGET).await.unwrap().leader.is_some());
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn logins_and_certificates_are_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
     let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
-    let Some(server) = Server::with_certificates(dir.path(), &["--enable-v2"]).await else { return };
+    let server = Server::with_certificates(dir.path(), &["--enable-v2"]).await;
     let etcdctl = |arguments: &[&str]| {
         let mut command = std::process::Command::new("etcdctl");
         command.env("ETCDCTL_API", "2").arg(format!("--endpoints=https://{}", server.host()));
@@ -107,9 +106,6 @@ async fn logins_and_certificates_are_used_and_reloaded() {
         );
         command.args(arguments).stdin(std::process::Stdio::null()).output()
     };
-    if etcdctl(&["--version"]).is_err() {
-        return crate::skip::without("etcdctl");
-    }
     let done = |arguments: &[&str]| {
         let output = etcdctl(arguments).unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -155,10 +151,10 @@ async fn logins_and_certificates_are_used_and_reloaded() {
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn an_answer_that_was_lost_is_found_out() {
-    let Some(bench) = Etcd2Bench::start().await else { return };
-    let proxy = crate::proxy::Proxy::start(bench.server.host()).await;
+    let bench = Etcd2Bench::start().await;
+    let proxy = crate::dcs_conformance::proxy::Proxy::start(bench.server.host()).await;
     let mut settings = bench.settings("lost", "a");
     settings.store = etcd::section("etcd", &EtcdSettings { use_proxies: true, ..etcd::store(&[proxy.host()]) });
     settings.global.ttl = Duration::from_secs(60);

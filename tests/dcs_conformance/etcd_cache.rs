@@ -1,8 +1,8 @@
 //! When an etcd v3 member reads the DCS, and when it uses the cache that its watch maintains.
 
-use crate::bench::{BUDGET, data, soon};
-use crate::etcd::{Server, settings, store};
-use crate::proxy::Proxy;
+use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::etcd::{Server, settings, store};
+use crate::dcs_conformance::proxy::Proxy;
 use patroni::clock::Clock;
 use patroni::dcs::{Dcs, connect};
 use std::sync::Arc;
@@ -35,10 +35,10 @@ fn member(host: String, name: &str, ttl: u64) -> Arc<dyn Dcs> {
     connect(&settings, Clock::system()).unwrap()
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_quiet_cycle_needs_no_read_until_a_request_fails() {
     for (ttl, is_cached) in [(60, true), (19, false)] {
-        let Some(server) = Server::start(&[]).await else { return };
+        let server = Server::start(&[]).await;
         let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
         let dcs = leader(&proxy, &*other, ttl).await;
         other.touch_member(&data("second"), BUDGET).await.unwrap();
@@ -55,9 +55,9 @@ async fn a_quiet_cycle_needs_no_read_until_a_request_fails() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_member_reads_what_it_has_written() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
     let dcs = leader(&proxy, &*other, 60).await;
     for round in 0..50 {
@@ -68,9 +68,9 @@ async fn a_member_reads_what_it_has_written() {
     assert!(dcs.load(BUDGET).await.unwrap().is_unlocked());
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_standby_sees_the_end_of_the_lock_without_an_event() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let (leader, standby) = (member(server.host(), "a", 60), member(server.host(), "b", 60));
     standby.touch_member(&data("x"), BUDGET).await.unwrap();
     standby.load(BUDGET).await.unwrap();

@@ -1,8 +1,8 @@
 //! etcd that is dead, unresponsive or frozen, with authentication or TLS, and with lost responses.
 
-use crate::bench::{BUDGET, TTL, data, soon};
-use crate::etcd::{Server, free_port, settings, store};
-use crate::proxy::Proxy;
+use crate::dcs_conformance::bench::{BUDGET, TTL, data, soon};
+use crate::dcs_conformance::etcd::{Server, free_port, settings, store};
+use crate::dcs_conformance::proxy::Proxy;
 use etcd_client::{CompactionOptions, PermissionType};
 use patroni::clock::Clock;
 use patroni::config::settings::{BasicAuth, Secret};
@@ -34,9 +34,9 @@ async fn full_round(dcs: &dyn Dcs, budget: Duration) {
     dcs.delete_cluster(budget).await.unwrap();
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_dead_endpoint_beside_a_living_one_costs_nothing() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let dead = format!("127.0.0.1:{}", free_port());
     for hosts in [[dead.clone(), server.host()], [server.host(), dead]] {
         for name in ["a", "b"] {
@@ -48,9 +48,9 @@ async fn a_dead_endpoint_beside_a_living_one_costs_nothing() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_mute_endpoint_beside_a_living_one_costs_one_wait() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     // The kernel accepts connections, but nothing reads from them.
     let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mute_host = mute.local_addr().unwrap().to_string();
@@ -67,7 +67,7 @@ async fn a_mute_endpoint_beside_a_living_one_costs_one_wait() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
     let dcs = member("a", store(&[format!("127.0.0.1:{}", free_port())]));
     let (clock, budget) = (Clock::system(), Duration::from_millis(1500));
@@ -84,9 +84,9 @@ async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
     assert_eq!(dcs.last_seen(), None);
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_frozen_etcd_times_out_and_works_again_when_it_resumes() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
     dcs.acquire_leader(BUDGET).await.unwrap();
     dcs.load(BUDGET).await.unwrap();
@@ -108,9 +108,9 @@ async fn a_frozen_etcd_times_out_and_works_again_when_it_resumes() {
     assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn the_return_of_etcd_wakes_and_nothing_was_lost() {
-    let Some(mut server) = Server::start(&[]).await else { return };
+    let mut server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
     dcs.acquire_leader(BUDGET).await.unwrap();
     dcs.load(BUDGET).await.unwrap();
@@ -126,9 +126,9 @@ async fn the_return_of_etcd_wakes_and_nothing_was_lost() {
 }
 
 /// An etcd that is recreated at the same addresses has the old cluster ID, but its terms and revisions start over.
-#[tokio::test]
+#[apply(system_test)]
 async fn a_recreated_etcd_is_used() {
-    let Some(mut server) = Server::start(&[]).await else { return };
+    let mut server = Server::start(&[]).await;
     for _ in 0..2 {
         // Each start is an election.
         server.kill();
@@ -161,9 +161,9 @@ async fn a_recreated_etcd_is_used() {
     put.unwrap();
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_lost_answer_is_unknown_and_with_a_second_endpoint_found_out() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let budget = Duration::from_secs(2);
     let alone = EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) };
@@ -193,9 +193,9 @@ async fn a_lost_answer_is_unknown_and_with_a_second_endpoint_found_out() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn the_members_of_etcd_are_found_out() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", store(&[proxy.host()]));
     dcs.load(BUDGET).await.unwrap();
@@ -214,9 +214,9 @@ async fn the_members_of_etcd_are_found_out() {
     soon(found).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_dead_watch_is_detected_within_the_minimum_ttl() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) });
     dcs.load(BUDGET).await.unwrap();
@@ -231,9 +231,9 @@ async fn a_dead_watch_is_detected_within_the_minimum_ttl() {
     assert!(noticed.is_ok(), "a dead connection has to be given up within 20 s");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_watch_follows_when_requests_beside_it_fail() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) });
     dcs.load(BUDGET).await.unwrap();
@@ -251,9 +251,9 @@ async fn a_watch_follows_when_requests_beside_it_fail() {
     assert!(tokio::time::timeout(Duration::from_secs(9), both).await.is_ok(), "the watch hangs on a dead connection");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_watch_on_a_quiet_server_is_left_in_peace() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
     dcs.load(BUDGET).await.unwrap();
     // Longer than the keep-alive interval. A reopened watch would report a change.
@@ -276,9 +276,9 @@ async fn leading(servers: &[Server]) -> usize {
     soon(finding).await
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn the_lock_outlives_elections_within_etcd() {
-    let Some(servers) = Server::start_three().await else { return };
+    let servers = Server::start_three().await;
     let hosts: Vec<String> = servers.iter().map(Server::host).collect();
     let clock = Clock::system();
     let dcs = member("a", store(&hosts));
@@ -311,9 +311,9 @@ async fn the_lock_outlives_elections_within_etcd() {
 
 /// An etcd leader that was replaced while its disk stalled revokes, when it resumes, the leases that it considers
 /// expired. This affects etcd before 3.4.31 and 3.5.13 (etcd issue 15247). The test revokes the lease explicitly.
-#[tokio::test]
+#[apply(system_test)]
 async fn the_lock_outlives_the_end_of_a_lease_from_before_an_election() {
-    let Some(servers) = Server::start_three().await else { return };
+    let servers = Server::start_three().await;
     let hosts: Vec<String> = servers.iter().map(Server::host).collect();
     let dcs = member("a", store(&hosts));
     dcs.touch_member(&data("x"), BUDGET).await.unwrap();
@@ -340,9 +340,9 @@ async fn other_than(client: &mut etcd_client::Client) -> u64 {
     list.members().iter().map(etcd_client::Member::id).find(|id| *id != leader).unwrap()
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn the_watch_survives_compaction() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
     dcs.load(BUDGET).await.unwrap();
     let mut client = server.client().await;
@@ -359,9 +359,9 @@ async fn the_watch_survives_compaction() {
     soon(async { tokio::join!(dcs.changed(), put) }).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_revoked_lease_is_replaced() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
     dcs.touch_member(&data("x"), BUDGET).await.unwrap();
     dcs.acquire_leader(BUDGET).await.unwrap();
@@ -381,9 +381,9 @@ pub fn with_login(hosts: &[String], username: &str, password: &str) -> EtcdSetti
     EtcdSettings { authentication: Some(login), ..store(hosts) }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_login_is_made_and_made_again() {
-    let Some(mut server) = Server::start(&[]).await else { return };
+    let mut server = Server::start(&[]).await;
     let good = with_login(&[server.host()], "root", "secret");
     // Credentials are harmless if authentication is disabled.
     full_round(&*member("a", good.clone()), BUDGET).await;
@@ -425,12 +425,12 @@ pub fn certificate(dir: &Path) {
 
 /// etcd identifies a client by its certificate even without a login, so it returns "permission denied" instead of
 /// requesting one.
-#[tokio::test]
+#[apply(system_test)]
 async fn a_client_with_a_certificate_logs_in_once_etcd_requires_it() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
     let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
-    let Some(server) = Server::with_certificates(dir.path(), &[]).await else { return };
+    let server = Server::with_certificates(dir.path(), &[]).await;
     let etcdctl = |arguments: &str| {
         let shown = [("--cacert", &cert), ("--cert", &cert), ("--key", &key)];
         let mut command = std::process::Command::new("etcdctl");
@@ -438,9 +438,6 @@ async fn a_client_with_a_certificate_logs_in_once_etcd_requires_it() {
         command.args(shown.map(|(name, file)| format!("{name}={}", file.display()))).args(arguments.split(' '));
         command.output().is_ok_and(|output| output.status.success())
     };
-    if !etcdctl("version") {
-        return crate::skip::without("etcdctl");
-    }
     let tls = |etcd| EtcdSettings {
         https: true,
         cacert: Some(cert.clone()),
@@ -462,13 +459,13 @@ async fn a_client_with_a_certificate_logs_in_once_etcd_requires_it() {
     assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
     let (ours, others) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     certificate(ours.path());
     certificate(others.path());
     let (cert, key) = (ours.path().join("cert.pem"), ours.path().join("key.pem"));
-    let Some(server) = Server::with_certificates(ours.path(), &[]).await else { return };
+    let server = Server::with_certificates(ours.path(), &[]).await;
     let tls = EtcdSettings {
         https: true,
         cacert: Some(cert.clone()),
@@ -488,7 +485,7 @@ async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
     unanswered(member("a", plain).load(budget).await);
 }
 
-#[test]
+#[apply(system_test)]
 fn unusable_settings_are_reported_at_once() {
     let failure = |etcd| match connect(&settings("demo", "a", etcd), Clock::system()) {
         Ok(_) => panic!("it was taken"),

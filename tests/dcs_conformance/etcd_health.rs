@@ -1,7 +1,7 @@
 //! What etcd's own monitoring sees of a member, and what `patronictl doctor` sees of etcd.
 
-use crate::bench::{BUDGET, data, soon};
-use crate::etcd::{Server, settings, store};
+use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::etcd::{Server, settings, store};
 use patroni::clock::Clock;
 use patroni::dcs::connect;
 use patroni::net::{HttpClient, HttpOptions, HttpRequest};
@@ -21,9 +21,9 @@ async fn ended_keep_alives(server: &Server) -> (u32, u32) {
     (count(r#"grpc_code="OK""#), count(""))
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn etcd_counts_keep_alives_as_successful() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let dcs = connect(&settings("demo", "a", store(&[server.host()])), Clock::system()).unwrap();
     dcs.acquire_leader(BUDGET).await.unwrap();
     for _ in 0..5 {
@@ -39,9 +39,9 @@ async fn etcd_counts_keep_alives_as_successful() {
     assert_eq!(ok, all);
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn the_doctor_finds_that_etcd_is_out_of_space() {
-    let Some(server) = Server::start(&["--quota-backend-bytes=1000000"]).await else { return };
+    let server = Server::start(&["--quota-backend-bytes=1000000"]).await;
     let mut settings = settings("demo", "a", store(&[server.host()]));
     settings.global.ttl = Duration::from_secs(300);
     // etcd stands in for the member's REST API, and answers 404.

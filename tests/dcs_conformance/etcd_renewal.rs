@@ -1,8 +1,8 @@
 //! Changing etcd credentials and certificates during a session.
 
-use crate::bench::{BUDGET, TTL, data, soon};
-use crate::etcd::{Server, section, store};
-use crate::etcd_faults::{certificate, member, with_login};
+use crate::dcs_conformance::bench::{BUDGET, TTL, data, soon};
+use crate::dcs_conformance::etcd::{Server, section, store};
+use crate::dcs_conformance::etcd_faults::{certificate, member, with_login};
 use etcd_client::{Client, ConnectOptions, Permission, PermissionType};
 use patroni::cluster::Revision;
 use patroni::dcs::etcd3::EtcdSettings;
@@ -64,9 +64,9 @@ async fn reconnected(server: &mut Server, dcs: &dyn Dcs) {
     let_in(dcs).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn another_login_counts_as_soon_as_etcd_takes_it() {
-    let Some(server) = Server::start(&[]).await else { return };
+    let server = Server::start(&[]).await;
     let mut root = server.client().await;
     add_user(&mut root, "one", "old").await;
     add_user(&mut root, "two", "other").await;
@@ -134,15 +134,12 @@ fn client_certificate(dir: &Path, name: &str) {
     std::fs::rename(dir.join("new.pem"), dir.join("client.pem")).unwrap();
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn renewed_certificates_are_taken_up() {
-    if Command::new("etcdctl").arg("version").output().is_err() {
-        return crate::skip::without("etcdctl");
-    }
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
     let path = |name: &str| dir.path().join(name);
-    let Some(mut server) = Server::with_certificates(dir.path(), &[]).await else { return };
+    let mut server = Server::with_certificates(dir.path(), &[]).await;
     // The user is the common name of the certificate.
     client_certificate(dir.path(), "root");
     std::fs::copy(path("client.pem"), path("root.pem")).unwrap();

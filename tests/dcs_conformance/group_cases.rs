@@ -1,7 +1,7 @@
 //! Citus groups: each is a separate cluster, and all can be read at once.
 
-use crate::bench::{BUDGET, Case, CaseFn, TTL, data};
-use crate::cases::cases;
+use crate::dcs_conformance::bench::{BUDGET, Case, CaseFn, TTL, data};
+use crate::dcs_conformance::cases::cases;
 
 cases![groups_are_apart_and_are_read_together];
 

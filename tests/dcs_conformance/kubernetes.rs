@@ -2,16 +2,15 @@
 //!
 //! A process has only one `KUBECONFIG`, so tests on the mock run in a second process.
 
-#[path = "kubernetes_history.rs"]
 mod history;
-#[path = "kubernetes_services.rs"]
 mod services;
-#[path = "kubernetes_side.rs"]
 mod side;
 
-use crate::bench::{self, BUDGET, Bench, TTL, conflict, of_group, soon};
-use crate::kube_api::{KubeApi, joined};
-use crate::{cases, group_cases, test_settings, watch_cases};
+use crate::common::kube_api::{KubeApi, joined};
+use crate::dcs_conformance::bench::{self, BUDGET, Bench, TTL, conflict, of_group, soon};
+use crate::dcs_conformance::{cases, group_cases, watch_cases};
+use crate::runner::{block_on, run_again};
+use crate::test_settings;
 use async_trait::async_trait;
 use patroni::clock::Clock;
 use patroni::cluster::membership::Membership;
@@ -22,7 +21,6 @@ use patroni::types::{SystemId, Wall};
 use serde_json::{Map, Value, json};
 use std::future::Future;
 use std::pin::Pin;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,22 +42,23 @@ pub struct KubernetesBench {
     client: kube::Client,
 }
 
-/// Runs the named test in a process that uses the mock. Returns `true` if it did.
-fn has_run_elsewhere(name: &str) -> bool {
+/// Whether the API server is the mock.
+pub fn uses_mock() -> bool {
+    std::env::var_os("KUBECONFIG").is_none() || std::env::var_os(INNER).is_some()
+}
+
+/// Runs a test against the API server in `KUBECONFIG`, or else in a second process against the mock.
+fn on_api_server(test: impl Future<Output = ()>) {
     if std::env::var_os("KUBECONFIG").is_some() {
-        return false;
+        return block_on(test);
     }
-    let api = KubeApi::start(crate::ports::free_ports(1)[0]);
+    let api = KubeApi::start(crate::common::ports::free_ports(1)[0]);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kubeconfig");
     api.write_kubeconfig(&file);
-    let mut test = Command::new(std::env::current_exe().unwrap());
-    test.args(["--exact", &format!("kubernetes::{name}"), "--nocapture"]);
-    let server = format!("http://127.0.0.1:{}", api.port);
-    let output = test.env("KUBECONFIG", &file).env(INNER, server).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && text.contains("1 passed"), "{text}");
-    true
+    run_again(|command| {
+        command.env("KUBECONFIG", &file).env(INNER, format!("http://127.0.0.1:{}", api.port));
+    });
 }
 
 /// Sends a control request to the API server if it is the mock.
@@ -73,33 +72,21 @@ async fn order(what: &str) -> Vec<u8> {
     answer.body
 }
 
-fn in_runtime(test: impl Future<Output = ()>) {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
-}
-
-#[test]
+#[apply(system_test)]
+#[real_time]
 fn config_maps_keep_the_contract() {
-    if !has_run_elsewhere("config_maps_keep_the_contract") {
-        in_runtime(async { bench::run_all(&KubernetesBench::new(false).await).await });
-    }
+    on_api_server(async { bench::run_all(&KubernetesBench::new(false).await).await });
 }
 
-#[test]
+#[apply(system_test)]
+#[real_time]
 fn endpoints_keep_the_contract() {
-    if !has_run_elsewhere("endpoints_keep_the_contract") {
-        in_runtime(async { bench::run_all(&KubernetesBench::new(true).await).await });
-    }
+    on_api_server(async { bench::run_all(&KubernetesBench::new(true).await).await });
 }
 
 /// Runs a test that needs the mock, with two members of one cluster whose lock has a TTL of [`TTL`].
 fn with_members(name: &'static str, test: impl AsyncFnOnce(Arc<dyn Dcs>, Arc<dyn Dcs>)) {
-    if has_run_elsewhere(name) {
-        return;
-    }
-    if std::env::var_os(INNER).is_none() {
-        return println!("skipped: this test needs the mock API server, but KUBECONFIG is set");
-    }
-    in_runtime(async {
+    on_api_server(async {
         let bench = KubernetesBench::new(true).await;
         let connect = |member| {
             let mut settings = bench.settings(name, member);
@@ -112,7 +99,8 @@ fn with_members(name: &'static str, test: impl AsyncFnOnce(Arc<dyn Dcs>, Arc<dyn
 }
 
 /// An abandoned write is applied when the server returns. The other members count the full TTL from then.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_late_renewal_counts_from_when_it_came() {
     with_members("a_late_renewal_counts_from_when_it_came", async |a, b| {
         a.acquire_leader(BUDGET).await.unwrap();
@@ -143,7 +131,8 @@ async fn until_acquired_or_locked(dcs: &dyn Dcs) -> Result<Lease, DcsError> {
 }
 
 /// A silent watch hides a change of `sync`, which a member must see before it takes over.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_candidate_has_read_the_current_objects() {
     with_members("a_candidate_has_read_the_current_objects", async |a, b| {
         a.acquire_leader(BUDGET).await.unwrap();
@@ -171,7 +160,8 @@ fn a_candidate_has_read_the_current_objects() {
 }
 
 /// The leader detects a silent watch through its own renewals and reopens it.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_silent_watch_is_replaced() {
     with_members("a_silent_watch_is_replaced", async |a, b| {
         a.acquire_leader(BUDGET).await.unwrap();
@@ -187,7 +177,8 @@ fn a_silent_watch_is_replaced() {
 }
 
 /// Changed credentials take effect after a reload. The old ones are used until the API accepts the new ones.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_reload_takes_up_another_login() {
     with_members("a_reload_takes_up_another_login", async |a, _| {
         a.acquire_leader(BUDGET).await.unwrap();
@@ -210,7 +201,8 @@ fn a_reload_takes_up_another_login() {
 }
 
 /// After a restart, the server no longer has the versions that the watches had reached.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn watches_restart_when_their_version_has_expired() {
     with_members("watches_restart_when_their_version_has_expired", async |a, b| {
         a.load(BUDGET).await.unwrap();
@@ -224,7 +216,8 @@ fn watches_restart_when_their_version_has_expired() {
 }
 
 /// A proxy may close every watch immediately, so reopening needs a delay.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn watches_that_end_at_once_are_opened_with_pauses() {
     with_members("watches_that_end_at_once_are_opened_with_pauses", async |a, _| {
         a.load(BUDGET).await.unwrap();
@@ -237,7 +230,8 @@ fn watches_that_end_at_once_are_opened_with_pauses() {
 }
 
 /// Slow responses only shorten the remaining lease.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_slow_server_costs_no_lock() {
     with_members("a_slow_server_costs_no_lock", async |a, b| {
         a.acquire_leader(BUDGET).await.unwrap();
@@ -255,7 +249,8 @@ fn a_slow_server_costs_no_lock() {
 }
 
 /// The budget allows three attempts, and the response takes longer than each of them.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn an_answer_counts_after_the_next_try_has_begun() {
     with_members("an_answer_counts_after_the_next_try_has_begun", async |a, _| {
         a.acquire_leader(BUDGET).await.unwrap();

@@ -1,8 +1,7 @@
-//! Python Patroni reads what we wrote, and we read what it wrote. `PATRONI_PYTHON` names a Python interpreter that has
-//! the package `patroni`; without it the test is skipped.
+//! Python Patroni reads what we wrote, and we read what it wrote.
 
-use crate::bench::{BUDGET, TTL};
-use crate::etcd::{Server, settings, store};
+use crate::dcs_conformance::bench::{BUDGET, TTL};
+use crate::dcs_conformance::etcd::{Server, settings, store};
 use patroni::clock::Clock;
 use patroni::cluster::{History, MemberData, MemberTags, PgState, Role, Status, SyncState};
 use patroni::dcs::{FailoverRequest, connect};
@@ -33,13 +32,11 @@ dcs.set_config_value(json.dumps({'ttl': 31}), c.config.version)
 dcs.write_sync_state('a', {'py'}, 1, c.sync.version)
 "#;
 
-#[tokio::test]
+#[apply(system_test)]
+#[needs(Python)]
 async fn python_members_and_we_understand_each_other() {
-    let Ok(python) = std::env::var("PATRONI_PYTHON") else {
-        println!("skipped: PATRONI_PYTHON is not set");
-        return;
-    };
-    let Some(server) = Server::start(&[]).await else { return };
+    let python = crate::common::installed::python_bin().join("python");
+    let server = Server::start(&[]).await;
     let mut settings = settings("demo", "a", store(&[server.host()]));
     settings.global.ttl = TTL * 6;
     let dcs = connect(&settings, Clock::system()).unwrap();

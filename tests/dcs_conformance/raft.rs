@@ -1,7 +1,7 @@
 //! The embedded store: nodes in this process, as agents keep them, with real files and sockets.
 
-use crate::bench::{BUDGET, Bench, soon};
-use crate::ports::free_ports;
+use crate::common::ports::free_ports;
+use crate::dcs_conformance::bench::{BUDGET, Bench, soon};
 use crate::test_settings;
 use patroni::clock::Clock;
 use patroni::config::Settings;

@@ -1,7 +1,7 @@
 //! The embedded store in separate processes: `patroni_raft_controller`, managed with `patronictl raft`.
 
-use crate::bench::{BUDGET, TIMEOUT};
-use crate::ports::free_ports;
+use crate::common::ports::free_ports;
+use crate::dcs_conformance::bench::{BUDGET, TIMEOUT};
 use crate::test_settings;
 use patroni::clock::Clock;
 use patroni::config::Store;
@@ -108,7 +108,7 @@ fn terminate(child: &Child) {
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn voters_without_postgresql_keep_the_store() {
     let mut all = Controllers::start();
     all.until("one leads", || has(&all.nodes(), 1, 2)).await;
@@ -151,7 +151,7 @@ async fn voters_without_postgresql_keep_the_store() {
     assert_eq!(stranger.status.code(), Some(1), "{stranger:?}");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_node_with_another_address_says_what_may_have_to_be_removed() {
     let mut all = Controllers::start();
     all.until("one leads", || has(&all.nodes(), 1, 2)).await;
@@ -169,7 +169,7 @@ async fn a_node_with_another_address_says_what_may_have_to_be_removed() {
     all.until("three are left", || has(&all.nodes(), 1, 2)).await;
 }
 
-#[test]
+#[apply(system_test)]
 fn a_controller_says_what_it_is_and_what_it_needs() {
     let run = |arguments: &[&str], configuration: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_patroni_raft_controller"));
@@ -198,13 +198,13 @@ fn rest_api(name: &'static str) -> String {
     url
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn the_doctor_names_a_dead_voter() {
     let mut all = Controllers::start();
     all.until("one leads", || has(&all.nodes(), 1, 2)).await;
     let member = all.member("a");
     member.set_ttl(Duration::from_secs(300));
-    member.touch_member(&crate::bench::data(&rest_api("a")), BUDGET).await.unwrap();
+    member.touch_member(&crate::dcs_conformance::bench::data(&rest_api("a")), BUDGET).await.unwrap();
     let finds = |all: &Controllers, grade: &str, words: &str| {
         let report: Value = serde_json::from_slice(&all.ctl(&["doctor", "batman", "-f", "json"]).stdout).unwrap();
         let is_it = |found: &Value| found["grade"] == grade && found["text"].as_str().unwrap().contains(words);

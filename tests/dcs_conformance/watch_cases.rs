@@ -1,7 +1,7 @@
 //! What wakes a member, and what does not.
 
-use crate::bench::{BUDGET, Case, CaseFn, TTL, data, soon};
-use crate::cases::cases;
+use crate::dcs_conformance::bench::{BUDGET, Case, CaseFn, TTL, data, soon};
+use crate::dcs_conformance::cases::cases;
 use patroni::cluster::{Operation, Status};
 use patroni::dcs::{Dcs, DcsError, FailoverRequest};
 use patroni::types::Lsn;

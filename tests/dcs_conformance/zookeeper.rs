@@ -1,13 +1,10 @@
 //! Tests on a private ZooKeeper, with a client that is independent of the product's.
 
-#[path = "../common/zookeeper.rs"]
-#[allow(dead_code, reason = "shared with other tests")]
-mod client;
-
-use crate::bench::{BUDGET, Bench, TTL, data, soon};
-use crate::ports::free_ports;
+use crate::common::ports::free_ports;
+use crate::common::zookeeper as client;
+use crate::dcs_conformance::bench::{BUDGET, Bench, TTL, data, soon};
 use crate::test_settings;
-use client::{Client, JAR};
+use client::Client;
 use patroni::clock::Clock;
 use patroni::config::{Settings, Store};
 use patroni::dcs::{Dcs, DcsError};
@@ -27,22 +24,17 @@ pub struct Server {
 }
 
 impl Server {
-    /// `None` if ZooKeeper is not installed.
-    pub fn start() -> Option<Self> {
+    pub fn start() -> Self {
         Self::with(&[])
     }
 
     /// Starts with additional lines in `zoo.cfg`. In an ensemble, this is server 1.
-    pub fn with(lines: &[String]) -> Option<Self> {
+    pub fn with(lines: &[String]) -> Self {
         Self::with_jaas(lines, None)
     }
 
     /// Starts with a JAAS configuration.
-    pub fn with_jaas(lines: &[String], jaas: Option<&str>) -> Option<Self> {
-        if !std::path::Path::new(JAR).exists() {
-            crate::skip::without("zookeeper");
-            return None;
-        }
+    pub fn with_jaas(lines: &[String], jaas: Option<&str>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1)[0];
         client::configure(dir.path(), port);
@@ -54,7 +46,7 @@ impl Server {
         }
         let server = Self { child: spawn(dir.path()), dir, port };
         server.wait_until_ready();
-        Some(server)
+        server
     }
 
     fn wait_until_ready(&self) {
@@ -86,7 +78,7 @@ impl Server {
     }
 
     pub fn signal(&self, name: &str) {
-        crate::signal::kill(name, self.child.id());
+        crate::common::signal::kill(name, self.child.id());
     }
 
     /// Kills it and starts it again with its data.
@@ -188,9 +180,9 @@ fn exhibitor(zookeeper: u16, answers: usize) -> u16 {
     port
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let ttl = Duration::from_secs(30);
     let section = json!({"hosts": ["127.0.0.1"], "port": exhibitor(server.port, 1), "poll_interval": 1});
     let a = connect("exhibitor", &section, "named", Some(("a", ttl)));
@@ -217,9 +209,9 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
     soon(async { tokio::join!(b.changed(), write) }).await;
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_lock_acquired_after_an_idle_period_has_the_full_lease() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let a = connect("zookeeper", &json!({"hosts": server.host()}), "quiet", Some(("a", TTL)));
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     tokio::time::sleep(TTL / 2).await;
@@ -228,9 +220,9 @@ async fn a_lock_acquired_after_an_idle_period_has_the_full_lease() {
     assert!(a.load(BUDGET).await.unwrap().members.iter().all(|member| member.own_session));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     let section = json!({"hosts": server.host()});
     let a = connect("zookeeper", &section, "faults", Some(("a", Duration::from_secs(60))));
     a.load(BUDGET).await.unwrap();
@@ -247,14 +239,14 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let ports = free_ports(5);
     // One server of two has no majority.
     let peer = |n: usize| format!("server.{n}=127.0.0.1:{}:{}", ports[2 * n - 1], ports[2 * n]);
     let options = "initLimit=10\nsyncLimit=5".to_owned();
-    let read_only = Server::with(&[options, peer(1), peer(2)]).unwrap();
+    let read_only = Server::with(&[options, peer(1), peer(2)]);
     assert!(read_only.mode().unwrap().contains("Mode: read-only"));
     let stale = member(&json!({"hosts": read_only.host()}), "alone", "b").load(Duration::from_secs(1)).await;
     assert!(matches!(stale, Err(DcsError::Unreachable(_))), "{stale:?}");
@@ -270,10 +262,10 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn an_answer_that_was_lost_is_found_out() {
-    let Some(server) = Server::start() else { return };
-    let proxy = crate::proxy::Proxy::start(server.host()).await;
+    let server = Server::start();
+    let proxy = crate::dcs_conformance::proxy::Proxy::start(server.host()).await;
     let a = member(&json!({"hosts": proxy.host()}), "lost", "a");
     a.touch_member(&data("x"), BUDGET).await.unwrap();
     proxy.lose_answer_to("/lost/leader");
@@ -297,9 +289,9 @@ async fn cycles(dcs: &dyn Dcs, mut renew: impl AsyncFnMut()) {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn members_renew_by_the_session_timeout_that_the_server_grants() {
-    let Some(server) = Server::with(&["maxSessionTimeout=8000".to_owned()]) else { return };
+    let server = Server::with(&["maxSessionTimeout=8000".to_owned()]);
     let section = json!({"hosts": server.host()});
     let (a, b) = (member(&section, "capped", "a"), member(&section, "capped", "b"));
     let mut lease = a.acquire_leader(BUDGET).await.unwrap();
@@ -316,9 +308,9 @@ async fn members_renew_by_the_session_timeout_that_the_server_grants() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_session_timeout_that_is_too_short_to_lead_is_named() {
-    let Some(server) = Server::with(&["maxSessionTimeout=4000".to_owned()]) else { return };
+    let server = Server::with(&["maxSessionTimeout=4000".to_owned()]);
     let refused = member(&json!({"hosts": server.host()}), "short", "a").acquire_leader(BUDGET).await;
     let is_named = |text: &str| text.contains("timeout of 4 s") && text.contains("maxSessionTimeout to 300000");
     assert!(matches!(&refused, Err(DcsError::Refused(text)) if is_named(text)), "{refused:?}");

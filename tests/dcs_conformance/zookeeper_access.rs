@@ -1,8 +1,8 @@
 //! ZooKeeper with permissions, logins and TLS, and what a reload does with them.
 
-use crate::bench::{BUDGET, data, soon};
-use crate::ports::free_ports;
-use crate::zookeeper::{Server, member};
+use crate::common::ports::free_ports;
+use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::zookeeper::{Server, member};
 use base64::Engine as _;
 use patroni::config::Store;
 use patroni::dcs::{Dcs, DcsError};
@@ -46,9 +46,9 @@ fn give_to(server: &Server, scope: &str, scheme: &str, id: &str) {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_login_counts_when_it_has_permission() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     server.client().put("/service", "").unwrap();
     for (scope, of_others) in [("closed", json!(["admin"])), ("readable", json!(["admin", "read"]))] {
         let acls = json!({format!("digest:{}", digest("one:first")): ["all"], "world:anyone": of_others});
@@ -69,11 +69,11 @@ async fn a_login_counts_when_it_has_permission() {
     }
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_sasl_login_gives_its_permissions() {
     let jaas = r#"Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_one="fü:nf"; };"#;
     let provider = "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider".to_owned();
-    let Some(server) = Server::with_jaas(&[provider], Some(jaas)) else { return };
+    let server = Server::with_jaas(&[provider], Some(jaas));
     let section = |login: Value| json!({"hosts": server.host(), "set_acls": {"sasl:one": ["all"]}, "auth_data": login});
     let a = member(&section(json!({"sasl": "one:fü:nf"})), "sasl", "a");
     a.acquire_leader(BUDGET).await.unwrap();
@@ -82,17 +82,17 @@ async fn a_sasl_login_gives_its_permissions() {
     refused(member(&section(json!({"sasl": "one:typo"})), "sasl", "b").load(BUDGET).await, "credential for sasl");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn permissions_that_the_server_rejects_are_named() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let a = member(&json!({"hosts": server.host(), "set_acls": {"typo:me": ["all"]}}), "invalid", "a");
     refused(a.touch_member(&data("x"), BUDGET).await, "set_acls");
     refused(a.acquire_leader(BUDGET).await, "set_acls");
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn a_namespace_without_permission_is_a_refusal() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     server.client().put("/service", "").unwrap();
     server.client().set_acl("/service", ALL, "digest", &digest("one:first")).unwrap();
     let a = member(&json!({"hosts": server.host()}), "new", "a");
@@ -115,7 +115,7 @@ fn certificate(dir: &Path, name: &str, protection: &str) -> String {
     std::fs::read_to_string(dir.join(format!("{name}.crt"))).unwrap()
 }
 
-#[tokio::test]
+#[apply(system_test)]
 async fn certificates_are_checked_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
@@ -124,13 +124,11 @@ async fn certificates_are_checked_used_and_reloaded() {
     std::fs::write(file("own.pem"), own).unwrap();
     std::fs::write(file("trusted.pem"), one + &two).unwrap();
     let port = free_ports(1)[0];
-    let Some(server) = Server::with(&[
+    let server = Server::with(&[
         "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory".to_owned(),
         format!("secureClientPortAddress=127.0.0.1\nsecureClientPort={port}"),
         format!("ssl.keyStore.location={}\nssl.trustStore.location={}", file("own.pem"), file("trusted.pem")),
-    ]) else {
-        return;
-    };
+    ]);
     let section = |name: &str| {
         json!({
             "hosts": format!("127.0.0.1:{port}"), "use_ssl": true, "cacert": file("server.crt"),
@@ -165,9 +163,9 @@ async fn certificates_are_checked_used_and_reloaded() {
 }
 
 /// Servers from 3.9 on refuse the watch itself. Each wake-up costs a connection and a cycle.
-#[tokio::test]
+#[apply(system_test)]
 async fn a_watch_without_permission_is_tried_with_pauses() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let a = member(&json!({"hosts": server.host()}), "watch", "a");
     leads(&*a).await;
     give_to(&server, "watch", "digest", &digest("one:first"));

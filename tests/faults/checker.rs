@@ -108,7 +108,7 @@ mod tests {
         Done { step, accepted: write(A1, at - 1, at) }
     }
 
-    #[test]
+    #[apply(system_test)]
     fn one_reign_after_the_other_is_as_it_should_be() {
         let record = [write(A1, 0, 5), write(A1, 10, 15), write(B2, 20, 25), write(B2, 30, 35), write(A1, 12, 14)];
         assert_eq!(overlaps(&record), []);
@@ -117,21 +117,21 @@ mod tests {
         assert_eq!(overlaps(&[]), []);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn an_old_primary_that_keeps_writing_is_found() {
         let record = [write(A1, 0, 5), write(B2, 20, 25), write(A1, 26, 31), write(A1, 24, 27), write(A1, 40, 45)];
         let lasted = Duration::from_millis(20);
         assert_eq!(overlaps(&record), [Overlap { old: A1, new: B2, sent_after: 2, acknowledged_after: 1, lasted }]);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn an_answer_that_was_held_up_is_told_apart() {
         let record = [write(A1, 0, 5), write(A1, 10, 30), write(B2, 20, 25)];
         let lasted = Duration::from_millis(5);
         assert_eq!(overlaps(&record), [Overlap { old: A1, new: B2, sent_after: 0, acknowledged_after: 1, lasted }]);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn two_on_a_timeline_of_the_same_number_are_found() {
         let record = [write(B2, 0, 5), write(C2, 10, 15), write(B2, 20, 25)];
         assert_eq!(overlaps(&record).len(), 1);
@@ -139,12 +139,12 @@ mod tests {
         assert_eq!(overlaps(&[write(B2, 0, 5), write(C2, 10, 15), write(C2, 20, 25)]), []);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn a_return_to_an_old_reign_is_found_too() {
         assert_eq!(overlaps(&[write(A1, 0, 5), write(B2, 10, 15), write(A1, 20, 25)])[0].sent_after, 1);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn a_lost_insert_is_found() {
         let record = [1, 2].map(|number| done(Step::Insert { client: 7, number }, 5));
         let found = Found { inserts: [(7, 1), (7, 9)].into(), ..Found::default() };
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(lost(&record, &found), []);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn a_lost_increment_is_found() {
         let record = [1, 2].map(|value| done(Step::Increment { register: 3, value }, 5));
         let whole = Found { increments: [(3, 1), (3, 2)].into(), registers: [(3, 2)].into(), ..Found::default() };
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(lost(&twice, &whole), [record[1]]);
     }
 
-    #[test]
+    #[apply(system_test)]
     fn the_outage_is_the_longest_gap() {
         let at = |moments: &[u64]| -> Vec<Done> {
             moments.iter().map(|m| done(Step::Insert { client: 0, number: 0 }, *m)).collect()

@@ -1,11 +1,13 @@
 //! Three nodes on a private network. Each runs an agent, PostgreSQL and a DCS node.
 
 use super::client::{PORT, Way};
-use super::harness::{is_embedded, programs};
 use super::net::{Network, address};
-use super::process::{self, Program, as_postgres, give_to_postgres, kill, kill_everything_below, pg_bin};
 use super::workload::{self, Ways};
-use super::{disk, http, servers, store};
+use super::{disk, servers, store};
+use crate::cluster::harness::http;
+use crate::cluster::harness::store::is_embedded;
+use crate::common::process::{self, Program, as_postgres, give_to_postgres, kill, kill_everything_below, pg_bin};
+use crate::common::signal::kill_all;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -102,25 +104,18 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a healthy cluster with the workload's tables. Prints a message and returns `None` if that is not possible
-    /// here.
-    pub fn start(test: &str, make: Make) -> Option<Self> {
-        if let Some(program) = process::missing(&[programs(), &["ip", "nft", "tc", "unshare"]].concat()) {
-            process::without(program);
-            return None;
-        }
-        let network = Network::new(NODES)?;
-        let dir = std::env::temp_dir().join(format!("patroni-test-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        // Copied, because the user postgres may have no access to the checkout.
-        let own = dir.join("patroni");
-        std::fs::copy(env!("CARGO_BIN_EXE_patroni"), &own).unwrap();
+    /// Starts a healthy cluster with the workload's tables.
+    pub fn start(test: &str, make: Make) -> Self {
+        let network = Network::new(NODES);
+        let dir = crate::common::scratch::directory(test);
+        crate::common::scratch::link_programs(&dir.join("bin"));
+        let own = dir.join("bin/patroni");
         give_to_postgres(&dir);
         let program = make.program.clone().unwrap_or(own);
         let mut cluster =
             Self { network, make: Make { program: Some(program), ..make }, dir, nodes: Vec::new(), slowdown: None };
         for n in 0..NODES {
-            let node = cluster.node(n)?;
+            let node = cluster.node(n);
             cluster.nodes.push(node);
             cluster.start_server(n);
         }
@@ -137,15 +132,15 @@ impl Cluster {
         cluster.wait_healthy(90);
         let leader = cluster.leader().unwrap();
         workload::prepare(&cluster.ways(leader).socket);
-        Some(cluster)
+        cluster
     }
 
-    fn node(&self, number: usize) -> Option<Node> {
+    fn node(&self, number: usize) -> Node {
         let name = name(number);
         let dir = self.dir.join(&name);
         let mount = |disk: Disk, size: &str| disk::Small::mount(&disk.below(&dir), size);
         // Room for the database with its WAL, and for a second copy during a rewind or reinitialization.
-        let disks = [mount(Disk::Data, "400m")?, mount(Disk::Store, "16m")?];
+        let disks = [mount(Disk::Data, "400m"), mount(Disk::Store, "16m")];
         give_to_postgres(&dir);
         let data_dir = dir.join("disk/data");
         let mut config = json!({
@@ -198,7 +193,7 @@ impl Cluster {
         std::fs::write(&config_file, serde_json::to_string_pretty(&config).unwrap()).unwrap();
         give_to_postgres(&config_file);
         let log_file = dir.join("log");
-        Some(Node { name, data_dir, config_file, log_file, agent: None, server: None, _disks: disks, dir })
+        Node { name, data_dir, config_file, log_file, agent: None, server: None, _disks: disks, dir }
     }
 
     /// Starts the DCS server of a node. The embedded store has none.
@@ -243,7 +238,7 @@ impl Cluster {
     /// Sends a signal to all DCS servers.
     pub fn signal_store(&self, signal: &str) {
         let pids: Vec<u32> = self.nodes.iter().filter_map(|node| Some(node.server.as_ref()?.pid())).collect();
-        signal_all(&pids, signal);
+        kill_all(signal, &pids);
     }
 
     /// For the given time, each fsync of etcd takes that long.
@@ -296,12 +291,12 @@ impl Cluster {
             .iter()
             .map(|process| u32::try_from(process.pid).unwrap())
             .collect();
-        signal_all(&pids, signal);
+        kill_all(signal, &pids);
     }
 
     /// Sends a signal to every process of a node.
     pub fn signal_node(&self, node: usize, signal: &str) {
-        signal_all(&self.network.pids(node), signal);
+        kill_all(signal, &self.network.pids(node));
     }
 
     /// Kills every process of a node with SIGKILL.
@@ -437,15 +432,6 @@ pub fn name(node: usize) -> String {
 pub fn call(node: usize, port: u16, method: &str, path: &str, body: Option<&Value>) -> Value {
     let reply = http::request_at((address(node), port).into(), method, path, body, Duration::from_secs(5));
     reply.map(|reply| reply.json()).unwrap_or_default()
-}
-
-pub fn signal_all(pids: &[u32], signal: &str) {
-    if !pids.is_empty() {
-        let mut command = Command::new("kill");
-        command.arg(format!("-{signal}")).args(pids.iter().map(u32::to_string));
-        // Some processes may have exited already.
-        command.stderr(std::process::Stdio::null()).status().unwrap();
-    }
 }
 
 impl Drop for Cluster {

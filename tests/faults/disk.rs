@@ -11,16 +11,13 @@ pub struct Small {
 }
 
 impl Small {
-    /// `size` has the syntax of mount. Prints a message and returns `None` if mounting is not permitted.
-    pub fn mount(at: &Path, size: &str) -> Option<Self> {
+    /// `size` has the syntax of mount.
+    pub fn mount(at: &Path, size: &str) -> Self {
         std::fs::create_dir_all(at).unwrap();
         let size = format!("size={size}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "patroni-test"]).arg(at).status();
-        if !mounted.is_ok_and(|status| status.success()) {
-            eprintln!("skipped: file systems cannot be mounted here");
-            return None;
-        }
-        Some(Self { at: at.to_owned() })
+        assert!(mounted.unwrap().success());
+        Self { at: at.to_owned() }
     }
 }
 

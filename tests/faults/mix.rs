@@ -5,12 +5,13 @@
 //! mode, or a manual failover to a member that was not synchronous.
 
 use super::cluster::{API_PORT, Make, Mode, NODES, call, name};
-use super::harness::is_embedded;
 use super::net::address;
-use super::process::kill;
 use super::record::Moment;
 use super::scenario::{Stage, WHOLE};
-use super::{checker, http, servers, store, workload};
+use super::{checker, servers, store, workload};
+use crate::cluster::harness::http;
+use crate::cluster::harness::store::is_embedded;
+use crate::common::process::kill;
 use patroni::diagnosis::incident::{incidents, merge, parse_notes};
 use patroni::types::Timeline;
 use serde_json::{Value, json};
@@ -216,7 +217,7 @@ impl Mix {
     }
 
     fn run_until(&mut self, what: &str, seconds: u64, done: impl Fn(&Self) -> bool) {
-        let end = super::process::deadline(seconds);
+        let end = crate::common::process::deadline(seconds);
         loop {
             self.tick();
             if done(self) {
@@ -337,15 +338,16 @@ impl Mix {
 }
 
 /// One round with a fixed seed. `PATRONI_FAULTS_MINUTES` (10 with `PATRONI_TEST_FULL`) gives more rounds and a new seed.
-#[test]
+#[apply(system_test)]
+#[needs(Network)]
 fn faults_and_operator_actions_in_a_row_lose_nothing() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let minutes = number("PATRONI_FAULTS_MINUTES").or(std::env::var_os("PATRONI_TEST_FULL").map(|_| 10));
+    let minutes = number("PATRONI_FAULTS_MINUTES").or(crate::runner::is_full().then_some(10));
     let seed = number("PATRONI_FAULTS_SEED").or(minutes.map(|_| fastrand::u64(0..1_000_000))).unwrap_or(SEED);
     eprintln!("PATRONI_FAULTS_SEED={seed}");
     let ttl = number("PATRONI_FAULTS_TTL").unwrap_or(if servers::have_leases() && !is_embedded() { 6 } else { 20 });
     let make = Make { ttl, copies_diverged: false, ..Make::ours(Mode::Synchronous) };
-    let Some(stage) = Stage::set("faults-actions", make) else { return };
+    let stage = Stage::set("faults-actions", make);
     stage.steady();
     let mut mix = Mix {
         stage,

@@ -85,26 +85,13 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network with `count` nodes and moves the calling thread into its hub. Prints a message and returns
-    /// `None` if that is not possible here.
-    pub fn new(count: usize) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: network namespaces require root");
-            return None;
-        }
-        let namespaces: Option<Vec<Namespace>> = (0..=count).map(|_| Namespace::new()).collect();
-        let Some(mut nodes) = namespaces else {
-            eprintln!("skipped: network namespaces are not permitted here");
-            return None;
-        };
-        let hub = nodes.pop()?;
-        hub.enter();
-        let network = Self { hub, nodes };
-        if let Err(error) = network.connect() {
-            eprintln!("skipped: the kernel lacks a feature that the test network needs: {error}");
-            return None;
-        }
-        Some(network)
+    /// Creates a network with `count` nodes and moves the calling thread into its hub.
+    pub fn new(count: usize) -> Self {
+        let namespace = || Namespace::new().expect("a network namespace");
+        let network = Self { hub: namespace(), nodes: (0..count).map(|_| namespace()).collect() };
+        network.hub.enter();
+        network.connect().unwrap();
+        network
     }
 
     fn connect(&self) -> Result<(), String> {
@@ -120,9 +107,7 @@ impl Network {
             run("ip", &["link", "set", &port, "master", "hub", "up"], "")?;
             self.within(n, || {
                 run("ip", &["address", "add", &format!("{}/24", address(n)), "dev", "way"], "")?;
-                run("ip", &["link", "set", "way", "up"], "")?;
-                // Check now that the kernel supports the rules that are installed later.
-                run("nft", &["-f", "-"], "table inet faults { chain c { numgen random mod 100 < 1 drop; }; }")
+                run("ip", &["link", "set", "way", "up"], "")
             })?;
         }
         Ok(())

@@ -1,18 +1,16 @@
 //! The tests: which faults in which clusters.
 
 use super::cluster::{Make, Mode, NODES};
-use super::faults::{Fault, HANG, Lasts};
-use super::harness::is_embedded;
-use super::process::missing;
+use super::kinds::{Fault, HANG, Lasts};
 use super::scenario::{Outcome, Stage, Trouble, violations};
-use super::servers;
+use crate::cluster::harness::store::is_embedded;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Injects the faults one after another. None may cause split brain or, in a synchronous mode, lose a write.
 fn none_does_harm(test: &str, make: Make, faults: &[Fault]) {
     let mode = make.mode;
-    let Some(mut stage) = Stage::set(test, make) else { return };
+    let mut stage = Stage::set(test, make);
     let outcomes: Vec<_> = faults.iter().map(|fault| stage.suffer(&(*fault).into())).collect();
     judge(stage, mode, &outcomes);
 }
@@ -33,15 +31,9 @@ fn chosen() -> Vec<Fault> {
     all.filter(|fault| only.is_empty() || only.split(',').any(|part| fault.name() == part)).collect()
 }
 
-fn full() -> bool {
-    let full = std::env::var_os("PATRONI_TEST_FULL").is_some();
-    if !full {
-        eprintln!("skipped: PATRONI_TEST_FULL is not set");
-    }
-    full
-}
-
-#[test]
+#[apply(system_test)]
+#[needs(Network)]
+#[also_on(Raft)]
 fn a_few_faults_do_no_harm() {
     let faults = [Fault::AgentAndPostmasterKilled, Fault::Switchover, Fault::AgentFrozen, Fault::CutOff];
     // Faults that apply only to the embedded store.
@@ -51,24 +43,24 @@ fn a_few_faults_do_no_harm() {
 }
 
 /// The faults that end in lease expiry, with a lease of 3 s. Only one mode is tested without `PATRONI_TEST_FULL`.
-#[test]
+#[apply(system_test)]
+#[needs(Etcd3, Network)]
+#[real_time]
 fn the_shortest_lease_gives_no_second_primary() {
-    if is_embedded() || !servers::have_leases() {
-        return;
-    }
     let faults =
         [Fault::PowerLost, Fault::PowerLostWithStoreLeader, Fault::ServerFrozen, Fault::AgentFrozen, Fault::CutOff];
     let modes = [Mode::Synchronous, Mode::Asynchronous, Mode::Quorum];
-    let count = if std::env::var_os("PATRONI_TEST_FULL").is_some() { modes.len() } else { 1 };
+    let count = if crate::runner::is_full() { modes.len() } else { 1 };
     for mode in modes.into_iter().take(count) {
         none_does_harm(&format!("faults-short-{mode:?}"), Make { ttl: 3, ..Make::ours(mode) }, &faults);
     }
 }
 
 /// The promotion copies a WAL segment. Without space for it, the server would crash in each attempt and keep the lock.
-#[test]
+#[apply(system_test)]
+#[needs(Network)]
 fn a_standby_without_space_for_a_wal_segment_leaves_the_promotion_to_another() {
-    let Some(mut stage) = Stage::set("faults-segment", Make::ours(Mode::Quorum)) else { return };
+    let mut stage = Stage::set("faults-segment", Make::ours(Mode::Quorum));
     stage.steady();
     let leader = stage.until("a leader", || stage.cluster.leader());
     let (tight, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
@@ -79,34 +71,29 @@ fn a_standby_without_space_for_a_wal_segment_leaves_the_promotion_to_another() {
     stage.cluster.wait("a failover to the other standby", 90, || stage.cluster.leader() == Some(other));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, Network)]
 fn no_fault_does_harm_without_synchronous_standbys() {
-    if full() {
-        none_does_harm("faults-async", Make::ours(Mode::Asynchronous), &chosen());
-    }
+    none_does_harm("faults-async", Make::ours(Mode::Asynchronous), &chosen());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, Network)]
 fn no_fault_does_harm_with_synchronous_standbys() {
-    if full() {
-        none_does_harm("faults-sync", Make::ours(Mode::Synchronous), &chosen());
-    }
+    none_does_harm("faults-sync", Make::ours(Mode::Synchronous), &chosen());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, Network)]
 fn no_fault_does_harm_with_a_quorum() {
-    if full() {
-        none_does_harm("faults-quorum", Make::ours(Mode::Quorum), &chosen());
-    }
+    none_does_harm("faults-quorum", Make::ours(Mode::Quorum), &chosen());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, Network)]
 fn failsafe_mode_keeps_the_primary_without_the_dcs() {
-    if !full() {
-        return;
-    }
     let make = Make { failsafe: true, ..Make::ours(Mode::Synchronous) };
-    let Some(mut stage) = Stage::set("faults-failsafe", make) else { return };
+    let mut stage = Stage::set("faults-failsafe", make);
     let outcome = stage.suffer(&Fault::StoreStopped.into());
     assert!(!outcome.moved && outcome.outage < Duration::from_secs(5), "{outcome:?}\n{}", stage.cluster.logs());
     let mut outcomes = vec![outcome];
@@ -116,28 +103,20 @@ fn failsafe_mode_keeps_the_primary_without_the_dcs() {
 
 /// Before 3.4.31 and 3.5.13, an etcd leader whose disk stalled revokes, when it resumes, leases that were renewed in
 /// the meantime. The primary that would lose its key cannot notice, because it has just been isolated.
-#[test]
+#[apply(system_test)]
+#[needs(Full, Etcd3, Network)]
 fn a_stalled_etcd_leader_causes_no_takeover_during_a_lease() {
-    if !full() || is_embedded() || !servers::have_leases() {
-        return;
-    }
-    if let Some(program) = missing(&["strace", "timeout"]) {
-        super::process::without(program);
-        return;
-    }
-    let Some(mut stage) = Stage::set("faults-slow-etcd", Make::ours(Mode::Asynchronous)) else { return };
+    let mut stage = Stage::set("faults-slow-etcd", Make::ours(Mode::Asynchronous));
     let faults = vec![(Fault::StoreDiskHangs, Duration::ZERO), (Fault::CutOff, HANG - Duration::from_secs(2))];
     let outcome = stage.suffer(&Trouble { faults, lasts: Lasts::UntilTakeover });
     judge(stage, Mode::Asynchronous, &[outcome]);
 }
 
 /// Shows that the checker detects the split brain that the other tests rule out.
-#[test]
+#[apply(system_test)]
+#[needs(Network)]
 fn without_a_guard_the_checker_finds_two_primaries() {
-    if !full() {
-        return;
-    }
-    let Some(mut stage) = Stage::set("faults-bare", Make::unguarded(Mode::Asynchronous)) else { return };
+    let mut stage = Stage::set("faults-bare", Make::unguarded(Mode::Asynchronous));
     for fault in [Fault::AgentKilled, Fault::AgentFrozen] {
         let outcome = stage.suffer(&fault.into());
         let sent_after: usize = outcome.overlaps.iter().map(|overlap| overlap.sent_after).sum();
@@ -147,11 +126,9 @@ fn without_a_guard_the_checker_finds_two_primaries() {
 
 /// Draws a mode and one or two faults at a time from a seed. See `PATRONI_FAULTS_SEED` and `PATRONI_FAULTS_MINUTES`
 /// (default 10).
-#[test]
+#[apply(system_test)]
+#[needs(Full, Network)]
 fn no_mix_of_faults_does_harm() {
-    if !full() {
-        return;
-    }
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seed = number("PATRONI_FAULTS_SEED").unwrap_or_else(|| fastrand::u64(0..1_000_000));
     let time = Duration::from_secs(60 * number("PATRONI_FAULTS_MINUTES").unwrap_or(10));
@@ -159,7 +136,7 @@ fn no_mix_of_faults_does_harm() {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mode = [Mode::Asynchronous, Mode::Synchronous, Mode::Quorum][rng.usize(0..3)];
     let make = Make { failsafe: rng.bool(), ..Make::ours(mode) };
-    let Some(mut stage) = Stage::set("faults-mix", make) else { return };
+    let mut stage = Stage::set("faults-mix", make);
     let end = Instant::now() + time;
     let mut outcomes = Vec::new();
     while Instant::now() < end {
@@ -178,22 +155,16 @@ fn no_mix_of_faults_does_harm() {
 
 /// Runs the same faults with another agent and only reports the results. `PATRONI_FAULTS_AGENT` is the binary, and
 /// `PATRONI_FAULTS_MODE` is `async`, `sync` or `quorum`.
-#[test]
+#[apply(system_test)]
+#[needs(Request, NotRaft, Network)]
 fn what_another_agent_makes_of_the_faults() {
-    let Some(program) = std::env::var_os("PATRONI_FAULTS_AGENT").map(PathBuf::from) else {
-        eprintln!("skipped: PATRONI_FAULTS_AGENT names no agent to compare with");
-        return;
-    };
-    if is_embedded() {
-        eprintln!("skipped: other agents have an incompatible embedded store");
-        return;
-    }
+    let program = PathBuf::from(std::env::var_os("PATRONI_FAULTS_AGENT").expect("set PATRONI_FAULTS_AGENT"));
     let mode = match std::env::var("PATRONI_FAULTS_MODE").as_deref() {
         Ok("sync") => Mode::Synchronous,
         Ok("quorum") => Mode::Quorum,
         _ => Mode::Asynchronous,
     };
-    let Some(mut stage) = Stage::set("faults-other", Make::other(program, mode)) else { return };
+    let mut stage = Stage::set("faults-other", Make::other(program, mode));
     for fault in chosen() {
         stage.suffer(&fault.into());
     }

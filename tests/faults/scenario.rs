@@ -2,10 +2,10 @@
 
 use super::checker::{self, Found, Overlap};
 use super::cluster::{Cluster, Make, Mode, NODES};
-use super::faults::{Fault, Lasts};
-use super::harness::is_embedded;
+use super::kinds::{Fault, Lasts};
 use super::record::{Accepted, Done, Moment, Record};
 use super::workload::{self, Load};
+use crate::cluster::harness::store::is_embedded;
 use serde_json::json;
 use std::io::Write as _;
 use std::time::Duration;
@@ -69,12 +69,11 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Prints a message and returns `None` if the cluster cannot be set up here.
-    pub fn set(test: &str, make: Make) -> Option<Self> {
-        let cluster = Cluster::start(test, make)?;
+    pub fn set(test: &str, make: Make) -> Self {
+        let cluster = Cluster::start(test, make);
         let record = Record::new();
         let load = Load::start((0..NODES).map(|node| cluster.ways(node)).collect(), CLIENTS, &record);
-        Some(Self { cluster, _load: load, record, thaws: Vec::new() })
+        Self { cluster, _load: load, record, thaws: Vec::new() }
     }
 
     /// Injects the faults, repairs them, and waits until the cluster is healthy.

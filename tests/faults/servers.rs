@@ -1,11 +1,11 @@
 //! The servers of an external DCS, one on each node.
 
 use super::cluster::{NODES, call};
-use super::harness::zookeeper::client::{Client, arguments};
-use super::harness::{consul, is_consul, is_version_2, is_zookeeper};
-use super::http;
 use super::net::{STORE_PORT, address};
-use super::process::{as_postgres, give_to_postgres};
+use crate::cluster::harness::store::{is_consul, is_version_2, is_zookeeper};
+use crate::cluster::harness::{consul, http};
+use crate::common::process::{as_postgres, give_to_postgres};
+use crate::common::zookeeper::{Client, arguments};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -2,12 +2,14 @@
 //! store with short leases. A round trip between two sites takes 10 ms.
 
 use super::client::{PORT, Way};
-use super::cluster::{API_PORT, Mode, SCOPE, call, name, signal_all};
+use super::cluster::{API_PORT, Mode, SCOPE, call, name};
 use super::net::{Cut, Network, STORE_PORT, address};
-use super::process::{self, Program, as_postgres, give_to_postgres, pg_bin};
 use super::record::{Moment, Record};
 use super::workload::{self, Load, Ways};
-use super::{checker, http, links};
+use super::{checker, links};
+use crate::cluster::harness::http;
+use crate::common::process::{self, Program, as_postgres, give_to_postgres, pg_bin};
+use crate::common::signal::kill_all;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -31,26 +33,12 @@ struct Sites {
 }
 
 impl Sites {
-    fn start() -> Option<Self> {
-        if let Some(program) = process::missing(&["ip", "nft", "unshare"]) {
-            process::without(program);
-            return None;
-        }
-        let network = Network::new(VOTER + 1)?;
+    fn start() -> Self {
+        let network = Network::new(VOTER + 1);
         let all = SITES.iter().map(|(site, nodes)| (*site, &nodes[..])).chain([("north", &[VOTER][..])]);
-        if let Some(error) = all.filter_map(|(site, nodes)| links::make_site(site, nodes, DELAY).err()).next() {
-            eprintln!("skipped: the kernel lacks a feature that the test network needs: {error}");
-            return None;
-        }
-        let dir = std::env::temp_dir().join(format!("patroni-test-sites-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        for (name, from) in [
-            ("patroni", env!("CARGO_BIN_EXE_patroni")),
-            ("patronictl", env!("CARGO_BIN_EXE_patronictl")),
-            ("voter", env!("CARGO_BIN_EXE_patroni_raft_controller")),
-        ] {
-            std::fs::copy(from, dir.join(name)).unwrap();
-        }
+        all.for_each(|(site, nodes)| links::make_site(site, nodes, DELAY).unwrap());
+        let dir = crate::common::scratch::directory("sites");
+        crate::common::scratch::link_programs(&dir);
         let mut sites = Self { network, dir, agents: (0..=VOTER).map(|_| None).collect() };
         for node in 0..=VOTER {
             std::fs::create_dir(sites.home(node)).unwrap();
@@ -58,7 +46,7 @@ impl Sites {
             give_to_postgres(&sites.home(node));
             sites.start_agent(node);
         }
-        Some(sites)
+        sites
     }
 
     fn home(&self, node: usize) -> PathBuf {
@@ -97,7 +85,7 @@ impl Sites {
     }
 
     fn start_agent(&mut self, node: usize) {
-        let program = self.dir.join(if node == VOTER { "voter" } else { "patroni" });
+        let program = self.dir.join(if node == VOTER { "patroni_raft_controller" } else { "patroni" });
         let (mut command, log) = (as_postgres(program.to_str().unwrap()), self.home(node).join("log"));
         command.arg("patroni.yml").current_dir(self.home(node));
         self.agents[node] = Some(self.network.within(node, || Program::start(command, &log)));
@@ -106,9 +94,9 @@ impl Sites {
     fn kill(&mut self, nodes: &[usize]) {
         let pids = |network: &Network| nodes.iter().flat_map(|node| network.pids(*node)).collect::<Vec<_>>();
         // Without the stop, a guard could release the leader key before it is killed.
-        signal_all(&pids(&self.network), "STOP");
+        kill_all("STOP", &pids(&self.network));
         for _ in 0..3 {
-            signal_all(&pids(&self.network), "KILL");
+            kill_all("KILL", &pids(&self.network));
         }
         nodes.iter().for_each(|node| self.agents[*node] = None);
     }
@@ -208,9 +196,11 @@ impl Drop for Sites {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Network, Tap)]
+#[real_time]
 fn the_loss_of_the_primarys_site_loses_no_commit() {
-    let Some(mut sites) = Sites::start() else { return };
+    let mut sites = Sites::start();
     let leader = sites.wait_protected(Mode::Quorum);
     workload::prepare(&sites.ways(leader).socket);
     let record = Record::new();
@@ -221,7 +211,7 @@ fn the_loss_of_the_primarys_site_loses_no_commit() {
         (Mode::Synchronous, Loss::CutOff),
         (Mode::Quorum, Loss::Killed),
     ];
-    let count = if std::env::var_os("PATRONI_TEST_FULL").is_some() { cases.len() } else { 2 };
+    let count = if crate::runner::is_full() { cases.len() } else { 2 };
     for (mode, loss) in cases.into_iter().take(count) {
         sites.lose_site(&record, mode, loss);
     }

@@ -1,6 +1,6 @@
 //! Measures how often a healthy primary steps down while etcd and its own server stall occasionally.
 //!
-//! `PATRONI_FAULTS_TTL=3 PATRONI_FAULTS_MINUTES=60 cargo test --test faults soak -- --ignored --nocapture`
+//! `PATRONI_FAULTS_TTL=3 PATRONI_FAULTS_MINUTES=60 cargo test --test system faults::soak -- --ignored --nocapture`
 //!
 //! `PATRONI_FAULTS_FAILSAFE=1` turns `failsafe_mode` on.
 
@@ -38,13 +38,13 @@ const DISTURBANCES: [Disturbance; 4] = [
     }),
 ];
 
-#[test]
-#[ignore = "a measurement of an hour"]
+#[apply(system_test)]
+#[needs(Request, Network)]
 fn step_downs_of_a_healthy_primary() {
     let minutes = std::env::var("PATRONI_FAULTS_MINUTES").map_or(60, |text| text.parse().unwrap());
     let make =
         Make { failsafe: std::env::var_os("PATRONI_FAULTS_FAILSAFE").is_some(), ..Make::ours(Mode::Asynchronous) };
-    let Some(mut cluster) = Cluster::start("faults-soak", make) else { return };
+    let mut cluster = Cluster::start("faults-soak", make);
     let mut step_downs = DISTURBANCES.map(|(name, _)| (name, 0));
     for minute in 1..=minutes {
         for ((_, disturb), (_, count)) in DISTURBANCES.iter().zip(&mut step_downs) {

@@ -1,9 +1,9 @@
 //! The DCS: a server on each node or, with `PATRONI_TEST_DCS=raft`, the embedded store.
 
 use super::cluster::{NODES, SCOPE, call};
-use super::harness::{guest, is_embedded, read_embedded};
 use super::net::{STORE_PORT, address};
 use super::servers;
+use crate::cluster::harness::store::{guest, is_embedded, read_embedded};
 use patroni::clock::Clock;
 use patroni::dcs::raft::{Found, Nodes, RaftSettings};
 use serde_json::{Value, json};
@@ -59,7 +59,7 @@ pub fn lead_elsewhere(node: usize) -> usize {
 /// Moves the etcd leader to this node.
 pub fn lead_at(node: usize) {
     let id = call(node, STORE_PORT, "POST", "/v3/maintenance/status", Some(&json!({})))["header"]["member_id"].clone();
-    let deadline = super::process::deadline(10);
+    let deadline = crate::common::process::deadline(10);
     while leader() != Some(node) {
         assert!(std::time::Instant::now() < deadline, "etcd is still not led by node {node}");
         if let Some(from) = leader() {

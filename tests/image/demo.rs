@@ -117,11 +117,9 @@ impl Drop for Demo {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Docker)]
 fn a_killed_leader_is_replaced_and_a_new_member_can_lead() {
-    if super::engine::is_missing() {
-        return;
-    }
     let demo = Demo::start();
     let leader = demo.leader();
     // Without short leases it would take 20 s.
@@ -144,12 +142,9 @@ fn a_killed_leader_is_replaced_and_a_new_member_can_lead() {
     });
 }
 
-#[test]
-#[ignore = "takes minutes: make test-image"]
+#[apply(system_test)]
+#[needs(Image, Docker)]
 fn no_container_fault_loses_a_row() {
-    if super::engine::is_missing() {
-        return;
-    }
     let demo = Demo::start();
     let network = format!("{}_default", demo.name);
     for what in ["kill", "rm -f", "stop", "pause", "network disconnect"] {

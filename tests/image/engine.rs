@@ -4,17 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// Reports a missing engine, which is an error under `.ci/run`.
-pub fn is_missing() -> bool {
-    let found = Command::new("docker").args(["version", "--format", "{{.Server.Version}}"]).output();
-    if found.is_ok_and(|output| output.status.success()) {
-        return false;
-    }
-    assert!(std::env::var_os("PATRONI_TEST_ENGINE").is_none(), "cannot connect to a Docker engine here");
-    eprintln!("skipped: cannot connect to a Docker engine");
-    true
-}
-
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }

@@ -1,15 +1,12 @@
 //! The Debian package as a replacement for Debian's own, and the package that `cargo install --git` finds.
 
-use super::engine::{Made, docker, is_missing, programs, root, run};
+use super::engine::{Made, docker, programs, root, run};
 use std::process::Command;
 
-#[test]
+#[apply(system_test)]
+#[needs(Git)]
 fn the_repository_has_one_package_with_programs() {
-    let files = Command::new("git").args(["ls-files", "*Cargo.toml"]).current_dir(root()).output();
-    let Some(files) = files.ok().filter(|output| output.status.success()) else {
-        eprintln!("skipped: this is not a git repository");
-        return;
-    };
+    let files = Command::new("git").args(["ls-files", "*Cargo.toml"]).current_dir(root()).output().unwrap();
     assert_eq!(
         String::from_utf8_lossy(&files.stdout),
         "Cargo.toml\n",
@@ -18,7 +15,7 @@ fn the_repository_has_one_package_with_programs() {
 }
 
 /// Each command of `patronictl --help` has its line in the manual page.
-#[test]
+#[apply(system_test)]
 fn the_manual_page_has_all_commands() {
     let help = run(Command::new(env!("CARGO_BIN_EXE_patronictl")).arg("--help"));
     let page = std::fs::read_to_string(root().join("deploy/debian/man/patronictl.1")).unwrap().replace('\\', "");
@@ -29,15 +26,11 @@ fn the_manual_page_has_all_commands() {
     assert!(commands.len() > 20 && missing.is_empty(), "{missing:?}");
 }
 
-#[test]
-#[ignore = "needs an image: make test-image"]
+#[apply(system_test)]
+#[needs(Image, Docker)]
 fn the_package_takes_the_place_of_debians() {
-    if is_missing() {
-        return;
-    }
     let base = std::env::var("PATRONI_TEST_DEBIAN").expect("`make test-image` names a base image");
-    let folder = std::env::temp_dir().join(format!("patroni-test-package-{}", std::process::id()));
-    std::fs::create_dir(&folder).unwrap();
+    let folder = crate::common::scratch::directory("package");
     run(Command::new(root().join("scripts/package")).arg(folder.join("patroni.deb")).env("PATRONI_BUILT", programs()));
     let name = format!("patroni-test-package-{}", std::process::id());
     let _made = Made { containers: vec![name.clone()], volumes: Vec::new(), images: Vec::new() };

@@ -1,7 +1,7 @@
 //! One container of the real image, run as an orchestrator would. scripts/test-image builds the image and passes its
 //! name.
 
-use super::engine::{Made, docker, is_missing, run, tried, wait};
+use super::engine::{Made, docker, run, tried, wait};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -34,12 +34,9 @@ fn is_up(name: &str) {
     });
 }
 
-#[test]
-#[ignore = "needs an image: make test-image"]
+#[apply(system_test)]
+#[needs(Image, Docker)]
 fn variables_alone_make_a_cluster_for_any_user_on_a_read_only_root() {
-    if is_missing() {
-        return;
-    }
     let options = "--user 1000670000:0 --read-only --tmpfs /tmp --tmpfs /run --cap-drop ALL --security-opt no-new-privileges \
                    --hostname n1 -e PATRONI_SUPERUSER_PASSWORD=a -e PATRONI_REPLICATION_PASSWORD=b";
     let made = start("variables", &options.split_whitespace().collect::<Vec<_>>());
@@ -52,8 +49,7 @@ fn variables_alone_make_a_cluster_for_any_user_on_a_read_only_root() {
 
 /// A directory with a certificate and a configuration that overrides all of the image's defaults.
 fn configuration() -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("patroni-test-configuration-{}", std::process::id()));
-    std::fs::create_dir(&folder).unwrap();
+    let folder = crate::common::scratch::directory("configuration");
     let text = "\
 scope: own
 name: mine
@@ -77,12 +73,9 @@ postgresql:
     folder
 }
 
-#[test]
-#[ignore = "needs an image: make test-image"]
+#[apply(system_test)]
+#[needs(Image, Docker)]
 fn a_mounted_file_applies_and_postgresql_stops_cleanly() {
-    if is_missing() {
-        return;
-    }
     let folder = configuration();
     let made = start("file", &["-v", &format!("{}:/etc/patroni:ro", folder.display())]);
     let container = &made.containers[0];
@@ -102,12 +95,9 @@ fn a_mounted_file_applies_and_postgresql_stops_cleanly() {
     std::fs::remove_dir_all(folder).unwrap();
 }
 
-#[test]
-#[ignore = "needs an image: make test-image"]
+#[apply(system_test)]
+#[needs(Image, Docker)]
 fn the_image_says_what_it_is_and_keeps_no_packages() {
-    if is_missing() {
-        return;
-    }
     let image = image();
     let label = |name: &str| {
         docker(&["inspect", "-f", &format!("{{{{index .Config.Labels \"org.opencontainers.image.{name}\"}}}}"), &image])
@@ -123,12 +113,9 @@ fn the_image_says_what_it_is_and_keeps_no_packages() {
     assert!(docker(&["run", "--rm", &image, "--version"]).starts_with("patroni 4."));
 }
 
-#[test]
-#[ignore = "needs an image: make test-image"]
+#[apply(system_test)]
+#[needs(Image, Docker)]
 fn the_user_is_numeric_and_unusable_options_are_explained() {
-    if is_missing() {
-        return;
-    }
     let image = image();
     let postgres = docker(&["run", "--rm", &image, "id", "-u", "postgres"]);
     assert_eq!(docker(&["inspect", "-f", "{{.Config.User}}", &image]), postgres);

@@ -16,16 +16,6 @@ const EVERYTHING: &str = "tls.existingSecret=tls,siteFromZone=true,monitoring.po
     extraVolumeMounts[0].mountPath=/more,postgresql.pgHba={hostssl app app all cert},synchronous.mode=on,\
     synchronous.strict=true,synchronous.count=2,postgresql.parameters.max_connections=200";
 
-/// Reports a missing `helm`, which is an error under `.ci/run`.
-fn is_missing() -> bool {
-    if Command::new("helm").arg("version").output().is_ok() {
-        return false;
-    }
-    assert!(std::env::var_os("PATRONI_TEST_HELM").is_none(), "helm is not installed");
-    eprintln!("skipped: helm is not installed");
-    true
-}
-
 fn helm(arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new("helm");
     command.args(arguments).arg("deploy/helm").current_dir(env!("CARGO_MANIFEST_DIR")).env("KUBECONFIG", "/dev/null");
@@ -43,11 +33,9 @@ fn of_kind<'a>(all: &'a [Value], kind: &str) -> &'a Value {
     all.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Helm)]
 fn every_variant_fits_the_api_and_the_agent() {
-    if is_missing() {
-        return;
-    }
     for options in [
         ["--set", "members=3"],
         ["--set", EVERYTHING],
@@ -63,11 +51,9 @@ fn every_variant_fits_the_api_and_the_agent() {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Helm)]
 fn the_defaults_are_secure() {
-    if is_missing() {
-        return;
-    }
     let all = render(&[]);
     let settings = agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
     assert!(settings.restapi.authentication.is_some() && settings.global.failsafe_mode);
@@ -95,11 +81,9 @@ fn the_defaults_are_secure() {
     assert_eq!(of_kind(&closed, "NetworkPolicy")["spec"]["ingress"], json!([members]));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Helm)]
 fn options_reach_the_agent_and_prometheus() {
-    if is_missing() {
-        return;
-    }
     let all = render(&["--set", EVERYTHING]);
     let settings = agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
     let global = &settings.global;
@@ -112,11 +96,9 @@ fn options_reach_the_agent_and_prometheus() {
     assert_eq!(of_kind(&all, "PodMonitor")["spec"]["podMetricsEndpoints"][0]["scheme"], "https");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Helm)]
 fn a_changed_parameter_restarts_no_pod() {
-    if is_missing() {
-        return;
-    }
     let (before, after) = (render(&[]), render(&["--set", "postgresql.parameters.work_mem=8MB"]));
     assert_eq!(of_kind(&before, "StatefulSet"), of_kind(&after, "StatefulSet"));
     assert!(of_kind(&after, "Job").to_string().contains(r#"\"work_mem\":\"8MB\""#));
@@ -124,11 +106,9 @@ fn a_changed_parameter_restarts_no_pod() {
     assert_ne!(of_kind(&before, "StatefulSet"), of_kind(&with_rule, "StatefulSet"));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Helm)]
 fn mistakes_are_refused_by_key() {
-    if is_missing() {
-        return;
-    }
     for (value, named) in [
         ("replicas=3", "replicas"),
         ("members=0", "members"),
@@ -163,11 +143,9 @@ fn comparable(mut object: Value) -> Value {
 }
 
 /// The plain manifests are the chart without the defaults that would change an existing cluster.
-#[test]
+#[apply(system_test)]
+#[needs(Helm)]
 fn the_plain_manifests_match_the_chart() {
-    if is_missing() {
-        return;
-    }
     let may_differ = [
         // Set by kustomization.yaml.
         "/metadata/namespace:",

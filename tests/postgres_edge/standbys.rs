@@ -11,9 +11,10 @@ fn set(settings: &mut Settings, parameters: &[(&str, &str)]) {
     settings.postgresql.parameters.extend(owned);
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Postgres18)]
 fn session_defaults_do_not_break_the_agents_sessions() {
-    as_postgres("standbys::session_defaults_do_not_break_the_agents_sessions", async {
+    as_postgres(async {
         let (primary, _) = primary(|_| {}).await;
         // Parameters that the server's version lacks are removed.
         let defaults = [
@@ -33,9 +34,9 @@ fn session_defaults_do_not_break_the_agents_sessions() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn only_a_pause_for_too_low_limits_is_ended() {
-    as_postgres("standbys::only_a_pause_for_too_low_limits_is_ended", async {
+    as_postgres(async {
         let (mut primary, postmaster) = primary(|_| {}).await;
         let (standby, standby_postmaster, _) =
             standby(&primary, |s| set(s, &[("wal_retrieve_retry_interval", "100ms")])).await;
@@ -56,13 +57,11 @@ fn only_a_pause_for_too_low_limits_is_ended() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(FailoverSlots)]
+#[also_on(Postgres18)]
 fn slots_that_block_the_synchronization_of_failover_slots_are_dropped() {
-    as_postgres("standbys::slots_that_block_the_synchronization_of_failover_slots_are_dropped", async {
-        let version = Member::new("probe", |_| {}).server.instance.program_version().await.unwrap();
-        if !version.at_least(170_000) {
-            return;
-        }
+    as_postgres(async {
         let logical = |s: &mut Settings| set(s, &[("wal_level", "logical"), ("sync_replication_slots", "on")]);
         let (primary, _) = primary(logical).await;
         let (standby, postmaster, start) = standby(&primary, logical).await;

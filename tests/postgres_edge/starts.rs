@@ -9,9 +9,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-#[test]
+#[apply(system_test)]
 fn a_bootstrap_is_unfinished_until_its_last_step() {
-    as_postgres("starts::a_bootstrap_is_unfinished_until_its_last_step", async {
+    as_postgres(async {
         let member = Member::new("node1", |_| {});
         let (_owner, cancel) = watch::channel(false);
         let next_agent = Server::new(Arc::new(member.settings.clone()), Clock::system());
@@ -24,9 +24,9 @@ fn a_bootstrap_is_unfinished_until_its_last_step() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_failed_start_is_explained_and_a_wrong_mode_is_repaired() {
-    as_postgres("starts::a_failed_start_is_explained_and_a_wrong_mode_is_repaired", async {
+    as_postgres(async {
         let (mut member, postmaster) = primary(|_| {}).await;
         member.stop(postmaster, StopMode::Fast).await;
         let fail = async |member: &Member| {

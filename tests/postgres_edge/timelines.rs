@@ -113,9 +113,9 @@ impl Member {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_reserved_number_is_reached_and_pg_rewind_repairs_the_others() {
-    as_postgres("timelines::a_reserved_number_is_reached_and_pg_rewind_repairs_the_others", async {
+    as_postgres(async {
         let (old, old_postmaster) = primary(keep_wal).await;
         let (twin, twin_postmaster, _) = standby(&old, keep_wal).await;
         let (winner, winner_postmaster, start) = standby(&old, keep_wal).await;
@@ -235,21 +235,19 @@ async fn recovery_passes_a_skipped_number(real_file: RealFile) {
     winner.archiver_is_idle().await;
 }
 
-#[test]
+#[apply(system_test)]
 fn recovery_passes_a_number_whose_real_file_is_archived_first() {
-    let name = "timelines::recovery_passes_a_number_whose_real_file_is_archived_first";
-    as_postgres(name, recovery_passes_a_skipped_number(RealFile::ArrivesFirst));
+    as_postgres(recovery_passes_a_skipped_number(RealFile::ArrivesFirst));
 }
 
-#[test]
+#[apply(system_test)]
 fn recovery_passes_a_number_whose_real_file_arrives_later() {
-    let name = "timelines::recovery_passes_a_number_whose_real_file_arrives_later";
-    as_postgres(name, recovery_passes_a_skipped_number(RealFile::ArrivesLater));
+    as_postgres(recovery_passes_a_skipped_number(RealFile::ArrivesLater));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_placeholder_does_not_block_the_archiver_of_a_standby() {
-    as_postgres("timelines::a_placeholder_does_not_block_the_archiver_of_a_standby", async {
+    as_postgres(async {
         let archive = tempfile::tempdir().unwrap();
         std::fs::write(archive.path().join("00000002.history"), "1\t0/9000000\tno recovery target\n").unwrap();
         let (old, _) = primary(keep_wal).await;
@@ -278,9 +276,9 @@ fn a_placeholder_does_not_block_the_archiver_of_a_standby() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn the_identity_outlives_its_record_but_not_its_data() {
-    as_postgres("timelines::the_identity_outlives_its_record_but_not_its_data", async {
+    as_postgres(async {
         let (old, old_postmaster) = primary(keep_wal).await;
         let (mut twin, twin_postmaster, _) = standby(&old, keep_wal).await;
         let (leader, _, _) = standby(&old, keep_wal).await;

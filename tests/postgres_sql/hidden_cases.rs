@@ -1,8 +1,9 @@
 //! State that a server does not report directly: whether commits wait for the displayed standby list, whether a standby
 //! has more WAL than it reports, and which promotion began its timeline.
 
-use super::node::{Node, append, as_postgres, bin_dir};
+use super::node::{Node, append, as_postgres};
 use super::{eventually, sql, standby_of, status_of};
+use crate::common::installed::pg_bin;
 use patroni::cluster::Readiness;
 use patroni::postgres::connection::local;
 use patroni::postgres::connection::options::SessionOptions;
@@ -13,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 fn psql(node: &Node, text: &str) -> Child {
-    let mut command = Command::new(bin_dir().unwrap().join("psql"));
+    let mut command = Command::new(pg_bin().join("psql"));
     command.args(["-X", "-U", "postgres", "-d", "postgres", "-c", text]);
     command.args(["-h", node.dir.path().to_str().unwrap(), "-p", &node.port.to_string()]);
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
@@ -52,9 +53,9 @@ async fn busy_checkpointer(node: &Node) -> Pid {
     panic!("no checkpoint was met");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_list_counts_when_commits_wait() {
-    as_postgres("hidden_cases::a_list_counts_when_commits_wait", async {
+    as_postgres(async {
         let node = Node::primary("primary").await;
         let server = &node.server;
         let seen = async || status_of(server).await;
@@ -77,9 +78,9 @@ fn a_list_counts_when_commits_wait() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_list_counts_in_the_pauses_of_a_checkpoint() {
-    as_postgres("hidden_cases::a_list_counts_in_the_pauses_of_a_checkpoint", async {
+    as_postgres(async {
         let node = Node::primary("primary").await;
         let server = &node.server;
         sql(server, "CREATE TABLE public.t AS SELECT n FROM generate_series(1, 300000) n").await;
@@ -107,9 +108,9 @@ fn a_list_counts_in_the_pauses_of_a_checkpoint() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_standby_flags_wal_beyond_its_reported_position() {
-    as_postgres("hidden_cases::a_standby_flags_wal_beyond_its_reported_position", async {
+    as_postgres(async {
         let mut primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         let mut standby = standby_of(&primary).await;
@@ -138,9 +139,9 @@ fn a_standby_flags_wal_beyond_its_reported_position() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn two_promotions_at_the_same_position_are_told_apart() {
-    as_postgres("hidden_cases::two_promotions_at_the_same_position_are_told_apart", async {
+    as_postgres(async {
         let mut primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         let (mut one, other) = (standby_of(&primary).await, standby_of(&primary).await);

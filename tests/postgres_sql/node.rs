@@ -1,10 +1,8 @@
 //! A PostgreSQL server of a test, in a temporary directory on a free port.
 
-#[path = "../common/ports.rs"]
-pub mod ports;
-#[path = "../common/skip.rs"]
-mod skip;
-
+use crate::common::ports;
+use crate::common::process::{pg_bin, postgres_ids};
+use crate::runner::{block_on, parameters, run_again};
 use crate::test_settings;
 use indexmap::IndexMap;
 use patroni::clock::Clock;
@@ -20,40 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Runs the body as an unprivileged user. As root, it reruns this test as `postgres`.
-pub fn as_postgres(test: &str, body: impl Future<Output = ()>) {
-    if bin_dir().is_none() {
-        skip::without("PostgreSQL");
-        return;
-    }
-    if rustix::process::geteuid().is_root() {
-        let exe = std::env::current_exe().unwrap();
-        let status = Command::new("runuser")
-            .args(["-u", "postgres", "--"])
-            .arg(exe)
-            .args([test, "--exact", "--nocapture"])
-            .env("HOME", "/tmp")
-            .current_dir("/tmp")
-            .status()
-            .unwrap();
-        assert!(status.success(), "{test} failed as user postgres");
-        return;
-    }
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(body);
-}
-
-/// `PATRONI_TEST_PG_BIN`, or else the binary directory of the newest PostgreSQL.
-pub fn bin_dir() -> Option<PathBuf> {
-    if let Some(wanted) = std::env::var_os("PATRONI_TEST_PG_BIN") {
-        return Some(PathBuf::from(wanted));
-    }
-    let mut found: Vec<PathBuf> = std::fs::read_dir("/usr/lib/postgresql")
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path().join("bin"))
-        .filter(|bin| bin.join("postgres").exists())
-        .collect();
-    found.sort();
-    found.pop()
+pub fn as_postgres(body: impl Future<Output = ()>) {
+    let Some((uid, gid)) = postgres_ids() else { return block_on(body) };
+    let bin = pg_bin();
+    run_again(|command| {
+        command.uid(uid).gid(gid).envs([("HOME", "/tmp"), ("USER", "postgres")]).current_dir("/tmp");
+        // That user may have no access to the script that finds the version.
+        command.envs(parameters().major.map(|major| (format!("PATRONI_TEST_PG{major}_BIN"), bin)));
+    });
 }
 
 pub struct Node {
@@ -101,7 +73,7 @@ impl Node {
         let mut node = Self::new(name);
         let password = node.dir.path().join("password");
         std::fs::write(&password, "super-'pass").unwrap();
-        let status = Command::new(bin_dir().unwrap().join("initdb"))
+        let status = Command::new(pg_bin().join("initdb"))
             .args(["--username=postgres", "--auth=scram-sha-256", "--no-sync"])
             .arg(format!("--pwfile={}", password.display()))
             .arg(node.data())
@@ -119,7 +91,7 @@ impl Node {
     /// Starts the postmaster with further `name=value` parameters.
     pub fn start(&mut self, parameters: &[&str]) {
         let log = std::fs::File::options().create(true).append(true).open(self.dir.path().join("log")).unwrap();
-        let mut command = Command::new(bin_dir().unwrap().join("postgres"));
+        let mut command = Command::new(pg_bin().join("postgres"));
         command.arg("-D").arg(self.data()).arg(format!("--port={}", self.port));
         command.arg(format!("--unix_socket_directories={}", self.dir.path().display()));
         for parameter in parameters {
@@ -214,7 +186,7 @@ pub fn settings(name: &str, data_dir: &Path, port: u16) -> Settings {
         postgresql.connect_address = format!("127.0.0.1:{port}");
         postgresql.data_dir = data_dir.to_owned();
         postgresql.config_dir = data_dir.to_owned();
-        postgresql.bin_dir = bin_dir();
+        postgresql.bin_dir = Some(pg_bin());
         postgresql.pgpass = Some(data_dir.with_extension("pgpass"));
         postgresql.superuser = user("postgres", "super-'pass");
         postgresql.rewind = Some(user("rewinder", "rewind-pass"));

@@ -1,7 +1,8 @@
 //! Replication slots on real servers: which are dropped, recreated or kept, and logical slots on a standby.
 
-use super::node::{Node, append, as_postgres, bin_dir};
+use super::node::{Node, append, as_postgres};
 use super::{eventually, never, sql, sync_slots};
+use crate::common::installed::pg_bin;
 use patroni::cluster::{Readiness, SlotKind, SlotPlan, WantedSlot};
 use patroni::postgres::connection::local;
 use patroni::postgres::connection::options::SessionOptions;
@@ -43,9 +44,9 @@ async fn all(server: &Server) -> String {
     sql(server, list).await
 }
 
-#[test]
+#[apply(system_test)]
 fn conflicting_slots_are_dropped_and_active_slots_stay() {
-    as_postgres("slot_cases::conflicting_slots_are_dropped_and_active_slots_stay", async {
+    as_postgres(async {
         let node = primary("wal_level = logical\n").await;
         let server = &node.server;
         let make = async |text: &str| {
@@ -59,7 +60,7 @@ fn conflicting_slots_are_dropped_and_active_slots_stay() {
         session.query("SELECT pg_create_physical_replication_slot('mine', true, true)").await.unwrap();
         let target = node.dir.path().join("received");
         std::fs::create_dir(&target).unwrap();
-        let mut receiver = Command::new(bin_dir().unwrap().join("pg_receivewal"))
+        let mut receiver = Command::new(pg_bin().join("pg_receivewal"))
             .args(["--slot=used", "--no-password", "--host=127.0.0.1", "--username=replicator"])
             .arg(format!("--port={}", node.port))
             .arg(format!("--directory={}", target.display()))
@@ -90,9 +91,9 @@ fn conflicting_slots_are_dropped_and_active_slots_stay() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn the_status_brings_the_slots_for_one_pass() {
-    as_postgres("slot_cases::the_status_brings_the_slots_for_one_pass", async {
+    as_postgres(async {
         let node = primary("").await;
         let server = &node.server;
         let pass = async || reconcile::sync_slots(&server.slots, &on_primary(vec![physical("wanted")])).await.unwrap();
@@ -123,9 +124,9 @@ fn the_status_brings_the_slots_for_one_pass() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_slot_that_retains_no_wal_is_recreated() {
-    as_postgres("slot_cases::a_slot_that_retains_no_wal_is_recreated", async {
+    as_postgres(async {
         let node = primary("max_slot_wal_keep_size = '1MB'\nmin_wal_size = '32MB'\nmax_wal_size = '32MB'\n").await;
         let server = &node.server;
         // An inactive slot without a consumer position would be recreated anyway. Here a consumer is expected to
@@ -157,9 +158,9 @@ fn a_slot_that_retains_no_wal_is_recreated() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn logical_slots_are_copied_and_advanced_on_a_standby() {
-    as_postgres("slot_cases::logical_slots_are_copied_and_advanced_on_a_standby", async {
+    as_postgres(async {
         let first = primary("wal_level = logical\n").await;
         sync_slots(&first.server, &on_primary(vec![physical("standby")])).await;
         let mut second = Node::new("standby");

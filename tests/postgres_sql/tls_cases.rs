@@ -11,9 +11,9 @@ use patroni::postgres::connection::session::Session;
 use rustix::process::Signal;
 use std::process::Command;
 
-#[test]
+#[apply(system_test)]
 fn a_client_certificate_is_a_login() {
-    as_postgres("tls_cases::a_client_certificate_is_a_login", async {
+    as_postgres(async {
         let mut primary = Node::primary("primary").await;
         sql(&primary.server, "CREATE ROLE certuser LOGIN REPLICATION").await;
         primary.stop(Signal::INT);

@@ -46,7 +46,7 @@ fn posts(mock: &Mock) -> Vec<Seen> {
     mock.take().into_iter().filter(|request| request.line == "POST /").collect()
 }
 
-#[test]
+#[apply(system_test)]
 fn instance_and_volumes_are_tagged() {
     let mock = Mock::start(|request, _| answer(request));
     let (code, log) = aws(&mock, &["on_role_change", "primary", "my cluster&x"], &[]);
@@ -76,7 +76,7 @@ fn instance_and_volumes_are_tagged() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_refusal_is_told_and_tried_again() {
     let mock = Mock::start(|request, number| match number {
         2 | 3 => {
@@ -91,7 +91,7 @@ fn a_refusal_is_told_and_tried_again() {
     assert_eq!(posts(&mock).len(), 6);
 }
 
-#[test]
+#[apply(system_test)]
 fn elsewhere_than_on_ec2_nothing_is_done() {
     let silent = Mock::start(|_, _| (404, String::new()));
     let nothing = (0, vec!["ERROR: cannot query AWS meta-data".to_owned()]);
@@ -104,7 +104,7 @@ fn elsewhere_than_on_ec2_nothing_is_done() {
     assert_eq!(odd, (0, vec!["ERROR: unable to fetch instance id and region from AWS meta-data".to_owned()]));
 }
 
-#[test]
+#[apply(system_test)]
 fn credentials_are_looked_for_in_the_order_of_boto3() {
     let home = folder("aws");
     let token = home.join("token");
@@ -139,7 +139,7 @@ fn credentials_are_looked_for_in_the_order_of_boto3() {
     std::fs::remove_dir_all(home).ok();
 }
 
-#[test]
+#[apply(system_test)]
 fn wrong_arguments_have_the_answer_of_the_original() {
     let folder = folder("aws-usage");
     let mock = Mock::start(|_, _| (404, String::new()));
@@ -153,7 +153,7 @@ fn wrong_arguments_have_the_answer_of_the_original() {
             let output = command.output().unwrap();
             let said = String::from_utf8(output.stderr).unwrap();
             if said.contains("No module named 'boto3'") {
-                eprintln!("skipped: boto3 is not installed for Python Patroni");
+                // Python's version is compared only if it can run.
                 continue;
             }
             let usage = format!("Usage: {} action role name\n", program.display());

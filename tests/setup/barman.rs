@@ -41,7 +41,7 @@ fn both(path: &str, words: &str, code: i32, log: &[&str], sent: &[Value]) {
     std::fs::remove_dir_all(folder).ok();
 }
 
-#[test]
+#[apply(system_test)]
 fn a_backup_is_restored_as_by_the_original() {
     let order = json!({
         "type": "recovery", "backup_id": "latest", "remote_ssh_command": "ssh", "destination_directory": "/data"
@@ -88,7 +88,7 @@ fn a_backup_is_restored_as_by_the_original() {
     );
 }
 
-#[test]
+#[apply(system_test)]
 fn a_configuration_is_switched_as_by_the_original() {
     let created = "INFO: Created the config switch operation with ID 20261221T1";
     let switch = |more: &str, role: &str| format!("config-switch --barman-server {more} on_role_change {role} main");
@@ -133,7 +133,7 @@ fn a_configuration_is_switched_as_by_the_original() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn an_api_that_is_not_well_is_left_alone() {
     let reason = "ERROR: pg-backup-api is not working: ApiNotOk(\"pg-backup-api is currently not up and running at URL/ill/: \
                   {'database': 'down'}\")";
@@ -146,7 +146,7 @@ fn an_api_that_is_not_well_is_left_alone() {
 }
 
 /// Python's version abandons a running recovery if the API is briefly unavailable.
-#[test]
+#[apply(system_test)]
 fn an_api_that_is_away_for_a_moment_is_asked_again() {
     let api = Mock::start(
         |request, number| if matches!(number, 0 | 3) { (0, String::new()) } else { answer(request, number) },

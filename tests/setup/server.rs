@@ -1,9 +1,8 @@
 //! A PostgreSQL to generate a configuration from.
 
-#[path = "../common/ports.rs"]
-mod ports;
-
-use super::{OURS, Ran, folder, programs, run};
+use super::{OURS, Ran, folder, run};
+use crate::common::ports;
+use crate::common::process::{give_to_postgres, pg_bin, postgres_ids};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -17,29 +16,18 @@ pub struct Postgres {
 /// A command that runs as the PostgreSQL user.
 pub fn as_postgres(program: &Path) -> Command {
     let mut command = Command::new(program);
-    if rustix::process::geteuid().is_root() {
-        let (uid, gid) = postgres_ids();
+    if let Some((uid, gid)) = postgres_ids() {
         command.uid(uid).gid(gid).env("USER", "postgres").env("HOME", "/tmp");
     }
     command.env("LC_ALL", "C.UTF-8").current_dir("/");
     command
 }
 
-fn postgres_ids() -> (u32, u32) {
-    let passwd = std::fs::read_to_string("/etc/passwd").unwrap();
-    let line = passwd.lines().find(|line| line.starts_with("postgres:")).expect("a user postgres, since we are root");
-    let mut fields = line.split(':').skip(2).map(|field| field.parse().unwrap());
-    (fields.next().unwrap(), fields.next().unwrap())
-}
-
 impl Postgres {
-    pub fn start(name: &str) -> Option<Self> {
-        let bin = programs()?;
+    pub fn start(name: &str) -> Self {
+        let bin = pg_bin();
         let folder = folder(name);
-        if rustix::process::geteuid().is_root() {
-            let (uid, gid) = postgres_ids();
-            std::os::unix::fs::chown(&folder, Some(uid), Some(gid)).unwrap();
-        }
+        give_to_postgres(&folder);
         let port = ports::free_ports(1)[0];
         let postgres = Self { folder, bin, port };
         let data = postgres.folder.join("data");
@@ -57,7 +45,7 @@ impl Postgres {
         let arguments = ["-D", data.to_str().unwrap(), "-l", log.to_str().unwrap(), "-w", "start"];
         let started = postgres.run("pg_ctl", &arguments);
         assert_eq!(started.code, 0, "{}", std::fs::read_to_string(log).unwrap_or_default());
-        Some(postgres)
+        postgres
     }
 
     pub fn run(&self, program: &str, arguments: &[&str]) -> Ran {

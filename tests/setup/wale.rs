@@ -57,7 +57,7 @@ impl Drop for Work {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_replica_is_made_of_a_backup_as_by_the_original() {
     let work = Work::new("wale");
     let (listed, fetched) =
@@ -114,9 +114,9 @@ fn a_replica_is_made_of_a_backup_as_by_the_original() {
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn the_leader_is_asked_what_it_has_written_since() {
-    let Some(postgres) = Postgres::start("wale-leader") else { return };
+    let postgres = Postgres::start("wale-leader");
     let work = Work::new("wale-asks");
     let program = &companion(&work.0, "patroni_wale_restore")[0];
     let leader = format!("--connstring=host=127.0.0.1 port={} user=postgres dbname=postgres", postgres.port);

@@ -3,6 +3,7 @@
 //! The namespaces are unnamed, and each is held by a process that exits when its input is closed. All processes and
 //! mounts therefore disappear with the test, even if it is killed.
 
+use crate::common::installed::newest_debian_major;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
@@ -71,36 +72,14 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Prints a message and returns `None` if this machine cannot run the hosts.
-    pub fn new(programs: &[&str]) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: namespaces require root");
-            return None;
-        }
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let is_installed = |name: &str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
-        if !is_installed("pg_createcluster") {
-            eprintln!("skipped: the pages are written for Debian's PostgreSQL packages");
-            return None;
-        }
-        let mut needed = ["unshare", "nsenter", "setpriv", "ip"].iter().chain(programs);
-        if let Some(program) = needed.find(|name| !is_installed(name)) {
-            crate::skip::without(program);
-            return None;
-        }
+    pub fn new() -> Self {
         let dir = TempDir::with_prefix("patroni-test-tutorial-").unwrap();
-        // The veth pair and the overlay only test that the kernel supports them.
         let script = "mkdir memory && mount -t tmpfs tmpfs memory && ip link set lo up \
-            && ip link add switch type bridge forward_delay 0 && ip link set switch up \
-            && ip link add probe type veth && ip link delete probe && mkdir memory/upper memory/work memory/probe \
-            && mount -t overlay -o lowerdir=/etc,upperdir=memory/upper,workdir=memory/work overlay memory/probe \
-            && umount memory/probe && echo up && exec cat";
+            && ip link add switch type bridge forward_delay 0 && ip link set switch up && echo up && exec cat";
         let mut command = Command::new("unshare");
         command.args(["--net", "--mount", "sh", "-c", script]).current_dir(dir.path());
-        let switch = Holder::start(&mut command)
-            .inspect_err(|error| eprintln!("skipped: namespaces with a bridge are not available here: {error}"))
-            .ok()?;
-        Some(Self { hosts: BTreeMap::new(), etcd: None, switch, dir, major: newest_major() })
+        let switch = Holder::start(&mut command).unwrap();
+        Self { hosts: BTreeMap::new(), etcd: None, switch, dir, major: newest_debian_major().unwrap() }
     }
 
     /// Starts one etcd that serves the addresses 10.0.0.11 to 10.0.0.13.
@@ -200,10 +179,4 @@ fn run(mut command: Command, script: &str) -> (bool, String) {
     log.rewind().unwrap();
     log.read_to_string(&mut output).unwrap();
     (succeeded, output)
-}
-
-fn newest_major() -> u32 {
-    let all = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let servers = all.filter(|entry| entry.path().join("bin/initdb").exists());
-    servers.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).max().expect("PostgreSQL is installed")
 }

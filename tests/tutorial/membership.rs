@@ -1,7 +1,7 @@
 //! `patroni init`, `patroni join`, and the commands that change the members and their secrets.
 
-use crate::lab::{Lab, TIMEOUT};
-use crate::page::token_in;
+use crate::tutorial::lab::{Lab, TIMEOUT};
+use crate::tutorial::page::token_in;
 use std::time::{Duration, Instant};
 
 const DIR: &str = "/var/lib/postgresql/patroni";
@@ -90,11 +90,11 @@ fn follow_readme(lab: &mut Lab) {
     println!("Three members after {:.1} s", started.elapsed().as_secs_f64());
 }
 
-#[test]
-#[ignore = "a benchmark; see docs/performance.md"]
+#[apply(system_test)]
+#[needs(Request, Hosts)]
 fn benchmark() {
     for _ in 0..3 {
-        follow_readme(&mut Lab::new(&[]).unwrap());
+        follow_readme(&mut Lab::new());
     }
 }
 
@@ -167,9 +167,10 @@ fn rotate_everything(lab: &mut Lab) {
     assert_eq!(writes(lab), failures, "{}", lab.ok("db5", "cat errors"));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Hosts)]
 fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_load() {
-    let Some(mut lab) = Lab::new(&[]) else { return };
+    let mut lab = Lab::new();
     let lab = &mut lab;
     lab.install("db5");
     follow_readme(lab);
@@ -217,9 +218,10 @@ fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_l
     assert_eq!(missing, "", "acknowledged rows are lost");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Hosts)]
 fn bad_input_changes_nothing_and_names_the_remedy() {
-    let Some(mut lab) = Lab::new(&["nft"]) else { return };
+    let mut lab = Lab::new();
     let lab = &mut lab;
     ["db1", "db2"].into_iter().for_each(|host| lab.install(host));
     let untouched = lab.ok("db1", FILES);
@@ -320,9 +322,10 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
     assert_eq!(lab.sql("db1", "TABLE t"), "7");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Hosts)]
 fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
-    let Some(mut lab) = Lab::new(&[]) else { return };
+    let mut lab = Lab::new();
     let lab = &mut lab;
     ["db1", "db2", "db3"].into_iter().for_each(|host| lab.install(host));
     let psql = |sql: &str| format!("cd /; runuser -u postgres -- psql -Atc \"{sql}\"");
@@ -372,9 +375,10 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     lab.until("db3", "! systemctl is-active patroni");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Hosts)]
 fn an_existing_dcs_and_own_certificates_are_used() {
-    let Some(mut lab) = Lab::new(&["etcd", "openssl"]) else { return };
+    let mut lab = Lab::new();
     let lab = &mut lab;
     lab.start_etcd();
     ["db1", "db2"].into_iter().for_each(|host| lab.install(host));

@@ -87,7 +87,7 @@ fn varies(word: &str) -> bool {
         || identifier.len() > 15 && is_number(identifier, 10)
 }
 
-#[test]
+#[apply(system_test)]
 fn only_varying_values_are_ignored() {
     let shown = "+ Cluster: demo (7720344863714080685) --+\n| db1 | 10.0.0.1 | Leader | 1 | 0/4000050 |\n";
     let output = "+ Cluster: demo (7720344863714080999) -+---+\n| db1  | 10.0.0.1 | Leader |  1 | 0/30000A8 |\n";

@@ -1,6 +1,6 @@
 //! PostgreSQL with Citus: the installed extension if there is one, otherwise a copy of PostgreSQL with a stand-in.
 
-use crate::harness::pg_bin;
+use crate::cluster::harness::pg_bin;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,14 +13,11 @@ pub struct Installation {
 }
 
 impl Installation {
-    /// `PATRONI_TEST_CITUS=stand-in` selects the stand-in even if Citus is installed.
-    /// Prints a message and returns `None` if the stand-in cannot be installed.
-    pub fn find(dir: &Path) -> Option<Self> {
+    pub fn find(dir: &Path) -> Self {
         let bin = pg_bin();
         let (share, modules) = (pg_config(&bin, "--sharedir"), pg_config(&bin, "--pkglibdir"));
-        let wants_real = std::env::var_os("PATRONI_TEST_CITUS").is_none_or(|kind| kind != "stand-in");
-        if wants_real && share.join("extension/citus.control").exists() {
-            return Some(Self { bin, is_real: true });
+        if uses_extension(&bin) {
+            return Self { bin, is_real: true };
         }
         // PostgreSQL locates its files relative to its binaries, so these must be copies, not links.
         let own = |path: &Path| dir.join("postgresql").join(path.strip_prefix("/").unwrap());
@@ -32,10 +29,6 @@ impl Installation {
         for folder in [&share.join("extension"), &share, &modules, &bin.with_file_name("lib")] {
             link_all(folder, &own(folder));
         }
-        if pg_config(&own(&bin), "--sharedir") == share {
-            eprintln!("skipped: the stand-in for Citus needs a relocatable build of PostgreSQL, such as Debian's");
-            return None;
-        }
         // Any library that does nothing when it is loaded.
         symlink(modules.join("dict_int.so"), own(&modules).join("citus.so")).unwrap();
         for (name, text) in
@@ -43,8 +36,23 @@ impl Installation {
         {
             std::fs::write(own(&share).join("extension").join(name), text).unwrap();
         }
-        Some(Self { bin: own(&bin), is_real: false })
+        Self { bin: own(&bin), is_real: false }
     }
+}
+
+/// `PATRONI_TEST_CITUS=stand-in` selects the stand-in even if Citus is installed.
+fn uses_extension(bin: &Path) -> bool {
+    let wants_real = std::env::var_os("PATRONI_TEST_CITUS").is_none_or(|kind| kind != "stand-in");
+    wants_real && pg_config(bin, "--sharedir").join("extension/citus.control").exists()
+}
+
+/// Whether the extension is installed, or a copy of PostgreSQL looks for its files in its own directory.
+pub fn is_available(bin: &Path) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join(bin.strip_prefix("/").unwrap());
+    std::fs::create_dir_all(&copy).unwrap();
+    std::fs::copy(bin.join("pg_config"), copy.join("pg_config")).unwrap();
+    uses_extension(bin) || pg_config(&copy, "--sharedir").starts_with(dir.path())
 }
 
 fn pg_config(bin: &Path, option: &str) -> PathBuf {

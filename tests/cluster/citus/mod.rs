@@ -3,8 +3,9 @@
 mod installation;
 
 use super::harness::{Cluster, NodeOptions};
-use super::python::python_bin;
+use crate::common::installed::python_bin;
 use installation::Installation;
+pub use installation::is_available;
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,19 +18,15 @@ struct Groups {
 }
 
 impl Groups {
-    fn start(test: &str, members: &[usize]) -> Option<Self> {
+    fn start(test: &str, members: &[usize]) -> Self {
         Self::start_with(test, members, &[], None)
     }
 
     /// The members in `python` run `program`.
-    fn start_with(test: &str, members: &[usize], python: &[usize], program: Option<PathBuf>) -> Option<Self> {
-        if crate::harness::is_kubernetes() {
-            eprintln!("skipped: these pods belong to no group");
-            return None;
-        }
-        let mut cluster = Cluster::new(test)?;
-        let installation = Installation::find(&cluster.dir)?;
-        super::harness::process::give_to_postgres(&cluster.dir);
+    fn start_with(test: &str, members: &[usize], python: &[usize], program: Option<PathBuf>) -> Self {
+        let mut cluster = Cluster::new(test);
+        let installation = Installation::find(&cluster.dir);
+        crate::common::process::give_to_postgres(&cluster.dir);
         for (number, group) in members.iter().enumerate() {
             let config = json!({
                 "citus": {"group": group, "database": "postgres"},
@@ -42,7 +39,7 @@ impl Groups {
             groups.cluster.wait("a leader of each group", 60, || groups.leader(*group).is_some());
             cluster = groups.cluster;
         }
-        Some(Self { cluster, is_real: installation.is_real })
+        Self { cluster, is_real: installation.is_real }
     }
 
     fn leader(&self, group: usize) -> Option<usize> {
@@ -131,9 +128,10 @@ impl Groups {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Citus, NotKubernetes)]
 fn clients_do_not_notice_the_switchover_of_a_worker() {
-    let Some(groups) = Groups::start("citus", &[0, 1, 0, 1]) else { return };
+    let groups = Groups::start("citus", &[0, 1, 0, 1]);
     groups.wait_table(40, &["0 primary 0", "0 secondary 2", "1 primary 1", "1 secondary 3"]);
     groups.make_table();
     let (rows, longest) = groups.write_during(|| {
@@ -157,8 +155,8 @@ fn clients_do_not_notice_the_switchover_of_a_worker() {
 
 /// Python and Rust members notify each other of their changes.
 fn mixed(test: &str, python: &[usize]) {
-    let Some(bin) = python_bin() else { return };
-    let Some(groups) = Groups::start_with(test, &[0, 1, 1], python, Some(bin.join("patroni"))) else { return };
+    let bin = python_bin();
+    let groups = Groups::start_with(test, &[0, 1, 1], python, Some(bin.join("patroni")));
     groups.wait_table(40, &["0 primary 0", "1 primary 1", "1 secondary 2"]);
     groups.make_table();
     groups.write_during(|| {
@@ -170,19 +168,22 @@ fn mixed(test: &str, python: &[usize]) {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, Citus, NotKubernetes, NotRaft)]
 fn a_python_coordinator_is_notified() {
     mixed("citus-python-0", &[0]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, Citus, NotKubernetes, NotRaft)]
 fn a_worker_in_python_is_heard() {
     mixed("citus-python-1", &[1]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Citus, NotKubernetes)]
 fn clients_are_let_go_when_the_agent_of_the_coordinator_hangs() {
-    let Some(mut groups) = Groups::start("citus-hang", &[0, 1]) else { return };
+    let mut groups = Groups::start("citus-hang", &[0, 1]);
     groups.wait_table(40, &["0 primary 0", "1 primary 1"]);
     // In maintenance mode nothing stops the server of a frozen agent.
     let pause = groups.cluster.nodes[0].send("PATCH", "/config", &json!({"pause": true}));
@@ -197,9 +198,10 @@ fn clients_are_let_go_when_the_agent_of_the_coordinator_hangs() {
     groups.wait_table(20, &["0 primary 0", "1 primary 1"]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Citus, NotKubernetes)]
 fn events_come_by_either_path() {
-    let Some(groups) = Groups::start("citus-paths", &[0]) else { return };
+    let groups = Groups::start("citus-paths", &[0]);
     groups.wait_table(20, &["0 primary 0"]);
     for (path, group) in [("/citus", 7), ("/mpp", 8)] {
         let event = json!({"type": "after_promote", "group": group, "leader": "x", "timeout": 5, "cooldown": 5});
@@ -211,9 +213,10 @@ fn events_come_by_either_path() {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Citus, NotKubernetes)]
 fn clients_are_let_go_when_no_primary_comes_back() {
-    let Some(mut groups) = Groups::start("citus-deadline", &[0, 1]) else { return };
+    let mut groups = Groups::start("citus-deadline", &[0, 1]);
     groups.wait_table(40, &["0 primary 0", "1 primary 1"]);
     let begun = Instant::now();
     assert_eq!(groups.cluster.nodes[1].stop(), 0);
@@ -226,10 +229,11 @@ fn clients_are_let_go_when_no_primary_comes_back() {
     groups.wait_table(10, &["0 primary 0", "1 primary 1"]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Citus, NotKubernetes)]
 fn the_page_shows_all_groups() {
-    let Some(mut browser) = super::ui::browser::Browser::start() else { return };
-    let Some(groups) = Groups::start("citus-ui", &[0, 1]) else { return };
+    let mut browser = super::ui::browser::Browser::start();
+    let groups = Groups::start("citus-ui", &[0, 1]);
     browser.open(&super::ui::page(&groups.cluster.nodes[0]));
     browser.see(".group[data-key='0']", "Coordinator");
     browser.see(".group[data-key='1'] .member.leader", "postgres-1");

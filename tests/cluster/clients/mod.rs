@@ -3,8 +3,8 @@
 pub mod pgbouncer;
 mod proxy;
 
-use super::harness::process::{self, Program};
 use super::harness::{Cluster, Node, as_postgres, pg_bin};
+use crate::common::process::{self, Program};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,8 +1,8 @@
 //! A PgBouncer on each member.
 
 use super::{Background, client, psql, query, reached, reload, wait_metric};
-use crate::harness::process::{self, Program, free_ports, give_to_postgres};
-use crate::harness::{Cluster, NodeOptions, Way, as_postgres};
+use crate::cluster::harness::{Cluster, NodeOptions, Way, as_postgres};
+use crate::common::process::{self, Program, free_ports, give_to_postgres};
 use serde_json::json;
 use std::time::Duration;
 
@@ -38,12 +38,8 @@ pub fn pooler(
     (program, section)
 }
 
-fn start(test: &str, count: usize, pause_timeout: u32) -> Option<(Cluster, Vec<u16>, Vec<Program>)> {
-    if !std::path::Path::new(PROGRAM).exists() {
-        process::without("pgbouncer");
-        return None;
-    }
-    let mut cluster = Cluster::new(test)?;
+fn start(test: &str, count: usize, pause_timeout: u32) -> (Cluster, Vec<u16>, Vec<Program>) {
+    let mut cluster = Cluster::new(test);
     let (ports, mut poolers) = (free_ports(count), Vec::new());
     for (n, port) in ports.iter().enumerate() {
         let (program, section) = pooler(&cluster, n, *port, (pause_timeout, 90));
@@ -57,16 +53,16 @@ fn start(test: &str, count: usize, pause_timeout: u32) -> Option<(Cluster, Vec<u
     cluster.wait_streaming(count - 1, 60);
     cluster.wait_running();
     wait_reaching(&cluster, &ports, 0);
-    Some((cluster, ports, poolers))
+    (cluster, ports, poolers)
 }
 
 fn wait_reaching(cluster: &Cluster, ports: &[u16], node: usize) {
     cluster.wait("the pools to follow", 30, || ports.iter().all(|port| reached(cluster, *port, DB) == Ok(node)));
 }
 
-#[test]
+#[apply(system_test)]
 fn no_transaction_fails_at_a_planned_stop() {
-    let Some((mut cluster, ports, _poolers)) = start("pools", 3, 30) else { return };
+    let (mut cluster, ports, _poolers) = start("pools", 3, 30);
     cluster.nodes[0].sql("CREATE TABLE t (port int)").unwrap();
     let script = cluster.dir.join("script");
     std::fs::write(&script, "BEGIN;\nINSERT INTO t VALUES (:port);\n\\sleep 20 ms\nCOMMIT;\n").unwrap();
@@ -94,7 +90,7 @@ fn no_transaction_fails_at_a_planned_stop() {
     assert_eq!(cluster.nodes[1].send("POST", "/restart", &json!({})).code, 200);
     all_write(&cluster, &mut loads);
     cluster.wait_streaming(2, 60);
-    crate::operations::succeeds(&cluster, &["restart", "batman", "--rolling", "--force"]);
+    crate::cluster::operations::succeeds(&cluster, &["restart", "batman", "--rolling", "--force"]);
     let leader = all_write(&cluster, &mut loads);
     // Either standby may lead now, and the third member requires a login.
     let leader = cluster.nodes[leader].name.clone();
@@ -108,9 +104,9 @@ fn no_transaction_fails_at_a_planned_stop() {
     assert!(query(ports[1], "pgbouncer", "RESUME").contains("not paused"));
 }
 
-#[test]
+#[apply(system_test)]
 fn nothing_holds_up_a_switchover_and_no_pool_stays_paused() {
-    let Some((mut cluster, ports, poolers)) = start("pools-faults", 2, 3) else { return };
+    let (mut cluster, ports, poolers) = start("pools-faults", 2, 3);
     // A long transaction in one PgBouncer, and the other one frozen.
     let (sleeper, _) = Background::sleeper(&cluster, ports[1], DB);
     poolers[0].signal("STOP");
@@ -141,9 +137,9 @@ fn nothing_holds_up_a_switchover_and_no_pool_stays_paused() {
     wait_reaching(&cluster, &ports, 1);
 }
 
-#[test]
+#[apply(system_test)]
 fn pools_leave_a_lost_primary() {
-    let Some((mut cluster, ports, _poolers)) = start("pools-lost", 2, 1) else { return };
+    let (mut cluster, ports, _poolers) = start("pools-lost", 2, 1);
     // No guard: it would close the connections of the lost primary.
     reload(&cluster.nodes[0], &json!({"watchdog": {"mode": "off"}}));
     wait_metric(&cluster, 0, "guard_armed", "", 0);
@@ -161,9 +157,9 @@ fn pools_leave_a_lost_primary() {
     assert!(cluster.nodes[1].log().contains("closing the connections of My-App"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn all_processes_of_a_port_follow_and_are_resumed_without_their_agent() {
-    let Some((mut cluster, ports, mut poolers)) = start("pools-shared", 2, 3) else { return };
+    let (mut cluster, ports, mut poolers) = start("pools-shared", 2, 3);
     let (dir, port) = (cluster.dir.join("pgbouncer-0"), free_ports(1)[0]);
     cluster.wait("the warning", 20, || cluster.nodes[0].log().contains("PgBouncer has so_reuseport"));
     let sockets = ["one", "two"].map(|name| {

@@ -1,8 +1,8 @@
 //! The agent's built-in proxy.
 
 use super::{Background, lose_host, psql, query, reached, reload, wait_metric};
-use crate::harness::process::free_ports;
-use crate::harness::{Cluster, NodeOptions, Way, shell};
+use crate::cluster::harness::{Cluster, NodeOptions, Way, shell};
+use crate::common::process::free_ports;
 use serde_json::json;
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
@@ -13,9 +13,9 @@ fn local(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-#[test]
+#[apply(system_test)]
 fn both_ports_follow_the_cluster() {
-    let Some(mut cluster) = Cluster::new("proxy") else { return };
+    let mut cluster = Cluster::new("proxy");
     let made = shell(&cluster.dir, "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=db -keyout key -out cert");
     assert_eq!(made.0, 0, "{}", made.1);
     let tls = json!({"ssl": "on", "ssl_cert_file": cluster.dir.join("cert"), "ssl_key_file": cluster.dir.join("key")});
@@ -61,9 +61,10 @@ fn both_ports_follow_the_cluster() {
     waiter.ends_with(&cluster, "written");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_member_without_the_store_follows_a_switchover() {
-    let Some(mut cluster) = Cluster::on_etcd("proxy-store") else { return };
+    let mut cluster = Cluster::new("proxy-store");
     let (way, port) = (Way::to(cluster.store.etcd_port()), free_ports(1)[0]);
     cluster.add(NodeOptions::new(0));
     cluster.wait_leader(40);
@@ -80,9 +81,9 @@ fn a_member_without_the_store_follows_a_switchover() {
     assert!(!cluster.nodes[2].log().contains("Lock owner: postgres-1"), "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn reloads_and_limits() {
-    let Some(cluster) = Cluster::with_members("proxy-reload", 1) else { return };
+    let cluster = Cluster::with_members("proxy-reload", 1);
     let (node, ports) = (&cluster.nodes[0], free_ports(3));
     let has_thread =
         || shell(&cluster.dir, &format!("cat /proc/{}/task/*/comm", node.agent.pid())).1.contains("clients");

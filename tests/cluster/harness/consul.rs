@@ -1,7 +1,7 @@
 //! Consul for the members of a test.
 
-use super::super::http::request_at;
-use super::{Program, as_postgres, free_ports, give_to_postgres, request};
+use super::http::{request, request_at};
+use crate::common::process::{Program, as_postgres, free_ports, give_to_postgres};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};

@@ -1,19 +1,23 @@
 //! A cluster for one test. Dropping it stops every process that it started.
 
-mod http;
+pub mod consul;
+pub mod http;
 mod node;
-pub mod process;
 mod snapshot;
-mod store;
+pub mod sql;
+pub mod store;
+mod template;
 mod way;
+mod zookeeper;
 
+pub use crate::common::process::{as_postgres, kill, pg_bin};
 pub use http::request;
 pub use node::{Node, NodeOptions};
-pub use process::{as_postgres, kill, missing, pg_bin};
-pub use store::{Store, is_embedded, is_etcd, is_kubernetes, is_version_2};
+pub use store::{Store, is_embedded, is_kubernetes, is_version_2};
 pub use way::Way;
 
-use process::{deadline, kill_everything_below};
+use crate::common::process::{self, deadline, kill_everything_below};
+use crate::common::scratch;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -24,58 +28,25 @@ pub struct Cluster {
     pub scope: String,
     pub nodes: Vec<Node>,
     pub store: Store,
-    keep: bool,
+    /// Whether members that are added from now on get a copy of a data directory instead of running initdb.
+    pub uses_template: bool,
 }
 
 impl Cluster {
-    /// Like [`Cluster::new`], for etcd-specific tests. Skipped on any other DCS.
-    pub fn on_etcd(test: &str) -> Option<Self> {
-        if !store::is_etcd() {
-            eprintln!("skipped: {test} is about etcd");
-            return None;
-        }
-        Self::new(test)
-    }
-
-    /// Like [`Cluster::on_etcd`], for what the API v2 lacks.
-    pub fn on_etcd3(test: &str) -> Option<Self> {
-        if is_version_2() {
-            eprintln!("skipped: {test} is about etcd's API v3");
-            return None;
-        }
-        Self::on_etcd(test)
-    }
-
-    /// Starts a DCS without members. Prints a message and returns `None` if a program is missing.
-    pub fn new(test: &str) -> Option<Self> {
-        if let Some(program) = missing(&[store::programs(), &["psql"]].concat()) {
-            process::without(program);
-            return None;
-        }
-        let dir = std::env::temp_dir().join(format!("patroni-test-{test}-{}", std::process::id()));
-        if dir.exists() {
-            std::fs::remove_dir_all(&dir).unwrap();
-        }
-        std::fs::create_dir_all(dir.join("bin")).unwrap();
-        for from in [
-            env!("CARGO_BIN_EXE_patroni"),
-            env!("CARGO_BIN_EXE_patronictl"),
-            env!("CARGO_BIN_EXE_patroni-guard"),
-            env!("CARGO_BIN_EXE_patroni_raft_controller"),
-        ] {
-            // Copied, because the user postgres may have no access to the checkout.
-            std::fs::copy(from, dir.join("bin").join(std::path::Path::new(from).file_name().unwrap())).unwrap();
-        }
+    /// Starts a DCS without members.
+    pub fn new(test: &str) -> Self {
+        let dir = scratch::directory(test);
+        scratch::link_programs(&dir.join("bin"));
         process::give_to_postgres(&dir);
         let store = Store::start(&dir);
-        let cluster = Self { dir, scope: "batman".to_owned(), nodes: Vec::new(), store, keep: false };
+        let cluster = Self { dir, scope: "batman".to_owned(), nodes: Vec::new(), store, uses_template: true };
         wait_for("the store to answer", 15, || cluster.store.read("/").is_some());
-        Some(cluster)
+        cluster
     }
 
     /// Starts a cluster of `count` streaming members, named `postgres-0` and so on.
-    pub fn with_members(test: &str, count: usize) -> Option<Self> {
-        let mut cluster = Self::new(test)?;
+    pub fn with_members(test: &str, count: usize) -> Self {
+        let mut cluster = Self::new(test);
         for n in 0..count {
             cluster.add(NodeOptions::new(n));
             if n == 0 {
@@ -84,7 +55,7 @@ impl Cluster {
         }
         cluster.wait_streaming(count - 1, 60);
         cluster.wait_running();
-        Some(cluster)
+        cluster
     }
 
     /// Waits until every agent reports its server as running, which a switchover checks.
@@ -179,6 +150,20 @@ impl Cluster {
     /// Waits for a condition. On timeout, fails the test and prints the tails of all logs.
     pub fn wait(&self, what: &str, seconds: u64, condition: impl FnMut() -> bool) {
         assert!(poll(seconds, condition), "waited too long for {what} ({seconds} s)\n{}", self.logs());
+    }
+
+    /// Waits until a member's agent has run this many more HA cycles from beginning to end.
+    pub fn wait_cycles(&self, node: usize, count: u64) {
+        let cycles = || {
+            let page = self.nodes[node].get("/metrics").body;
+            let line = page.lines().find(|line| line.starts_with("patroni_cycles_total"))?;
+            line.rsplit(' ').next()?.parse::<u64>().ok()
+        };
+        let mut first = None;
+        self.wait(&format!("{count} cycles of {}", self.nodes[node].name), 20 + 10 * count, || {
+            // One cycle may be under way.
+            cycles().is_some_and(|now| now > *first.get_or_insert(now) + count)
+        });
     }
 
     /// Like [`Self::wait`]. Returns the time from `since` to the last check that failed, so that stalls of the test
@@ -289,8 +274,7 @@ impl Drop for Cluster {
         kill_everything_below(&self.dir);
         let broken = |node: &Node| node.log().contains("violates an invariant");
         assert!(std::thread::panicking() || !self.nodes.iter().any(broken), "{}", self.logs());
-        self.keep |= std::env::var_os("PATRONI_TEST_KEEP").is_some();
-        if self.keep {
+        if std::env::var_os("PATRONI_TEST_KEEP").is_some() {
             eprintln!("kept: {}", self.dir.display());
         } else if let Err(error) = std::fs::remove_dir_all(&self.dir) {
             eprintln!("could not remove {}: {error}", self.dir.display());
@@ -310,7 +294,7 @@ pub fn wait_for(what: &str, seconds: u64, condition: impl FnMut() -> bool) {
     assert!(poll(seconds, condition), "waited too long for {what} ({seconds} s)");
 }
 
-/// Whether the condition is met in time. One that starts programs is checked less often, to leave CPU time to the cluster.
+/// Whether the condition is met in time. An expensive one is checked less often, to leave CPU time to the clusters.
 fn poll(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
     let end = deadline(seconds);
     loop {
@@ -321,6 +305,6 @@ fn poll(seconds: u64, mut condition: impl FnMut() -> bool) -> bool {
         if Instant::now() >= end {
             return false;
         }
-        std::thread::sleep((began.elapsed() * 3).clamp(Duration::from_millis(50), Duration::from_millis(400)));
+        std::thread::sleep((began.elapsed() * 10).clamp(Duration::from_millis(100), Duration::from_millis(500)));
     }
 }

@@ -1,8 +1,9 @@
 //! A member: its configuration, its agent, its PostgreSQL.
 
 use super::http::{Reply, request, request_with_headers};
-use super::process::{self, Program, as_postgres, free_ports, give_to_postgres, pg_bin};
-use super::{Cluster, wait_for};
+use super::sql::Sessions;
+use super::{Cluster, template, wait_for};
+use crate::common::process::{self, Program, as_postgres, free_ports, give_to_postgres, pg_bin};
 use serde_json::{Value, json};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -47,6 +48,7 @@ pub struct Node {
     pub program: PathBuf,
     pub env: Vec<(String, String)>,
     pub dir: PathBuf,
+    sessions: Sessions,
 }
 
 impl Node {
@@ -94,6 +96,9 @@ impl Node {
         for over in &options.config {
             merge(&mut config, over);
         }
+        if cluster.uses_template {
+            template::use_if_equal(&dir, &mut config);
+        }
         let config_file = dir.join(format!("{name}.yml"));
         // JSON is YAML.
         std::fs::write(&config_file, serde_json::to_string_pretty(&config).unwrap()).unwrap();
@@ -110,6 +115,7 @@ impl Node {
             program: options.program.unwrap_or_else(|| dir.join("bin/patroni")),
             dir,
             name,
+            sessions: Sessions::default(),
         }
     }
 
@@ -162,29 +168,13 @@ impl Node {
 
     /// Runs SQL as the superuser over TCP. Returns the rows or the error.
     pub fn sql(&self, sql: &str) -> Result<String, String> {
-        // Debian's psql in PATH is a Perl wrapper, which costs more CPU time than the query.
-        let mut command = as_postgres(pg_bin().join("psql").to_str().unwrap());
-        command
-            .args([
-                "-h",
-                "127.0.0.1",
-                "-U",
-                "postgres",
-                "-d",
-                "postgres",
-                "-w",
-                "-XAtq",
-                "-v",
-                "ON_ERROR_STOP=1",
-                "-c",
-                sql,
-            ])
-            .args(["-p", &self.pg_port.to_string()])
-            .env("PGPASSWORD", "super")
-            .env("PGCONNECT_TIMEOUT", "20")
-            .env("PGOPTIONS", "-c statement_timeout=60s");
-        let (code, text) = process::run(command);
-        if code == 0 { Ok(text.trim_end().to_owned()) } else { Err(text) }
+        self.sessions.run(self.pg_port, &self.data_dir, sql)
+    }
+
+    /// Whether the server accepts a new login of the superuser with the usual password.
+    pub fn accepts_login(&self) -> bool {
+        self.sessions.close();
+        self.sql("SELECT 1").is_ok()
     }
 
     /// Whether the server runs as a primary.

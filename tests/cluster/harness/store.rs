@@ -1,12 +1,13 @@
-//! The DCS of a test cluster. The default is etcd v3. `PATRONI_TEST_DCS` selects `etcd` (API v2), `consul`,
-//! `zookeeper`, `kubernetes` (a mock API server) or `raft` (the embedded store).
+//! The DCS of a test cluster, which is a parameter of the test.
 //!
 //! The embedded store has three nodes without PostgreSQL, and each agent adds one. The three are a majority with up to
 //! two agents.
 
 use super::http::request;
-use super::process::{Program, as_postgres, free_ports, give_to_postgres, missing, use_kubeconfig, without};
-use crate::kube_api::KubeApi;
+use super::{consul, zookeeper};
+use crate::common::kube_api::KubeApi;
+use crate::common::process::{Program, as_postgres, free_ports, give_to_postgres, use_kubeconfig};
+use crate::runner::{Dcs, parameters};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use patroni::clock::Clock;
@@ -21,54 +22,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-#[path = "consul.rs"]
-pub mod consul;
-#[path = "zookeeper.rs"]
-pub mod zookeeper;
-
 /// Longer than an election takes, also on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether the tests run on the embedded store.
 pub fn is_embedded() -> bool {
-    match std::env::var("PATRONI_TEST_DCS").as_deref() {
-        Ok("raft") => true,
-        Err(_) | Ok("" | "consul" | "etcd" | "etcd3" | "kubernetes" | "zookeeper") => false,
-        Ok(other) => panic!("PATRONI_TEST_DCS={other}: consul, etcd, etcd3, kubernetes, raft and zookeeper are there"),
-    }
+    parameters().dcs == Dcs::Raft
 }
 
-/// Whether the tests run on etcd, with either API.
-pub fn is_etcd() -> bool {
-    matches!(std::env::var("PATRONI_TEST_DCS").as_deref(), Err(_) | Ok("" | "etcd" | "etcd3"))
-}
-
-/// Whether the tests run on etcd's API v2.
+/// Whether the test runs on etcd's API v2.
 pub fn is_version_2() -> bool {
-    std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("etcd")
+    parameters().dcs == Dcs::Etcd2
 }
 
 pub fn is_consul() -> bool {
-    std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("consul")
+    parameters().dcs == Dcs::Consul
 }
 
 pub fn is_kubernetes() -> bool {
-    std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("kubernetes")
+    parameters().dcs == Dcs::Kubernetes
 }
 
 pub fn is_zookeeper() -> bool {
-    std::env::var("PATRONI_TEST_DCS").as_deref() == Ok("zookeeper")
-}
-
-/// The programs that the DCS needs, including ZooKeeper's library.
-pub fn programs() -> &'static [&'static str] {
-    match () {
-        () if is_embedded() => &[],
-        () if is_consul() => &["consul"],
-        () if is_zookeeper() && !Path::new(zookeeper::JAR).exists() => &["zookeeper.jar"],
-        () if is_zookeeper() => &["java"],
-        () => &["etcd"],
-    }
+    parameters().dcs == Dcs::ZooKeeper
 }
 
 /// The processes of the DCS.
@@ -98,36 +73,28 @@ impl Store {
 
     /// Starts a new DCS. The binaries are in `dir/bin`.
     pub fn start(dir: &Path) -> Self {
-        let place = if is_embedded() {
-            Endpoint::Raft(free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect())
-        } else if is_kubernetes() {
-            let (api, file) = (KubeApi::start(free_ports(1)[0]), dir.join("kubeconfig"));
-            api.write_kubeconfig(&file);
-            use_kubeconfig(&file);
-            Endpoint::Kubernetes(api)
-        } else if is_consul() {
-            Endpoint::Consul(consul::prepare(dir))
-        } else if is_zookeeper() {
-            Endpoint::ZooKeeper(zookeeper::prepare(dir))
-        } else {
-            let ports = free_ports(2);
-            Endpoint::Etcd(ports[0], ports[1])
+        let place = match parameters().dcs {
+            Dcs::Consul => Endpoint::Consul(consul::prepare(dir)),
+            Dcs::Etcd2 | Dcs::Etcd3 => Endpoint::Etcd(free_ports(1)[0], free_ports(1)[0]),
+            Dcs::Kubernetes => {
+                let (api, file) = (KubeApi::start(free_ports(1)[0]), dir.join("kubeconfig"));
+                api.write_kubeconfig(&file);
+                use_kubeconfig(&file);
+                Endpoint::Kubernetes(api)
+            }
+            Dcs::Raft => Endpoint::Raft(free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect()),
+            Dcs::ZooKeeper => Endpoint::ZooKeeper(zookeeper::prepare(dir)),
         };
         let mut store = Self { dir: dir.to_owned(), programs: Vec::new(), place, version_2: is_version_2() };
         store.start_again();
         store
     }
 
-    /// Starts an etcd for `etcd3`, regardless of the DCS under test. Prints a message and returns `None` if etcd is
-    /// missing.
-    pub fn start_etcd3(dir: &Path) -> Option<Self> {
-        if let Some(program) = missing(&["etcd"]) {
-            without(program);
-            return None;
-        }
+    /// Starts an etcd for `etcd3`, regardless of the DCS under test.
+    pub fn start_etcd3(dir: &Path) -> Self {
         let ports = free_ports(2);
         let programs = vec![start_etcd(dir, ports[0], ports[1])];
-        Some(Self { dir: dir.to_owned(), programs, place: Endpoint::Etcd(ports[0], ports[1]), version_2: false })
+        Self { dir: dir.to_owned(), programs, place: Endpoint::Etcd(ports[0], ports[1]), version_2: false }
     }
 
     /// Starts the DCS again on its existing data.

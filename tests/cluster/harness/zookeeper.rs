@@ -1,12 +1,7 @@
 //! ZooKeeper for the members of a test.
 
-#[path = "../../common/zookeeper.rs"]
-#[allow(dead_code, reason = "shared with other tests")]
-pub mod client;
-
-use super::{Program, as_postgres, free_ports, give_to_postgres};
-use client::Client;
-pub use client::JAR;
+use crate::common::process::{Program, as_postgres, free_ports, give_to_postgres};
+use crate::common::zookeeper::{self as client, Client};
 use std::collections::BTreeMap;
 use std::io::Result;
 use std::path::Path;

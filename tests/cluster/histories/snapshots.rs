@@ -1,7 +1,6 @@
 //! Members that are restored from a snapshot of their data directory.
 
 use super::*;
-use crate::harness::is_etcd;
 
 fn path(cluster: &Cluster, key: &str) -> String {
     format!("/service/{}/{key}", cluster.scope)
@@ -42,27 +41,28 @@ fn expect_no_loss(cluster: &Cluster) {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_primary_that_is_restored_within_its_lease_is_not_promoted_without_its_commits() {
-    let Some(mut cluster) = start("restored-holder", 2, synchronous()) else { return };
+    let mut cluster = start("restored-holder", 2, synchronous());
     restore_primary(&mut cluster);
     cluster.nodes[A].start();
     expect_no_loss(&cluster);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_restored_primary_that_was_started_as_a_standby_before_its_agent_is_not_promoted_without_its_commits() {
-    let Some(mut cluster) = start("restored-running", 2, synchronous()) else { return };
+    let mut cluster = start("restored-running", 2, synchronous());
     restore_primary(&mut cluster);
     std::fs::write(cluster.nodes[A].data_dir.join("standby.signal"), "").unwrap();
-    crate::maintenance::pg_ctl(&cluster, A, "-l /dev/null start");
+    crate::cluster::maintenance::pg_ctl(&cluster, A, "-l /dev/null start");
     cluster.nodes[A].start();
     expect_no_loss(&cluster);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_restored_primary_that_is_the_only_candidate_catches_up() {
-    let Some(mut cluster) = is_etcd().then(|| start("restored-alone", 2, synchronous())).flatten() else { return };
+    let mut cluster = start("restored-alone", 2, synchronous());
     restore_primary(&mut cluster);
     // B is no candidate, so the lock is still free when A returns.
     assert!(cluster.store.put(&path(&cluster, "sync"), r#"{"leader":"postgres-0"}"#));
@@ -71,9 +71,9 @@ fn a_restored_primary_that_is_the_only_candidate_catches_up() {
     expect_no_loss(&cluster);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_primary_that_is_restored_after_a_failover_follows_without_a_rewind() {
-    let Some(mut cluster) = start("restored-late", 2, json!({})) else { return };
+    let mut cluster = start("restored-late", 2, json!({}));
     cluster.snapshot(A, "snapshot");
     insert(&cluster.nodes[A], "a", 100);
     wait_rows(&cluster, B, "a:100 first:1");
@@ -84,9 +84,9 @@ fn a_primary_that_is_restored_after_a_failover_follows_without_a_rewind() {
     expect_no_loss(&cluster);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_synchronous_standby_restored_from_a_snapshot_does_not_lead_without_confirmed_commits() {
-    let Some(mut cluster) = start("snapshot", 3, synchronous()) else { return };
+    let mut cluster = start("snapshot", 3, synchronous());
     cluster.snapshot(B, "snapshot");
     insert(&cluster.nodes[A], "a", 2000);
     wait_rows(&cluster, C, "a:2000 first:1");
@@ -101,18 +101,20 @@ fn a_synchronous_standby_restored_from_a_snapshot_does_not_lead_without_confirme
     expect_takeover(&cluster, A, "a:2000 first:1");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_leader_restored_to_before_its_unpublished_promotion_gets_its_commits_from_a_standby() {
     restore_to_before_promotion("own-timeline", false);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn a_lock_holder_restored_to_before_its_unpublished_promotion_gets_its_commits_from_a_standby() {
     restore_to_before_promotion("own-lock", true);
 }
 
 fn restore_to_before_promotion(test: &str, keeps_lock: bool) {
-    let Some(mut cluster) = is_etcd().then(|| start(test, 3, synchronous())).flatten() else { return };
+    let mut cluster = start(test, 3, synchronous());
     wait_published(&cluster, A, "/confirmed/lsn");
     let status = key(&cluster, "status");
     cluster.snapshot(B, "snapshot");

@@ -1,6 +1,6 @@
 //! A writing client for each member, and a receiver for the webhook.
 
-use crate::harness::Cluster;
+use crate::cluster::harness::Cluster;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};

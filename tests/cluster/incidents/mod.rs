@@ -6,22 +6,24 @@ mod slow_starts;
 mod successors;
 mod webhook;
 
-use super::harness::process::kill;
 use super::harness::{Cluster, NodeOptions};
+use crate::common::process::kill;
+use crate::runner::parameters;
 use clients::{Receiver, Writers};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::HashSet;
+use std::ops::RangeInclusive;
 
-fn start(test: &str, count: usize, config: &Value) -> Option<Cluster> {
-    let mut cluster = Cluster::new(test)?;
+fn start(test: &str, count: usize, config: &Value) -> Cluster {
+    let mut cluster = Cluster::new(test);
     for number in 0..count {
         cluster.add(NodeOptions::new(number).with(config.clone()));
         cluster.wait_leader(40);
     }
     cluster.wait_streaming(count - 1, 60);
     cluster.wait_running();
-    Some(cluster)
+    cluster
 }
 
 fn listed(cluster: &Cluster) -> Vec<Value> {
@@ -43,6 +45,22 @@ fn is_complete(incident: &Value) -> bool {
     !incident["redundant_at"].is_null() && !incident["wal_lost"]["max_bytes"].is_null()
 }
 
+/// Compares the reported downtime with the bounds that the clients saw. Both are accurate only on an idle machine.
+#[track_caller]
+fn check_downtime(cluster: &Cluster, incident: &Value, seen: RangeInclusive<f64>) {
+    let reported = incident["downtime_seconds"].as_f64().unwrap();
+    eprintln!("{}: reported {reported} s, seen {seen:.3?} s", incident["cause"]);
+    assert!(reported > 0.0, "{incident}");
+    if parameters().is_timed {
+        let tolerated = seen.start() - 0.5..=seen.end() + 0.5;
+        assert!(tolerated.contains(&reported), "{seen:?}: {incident}\n{}", cluster.logs());
+    }
+}
+
+fn resumed_at(incident: &Value) -> Timestamp {
+    incident["writes_resumed_at"].as_str().unwrap().parse().unwrap()
+}
+
 /// Checks the cause, the leaders, the downtime, and that "none" means none.
 #[track_caller]
 fn check(cluster: &Cluster, writers: &Writers, incident: &Value, cause: &str, since: Timestamp, old: usize) {
@@ -51,9 +69,7 @@ fn check(cluster: &Cluster, writers: &Writers, incident: &Value, cause: &str, si
     let names = [old, new].map(|node| cluster.nodes[node].name.as_str());
     let found = json!([incident["cause"], incident["old_leader"], incident["new_leader"]]);
     assert_eq!(found, json!([cause, names[0], names[1]]), "{incident}\n{}", cluster.logs());
-    let (seen, reported) = (writers.outage(since, old, new), incident["downtime_seconds"].as_f64().unwrap());
-    eprintln!("{cause}: reported {reported} s, seen {seen:.3?} s");
-    assert!((seen.start() - 0.5..=seen.end() + 0.5).contains(&reported), "{seen:?}: {incident}\n{}", cluster.logs());
+    check_downtime(cluster, incident, writers.outage(since, old, new));
     assert!(incident["wal_lost"]["text"] != "none" || lost_rows(cluster, writers) == 0, "{incident}");
 }
 
@@ -76,10 +92,11 @@ fn lose_host(cluster: &mut Cluster, node: usize) {
     cluster.nodes[node].kill_agent();
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Timed)]
 fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
     let receiver = Receiver::start();
-    let Some(mut cluster) = start("incidents", 3, &json!({"webhook": {"url": receiver.url}})) else { return };
+    let mut cluster = start("incidents", 3, &json!({"webhook": {"url": receiver.url}}));
     assert_eq!(cluster.ctl(&["incidents"]), (0, "No incident is recorded.\n".to_owned()));
     let writers = Writers::start(&cluster);
 
@@ -132,11 +149,12 @@ fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
     assert!(cluster.nodes.iter().all(|node| !node.log().contains("token=secret")));
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Timed)]
 fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     let receiver = Receiver::start();
     let config = json!({"webhook": {"url": receiver.url}});
-    let Some(mut cluster) = start("incidents-loss", 2, &config) else { return };
+    let mut cluster = start("incidents-loss", 2, &config);
     let writers = Writers::start(&cluster);
 
     let since = writers.wait_commits(&cluster);
@@ -180,10 +198,11 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     assert!(findings.iter().all(|finding| finding["grade"] == "critical"), "{findings:?}");
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Timed)]
 fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
     let dcs = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true, "ttl": 40, "loop_wait": 15});
-    let Some(cluster) = start("incidents-quorum", 2, &json!({"bootstrap": {"dcs": dcs}})) else { return };
+    let cluster = start("incidents-quorum", 2, &json!({"bootstrap": {"dcs": dcs}}));
     cluster.wait("the quorum", 60, || cluster.nodes[1].get("/quorum").code == 200);
     let sender: u32 = cluster.nodes[0].sql("SELECT pid FROM pg_stat_replication").unwrap().parse().unwrap();
     let writers = Writers::start(&cluster);
@@ -201,26 +220,26 @@ fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
     wait_incident(&cluster, 2, |_| true);
     for (incident, seen) in listed(&cluster).iter().zip(seen) {
         assert_eq!(incident["cause"], "commits_blocked");
-        assert!((incident["downtime_seconds"].as_f64().unwrap() - seen).abs() <= 0.5, "{seen}: {incident}");
+        check_downtime(&cluster, incident, seen..=seen);
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Timed)]
 fn outages_of_a_running_primary_are_recorded() {
     let receiver = Receiver::start();
     let dcs = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
     let config = json!({"webhook": {"url": receiver.url}, "bootstrap": {"dcs": dcs}});
-    let Some(mut cluster) = start("incidents-outage", 2, &config) else { return };
+    let mut cluster = start("incidents-outage", 2, &config);
     let pid = |cluster: &Cluster, query| cluster.nodes[0].sql(query).unwrap().parse::<u32>().unwrap();
     cluster.wait("the synchronous standby", 30, || cluster.nodes[1].get("/sync").code == 200);
     let writers = Writers::start(&cluster);
     let check = |cluster: &Cluster, count, cause, since| {
         let incident = wait_incident(cluster, count, |_| true);
         writers.wait_commits(cluster);
-        let (seen, reported) = (writers.longest_gap(since), incident["downtime_seconds"].as_f64().unwrap());
-        eprintln!("{cause}: reported {reported} s, seen {seen:.3} s");
+        let seen = writers.longest_gap(since);
         assert_eq!(json!([incident["cause"], incident["new_leader"]]), json!([cause, "postgres-0"]));
-        assert!((reported - seen).abs() <= 0.5, "{seen}: {incident}\n{}", cluster.logs());
+        check_downtime(cluster, &incident, seen..=seen);
     };
     let is_ongoing = |cluster: &Cluster| listed(cluster).last().is_some_and(|last| last["ended_at"].is_null());
 

@@ -1,11 +1,11 @@
 //! A leader whose data directory is replaced by an older copy must not report that nothing was lost.
 
 use super::{start, wait_incident};
-use crate::harness::process::kill;
-use crate::harness::{Cluster, pg_bin, shell};
+use crate::cluster::harness::{Cluster, pg_bin, shell};
+use crate::common::process::kill;
 use serde_json::{Value, json};
 
-fn single_member(test: &str) -> Option<Cluster> {
+fn single_member(test: &str) -> Cluster {
     start(test, 1, &json!({"bootstrap": {"dcs": {"maximum_lag_on_failover": 1 << 30, "ttl": 30}}}))
 }
 
@@ -50,9 +50,9 @@ fn unobserved(cluster: &Cluster, commands: &[&str]) {
     kill("CONT", cluster.nodes[0].agent.pid());
 }
 
-#[test]
+#[apply(system_test)]
 fn while_the_agent_is_down() {
-    let Some(mut cluster) = single_member("incidents-restore") else { return };
+    let mut cluster = single_member("incidents-restore");
     wait_whole_cycle(&cluster);
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.nodes[0].start();
@@ -67,9 +67,9 @@ fn while_the_agent_is_down() {
     assert!(loss["max_bytes"].as_u64().is_some_and(|bytes| bytes > 100_000), "{loss}");
 }
 
-#[test]
+#[apply(system_test)]
 fn with_a_manual_start_before_that_of_the_agent() {
-    let Some(mut cluster) = single_member("incidents-manual") else { return };
+    let mut cluster = single_member("incidents-manual");
     snapshot(&cluster);
     write_rows(&cluster);
     assert_eq!(cluster.nodes[0].stop(), 0);
@@ -78,9 +78,9 @@ fn with_a_manual_start_before_that_of_the_agent() {
     assert_eq!(loss(&cluster, 1)["text"], "unknown");
 }
 
-#[test]
+#[apply(system_test)]
 fn while_the_agent_runs() {
-    let Some(cluster) = single_member("incidents-swap") else { return };
+    let cluster = single_member("incidents-swap");
     wait_whole_cycle(&cluster);
     unobserved(&cluster, &[STOP, "cp -a $PGDATA backup"]);
     let mut losses = vec![loss(&cluster, 1)["text"].clone()];
@@ -96,9 +96,9 @@ fn while_the_agent_runs() {
     assert_eq!(losses, ["none", "unknown", "unknown", "unknown"], "{}", cluster.logs());
 }
 
-#[test]
+#[apply(system_test)]
 fn in_maintenance_mode() {
-    let Some(cluster) = single_member("incidents-paused") else { return };
+    let cluster = single_member("incidents-paused");
     cluster.pause();
     snapshot(&cluster);
     // The agent sees neither the rows nor the stopped server.

@@ -2,8 +2,8 @@
 
 use super::clients::Receiver;
 use super::{is_complete, listed, lose_host, start, wait_incident};
-use crate::harness::{Cluster, NodeOptions, is_etcd, is_kubernetes, is_version_2};
-use crate::python::python_bin;
+use crate::cluster::harness::{Cluster, NodeOptions, is_kubernetes};
+use crate::common::installed::python_bin;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -52,11 +52,11 @@ fn both_changes() -> Value {
     json!([["shutdown", "postgres-0", "postgres-1"], ["leader_lost", "postgres-1", "postgres-0"]])
 }
 
-#[test]
+#[apply(system_test)]
 fn both_changes_are_recorded_and_posted_once() {
     let (receiver, mut config) = (Receiver::start(), config());
     config["webhook"] = json!({"url": receiver.url});
-    let Some(mut cluster) = start("incidents-successor", 2, &config) else { return };
+    let mut cluster = start("incidents-successor", 2, &config);
     // After a WAL switch, the lock is released with an earlier position. That must not look like a restored DCS.
     cluster.nodes[0].sql("CHECKPOINT; SELECT pg_switch_wal()").unwrap();
     wait_published(&cluster);
@@ -72,15 +72,16 @@ fn both_changes_are_recorded_and_posted_once() {
     // The successor's own notes complete the first record.
     cluster.nodes[1].start();
     cluster.wait("its notes", 40, || listed(&cluster).first().is_some_and(|it| it["wal_lost"]["text"] == "none"));
-    std::thread::sleep(std::time::Duration::from_secs(7));
+    (0..2).for_each(|node| cluster.wait_cycles(node, 2));
     assert_eq!(changes(&listed(&cluster)), both_changes());
     assert_ne!(listed(&cluster)[1]["wal_lost"]["text"], "none");
     assert_eq!(changes(&receiver.received("incident")), both_changes());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd)]
 fn the_loss_is_unknown_after_the_dcs_was_wiped() {
-    let Some(mut cluster) = is_etcd().then(|| start("incidents-wiped", 2, &config())).flatten() else { return };
+    let mut cluster = start("incidents-wiped", 2, &config());
     lose_successor(&mut cluster, |it| has_saved(it, "resumed"));
     cluster.store.delete("/service/batman/");
     let incident = restart_old_leader(&mut cluster, 1);
@@ -91,10 +92,10 @@ fn the_loss_is_unknown_after_the_dcs_was_wiped() {
     assert_eq!(changes(&listed(&cluster)), both_changes());
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd3)]
 fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
-    let is_etcd3 = is_etcd() && !is_version_2();
-    let Some(mut cluster) = is_etcd3.then(|| start("incidents-backup", 2, &config())).flatten() else { return };
+    let mut cluster = start("incidents-backup", 2, &config());
     wait_published(&cluster);
     let mut backup = cluster.store.read("/service/batman/").unwrap();
     backup.retain(|key, _| !key.contains("/members/") && !key.ends_with("/leader"));
@@ -113,10 +114,11 @@ fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
     assert_eq!(loss(wait_incident(&cluster, 1, |_| true)), json!(["unknown", ["postgres-1"]]));
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd, Python)]
 fn the_loss_is_unknown_if_a_python_member_can_have_led() {
-    let Some(bin) = python_bin().filter(|_| is_etcd()) else { return };
-    let Some(mut cluster) = start("incidents-python", 1, &config()) else { return };
+    let bin = python_bin();
+    let mut cluster = start("incidents-python", 1, &config());
     cluster.add(NodeOptions { program: Some(bin.join("patroni")), ..NodeOptions::new(1) });
     cluster.wait_streaming(1, 60);
     cluster.wait_running();

@@ -2,14 +2,14 @@
 
 use super::clients::Receiver;
 use super::{start, wait_incident};
-use crate::harness::{Cluster, NodeOptions, is_etcd};
+use crate::cluster::harness::{Cluster, NodeOptions};
 use serde_json::json;
 
-#[test]
+#[apply(system_test)]
 fn a_restarted_sender_continues_a_post_until_it_is_accepted() {
     let receiver = Receiver::start();
     receiver.set_down(true);
-    let Some(mut cluster) = start("incidents-retry", 2, &json!({"webhook": {"url": receiver.url}})) else { return };
+    let mut cluster = start("incidents-retry", 2, &json!({"webhook": {"url": receiver.url}}));
     cluster.switch_over(0, 1);
     cluster.wait("an attempt", 40, || receiver.refused_id("incident").is_some());
     cluster.pause();
@@ -23,15 +23,15 @@ fn a_restarted_sender_continues_a_post_until_it_is_accepted() {
 
     assert_eq!(cluster.nodes[1].stop(), 0);
     cluster.nodes[1].start();
-    std::thread::sleep(std::time::Duration::from_secs(8));
+    cluster.wait_cycles(1, 4);
     assert_eq!(receiver.field("incident", "id"), [receiver.refused_id("incident").unwrap()]);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_sender_that_is_killed_before_it_learns_of_the_acceptance_repeats_the_same_id() {
     let receiver = Receiver::start();
     receiver.set_silent(true);
-    let Some(mut cluster) = start("incidents-repeat", 2, &json!({"webhook": {"url": receiver.url}})) else { return };
+    let mut cluster = start("incidents-repeat", 2, &json!({"webhook": {"url": receiver.url}}));
     cluster.switch_over(0, 1);
     cluster.wait("the acceptance", 40, || !receiver.received("incident").is_empty());
     cluster.pause();
@@ -43,11 +43,11 @@ fn a_sender_that_is_killed_before_it_learns_of_the_acceptance_repeats_the_same_i
     assert_eq!(receiver.field("incident", "id"), vec![before[0].clone(); before.len() + 1]);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_new_leader_does_not_post_a_finding_again() {
     let receiver = Receiver::start();
     let config = json!({"webhook": {"url": receiver.url}, "postgresql": {"parameters": {"full_page_writes": "off"}}});
-    let Some(cluster) = start("incidents-findings", 2, &config) else { return };
+    let cluster = start("incidents-findings", 2, &config);
     let posts = || receiver.received("finding").iter().filter(|it| it["check"] == "settings").count();
     cluster.wait("fsync and full_page_writes of each member", 40, || posts() == 4);
     cluster.switch_over(0, 1);
@@ -57,19 +57,20 @@ fn a_new_leader_does_not_post_a_finding_again() {
 }
 
 /// Two agents, and Python Patroni as the third member.
-fn with_python(test: &str, receiver: &Receiver) -> Option<Cluster> {
-    let bin = crate::python::python_bin().filter(|_| is_etcd())?;
-    let mut cluster = start(test, 2, &json!({"webhook": {"url": receiver.url}}))?;
+fn with_python(test: &str, receiver: &Receiver) -> Cluster {
+    let bin = crate::common::installed::python_bin();
+    let mut cluster = start(test, 2, &json!({"webhook": {"url": receiver.url}}));
     cluster.add(NodeOptions { program: Some(bin.join("patroni")), ..NodeOptions::new(2) });
     cluster.wait_streaming(2, 60);
     cluster.wait_running();
-    Some(cluster)
+    cluster
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd, Python)]
 fn one_agent_posts_for_a_python_leader() {
     let receiver = Receiver::start();
-    let Some(cluster) = with_python("incidents-deputy", &receiver) else { return };
+    let cluster = with_python("incidents-deputy", &receiver);
     cluster.switch_over(0, 2);
     cluster.wait("the report", 40, || !receiver.received("incident").is_empty());
     cluster.nodes[1].sql("ALTER SYSTEM SET full_page_writes = off").unwrap();
@@ -79,10 +80,11 @@ fn one_agent_posts_for_a_python_leader() {
     assert_eq!(receiver.field("incident", "sender"), ["postgres-1"]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd, Python)]
 fn an_agent_that_was_down_posts_for_a_python_leader() {
     let receiver = Receiver::start();
-    let Some(mut cluster) = with_python("incidents-late", &receiver) else { return };
+    let mut cluster = with_python("incidents-late", &receiver);
     for node in [1, 0] {
         assert_eq!(cluster.nodes[node].stop(), 0);
     }
@@ -92,6 +94,6 @@ fn an_agent_that_was_down_posts_for_a_python_leader() {
     }
     wait_incident(&cluster, 1, |it| it["new_leader"] == "postgres-2");
     cluster.wait("the report", 60, || !receiver.received("incident").is_empty());
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    cluster.wait_cycles(0, 2);
     assert_eq!(receiver.field("incident", "sender"), ["postgres-1"]);
 }

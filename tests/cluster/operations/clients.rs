@@ -2,21 +2,16 @@
 
 use super::versions::Versions;
 use super::{record, succeeds};
-use crate::clients::client;
-use crate::clients::pgbouncer::{PROGRAM, pooler};
-use crate::harness::Cluster;
-use crate::harness::process::{self, Program, free_ports};
+use crate::cluster::clients::client;
+use crate::cluster::clients::pgbouncer::pooler;
+use crate::cluster::harness::Cluster;
+use crate::common::process::{self, Program, free_ports};
 use serde_json::{Value, json};
-use std::path::Path;
 use std::time::Duration;
 
 /// Members with a PgBouncer on the first one, and its port. The pools would be resumed after four seconds.
-fn start(test: &str, count: usize, config: &Value) -> Option<(Cluster, Versions, Program, u16)> {
-    if !Path::new(PROGRAM).exists() {
-        process::without("pgbouncer");
-        return None;
-    }
-    let (mut cluster, mut versions) = Versions::install(test)?;
+fn start(test: &str, count: usize, config: &Value) -> (Cluster, Versions, Program, u16) {
+    let (mut cluster, mut versions) = Versions::install(test);
     let port = free_ports(1)[0];
     let (program, section) = pooler(&cluster, 0, port, (3, 1));
     versions.fill(&mut cluster, count, |_, number| {
@@ -28,7 +23,7 @@ fn start(test: &str, count: usize, config: &Value) -> Option<(Cluster, Versions,
         }
         config
     });
-    Some((cluster, versions, program, port))
+    (cluster, versions, program, port)
 }
 
 /// Upgrades while pgbench writes 50 rows a second through PgBouncer. Returns the longest transaction.
@@ -55,17 +50,18 @@ fn upgrade_under_load(cluster: &Cluster, versions: &Versions, port: u16, meanwhi
     Duration::from_micros(latencies.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).max().unwrap())
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(TwoMajors)]
 fn clients_wait_for_the_new_version_beyond_their_usual_timeouts() {
     let proxy_port = free_ports(1)[0];
     let proxy = json!({"proxy": {"primary_listen": format!("127.0.0.1:{proxy_port}"), "wait_timeout": 2}});
-    let Some((cluster, versions, _pooler, port)) = start("upgrade-clients", 1, &proxy) else { return };
+    let (cluster, versions, _pooler, port) = start("upgrade-clients", 1, &proxy);
     let stopped = cluster.dir.join("stopped");
     let script =
         format!("case \"$*\" in *trial*) ;; *) touch {}; sleep 6 ;; esac\nexec $real \"$@\"", stopped.display());
     versions.wrap(&cluster, "pg_upgrade", &script);
     let through_proxy = || {
-        crate::harness::wait_for("pg_upgrade", 180, || stopped.exists());
+        crate::cluster::harness::wait_for("pg_upgrade", 180, || stopped.exists());
         let mut command = client("psql", proxy_port, "postgres");
         command.args(["-wXAtq", "-c", "SELECT current_setting('server_version_num')::int / 10000"]);
         assert_eq!(process::run(command), (0, format!("{}\n", versions.to)));
@@ -74,13 +70,13 @@ fn clients_wait_for_the_new_version_beyond_their_usual_timeouts() {
 }
 
 /// Prints the figures of docs/performance.md.
-#[test]
-#[ignore = "a benchmark"]
+#[apply(system_test)]
+#[needs(Request, TwoMajors)]
 fn benchmark() {
     for (mode, rows) in [("off", 10_000), ("off", 100_000), ("quorum", 10_000)] {
         let config = json!({"bootstrap": {"dcs": {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": mode}},
             "postgresql": {"parameters": {"fsync": "on", "shared_buffers": "128MB"}}});
-        let (cluster, versions, _pooler, port) = start("upgrade-benchmark", 3, &config).unwrap();
+        let (cluster, versions, _pooler, port) = start("upgrade-benchmark", 3, &config);
         let primary = &cluster.nodes[0];
         for table in 0..100 {
             primary.sql(&format!("CREATE TABLE t{table} AS SELECT n, md5(n::text) FROM generate_series(1, {rows}) n; ALTER TABLE t{table} ADD PRIMARY KEY (n)")).unwrap();
@@ -93,7 +89,7 @@ fn benchmark() {
         process::run(std::process::Command::new("sync"));
         let downtime = upgrade_under_load(&cluster, &versions, port, || ());
         let streams = "SELECT round(extract(epoch FROM min(backend_start) - pg_postmaster_start_time()), 1) FROM pg_stat_replication";
-        let peak = |node: &crate::harness::Node| {
+        let peak = |node: &crate::cluster::harness::Node| {
             let status = std::fs::read_to_string(format!("/proc/{}/status", node.agent.pid())).unwrap();
             status
                 .lines()

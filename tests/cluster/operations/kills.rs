@@ -1,9 +1,10 @@
 //! An upgrade during which patronictl and one other process are killed.
 
 use super::versions::Versions;
+use super::writers::Writers;
 use super::{in_background, record, succeeds, wait_in_service};
-use crate::harness::process::{self, Program, deadline};
-use crate::harness::{Cluster, as_postgres};
+use crate::cluster::harness::Cluster;
+use crate::common::process::{self, deadline};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -21,40 +22,20 @@ enum Victim {
 struct Trial {
     cluster: Cluster,
     versions: Versions,
-    next_row: u32,
 }
 
 impl Trial {
-    fn new(test: &str) -> Option<Self> {
-        let (mut cluster, mut versions) = Versions::install(test)?;
+    fn new(test: &str) -> Self {
+        let (mut cluster, mut versions) = Versions::install(test);
         versions.fill(&mut cluster, 3, |_, _| json!({}));
         let strict = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
         assert_eq!(cluster.nodes[0].send("PATCH", "/config", &strict).code, 200);
         cluster.wait("two voters", 30, || cluster.key("sync").is_some_and(|key| key.contains("postgres-1,postgres-2")));
-        Some(Self { cluster, versions, next_row: 0 })
+        Self { cluster, versions }
     }
 
     fn node(&self, name: &serde_json::Value) -> usize {
         self.cluster.nodes.iter().position(|node| *name == node.name).unwrap()
-    }
-
-    /// Inserts rows on whichever member is the primary, and prints those that were acknowledged.
-    fn writer(&mut self) -> Program {
-        let ports: Vec<String> = self.cluster.nodes.iter().map(|node| node.pg_port.to_string()).collect();
-        let conn = format!(
-            "host=127.0.0.1,127.0.0.1,127.0.0.1 port={} user=postgres password=super target_session_attrs=read-write",
-            ports.join(",")
-        );
-        self.next_row += 100_000;
-        let script = format!(
-            "n={}; while :; do n=$((n + 1)); sleep 0.3; \
-             out=$(psql -XAtq '{conn}' -c \"INSERT INTO acknowledged VALUES ($n)\" 2>&1) && [ -z \"$out\" ] && echo $n; done",
-            self.next_row
-        );
-        let (mut command, log) = (as_postgres("sh"), self.cluster.dir.join("rows"));
-        command.args(["-c", &script]).current_dir(&self.cluster.dir);
-        std::fs::write(&log, "").unwrap();
-        Program::start(command, &log)
     }
 
     /// Runs patronictl until the operation has reached one of the steps, and kills it and the victim.
@@ -112,16 +93,12 @@ impl Trial {
     /// Returns whether the cluster runs the new version afterwards. No acknowledged row may be lost in either case.
     fn upgrade(&mut self, step: usize, victim: Victim) -> bool {
         wait_in_service(&self.cluster);
-        let (writer, to) = (self.writer(), self.versions.to.clone());
+        let (writers, to) = (Writers::start(&self.cluster), self.versions.to.clone());
         self.kill_at(&["upgrade", "--to", &to, "--force"], &STEPS[step..], victim);
         let is_new = self.settle();
         let primary = &self.cluster.nodes[self.cluster.wait_leader(90)];
-        drop(writer);
-        let rows = std::fs::read_to_string(self.cluster.dir.join("rows")).unwrap();
-        let rows: Vec<&str> = rows.lines().collect();
-        let present =
-            primary.sql(&format!("SELECT count(*) FROM acknowledged WHERE id = ANY('{{{}}}')", rows.join(",")));
-        assert_eq!(present, Ok(rows.len().to_string()), "{}", self.cluster.logs());
+        writers.check(&self.cluster, primary);
+        drop(writers);
         match is_new {
             true => self.versions.check(&self.cluster, primary, &to),
             false => self.versions.check_whole(&self.cluster, &self.versions.from),
@@ -152,9 +129,10 @@ impl Trial {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(TwoMajors)]
 fn an_upgrade_survives_a_few_kills() {
-    let Some(mut trial) = Trial::new("kills") else { return };
+    let mut trial = Trial::new("kills");
     if trial.upgrade(2, Victim::LeaderAgent) {
         trial.roll_back(None);
     }
@@ -163,7 +141,7 @@ fn an_upgrade_survives_a_few_kills() {
 }
 
 fn at_every_step(test: &str, victim: Victim) {
-    let Some(mut trial) = std::env::var_os("PATRONI_TEST_FULL").and_then(|_| Trial::new(test)) else { return };
+    let mut trial = Trial::new(test);
     let mut kills_rollback = Some(victim).filter(|victim| *victim != Victim::LeaderHost);
     for step in 0..STEPS.len() - 1 {
         if trial.upgrade(step, victim) {
@@ -174,22 +152,26 @@ fn at_every_step(test: &str, victim: Victim) {
     trial.finish(is_new, victim);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, TwoMajors)]
 fn the_leaders_agent_is_killed_at_every_step() {
     at_every_step("kills-leader", Victim::LeaderAgent);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, TwoMajors)]
 fn a_standbys_agent_is_killed_at_every_step() {
     at_every_step("kills-standby", Victim::StandbyAgent);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, TwoMajors)]
 fn the_dcs_is_killed_at_every_step() {
     at_every_step("kills-dcs", Victim::Dcs);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full, TwoMajors)]
 fn the_leaders_host_is_lost_at_every_step() {
     at_every_step("kills-host", Victim::LeaderHost);
 }

@@ -7,9 +7,10 @@ mod switch;
 mod switch_kills;
 mod upgrade;
 mod versions;
+mod writers;
 
-use super::harness::process::Program;
 use super::harness::{Cluster, as_postgres};
+use crate::common::process::Program;
 use serde_json::Value;
 
 /// The `operation` key; null if it is absent or the DCS does not respond.

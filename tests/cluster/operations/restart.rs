@@ -1,7 +1,7 @@
 //! `patronictl restart --rolling`.
 
 use super::{fails_with, in_background, postmasters, record, succeeds, wait_in_service};
-use crate::harness::{Cluster, NodeOptions};
+use crate::cluster::harness::{Cluster, NodeOptions};
 use serde_json::json;
 
 const ROLLING: [&str; 4] = ["restart", "batman", "--rolling", "--force"];
@@ -9,15 +9,15 @@ const ROLLING: [&str; 4] = ["restart", "batman", "--rolling", "--force"];
 fn set(cluster: &Cluster, parameters: &serde_json::Value) {
     let patch = json!({"postgresql": {"parameters": parameters}});
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &patch).code, 200);
-    let is_pending = |node: &crate::harness::Node| {
+    let is_pending = |node: &crate::cluster::harness::Node| {
         cluster.key(&format!("members/{}", node.name)).is_some_and(|key| key.contains("pending_restart"))
     };
     cluster.wait("pending restarts", 30, || cluster.nodes.iter().all(is_pending));
 }
 
-#[test]
+#[apply(system_test)]
 fn a_rolling_restart_continues_without_patronictl_an_agent_and_the_dcs() {
-    let Some(mut cluster) = Cluster::with_members("rolling", 3) else { return };
+    let mut cluster = Cluster::with_members("rolling", 3);
     // The hook makes a turn long enough to interrupt it.
     let patch = json!({"synchronous_mode": true, "postgresql": {"before_stop": "sleep 3"}});
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &patch).code, 200);
@@ -44,9 +44,10 @@ fn a_rolling_restart_continues_without_patronictl_an_agent_and_the_dcs() {
     cluster.wait_streaming(2, 30);
 }
 
-#[test]
+#[apply(system_test)]
+#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn a_lowered_limit_restarts_the_primary_first_and_a_failure_ends_the_restart() {
-    let Some(cluster) = Cluster::with_members("rolling-limits", 2) else { return };
+    let cluster = Cluster::with_members("rolling-limits", 2);
     let pending = [&ROLLING[..], &["--pending"]].concat();
     let before = postmasters(&cluster);
     succeeds(&cluster, &pending);
@@ -68,10 +69,11 @@ fn a_lowered_limit_restarts_the_primary_first_and_a_failure_ends_the_restart() {
     fails_with(&cluster, &ROLLING, &["postgres-1 is not running or not streaming"]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python, NotRaft)]
 fn an_operation_is_refused_if_a_member_runs_python_patroni() {
-    let Some(bin) = crate::python::python_bin() else { return };
-    let Some(mut cluster) = Cluster::with_members("rolling-python", 1) else { return };
+    let bin = crate::common::installed::python_bin();
+    let mut cluster = Cluster::with_members("rolling-python", 1);
     cluster.add(NodeOptions { program: Some(bin.join("patroni")), ..NodeOptions::new(1) });
     wait_in_service(&cluster);
     fails_with(&cluster, &ROLLING, &["postgres-1 cannot take part"]);

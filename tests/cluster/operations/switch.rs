@@ -1,10 +1,10 @@
 //! `patronictl switch-cluster` between the clusters `batman` (nodes 0 and 1) and `far` (nodes 2 and 3).
 
 use super::fails_with;
-use crate::clients::client;
-use crate::clients::pgbouncer::{PROGRAM, pooler};
-use crate::harness::process::{self, Program, free_ports};
-use crate::harness::{Cluster, Node, NodeOptions};
+use crate::cluster::clients::client;
+use crate::cluster::clients::pgbouncer::pooler;
+use crate::cluster::harness::{Cluster, Node, NodeOptions};
+use crate::common::process::{self, Program, free_ports};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -60,12 +60,8 @@ fn slots(node: &Node) -> String {
 }
 
 /// Switches back and forth while pgbench writes through a pool of each cluster. Returns the longest transaction.
-fn switch_under_load(test: &str, count: usize, dcs: &Value) -> Option<Duration> {
-    if !std::path::Path::new(PROGRAM).exists() {
-        process::without("pgbouncer");
-        return None;
-    }
-    let mut cluster = Cluster::new(test)?;
+fn switch_under_load(test: &str, count: usize, dcs: &Value) -> Duration {
+    let mut cluster = Cluster::new(test);
     let (ports, mut poolers) = (free_ports(4), Vec::new());
     fill(&mut cluster, |cluster, number| match number % 2 {
         0 => json!({"bootstrap": {"dcs": dcs}, "pgbouncer": {},
@@ -118,28 +114,28 @@ fn switch_under_load(test: &str, count: usize, dcs: &Value) -> Option<Duration> 
             latencies.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).fold(longest, u64::max);
     }
     assert!(cluster.nodes.iter().all(|node| !node.log().contains("running pg_rewind")), "{}", cluster.logs());
-    Some(Duration::from_micros(longest))
+    Duration::from_micros(longest)
 }
 
-#[test]
+#[apply(system_test)]
 fn the_primary_moves_to_the_standby_cluster_and_back_without_a_failed_transaction() {
     switch_under_load("switch", 2, &json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true}));
 }
 
 /// Prints the figures of docs/performance.md.
-#[test]
-#[ignore = "a benchmark"]
+#[apply(system_test)]
+#[needs(Request)]
 fn benchmark() {
     for mode in ["off", "quorum"] {
         let dcs = json!({"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": mode});
-        let downtime = switch_under_load("switch-benchmark", 10, &dcs).unwrap();
+        let downtime = switch_under_load("switch-benchmark", 10, &dcs);
         println!("synchronous_mode {mode}: the longest write downtime of ten switches is {downtime:.2?}");
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn obstacles_are_named_before_anything_changes() {
-    let Some(mut cluster) = Cluster::new("switch-check") else { return };
+    let mut cluster = Cluster::new("switch-check");
     fill(&mut cluster, |_, _| json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"wal_level": "logical"}}}}}));
     let state = |cluster: &Cluster| [0, 1].map(|side| ["config", "operation"].map(|name| key(cluster, side, name)));
     let (before, switch) = (state(&cluster), ["switch-cluster", "batman", "far", "--force"]);

@@ -2,8 +2,9 @@
 
 use super::in_background;
 use super::switch::{SCOPES, fill, key, wait_whole};
-use crate::harness::process::{self, Program, deadline};
-use crate::harness::{Cluster, Node, Way, as_postgres};
+use super::writers::Writers;
+use crate::cluster::harness::{Cluster, Node, Way};
+use crate::common::process::{self, deadline};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -49,13 +50,12 @@ struct Trial {
     /// The cluster that has the primary.
     source: usize,
     links: Vec<Link>,
-    /// One for each server, so a second primary would acknowledge rows that are missing afterwards.
-    _writers: Vec<Program>,
+    writers: Writers,
 }
 
 impl Trial {
-    fn new(test: &str) -> Option<Self> {
-        let mut cluster = Cluster::new(test)?;
+    fn new(test: &str) -> Self {
+        let mut cluster = Cluster::new(test);
         let mut links = Vec::new();
         fill(&mut cluster, |cluster, number| {
             let mut dcs = json!({"synchronous_mode": true, "primary_start_timeout": 30});
@@ -68,18 +68,7 @@ impl Trial {
         });
         links.push(Link::to(&cluster.nodes[3]));
         cluster.nodes[0].sql("CREATE TABLE acknowledged (id bigint)").unwrap();
-        let writers = cluster.nodes.iter().map(|node| {
-            let script = format!(
-                "n={port}000000; while :; do n=$((n + 1)); sleep 0.25; out=$(psql -XAtq -h {} -p {port} -U postgres \
-                 -c \"INSERT INTO acknowledged VALUES ($n)\" 2>&1) && [ -z \"$out\" ] && echo $n; done",
-                cluster.dir.display(),
-                port = node.pg_port
-            );
-            let mut command = as_postgres("sh");
-            command.args(["-c", &script]).current_dir(&cluster.dir);
-            Program::start(command, &cluster.dir.join(format!("rows-{}", node.name)))
-        });
-        Some(Self { _writers: writers.collect(), cluster, source: 0, links })
+        Self { writers: Writers::start(&cluster), cluster, source: 0, links }
     }
 
     fn leader(&self, scope: usize) -> usize {
@@ -104,7 +93,7 @@ impl Trial {
             }
             let log = || process::tail(&self.cluster.dir.join("patronictl.log"), 20);
             assert!(Instant::now() < end, "{now:?}\n{}\n{}", log(), self.cluster.logs());
-            std::thread::sleep(Duration::from_millis(3));
+            std::thread::sleep(Duration::from_millis(10));
         }
     }
 
@@ -175,48 +164,46 @@ impl Trial {
         assert_eq!(record["step"], if primary == target { "promote" } else { "revert" }, "{}", cluster.logs());
         assert_eq!(key(cluster, 1 - primary, "config")["slots"].as_object().map_or(0, |slots| slots.len()), 0);
         self.source = primary;
-
-        let of_node = |name: &str| std::fs::read_to_string(cluster.dir.join(format!("rows-{name}"))).unwrap();
-        let rows: String = cluster.nodes.iter().map(|node| of_node(&node.name)).collect();
-        let rows: Vec<&str> = rows.lines().collect();
-        let count = format!("SELECT count(*) FROM acknowledged WHERE id = ANY('{{{}}}')", rows.join(","));
-        assert_eq!(cluster.nodes[self.leader(primary)].sql(&count), Ok(rows.len().to_string()), "{}", cluster.logs());
+        self.writers.check(cluster, &cluster.nodes[self.leader(primary)]);
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_switch_survives_a_few_kills() {
-    let Some(mut trial) = Trial::new("switch-kills") else { return };
+    let mut trial = Trial::new("switch-kills");
     for (step, victim) in [(4, Victim::Host(0)), (5, Victim::Host(1)), (5, Victim::Dcs)] {
         trial.switch(step, victim);
     }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_switch_is_settled_when_a_cut_link_is_back() {
-    let Some(mut trial) = Trial::new("switch-link") else { return };
-    let steps = if std::env::var_os("PATRONI_TEST_FULL").is_some() { 0..STEPS.len() } else { 4..5 };
+    let mut trial = Trial::new("switch-link");
+    let steps = if crate::runner::is_full() { 0..STEPS.len() } else { 4..5 };
     steps.for_each(|step| trial.cut_at(step));
 }
 
 fn at_every_step(test: &str, victims: &[Victim]) {
-    let Some(mut trial) = std::env::var_os("PATRONI_TEST_FULL").and_then(|_| Trial::new(test)) else { return };
+    let mut trial = Trial::new(test);
     for victim in victims {
         (0..STEPS.len()).for_each(|step| trial.switch(step, *victim));
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full)]
 fn the_leader_of_the_source_is_killed_at_every_step() {
     at_every_step("switch-source", &[Victim::Agent(0), Victim::Host(0)]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full)]
 fn the_leader_of_the_target_is_killed_at_every_step() {
     at_every_step("switch-target", &[Victim::Agent(1), Victim::Host(1)]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Full)]
 fn the_dcs_is_killed_at_every_step_of_a_switch() {
     at_every_step("switch-dcs", &[Victim::Dcs]);
 }

@@ -2,10 +2,10 @@
 
 use super::versions::Versions;
 use super::{fails_with, postmasters, record, succeeds, wait_in_service};
-use crate::harness::process::give_to_postgres;
-use crate::harness::{Cluster, shell};
-use crate::ui::browser::Browser;
-use crate::ui::page;
+use crate::cluster::harness::{Cluster, shell};
+use crate::cluster::ui::browser::Browser;
+use crate::cluster::ui::page;
+use crate::common::process::give_to_postgres;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,9 +18,10 @@ fn switch_over(cluster: &Cluster, from: usize, to: usize) {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(TwoMajors)]
 fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
-    let Some((mut cluster, mut versions)) = Versions::install("upgrade") else { return };
+    let (mut cluster, mut versions) = Versions::install("upgrade");
     versions.fill(&mut cluster, 3, |cluster, _| {
         json!({"restapi": {"authentication": {"username": "u", "password": "p"}},
             "bootstrap": {"dcs": {"synchronous_mode": "quorum", "slots": {"permanent": {"type": "physical"}}}},
@@ -32,7 +33,7 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     primary.sql("CREATE EXTENSION pg_buffercache VERSION '1.2'").unwrap();
     // The switchover has emptied the unlogged table.
     primary.sql("INSERT INTO scratch VALUES (1)").unwrap();
-    let is_full = std::env::var_os("PATRONI_TEST_FULL").is_some();
+    let is_full = crate::runner::is_full();
     if is_full {
         primary.sql("CREATE TABLE large (id int, filler char(700)) WITH (fillfactor = 10)").unwrap();
         primary.sql("INSERT INTO large SELECT n, '' FROM generate_series(1, 140000) n").unwrap();
@@ -72,10 +73,10 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     let since_start = log.split_once("Running pg_upgrade").unwrap().1;
     assert!(!since_start.contains("to ''"), "{since_start}");
     assert!(succeeds(&cluster, &["explain"]).contains("waiting for patronictl upgrade --finish"));
-    if let Some(mut browser) = Browser::start() {
-        browser.open(&page(primary));
-        browser.see(".group", "waiting for patronictl upgrade --finish");
-    }
+    let mut browser = Browser::start();
+    browser.open(&page(primary));
+    browser.see(".group", "waiting for patronictl upgrade --finish");
+    drop(browser);
     let (_, findings) = cluster.ctl(&["doctor"]);
     assert!(findings.contains("for a rollback, and cannot take over") && findings.contains(" 0 unknown"), "{findings}");
     fails_with(&cluster, &["operation", "--abort"], &["--finish or --rollback"]);
@@ -94,21 +95,14 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     versions.check_whole(&cluster, &versions.to);
 }
 
-/// A tmpfs, if this test may mount one.
+/// A tmpfs.
 struct Mount(PathBuf);
 
 impl Mount {
     fn at(place: PathBuf) -> Self {
         std::fs::create_dir_all(&place).unwrap();
-        if !Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "mode=700", "tmpfs"])
-            .arg(&place)
-            .status()
-            .unwrap()
-            .success()
-        {
-            eprintln!("skipped: the data directory is not a mount point");
-        }
+        let mut mount = Command::new("mount");
+        assert!(mount.args(["-t", "tmpfs", "-o", "mode=700", "tmpfs"]).arg(&place).status().unwrap().success());
         give_to_postgres(place.parent().unwrap());
         Self(place)
     }
@@ -120,9 +114,10 @@ impl Drop for Mount {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(TwoMajors, Mounts)]
 fn a_rollback_returns_to_the_kept_standby_in_debians_layout_and_on_a_mount_point() {
-    let Some((mut cluster, mut versions)) = Versions::install("rollback") else { return };
+    let (mut cluster, mut versions) = Versions::install("rollback");
     let _mounts = [0, 1].map(|number| Mount::at(cluster.dir.join(format!("data/postgres-{number}"))));
     versions.fill(&mut cluster, 3, |cluster, number| {
         let (etc, wal) = (cluster.dir.join(format!("etc-{number}")), cluster.dir.join(format!("wal-{number}")));
@@ -154,9 +149,10 @@ fn a_rollback_returns_to_the_kept_standby_in_debians_layout_and_on_a_mount_point
     assert_eq!(cluster.nodes[2].sql("SELECT count(*), pg_is_in_recovery() FROM acknowledged").unwrap(), "0|f");
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(TwoMajors)]
 fn obstacles_are_reported_and_failures_return_to_the_old_version() {
-    let Some((mut cluster, mut versions)) = Versions::install("obstacles") else { return };
+    let (mut cluster, mut versions) = Versions::install("obstacles");
     let parameters = json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"max_prepared_transactions": 2}}}}});
     versions.fill(&mut cluster, 2, |_, _| parameters.clone());
     let (primary, before) = (&cluster.nodes[0], postmasters(&cluster));

@@ -1,8 +1,8 @@
-//! A cluster with two major versions installed: `PATRONI_TEST_UPGRADE_FROM` and `PATRONI_TEST_UPGRADE_TO` name their
-//! binary directories.
+//! A cluster with two major versions installed.
 
-use crate::harness::process::{self, give_to_postgres};
-use crate::harness::{Cluster, Node, NodeOptions, as_postgres};
+use crate::cluster::harness::{Cluster, Node, NodeOptions, as_postgres};
+use crate::common::installed;
+use crate::common::process::{self, give_to_postgres};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -25,22 +25,12 @@ pub struct Versions {
     digest: String,
 }
 
-fn major(bin: &Path) -> String {
-    let mut command = as_postgres(bin.join("postgres").to_str().unwrap());
-    command.arg("--version");
-    process::run(command).1.split_once(") ").unwrap().1.chars().take_while(char::is_ascii_digit).collect()
-}
-
 impl Versions {
     /// Links the binaries into the cluster's directory, in a layout like Debian's. Tests can replace single links.
-    pub fn install(test: &str) -> Option<(Cluster, Self)> {
-        let given =
-            ["FROM", "TO"].map(|end| std::env::var_os(format!("PATRONI_TEST_UPGRADE_{end}")).map(PathBuf::from));
-        let [Some(from), Some(to)] = given else {
-            eprintln!("skipped: set PATRONI_TEST_UPGRADE_FROM and PATRONI_TEST_UPGRADE_TO to binary directories");
-            return None;
-        };
-        let cluster = Cluster::new(test)?;
+    pub fn install(test: &str) -> (Cluster, Self) {
+        let (from, to) = installed::upgrade_versions().expect("this test lacks #[needs(TwoMajors)]");
+        let cluster = Cluster::new(test);
+        let major = |bin: &Path| installed::major_of(bin).to_string();
         let versions = Self { from: major(&from), to: major(&to), digest: String::new() };
         for (real, major) in [(from, &versions.from), (to, &versions.to)] {
             std::fs::create_dir_all(Self::bin(&cluster, major)).unwrap();
@@ -49,7 +39,7 @@ impl Versions {
                     .unwrap();
             }
         }
-        Some((cluster, versions))
+        (cluster, versions)
     }
 
     pub fn bin(cluster: &Cluster, major: &str) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Headless Chromium, driven over its DevTools pipe. It can resolve no host but 127.0.0.1.
 
-use crate::harness::process::{deadline, missing, without};
+use crate::common::process::deadline;
 use base64::Engine as _;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -27,11 +27,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    pub fn start() -> Option<Self> {
-        if let Some(program) = missing(&["chromium"]) {
-            without(program);
-            return None;
-        }
+    pub fn start() -> Self {
         let profile = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", START]).arg(profile.path()).process_group(0);
@@ -50,7 +46,7 @@ impl Browser {
         browser.call("Runtime.enable", json!({}));
         browser.call("Log.enable", json!({}));
         browser.screen(1280, "light");
-        Some(browser)
+        browser
     }
 
     /// The result of a command; null if it failed, as it does during a navigation.

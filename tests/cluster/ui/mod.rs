@@ -11,9 +11,9 @@ pub fn page(node: &Node) -> String {
 }
 
 /// Members with these settings and a login. The first is the leader.
-fn start(test: &str, members: &[Value]) -> Option<(Cluster, Browser)> {
-    let browser = Browser::start()?;
-    let mut cluster = Cluster::new(test)?;
+fn start(test: &str, members: &[Value]) -> (Cluster, Browser) {
+    let browser = Browser::start();
+    let mut cluster = Cluster::new(test);
     let common = json!({
         "restapi": {"authentication": {"username": "admin", "password": "pä:ss"}},
         "postgresql": {"parameters": {"fsync": "on"}, "basebackup": {"checkpoint": "fast"}},
@@ -22,17 +22,17 @@ fn start(test: &str, members: &[Value]) -> Option<(Cluster, Browser)> {
         cluster.add(NodeOptions::new(number).with(common.clone()).with(config.clone()));
         cluster.wait_leader(40);
     }
-    Some((cluster, browser))
+    (cluster, browser)
 }
 
-#[test]
+#[apply(system_test)]
 fn the_page_follows_a_failover_away_from_its_own_member() {
     let members = [
         json!({"tags": {"site": "berlin"}, "bootstrap": {"dcs": {"synchronous_mode": true}}}),
         json!({"tags": {"site": "berlin"}}),
         json!({"tags": {"site": "paris", "nosync": true}, "postgresql": {"recovery_conf": {"recovery_min_apply_delay": "1h"}}}),
     ];
-    let Some((mut cluster, mut browser)) = start("ui-failover", &members) else { return };
+    let (mut cluster, mut browser) = start("ui-failover", &members);
     cluster.wait_streaming(2, 60);
     browser.open(&page(&cluster.nodes[0]));
     browser.see(".member.leader", "postgres-0");
@@ -56,7 +56,7 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     browser.see("#alerts", "postgres-0 stopped responding");
     browser.see(".member.leader", "postgres-1");
     // On etcd v2 the failover waits for the keys to expire, and only the member's slot is left.
-    browser.see(".member.down", if crate::harness::is_version_2() { "postgres_0" } else { "postgres-0" });
+    browser.see(".member.down", if crate::cluster::harness::is_version_2() { "postgres_0" } else { "postgres-0" });
     browser.see(".incident", "postgres-1 took over.");
     browser.see(".incident", "postgres-2 did not win: it is not in the sync key");
     browser.check_layout("ui", "dark");
@@ -83,13 +83,14 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     assert_eq!(browser.errors, [""; 0]);
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Etcd3)]
 fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
-    let Some((cluster, mut browser)) = start("ui-many", &[json!({}), json!({})]) else { return };
+    let (cluster, mut browser) = start("ui-many", &[json!({}), json!({})]);
     cluster.wait_streaming(1, 60);
     let member = json!({"role": "replica", "state": "running", "timeline": 1, "tags": {"nostream": true}}).to_string();
-    if !(2..30).all(|number| cluster.store.put(&format!("/service/{}/members/m{number}", cluster.scope), &member)) {
-        return eprintln!("skipped: this test needs etcd v3");
+    for number in 2..30 {
+        assert!(cluster.store.put(&format!("/service/{}/members/m{number}", cluster.scope), &member));
     }
     browser.open(&page(&cluster.nodes[1]));
     browser.wait("document.querySelectorAll('.many tbody tr').length === 30");
@@ -101,10 +102,10 @@ fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
     assert_eq!(browser.errors, [""; 0]);
 }
 
-#[test]
+#[apply(system_test)]
 fn each_site_has_a_tile_for_its_loss() {
     let members = ["east", "east", "west"].map(|site| json!({"site": site}));
-    let Some((cluster, mut browser)) = start("ui-sites", &members) else { return };
+    let (cluster, mut browser) = start("ui-sites", &members);
     cluster.wait_streaming(2, 60);
     browser.open(&page(&cluster.nodes[0]));
     browser.see(".tiles.sites", "If site west were lost now");
@@ -122,12 +123,12 @@ fn act(browser: &mut Browser, button: &str, sentence: &str, result: &str) {
     browser.see("#result", result);
 }
 
-#[test]
+#[apply(system_test)]
 fn actions_need_the_login_and_names_stay_text() {
     // On Kubernetes, the member name is the pod name.
-    let name = if crate::harness::is_kubernetes() { "postgres-1" } else { "<img src=x onerror=alert(1)>\"&'" };
+    let name = if crate::cluster::harness::is_kubernetes() { "postgres-1" } else { "<img src=x onerror=alert(1)>\"&'" };
     let marked = json!({"name": name, "tags": {"site": "</script><b>bold</b>"}});
-    let Some((mut cluster, mut browser)) = start("ui-actions", &[json!({}), marked]) else { return };
+    let (mut cluster, mut browser) = start("ui-actions", &[json!({}), marked]);
     cluster.nodes[1].name = name.to_owned();
     browser.open(&page(&cluster.nodes[0]));
     browser.see(".member", "Streaming from postgres-0");

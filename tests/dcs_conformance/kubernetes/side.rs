@@ -1,7 +1,7 @@
 //! The objects that hold no cluster state: the leader's EndpointSlice, Events, and the node's zone.
 
-use super::{INNER, KubernetesBench, ask, has_run_elsewhere, in_runtime, order};
-use crate::bench::{BUDGET, Bench};
+use super::{KubernetesBench, ask, on_api_server, order};
+use crate::dcs_conformance::bench::{BUDGET, Bench};
 use patroni::clock::Clock;
 use patroni::config::{Settings, Store};
 use patroni::dcs::{Dcs, DcsError, StoreEvent};
@@ -16,14 +16,8 @@ const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Long enough for the background tasks to do what they must not.
 const SETTLE: Duration = Duration::from_millis(500);
 
-fn on_mock(name: &str, test: impl AsyncFnOnce(KubernetesBench)) {
-    if has_run_elsewhere(&format!("side::{name}")) {
-        return;
-    }
-    if std::env::var_os(INNER).is_none() {
-        return println!("skipped: this test needs the mock API server, but KUBECONFIG is set");
-    }
-    in_runtime(async { test(KubernetesBench::new(true).await).await });
+fn on_mock(test: impl AsyncFnOnce(KubernetesBench)) {
+    on_api_server(async { test(KubernetesBench::new(true).await).await });
 }
 
 async fn until<T: PartialEq + std::fmt::Debug>(expected: T, read: impl AsyncFn() -> T) {
@@ -92,9 +86,10 @@ async fn until_held() {
     until(b"1".to_vec(), async || order("held").await).await;
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn the_slice_follows_the_lock() {
-    on_mock("the_slice_follows_the_lock", async |bench| {
+    on_mock(async |bench| {
         for (name, address) in [("a", "10.0.0.1"), ("b", "10.0.0.2")] {
             let dcs = bench.member(name, true).await;
             lead(&*dcs).await;
@@ -110,9 +105,10 @@ fn the_slice_follows_the_lock() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn the_leader_restores_a_deleted_slice_and_a_deposed_one_does_not() {
-    on_mock("the_leader_restores_a_deleted_slice_and_a_deposed_one_does_not", async |bench| {
+    on_mock(async |bench| {
         let (a, b) = (bench.member("a", true).await, bench.member("b", true).await);
         lead(&*a).await;
         until("10.0.0.1".to_owned(), async || bench.routed().await).await;
@@ -128,9 +124,10 @@ fn the_leader_restores_a_deleted_slice_and_a_deposed_one_does_not() {
 }
 
 /// The slice has the address of `b` from its first tenure when `b` returns, and must be rewritten nevertheless.
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_late_write_of_a_deposed_leader_is_refused() {
-    on_mock("a_late_write_of_a_deposed_leader_is_refused", async |bench| {
+    on_mock(async |bench| {
         let (a, b) = (bench.member("a", true).await, bench.member("b", true).await);
         lead(&*b).await;
         until("10.0.0.2".to_owned(), async || bench.routed().await).await;
@@ -149,9 +146,10 @@ fn a_late_write_of_a_deposed_leader_is_refused() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_leader_without_the_option_returns_to_the_endpoints() {
-    on_mock("a_leader_without_the_option_returns_to_the_endpoints", async |bench| {
+    on_mock(async |bench| {
         let (a, b) = (bench.member("a", true).await, bench.member("b", false).await);
         lead(&*a).await;
         until(false, async || a.renew_leader(BUDGET).await.is_err() || bench.is_mirrored().await).await;
@@ -162,9 +160,10 @@ fn a_leader_without_the_option_returns_to_the_endpoints() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn endpoints_stay_mirrored_while_the_slice_is_forbidden() {
-    on_mock("endpoints_stay_mirrored_while_the_slice_is_forbidden", async |bench| {
+    on_mock(async |bench| {
         order("forbid/endpointslices").await;
         let a = bench.member("a", true).await;
         lead(&*a).await;
@@ -174,9 +173,10 @@ fn endpoints_stay_mirrored_while_the_slice_is_forbidden() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn hung_writes_of_the_slice_and_of_events_do_not_delay_the_lock() {
-    on_mock("hung_writes_of_the_slice_and_of_events_do_not_delay_the_lock", async |bench| {
+    on_mock(async |bench| {
         order("hold/POST/endpointslices").await;
         order("hold/POST/events").await;
         let a = bench.member("a", true).await;
@@ -190,9 +190,10 @@ fn hung_writes_of_the_slice_and_of_events_do_not_delay_the_lock() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn events_tell_why_the_leader_has_changed() {
-    on_mock("events_tell_why_the_leader_has_changed", async |bench| {
+    on_mock(async |bench| {
         let (a, b) = (bench.member("a", false).await, bench.member("b", false).await);
         let owner =
             json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "1", "controller": true});
@@ -215,9 +216,10 @@ fn events_tell_why_the_leader_has_changed() {
     });
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn a_missing_permission_for_events_is_logged_once() {
-    on_mock("a_missing_permission_for_events_is_logged_once", async |bench| {
+    on_mock(async |bench| {
         let log = tempfile::NamedTempFile::new().unwrap();
         let _logging =
             tracing::subscriber::set_default(tracing_subscriber::registry().with(Warnings(log.reopen().unwrap())));
@@ -247,9 +249,10 @@ impl<S: tracing::Subscriber> tracing_subscriber::Layer<S> for Warnings {
     }
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(KubernetesMock)]
 fn the_site_is_a_label_of_the_pod_or_its_node() {
-    on_mock("the_site_is_a_label_of_the_pod_or_its_node", async |bench| {
+    on_mock(async |bench| {
         bench.put(&format!("/service/{SCOPE}/members/a"), "{}").await;
         bench.change("PATCH", "pods/a", json!({"spec": {"nodeName": "n1"}})).await;
         let mut settings = bench.with_keys("a", &json!({"site_label": "zone"}));

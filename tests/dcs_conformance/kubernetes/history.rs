@@ -1,7 +1,7 @@
 //! The history shares the 256 KiB of one object's annotations with the configuration.
 
-use super::{KubernetesBench, has_run_elsewhere, in_runtime};
-use crate::bench::{BUDGET, Bench};
+use super::{KubernetesBench, on_api_server};
+use crate::dcs_conformance::bench::{BUDGET, Bench};
 use patroni::cluster::{History, HistoryLine};
 use patroni::types::{Lsn, Timeline};
 use serde_json::json;
@@ -18,12 +18,9 @@ fn history(lines: u32) -> History {
     History { lines: (1..=lines).map(line).collect() }
 }
 
-#[test]
+#[apply(system_test)]
 fn a_long_history_leaves_room_for_the_configuration() {
-    if has_run_elsewhere("history::a_long_history_leaves_room_for_the_configuration") {
-        return;
-    }
-    in_runtime(async {
+    on_api_server(async {
         let bench = KubernetesBench::new(false).await;
         bench.make_namespace("long").await;
         let ctl = bench.without_session("long");

@@ -1,15 +1,9 @@
-//! Finding programs, starting them as the right user, and killing them.
+//! Starting programs as the right user, and killing them.
 
-#[path = "../../common/ports.rs"]
-mod ports;
-#[path = "../../common/signal.rs"]
-mod signal;
-#[path = "../../common/skip.rs"]
-pub mod skip;
-
-pub use ports::free_ports;
-pub use signal::kill;
-pub use skip::without;
+pub use super::installed::pg_bin;
+pub use super::ports::free_ports;
+pub use super::signal::kill;
+use super::signal::{kill_all, runs};
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -26,17 +20,9 @@ impl Program {
     pub fn start(mut command: Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
+        own_session(&mut command);
         let program = format!("{command:?}");
-        let child = loop {
-            match command.spawn() {
-                // Another thread forked while the binary was being copied and has not called exec yet.
-                Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => {
-                    std::thread::sleep(Duration::from_millis(5));
-                }
-                result => break result.unwrap_or_else(|e| panic!("{program}: {e}")),
-            }
-        };
-        Self { child }
+        Self { child: command.spawn().unwrap_or_else(|e| panic!("{program}: {e}")) }
     }
 
     pub fn pid(&self) -> u32 {
@@ -62,8 +48,22 @@ impl Drop for Program {
     }
 }
 
+/// Linux divides CPU time among sessions (autogroups), and each process of PostgreSQL has its own. In the session of the
+/// test runner, all agents and DCS servers together would get as much as one backend, and miss their deadlines.
+#[allow(unsafe_code, reason = "no safe interface starts a session")]
+fn own_session(command: &mut Command) {
+    let prepare = || {
+        rustix::process::setsid()?;
+        // Ctrl-C does not reach another session, so the process ends with the thread that started it.
+        Ok(rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?)
+    };
+    // SAFETY: the closure makes two system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(prepare) };
+}
+
 /// Runs a program to completion. Returns the exit code and the combined output.
 pub fn run(mut command: Command) -> (i32, String) {
+    own_session(&mut command);
     let program = format!("{command:?}");
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|e| panic!("{program}: {e}"));
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -71,7 +71,7 @@ pub fn run(mut command: Command) -> (i32, String) {
 }
 
 /// The user and group `postgres`, when we are root.
-fn postgres_ids() -> Option<(u32, u32)> {
+pub fn postgres_ids() -> Option<(u32, u32)> {
     if !rustix::process::geteuid().is_root() {
         return None;
     }
@@ -103,47 +103,12 @@ pub fn use_kubeconfig(file: &Path) {
     *KUBECONFIG.lock().unwrap() = Some(file.to_owned());
 }
 
-/// Whether PID namespaces can be created. Prints a message if not.
-pub fn can_make_containers() -> bool {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: PID namespaces require root");
-        return false;
-    }
-    let made = Command::new("unshare").args(["--pid", "--ipc", "--fork", "--mount-proc", "true"]).status();
-    let can = made.is_ok_and(|status| status.success());
-    if !can {
-        eprintln!("skipped: PID namespaces are not permitted here");
-    }
-    can
-}
-
 /// Makes the PostgreSQL user the owner of a directory tree.
 pub fn give_to_postgres(dir: &Path) {
     if let Some((uid, gid)) = postgres_ids() {
         let status = Command::new("chown").arg("-R").arg(format!("{uid}:{gid}")).arg(dir).status().unwrap();
         assert!(status.success());
     }
-}
-
-/// The binary directory of the newest PostgreSQL.
-pub fn pg_bin() -> PathBuf {
-    let mut found: Vec<(u32, PathBuf)> = std::fs::read_dir("/usr/lib/postgresql")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|e| Some((e.file_name().to_str()?.parse().ok()?, e.path().join("bin"))))
-        .filter(|(_, bin)| bin.join("initdb").exists())
-        .collect();
-    found.sort();
-    let wanted = std::env::var("PATRONI_TEST_PG_BIN").map(PathBuf::from).ok();
-    wanted.or_else(|| found.pop().map(|(_, bin)| bin)).expect("PostgreSQL is installed (scripts/install-deps)")
-}
-
-/// The first of these programs that is not in PATH.
-pub fn missing<'a>(programs: &[&'a str]) -> Option<&'a str> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let there = |name: &str| std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
-    programs.iter().find(|name| !there(name)).copied()
 }
 
 /// Tests specify timeouts for an idle machine. The deadline adds a margin for a busy one.
@@ -158,8 +123,23 @@ pub fn kill_everything_below(dir: &Path) {
         if found.is_empty() {
             return;
         }
-        found.into_iter().for_each(|pid| kill("KILL", pid));
-        std::thread::sleep(Duration::from_millis(100));
+        stop_servers(&found);
+        kill_all("KILL", &found);
+    }
+}
+
+/// Unlike SIGKILL, an immediate shutdown removes the server's shared memory.
+fn stop_servers(pids: &[u32]) {
+    let is_postmaster = |pid: &u32| {
+        let file = std::fs::read_to_string(format!("/proc/{pid}/cwd/postmaster.pid")).unwrap_or_default();
+        file.lines().next() == Some(&pid.to_string())
+    };
+    let postmasters: Vec<u32> = pids.iter().copied().filter(is_postmaster).collect();
+    kill_all("CONT", pids);
+    kill_all("QUIT", &postmasters);
+    let end = Instant::now() + Duration::from_secs(2);
+    while postmasters.iter().any(|pid| runs(*pid)) && Instant::now() < end {
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 

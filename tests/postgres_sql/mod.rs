@@ -1,15 +1,12 @@
 //! The agent's SQL against a real PostgreSQL server, and its behaviour when the server does not respond.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 mod hidden_cases;
-mod node;
+pub mod node;
 mod slot_cases;
-#[path = "../common/settings.rs"]
-mod test_settings;
 mod tls_cases;
 
-use node::{Node, as_postgres, bin_dir};
+use crate::common::installed::pg_bin;
+use node::{Node, as_postgres};
 use patroni::cluster::{NodeStatus, Readiness, SlotPlan, SlotReport, StopMode, WantedSlot};
 use patroni::config::settings::{Bootstrap, CustomMethod};
 use patroni::postgres::configuration::guc;
@@ -85,9 +82,9 @@ async fn sync_slots(server: &Server, plan: &SlotPlan) -> SlotReport {
     patiently(async || reconcile::sync_slots(&server.slots, plan).await).await
 }
 
-#[test]
+#[apply(system_test)]
 fn status_of_primary_and_standby() {
-    as_postgres("status_of_primary_and_standby", async {
+    as_postgres(async {
         let primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         let standby = standby_of(&primary).await;
@@ -131,9 +128,9 @@ fn status_of_primary_and_standby() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn replication_connections() {
-    as_postgres("replication_connections", async {
+    as_postgres(async {
         let mut primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         assert_eq!(patiently(async || replication::own_timeline(&primary.server.instance).await).await, Timeline(1));
@@ -178,9 +175,9 @@ fn replication_connections() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn tls_modes() {
-    as_postgres("tls_modes", async {
+    as_postgres(async {
         let mut primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         primary.stop(Signal::INT);
@@ -236,9 +233,9 @@ fn tls_modes() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn readiness_of_a_server_that_does_not_take_clients() {
-    as_postgres("readiness_of_a_server_that_does_not_take_clients", async {
+    as_postgres(async {
         let mut node = Node::primary("primary").await;
         node.stop(Signal::INT);
         assert_eq!(readiness::readiness(&node.server.instance).await, Readiness::NoResponse);
@@ -251,9 +248,9 @@ fn readiness_of_a_server_that_does_not_take_clients() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_frozen_server_does_not_freeze_the_agent() {
-    as_postgres("a_frozen_server_does_not_freeze_the_agent", async {
+    as_postgres(async {
         let node = Node::primary("primary").await;
         status_of(&node.server).await;
         node.signal_all(Signal::STOP);
@@ -278,9 +275,9 @@ fn a_frozen_server_does_not_freeze_the_agent() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_restarted_server_is_reconnected_to() {
-    as_postgres("a_restarted_server_is_reconnected_to", async {
+    as_postgres(async {
         let mut node = Node::primary("primary").await;
         let before = status_of(&node.server).await.postmaster_start_time;
         node.stop(Signal::INT);
@@ -300,9 +297,9 @@ fn a_restarted_server_is_reconnected_to() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn physical_slots() {
-    as_postgres("physical_slots", async {
+    as_postgres(async {
         let node = Node::primary("primary").await;
         let server = &node.server;
         let plan = |names: &[(&str, Option<Lsn>)], drop_unknown| SlotPlan {
@@ -338,9 +335,9 @@ fn physical_slots() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn users_of_a_new_cluster() {
-    as_postgres("users_of_a_new_cluster", async {
+    as_postgres(async {
         let node = Node::primary("primary").await;
         users::set_superuser(&node.server.instance).await.unwrap();
         users::create_others(&node.server.instance).await.unwrap();
@@ -355,9 +352,9 @@ fn users_of_a_new_cluster() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_diverged_primary_is_rewound() {
-    as_postgres("a_diverged_primary_is_rewound", async {
+    as_postgres(async {
         let mut old = Node::primary("old").await;
         users::create_others(&old.server.instance).await.unwrap();
         // With this library, some session settings need a superuser, and the user that queries the leader is not one.
@@ -420,9 +417,9 @@ fn a_diverged_primary_is_rewound() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_copy_is_made_by_methods_in_order() {
-    as_postgres("a_copy_is_made_by_methods_in_order", async {
+    as_postgres(async {
         let primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();
         let copy = Node::new("copy");
@@ -450,9 +447,9 @@ fn a_copy_is_made_by_methods_in_order() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_new_cluster_is_bootstrapped() {
-    as_postgres("a_new_cluster_is_bootstrapped", async {
+    as_postgres(async {
         let mut node = Node::new("first");
         let mut settings = node::settings("first", &node.data(), node.port);
         let seen = node.dir.path().join("seen");
@@ -479,13 +476,12 @@ fn a_new_cluster_is_bootstrapped() {
         );
         assert!(!seen.contains("super-") && seen.contains("synchronous_commit=local"), "{seen}");
         assert!(seen.contains(".pgpass"), "{seen}");
-        assert!(bin_dir().is_some());
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_custom_method_makes_a_cluster() {
-    as_postgres("a_custom_method_makes_a_cluster", async {
+    as_postgres(async {
         let mut node = Node::new("first");
         let mut settings = node::settings("first", &node.data(), node.port);
         let socket_dir = node.dir.path().display().to_string();
@@ -494,7 +490,7 @@ fn a_custom_method_makes_a_cluster() {
         settings.postgresql.pg_hba = Some(node::HBA.lines().map(str::to_owned).collect());
         // A superuser without a password, as after a restore from a cluster with another one.
         let script = node.dir.path().join("method");
-        let initdb = bin_dir().unwrap().join("initdb");
+        let initdb = pg_bin().join("initdb");
         let text = format!(
             "echo \"$@\" > {0}.args; exec {1} -A scram-sha-256 --no-sync -U postgres --pwfile=/dev/stdin -D {2} <<EOF\nother\nEOF\n",
             script.display(),

@@ -1,15 +1,12 @@
 //! End-to-end tests of clusters on real PostgreSQL and a real DCS.
 //!
-//! Each test has its own directory, DCS and ports. The DCS is etcd unless `PATRONI_TEST_DCS` is `raft`, `consul` or
-//! `zookeeper`. If the tests run as root, all processes run as the user `postgres`.
-
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
+//! Each test has its own directory, DCS and ports. If the tests run as root, all processes run as the user `postgres`.
 
 mod adopt;
 mod bad_config;
 mod bootstrap;
 mod callbacks;
-mod citus;
+pub mod citus;
 mod clients;
 mod crash;
 mod custom_bootstrap;
@@ -17,13 +14,11 @@ mod etcd_login;
 mod failover_slots;
 mod failsafe;
 mod guard;
-mod harness;
+pub mod harness;
 mod histories;
 mod idle_api;
 mod incidents;
 mod insight;
-#[path = "../common/kube_api.rs"]
-mod kube_api;
 mod lost_store;
 mod maintenance;
 mod metrics;

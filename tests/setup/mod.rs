@@ -1,20 +1,16 @@
 //! `patroni --validate-config`, `--generate-sample-config`, `--generate-config`, `patroni_aws`, `patroni_barman` and
 //! `patroni_wale_restore` as processes.
 //!
-//! They are compared with Python Patroni if `PATRONI_PYTHON` names an interpreter that has it. Some tests need
-//! PostgreSQL.
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+//! They are compared with Python Patroni if it is installed.
 
 mod aws;
 mod barman;
 mod changes;
 mod mock;
 mod server;
-#[path = "../common/skip.rs"]
-mod skip;
 mod wale;
 
+use crate::common::installed::{self, pg_bin};
 use changes::CHANGES;
 use server::{Postgres, as_postgres};
 use std::io::{Read as _, Write as _};
@@ -24,14 +20,9 @@ use std::process::{Command, Output, Stdio};
 const OURS: &str = env!("CARGO_BIN_EXE_patroni");
 const GOOD: &str = include_str!("good.yml");
 
-/// Python's `patroni`. Prints a message if it is missing.
+/// Python's `patroni`, if it is installed.
 fn original() -> Option<PathBuf> {
-    let python = std::env::var_os("PATRONI_PYTHON").map(PathBuf::from);
-    let program = python.and_then(|python| Some(python.parent()?.join("patroni"))).filter(|program| program.exists());
-    if program.is_none() {
-        eprintln!("skipped: PATRONI_PYTHON does not name an interpreter that has Patroni");
-    }
-    program
+    Some(installed::python()?.join("patroni"))
 }
 
 /// A link to our binary under a companion's name, and Python's companion if it is installed.
@@ -50,10 +41,7 @@ fn logged(text: &str) -> Vec<String> {
 
 /// A world-readable directory.
 fn folder(name: &str) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("patroni-test-{name}-{}", std::process::id()));
-    std::fs::remove_dir_all(&folder).ok();
-    std::fs::create_dir_all(&folder).unwrap();
-    folder
+    crate::common::scratch::directory(name)
 }
 
 struct Ran {
@@ -80,24 +68,6 @@ fn one_answer_of_names(text: &str) -> String {
     text.replace("[Errno -3] Temporary failure in name resolution", "[Errno -2] Name or service not known")
 }
 
-/// The directory of PostgreSQL's binaries. Prints a message if it is missing.
-fn programs() -> Option<PathBuf> {
-    let given = std::env::var_os("PATRONI_TEST_PG_BIN").map(PathBuf::from);
-    let found = given.or_else(|| {
-        let output = Command::new("pg_config").arg("--bindir").output().ok()?;
-        let dir = PathBuf::from(String::from_utf8(output.stdout).ok()?.trim());
-        dir.join("initdb").exists().then_some(dir)
-    });
-    let found = found.or_else(|| {
-        let versions = std::fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-        versions.map(|version| version.path().join("bin")).filter(|dir| dir.join("initdb").exists()).max()
-    });
-    if found.is_none() {
-        skip::without("PostgreSQL");
-    }
-    found
-}
-
 /// Prints the output of Patroni's validator for each file.
 const ASK_ORIGINAL: &str = "
 import json, sys
@@ -120,9 +90,10 @@ fn without_place<'a>(line: &'a str, file: &Path) -> &'a str {
     line.split(&start).next().unwrap_or(line)
 }
 
-#[test]
+#[apply(system_test)]
+#[needs(Python)]
 fn messages_and_codes_are_those_of_the_original() {
-    let Some(theirs) = original() else { return };
+    let theirs = installed::python_bin().join("patroni");
     let folder = folder("validate");
     let mut files = Vec::new();
     for (number, (from, to)) in CHANGES.iter().enumerate() {
@@ -157,7 +128,7 @@ fn messages_and_codes_are_those_of_the_original() {
     assert!(wrong.is_empty(), "{}\n{} of {}", wrong.join("\n"), wrong.len(), CHANGES.len());
 }
 
-#[test]
+#[apply(system_test)]
 fn the_configuration_is_printed_as_the_original_prints_it() {
     let folder = folder("print");
     let file = folder.join("good.yml");
@@ -179,11 +150,11 @@ fn the_configuration_is_printed_as_the_original_prints_it() {
 /// `PATH` with PostgreSQL's binaries.
 fn bin_path() -> std::ffi::OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let all = programs().into_iter().chain(std::env::split_paths(&path));
+    let all = [pg_bin()].into_iter().chain(std::env::split_paths(&path));
     std::env::join_paths(all).unwrap()
 }
 
-#[test]
+#[apply(system_test)]
 fn a_taken_port_is_an_error_unless_it_is_ignored() {
     let folder = folder("port");
     let file = folder.join("taken.yml");
@@ -204,7 +175,7 @@ fn a_taken_port_is_an_error_unless_it_is_ignored() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-#[test]
+#[apply(system_test)]
 fn usage_has_the_codes_of_the_original() {
     let ours = |arguments: &[&str]| run(Command::new(OURS).args(arguments));
     assert_eq!(ours(&["--version"]).out, "patroni 4.1.5\n");
@@ -226,11 +197,8 @@ fn assert_same_settings(ours: &str, theirs: &str) {
     assert_eq!(ours.lines().filter(is_setting).collect::<Vec<_>>(), theirs);
 }
 
-#[test]
+#[apply(system_test)]
 fn the_sample_is_that_of_the_original() {
-    if programs().is_none() {
-        return;
-    }
     let sample = |program: &Path, path: &std::ffi::OsStr| {
         run(Command::new(program).arg("--generate-sample-config").env("PATH", path).env("PATRONI_SCOPE", "batman"))
     };
@@ -253,9 +221,9 @@ fn the_sample_is_that_of_the_original() {
     std::fs::remove_dir_all(&folder).unwrap();
 }
 
-#[test]
+#[apply(system_test)]
 fn the_configuration_of_a_running_server_is_that_of_the_original() {
-    let Some(postgres) = Postgres::start("generate") else { return };
+    let postgres = Postgres::start("generate");
     let ours = postgres.ours();
     let dsn = format!("host=127.0.0.1 port={} user=postgres dbname=postgres password=secret", postgres.port);
     let made = postgres.generate(&ours, &dsn);
@@ -294,7 +262,7 @@ fn the_configuration_of_a_running_server_is_that_of_the_original() {
     assert_eq!((refused.code, refused.err.as_str()), wanted);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_server_that_cannot_be_asked_is_named() {
     let of = |dsn: &str| run(Command::new(OURS).args(["--generate-config", "--dsn", dsn]).env("USER", "x"));
     let unreadable = of("foo");
@@ -311,7 +279,7 @@ fn a_server_that_cannot_be_asked_is_named() {
     assert_eq!(asked.err, "Please enter the user password:no password was given\n");
 }
 
-#[test]
+#[apply(system_test)]
 fn ctrl_c_at_the_password_leaves_a_terminal_that_shows_what_is_typed() {
     // The shell survives Ctrl-C and prints the terminal settings.
     let line =

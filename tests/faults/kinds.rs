@@ -1,9 +1,9 @@
 //! The faults: how each is injected, how long it lasts, and how it is repaired.
 
 use super::cluster::{Cluster, Disk, NODES};
-use super::harness::is_embedded;
 use super::net::Cut;
 use super::{disk, store};
+use crate::cluster::harness::store::is_embedded;
 use std::time::Duration;
 
 /// Longer than a lease.

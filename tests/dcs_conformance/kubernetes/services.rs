@@ -1,17 +1,14 @@
 //! How members that use Endpoints maintain the Kubernetes services.
 
-use super::{KubernetesBench, has_run_elsewhere, in_runtime};
-use crate::bench::{BUDGET, Bench, data};
+use super::{KubernetesBench, on_api_server};
+use crate::dcs_conformance::bench::{BUDGET, Bench, data};
 use patroni::clock::Clock;
 use patroni::config::Store;
 use serde_json::{Value, json};
 
-#[test]
+#[apply(system_test)]
 fn the_endpoints_lead_to_the_leader() {
-    if has_run_elsewhere("services::the_endpoints_lead_to_the_leader") {
-        return;
-    }
-    in_runtime(async {
+    on_api_server(async {
         let (bench, scope) = (KubernetesBench::new(true).await, "subsets");
         bench.make_namespace(scope).await;
         let ports = json!([{"name": "postgresql", "port": 6432, "protocol": "TCP"}]);
@@ -39,12 +36,9 @@ fn the_endpoints_lead_to_the_leader() {
     });
 }
 
-#[test]
+#[apply(system_test)]
 fn a_headless_service_keeps_the_endpoints_of_the_configuration() {
-    if has_run_elsewhere("services::a_headless_service_keeps_the_endpoints_of_the_configuration") {
-        return;
-    }
-    in_runtime(async {
+    on_api_server(async {
         for use_endpoints in [true, false] {
             let bench = KubernetesBench::new(use_endpoints).await;
             bench.make_namespace("kept").await;

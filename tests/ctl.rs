@@ -1,26 +1,16 @@
 //! `patronictl` as a process on a real etcd, compared with Python's results in `tests/ctl/plays.json`.
 //!
-//! If `PYTHON_PATRONICTL` is set, every eighth scenario is also run with Python's patronictl, which takes a second
+//! If Python Patroni is installed, every eighth scenario is also run with Python's patronictl, which takes a second
 //! each. `UPDATE_GOLDEN=1` runs all of them and rewrites the file.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-#[path = "ctl/groups.rs"]
 mod groups;
-#[path = "ctl/plays.rs"]
 mod plays;
-#[path = "cluster/harness/process.rs"]
-#[allow(dead_code, clippy::disallowed_methods, reason = "shared with the tests of clusters")]
-mod process;
-#[path = "ctl/query.rs"]
 mod query;
-#[path = "ctl/stage.rs"]
 mod stage;
-#[path = "ctl/terminal.rs"]
 mod terminal;
-#[path = "ctl/tls.rs"]
 mod tls;
 
+use crate::common::{installed, process};
 use serde_json::{Map, Value, json};
 use stage::{Play, Stage, play};
 use std::io::{BufRead as _, BufReader};
@@ -37,11 +27,9 @@ fn golden() -> Map<String, Value> {
     serde_json::from_str(&text).unwrap()
 }
 
-static GOLDEN: std::sync::Mutex<()> = std::sync::Mutex::new(());
-
 /// Runs the scenarios with our patronictl, and with Python's if it is available.
 fn compare(stage: &Stage, area: &str, plays: &[Play]) {
-    let original = std::env::var("PYTHON_PATRONICTL").ok();
+    let original = installed::python().map(|bin| bin.join("patronictl").display().to_string());
     let files = || {
         let dir = stage.dir.path();
         let write = |name: &str, text: &str| {
@@ -102,7 +90,8 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
         written.push(wanted);
     }
     if std::env::var_os("UPDATE_GOLDEN").is_some() && original.is_some() {
-        let _one_at_a_time = GOLDEN.lock().unwrap();
+        let one_at_a_time = std::fs::File::open(env!("CARGO_MANIFEST_DIR")).unwrap();
+        one_at_a_time.lock().unwrap();
         let mut all = golden();
         all.insert(area.to_owned(), json!(written));
         all.sort_keys();
@@ -128,45 +117,45 @@ fn shown(value: &Value) -> String {
     value.as_str().map_or_else(|| format!("{value:#}"), str::to_owned)
 }
 
-#[test]
+#[apply(system_test)]
 fn what_is_read_is_shown_as_the_original_does() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     compare(&stage, "reading", &plays::reading());
 }
 
-#[test]
+#[apply(system_test)]
 fn arguments_are_taken_as_the_original_does() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     compare(&stage, "arguments", &plays::arguments());
 }
 
-#[test]
+#[apply(system_test)]
 fn members_are_treated_as_the_original_does() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     compare(&stage, "members", &plays::members());
 }
 
-#[test]
+#[apply(system_test)]
 fn clusters_are_treated_as_the_original_does() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     compare(&stage, "cluster", &plays::cluster());
 }
 
-#[test]
+#[apply(system_test)]
 fn groups_of_citus_are_treated_as_the_original_does() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     compare(&stage, "groups", &groups::plays());
 }
 
-#[test]
+#[apply(system_test)]
 fn the_configuration_is_edited_as_the_original_does() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     compare(&stage, "editing", &plays::editing());
 }
 
-#[test]
+#[apply(system_test)]
 fn queries_give_the_rows_that_the_original_gives() {
-    let Some(mut stage) = Stage::set() else { return };
+    let mut stage = Stage::set();
     let server = query::Server::start();
     stage.pg_port = server.port;
     compare(&stage, "query", &query::plays());
@@ -174,9 +163,9 @@ fn queries_give_the_rows_that_the_original_gives() {
     query::watching(&stage, OURS);
 }
 
-#[test]
+#[apply(system_test)]
 fn a_list_is_repeated_until_ctrl_c() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     for options in ["-w 0.2", "--watch=0.2"] {
         let play = play(&format!("list batman -f tsv {options}"));
         stage.fill(&play);
@@ -193,9 +182,9 @@ fn a_list_is_repeated_until_ctrl_c() {
     assert_eq!(wrong["code"], 2, "{wrong}");
 }
 
-#[test]
+#[apply(system_test)]
 fn members_are_called_with_certificates_and_password() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     let dir = stage.dir.path();
     tls::certificate(dir, "ours");
     tls::certificate(dir, "foreign");
@@ -239,13 +228,13 @@ fn members_are_called_with_certificates_and_password() {
     assert_eq!(ask(port, "127.0.0.2", "pause batman", &[("PATRONI_CTL_INSECURE", "on")]), paused);
 }
 
-#[test]
+#[apply(system_test)]
 fn an_etcd_without_its_quorum_is_not_believed() {
     let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
     let ports = process::free_ports(4);
     let cluster = format!("one=http://127.0.0.1:{},two=http://127.0.0.1:{}", ports[1], ports[3]);
-    let Some(mut one) = stage::start_etcd(dir.path(), "one", ports[0], ports[1], &cluster) else { return };
-    let mut two = stage::start_etcd(dir.path(), "two", ports[2], ports[3], &cluster).unwrap();
+    let mut one = stage::start_etcd(dir.path(), "one", ports[0], ports[1], &cluster);
+    let mut two = stage::start_etcd(dir.path(), "two", ports[2], ports[3], &cluster);
     let control = |arguments: &[&str]| {
         let endpoint = format!("127.0.0.1:{}", ports[0]);
         let output =
@@ -273,7 +262,7 @@ fn an_etcd_without_its_quorum_is_not_believed() {
     assert!(String::from_utf8_lossy(&after.stderr).contains("Error: Etcd is not responding properly"), "{after:?}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_doctor_that_cannot_start_reports_unknown() {
     let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
     let file = dir.path().join("patroni.yml");
@@ -292,7 +281,7 @@ fn a_doctor_that_cannot_start_reports_unknown() {
     assert!(report["checks"][0]["text"].as_str().is_some_and(|reason| text.contains(reason)), "{text}");
 }
 
-#[test]
+#[apply(system_test)]
 fn help_and_shell_completion_are_complete() {
     let run = |arguments: &[&str]| {
         let output = Command::new(OURS).args(arguments).output().unwrap();
@@ -339,9 +328,9 @@ fn help_and_shell_completion_are_complete() {
     assert!(bash.is_ok_and(|s| s.success()), "the script is one of bash");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     let change = play("edit-config batman -s ttl=20");
     let mut session = Session::start(&stage, OURS, &change.clone().env("PAGER", "cat"));
     session.until("Apply these changes? [y/N]: ", 1).types("y\r");
@@ -381,9 +370,9 @@ fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
     assert!(shown.starts_with("+ Cluster: batman"), "{shown:?}");
 }
 
-#[test]
+#[apply(system_test)]
 fn a_password_is_not_shown() {
-    let Some(stage) = Stage::set() else { return };
+    let stage = Stage::set();
     let mut session = Session::start(&stage, OURS, &play("query nosuch --password -c 'select 1'"));
     session.until("Password: ", 1).types("hush\r");
     let (code, shown) = session.end();

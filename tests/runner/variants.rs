@@ -1,0 +1,103 @@
+//! The parameters of a test: its DCS and its version of PostgreSQL.
+
+use super::Need;
+use crate::common::installed::variable;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dcs {
+    Consul,
+    Etcd2,
+    Etcd3,
+    /// A mock API server.
+    Kubernetes,
+    /// The embedded store.
+    Raft,
+    ZooKeeper,
+}
+
+impl Dcs {
+    pub const ALL: [Self; 6] = [Self::Consul, Self::Etcd2, Self::Etcd3, Self::Kubernetes, Self::Raft, Self::ZooKeeper];
+
+    /// The name of its section in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Consul => "consul",
+            Self::Etcd2 => "etcd",
+            Self::Etcd3 => "etcd3",
+            Self::Kubernetes => "kubernetes",
+            Self::Raft => "raft",
+            Self::ZooKeeper => "zookeeper",
+        }
+    }
+
+    /// The DCS that `PATRONI_TEST_DCS` selects for all tests.
+    fn selected() -> Option<Self> {
+        let name = std::env::var("PATRONI_TEST_DCS").ok().filter(|name| !name.is_empty())?;
+        let found = Self::ALL.into_iter().find(|dcs| dcs.name() == name);
+        Some(found.unwrap_or_else(|| panic!("PATRONI_TEST_DCS={name}: use one of {:?}", Self::ALL.map(Self::name))))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Parameters {
+    pub dcs: Dcs,
+    /// The major version of PostgreSQL. `None` stands for `PATRONI_TEST_PG_BIN`, or else the newest installed version.
+    pub major: Option<u32>,
+    /// Whether the test also checks the accuracy of measured times, which holds only on an idle machine.
+    pub is_timed: bool,
+}
+
+impl Parameters {
+    pub fn of(variant: Option<Variant>) -> Self {
+        let usual = Self { dcs: Dcs::selected().unwrap_or(Dcs::Etcd3), major: None, is_timed: false };
+        match variant {
+            None => usual,
+            Some(Variant::Consul) => Self { dcs: Dcs::Consul, ..usual },
+            Some(Variant::Etcd2) => Self { dcs: Dcs::Etcd2, ..usual },
+            Some(Variant::Kubernetes) => Self { dcs: Dcs::Kubernetes, ..usual },
+            Some(Variant::Raft) => Self { dcs: Dcs::Raft, ..usual },
+            Some(Variant::ZooKeeper) => Self { dcs: Dcs::ZooKeeper, ..usual },
+            Some(Variant::Postgres18) => Self { major: Some(18), ..usual },
+            Some(Variant::Timed) => Self { is_timed: true, ..usual },
+        }
+    }
+}
+
+/// A further run of a test, with one parameter changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Variant {
+    Consul,
+    Etcd2,
+    Kubernetes,
+    Raft,
+    ZooKeeper,
+    Postgres18,
+    Timed,
+}
+
+impl Variant {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Postgres18 => "pg18",
+            Self::Timed => "timed",
+            _ => Parameters::of(Some(self)).dcs.name(),
+        }
+    }
+
+    pub fn need(self) -> Option<Need> {
+        match self {
+            Self::Postgres18 => Some(Need::Postgres18),
+            Self::Timed => Some(Need::Full),
+            _ => None,
+        }
+    }
+
+    /// A run that selects a DCS or a version for all tests has no variants of them.
+    pub fn is_wanted(self) -> bool {
+        match self {
+            Self::Timed => true,
+            Self::Postgres18 => Dcs::selected().is_none() && variable("PATRONI_TEST_PG_BIN").is_none(),
+            _ => Dcs::selected().is_none(),
+        }
+    }
+}
