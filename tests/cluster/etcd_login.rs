@@ -7,14 +7,16 @@ use serde_json::json;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// The defaults are too short on a busy machine. The dial timeout of 2 s includes the login, for which etcd runs bcrypt.
+const TIMEOUTS: &str = "--dial-timeout=60s --command-timeout=60s";
+
 /// etcdctl, as root with this password.
 fn etcdctl(cluster: &Cluster, password: Option<&str>, arguments: &[&str]) {
     let mut command = Command::new("etcdctl");
     command
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints=http://127.0.0.1:{}", cluster.store.etcd_port()))
-        // The default of 5 s is too short on a busy machine.
-        .arg("--command-timeout=60s")
+        .args(TIMEOUTS.split(' '))
         .args(arguments);
     if let Some(password) = password {
         command.arg("--user").arg(format!("root:{password}"));
@@ -50,7 +52,7 @@ fn a_password_is_changed_without_a_restart_or_a_demotion() {
     etcdctl(&cluster, Some("first"), &["user", "add", "other:pass"]);
     etcdctl(&cluster, Some("first"), &["user", "grant-role", "other", "root"]);
     let change = format!(
-        "echo second | etcdctl --endpoints=http://127.0.0.1:{} --user root:first user passwd root --interactive=false",
+        "echo second | etcdctl {TIMEOUTS} --endpoints=http://127.0.0.1:{} --user root:first user passwd root --interactive=false",
         cluster.store.etcd_port()
     );
     let (code, text) = super::harness::shell(&cluster.dir, &change);
@@ -68,7 +70,7 @@ fn a_password_is_changed_without_a_restart_or_a_demotion() {
     assert_eq!(reply.code, 202, "{}", reply.body);
     cluster.wait("the other user", 15, || taken() == 2);
     let change = format!(
-        "echo third | etcdctl --endpoints=http://127.0.0.1:{} --user root:second user passwd root --interactive=false",
+        "echo third | etcdctl {TIMEOUTS} --endpoints=http://127.0.0.1:{} --user root:second user passwd root --interactive=false",
         cluster.store.etcd_port()
     );
     assert_eq!(super::harness::shell(&cluster.dir, &change).0, 0);

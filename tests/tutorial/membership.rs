@@ -14,7 +14,7 @@ impl Lab {
     fn ok(&mut self, host: &str, command: &str) -> String {
         self.power_on(host);
         let (succeeded, output) = self.run(host, "root", command);
-        print!("{host}# {command}\n{output}");
+        eprint!("{host}# {command}\n{output}");
         assert!(succeeded, "{host}: {command}\n{output}{}", self.logs());
         output
     }
@@ -22,7 +22,7 @@ impl Lab {
     fn refused(&mut self, host: &str, command: &str, reason: &str) {
         self.power_on(host);
         let (succeeded, output) = self.run(host, "root", command);
-        print!("{host}# {command}\n{output}");
+        eprint!("{host}# {command}\n{output}");
         assert!(!succeeded && output.contains(reason), "{host}: {command}\nexpected '{reason}':\n{output}");
     }
 
@@ -71,7 +71,7 @@ impl Lab {
             "patronictl doctor >/tmp/doctor || true; cat /tmp/doctor; grep -q '^OK .*certificate' /tmp/doctor
             ! grep -E '^(WARNING|CRITICAL|UNKNOWN) ' /tmp/doctor | grep -vE '{own}'"
         );
-        print!("{}", self.until(host, &script));
+        eprint!("{}", self.until(host, &script));
     }
 }
 
@@ -169,6 +169,7 @@ fn rotate_everything(lab: &mut Lab) {
 
 #[apply(system_test)]
 #[needs(Hosts)]
+#[real_time]
 fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_load() {
     let mut lab = Lab::new();
     let lab = &mut lab;
