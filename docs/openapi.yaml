@@ -989,6 +989,16 @@ components:
           properties:
             timeline: {type: integer}
             crc: {type: integer}
+        switch_points:
+          type: array
+          description: The last eight lines of the history file of that timeline, as timeline and switch point
+          items: {type: array, items: {type: integer}}
+        complete_location:
+          type: integer
+          description: The end of the last complete record, if the WAL that a standby has received ends inside a record
+        ballot:
+          type: integer
+          description: 'In quorum mode, the ballot of the lock holder for which this standby has detached, or 0'
         replication_fault:
           type: string
           enum: [diverged, missing_wal]

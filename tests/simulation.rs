@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod simulation {
+    pub mod archive;
     pub mod availability;
     pub mod broken_rules;
     pub mod checked_rules;
@@ -16,6 +17,7 @@ mod simulation {
     pub mod faulty_dcs;
     pub mod incidents;
     pub mod life;
+    pub mod mishaps;
     pub mod model_config;
     pub mod model_data;
     pub mod model_fence;
@@ -29,6 +31,7 @@ mod simulation {
     pub mod outage;
     pub mod prediction;
     pub mod promise;
+    pub mod protocol;
     pub mod published;
     pub mod replication;
     pub mod server;
@@ -93,6 +96,7 @@ fn options(seed: u64, length: Duration) -> Options {
         short_leases: false,
         sites: false,
         wipes: seed % 5 == 4,
+        archive: seed % 3 == 2,
         story: None,
     }
 }
@@ -248,7 +252,9 @@ fn a_seed_is_reproducible() {
 }
 
 fn in_story(story: Story, seed: u64) -> Options {
-    Options { story: Some(story), synchronous: true, wipes: false, ..options(seed, Duration::ZERO) }
+    let guard = if matches!(story, Story::UnguardedPrimary) { GuardLife::There } else { GuardLife::Absent };
+    let archive = matches!(story, Story::Drill | Story::DrillWithoutLimits | Story::ArchiveDown);
+    Options { story: Some(story), synchronous: true, wipes: false, archive, guard, ..options(seed, Duration::ZERO) }
 }
 
 /// Plays a story with a few seeds, or with `PATRONI_SIM_SEED`.
@@ -282,6 +288,36 @@ fn story_a_restarted_primary_keeps_its_sync_standby() {
 #[test]
 fn story_a_restored_sync_standby_does_not_lead_without_commits_that_another_member_has() {
     play(Story::RestoredStandby);
+}
+
+#[test]
+fn story_no_standby_follows_a_test_restore_in_the_archive() {
+    play(Story::Drill);
+}
+
+#[test]
+fn story_a_standby_that_has_followed_a_test_restore_does_not_lead() {
+    play(Story::DrillWithoutLimits);
+}
+
+#[test]
+fn story_a_standby_that_was_promoted_by_hand_does_not_win_a_switchover() {
+    play(Story::StrayPromotion);
+}
+
+#[test]
+fn story_a_primary_without_agent_and_guard_keeps_its_standbys() {
+    play(Story::UnguardedPrimary);
+}
+
+#[test]
+fn story_a_restored_dcs_does_not_promote_a_lagging_standby() {
+    play(Story::RestoredDcs);
+}
+
+#[test]
+fn story_a_failover_does_not_need_the_archive() {
+    play(Story::ArchiveDown);
 }
 
 /// Runs deliberately broken clusters until the checker reports `text`.

@@ -1,15 +1,11 @@
 //! The agent's state for one request: a snapshot and the server's last status, read once for both status code and body.
 
 use super::Snapshot;
-use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role, TimelineStart};
+use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role};
 use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The first status query of a server includes connecting and logging in.
-const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The agent's state at one moment.
 #[derive(Clone, Debug)]
@@ -24,12 +20,17 @@ pub struct Facts {
     pub progress: Option<Progress>,
     /// The state of the guard process. Set only by handlers that show it.
     pub guard: Option<&'static str>,
-    /// The newest timeline known to the data directory. Set only for GET /patroni.
-    pub newest_timeline: Option<Timeline>,
-    /// The start of the server's timeline. Set only for GET /patroni.
-    pub timeline_start: Option<TimelineStart>,
+    /// Set only for GET /patroni.
+    pub for_election: Option<ForElection>,
     /// The cluster, if the last view of it is still valid.
     pub cluster: Option<Arc<Cluster>>,
+}
+
+/// Adds the fields that only elections read to the status.
+#[derive(Clone, Copy, Debug)]
+pub struct ForElection {
+    /// From a snapshot that is older than the status, so that a vote never comes with an earlier position.
+    pub ballot: Option<u64>,
 }
 
 impl Facts {
@@ -39,17 +40,7 @@ impl Facts {
         let ttl = snapshot.settings.global.usual_ttl();
         let cluster = snapshot.cluster.as_ref().filter(|(_, at)| now.since(*at) < ttl).map(|(c, _)| Arc::clone(c));
         let status = status.filter(|_| may_answer(snapshot.server.state));
-        Self {
-            snapshot,
-            status,
-            now,
-            leader,
-            progress: None,
-            guard: None,
-            newest_timeline: None,
-            timeline_start: None,
-            cluster,
-        }
+        Self { snapshot, status, now, leader, progress: None, guard: None, for_election: None, cluster }
     }
 
     /// `role` in the status. The server's own report takes precedence.
@@ -198,25 +189,4 @@ impl Facts {
 #[must_use]
 pub fn may_answer(state: PgState) -> bool {
     matches!(state, PgState::Running | PgState::Restarting | PgState::Starting)
-}
-
-/// The status timeout for a server that has been in this state for `age`. A server that has just started has no cached
-/// status, so it would be shown without timeline and position although clients can reach it.
-pub(super) fn status_timeout(usual: Duration, state: PgState, age: Duration) -> Duration {
-    if state == PgState::Running && age >= FIRST_ANSWER_TIMEOUT { usual } else { usual.max(FIRST_ANSWER_TIMEOUT) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_server_that_comes_up_is_waited_for() {
-        let ms = Duration::from_millis;
-        for (state, age, time_limit) in
-            [(PgState::Starting, 5000, 1000), (PgState::Running, 200, 1000), (PgState::Running, 1000, 30)]
-        {
-            assert_eq!(status_timeout(ms(30), state, ms(age)), ms(time_limit), "{state} for {age} ms");
-        }
-    }
 }

@@ -20,7 +20,7 @@ mod stream;
 mod tls;
 pub mod ui;
 
-pub use facts::Facts;
+pub use facts::{Facts, ForElection};
 pub use freshness::Freshness;
 pub use listen::{bind_all, same_port};
 pub use reply::Reply;

@@ -27,6 +27,8 @@ pub struct Snapshot {
     pub replication_fault: Option<ReplicationFault>,
     /// A former leader whose agent is down and whose server this member found writable in the last leader race.
     pub unfenced_primary: Option<String>,
+    /// The ballot for which this standby has detached, or 0. `None`: it does not vote.
+    pub ballot: Option<u64>,
     /// Members whose names a foreign replication connection to this primary uses.
     pub foreign_standby_names: Vec<String>,
     pub scheduled_restart: Option<ScheduledRestart>,

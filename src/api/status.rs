@@ -58,11 +58,8 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
         let percent = progress.percent();
         add("progress", json!({"work": work, "bytes": bytes, "total_bytes": total_bytes, "percent": percent}));
     }
-    if let Some(newest) = facts.newest_timeline {
-        add("newest_timeline", json!(newest));
-    }
-    if let Some(start) = facts.timeline_start {
-        add("timeline_start", json!(start));
+    for (name, value) in election_fields(facts) {
+        add(name, value);
     }
     if let Some(fault) = facts.replication_fault() {
         add("replication_fault", json!(fault));
@@ -147,6 +144,19 @@ fn connection(row: &ReplicationConnection) -> Value {
         "sync_state": row.sync_state,
         "sync_priority": row.sync_priority,
     })
+}
+
+fn election_fields(facts: &Facts) -> Vec<(&'static str, Value)> {
+    let Some(election) = facts.for_election else { return Vec::new() };
+    let status = facts.status.as_deref();
+    let fields = [
+        ("newest_timeline", json!(facts.newest_on_disk())),
+        ("timeline_start", json!(status.and_then(|status| status.timeline_start))),
+        ("switch_points", json!(status.map(|status| &status.switch_points).filter(|points| !points.is_empty()))),
+        ("complete_location", json!(status.and_then(|status| status.complete_lsn))),
+        ("ballot", json!(election.ballot)),
+    ];
+    fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
 #[cfg(test)]

@@ -135,7 +135,9 @@ fn the_newest_timeline_of_the_data_directory_is_shown_whether_or_not_the_server_
         let server = up.then(|| Arc::new(standby_status()));
         let facts = Facts::new(Arc::new(snapshot), server, NOW);
         assert!(!status(&facts).contains_key("newest_timeline"), "health checks are as they always were");
-        status(&Facts { newest_timeline: facts.newest_on_disk(), ..facts }).get("newest_timeline").cloned()
+        status(&Facts { for_election: Some(crate::api::ForElection { ballot: None }), ..facts })
+            .get("newest_timeline")
+            .cloned()
     };
     assert_eq!((shown(None, true), shown(None, false)), (None, None), "not known yet");
     assert_eq!((shown(Some(0), false), shown(Some(3), false)), (Some(json!(0)), Some(json!(3))));

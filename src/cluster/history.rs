@@ -68,6 +68,12 @@ impl History {
 }
 
 impl HistoryLine {
+    /// Whether a point-in-time recovery ended here, which only an operator starts.
+    #[must_use]
+    pub fn is_recovery_target(&self) -> bool {
+        ["before ", "after ", "at restore point", "reached consistency"].iter().any(|it| self.reason.starts_with(it))
+    }
+
     fn from_row(row: &Value) -> Option<Self> {
         let row = row.as_array()?;
         let optional = |index: usize| json::text(row.get(index));

@@ -2,6 +2,7 @@
 
 use super::{Cluster, History, NodeStatus, PeerStatus, PublishedTimeline, TimelineStart, TimelineState};
 use crate::types::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
 /// What a server reports about the end of its WAL.
@@ -11,7 +12,7 @@ pub struct WalEnd {
     pub timeline: Option<Timeline>,
     /// The identity of its timeline, if it reports one. This is read from the WAL, so it takes precedence over `timeline`.
     pub start: Option<TimelineStart>,
-    /// What it has received or written. This can be in the middle of a record.
+    /// What it has received or written. This is inside a record only if the server cannot tell.
     pub received: Lsn,
     /// What it has replayed or written.
     pub replayed: Lsn,
@@ -36,7 +37,12 @@ impl NodeStatus {
             true => (self.receiver.as_ref().map(|receiver| receiver.timeline), self.replay_lsn.unwrap_or_default()),
             false => (Some(self.timeline), self.write_lsn),
         };
-        WalEnd { timeline, start: self.timeline_start, received: self.position(), replayed }
+        WalEnd {
+            timeline,
+            start: self.timeline_start,
+            received: self.complete_lsn.unwrap_or(self.position()),
+            replayed,
+        }
     }
 }
 
@@ -45,6 +51,30 @@ impl PeerStatus {
     #[must_use]
     pub fn wal_end(&self) -> WalEnd {
         WalEnd { timeline: self.timeline, start: self.timeline_start, received: self.position, replayed: self.replayed }
+    }
+
+    /// The last lines of the history file of its timeline, if it reports them.
+    #[must_use]
+    pub fn ancestors(&self) -> &[(Timeline, Lsn)] {
+        if self.wal_end().crc().is_some() { &self.switch_points } else { &[] }
+    }
+}
+
+/// The WAL that a server can send, from IDENTIFY_SYSTEM and TIMELINE_HISTORY.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SenderWal {
+    pub timeline: Timeline,
+    pub lsn: Lsn,
+    /// The lines of its history file.
+    pub history: Vec<(Timeline, Lsn)>,
+}
+
+impl SenderWal {
+    /// How far it has the WAL of this timeline. `None`: the timeline is not in its history.
+    #[must_use]
+    pub fn end_of(&self, timeline: Timeline) -> Option<Lsn> {
+        let mut ends = self.history.iter().copied().chain([(self.timeline, self.lsn)]);
+        ends.find(|(own, _)| *own == timeline).map(|(_, lsn)| lsn)
     }
 }
 
@@ -55,8 +85,17 @@ pub enum Branch {
     Unknown,
     /// The cluster's timeline or one of its ancestors.
     Published,
-    /// A later timeline that its primary has not published, with its identity if that is known.
-    Unpublished(Timeline, Option<u32>),
+    /// The timeline that the last holder of the lock reserved and did not publish, with its identity if that is known.
+    Reserved(Option<u32>),
+    /// Any other later timeline: a test restore, a promotion by hand or by Patroni, or one that the DCS has lost.
+    Unproven(Timeline, Option<u32>),
+}
+
+impl Branch {
+    #[must_use]
+    pub fn is_reserved(self) -> bool {
+        matches!(self, Self::Reserved(_))
+    }
 }
 
 /// A position that has not diverged from the cluster's history.
@@ -71,25 +110,20 @@ impl WalPosition {
     /// Whether the two LSNs refer to the same WAL, based on what the servers report.
     #[must_use]
     pub fn shares_history(self, other: Self) -> bool {
+        let may_be_same = |a: Option<u32>, b: Option<u32>| a.is_none() || b.is_none() || a == b;
         match (self.branch, other.branch) {
             (Branch::Unknown, _) | (_, Branch::Unknown) | (Branch::Published, Branch::Published) => true,
-            (Branch::Unpublished(a, x), Branch::Unpublished(b, y)) => a == b && x.zip(y).is_none_or(|(x, y)| x == y),
+            (Branch::Reserved(x), Branch::Reserved(y)) => may_be_same(x, y),
+            (Branch::Unproven(a, x), Branch::Unproven(b, y)) => a == b && may_be_same(x, y),
             _ => false,
         }
     }
 
-    /// Orders positions by LSN on the same history, otherwise by timeline. Two different timelines with the same number
-    /// are not ordered.
+    /// The reserved timeline comes last. All other positions are ordered by LSN: a number proves nothing.
     #[must_use]
-    pub fn compare(self, other: Self) -> Option<Ordering> {
-        if self.shares_history(other) {
-            return Some(self.lsn.cmp(&other.lsn));
-        }
-        let number = |position: Self| match position.branch {
-            Branch::Unpublished(timeline, _) => Some(timeline),
-            Branch::Unknown | Branch::Published => None,
-        };
-        Some(number(self).cmp(&number(other))).filter(|order| order.is_ne())
+    pub fn compare(self, other: Self) -> Ordering {
+        let key = |position: Self| (position.branch.is_reserved(), position.lsn);
+        key(self).cmp(&key(other))
     }
 }
 
@@ -98,7 +132,7 @@ impl WalPosition {
 pub struct Lineage<'a> {
     history: Option<&'a History>,
     published: Option<&'a PublishedTimeline>,
-    reserved: Timeline,
+    key: Option<&'a TimelineState>,
 }
 
 impl Cluster {
@@ -123,7 +157,14 @@ impl Cluster {
         let fits =
             |current: &&PublishedTimeline| current.parent == end || current.replaces == Some(end.unwrap_or_default());
         let published = key.and_then(|key| key.current.as_ref()).filter(fits);
-        Lineage { history, published, reserved: key.map(|key| key.reserved).unwrap_or_default() }
+        Lineage { history, published, key }
+    }
+
+    /// Whether the DCS shows no trace of an earlier leader. That is so in a new cluster, and after the keys were lost.
+    #[must_use]
+    pub fn is_without_past(&self) -> bool {
+        let has_history = self.history.as_ref().is_some_and(|history| !history.lines.is_empty());
+        self.status.optime.is_none() && !has_history && self.timeline_key().is_none()
     }
 }
 
@@ -153,10 +194,30 @@ impl<'a> Lineage<'a> {
         self.published.map(|current| current.highest).unwrap_or_default().max(self.timeline()).max(Timeline(1))
     }
 
-    /// The highest number that a promotion may have used.
+    /// The number that a holder of the lock has reserved and no primary has published, and that member.
     #[must_use]
-    pub fn reserved(self) -> Timeline {
-        self.reserved.max(self.highest())
+    pub fn reservation(self) -> Option<(Timeline, &'a str)> {
+        let key = self.key.filter(|key| key.reserved > self.highest())?;
+        Some((key.reserved, key.reserved_by.as_deref()?))
+    }
+
+    /// How far a member on a later timeline has the WAL of the cluster's history. `None`: it does not report that.
+    #[must_use]
+    pub fn fork_point(self, peer: &PeerStatus) -> Option<Lsn> {
+        peer.ancestors().iter().rev().find_map(|(timeline, lsn)| {
+            let ancestor = self.locate(WalEnd { timeline: Some(*timeline), received: *lsn, ..WalEnd::default() })?;
+            (ancestor.branch == Branch::Published).then_some(ancestor.lsn)
+        })
+    }
+
+    /// Like [`Self::locate`]. A timeline with the reserved number is another one if it begins too early.
+    #[must_use]
+    pub fn locate_member(self, peer: &PeerStatus) -> Option<WalPosition> {
+        let position = self.locate(peer.wal_end())?;
+        let (Branch::Reserved(crc), Some(key)) = (position.branch, self.key) else { return Some(position) };
+        let begins_too_early = peer.ancestors().last().is_some_and(|(_, lsn)| Some(*lsn) < key.reserved_at);
+        let branch = if begins_too_early { Branch::Unproven(key.reserved, crc) } else { position.branch };
+        Some(WalPosition { branch, ..position })
     }
 
     /// Whether the server's timeline has a number from the cluster's history but was created by another promotion.
@@ -172,8 +233,11 @@ impl<'a> Lineage<'a> {
         let at = |branch, lsn| Some(WalPosition { branch, lsn });
         let lsn = end.received.max(end.replayed);
         let Some(timeline) = end.timeline() else { return at(Branch::Unknown, lsn) };
+        if self.reservation().is_some_and(|(reserved, _)| reserved == timeline) {
+            return at(Branch::Reserved(end.crc()), lsn);
+        }
         if timeline > self.highest() {
-            return at(Branch::Unpublished(timeline, end.crc()), lsn);
+            return at(Branch::Unproven(timeline, end.crc()), lsn);
         }
         if self.is_twin(end) {
             return None;

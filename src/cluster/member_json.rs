@@ -56,6 +56,7 @@ impl MemberData {
             site: text(get("site")),
             raft_address: text(get("raft_address")),
             reserves_timelines: get("reserves_timelines").is_some_and(truth).then_some(true),
+            ballot: typed(get("ballot")),
         }
     }
 

@@ -41,6 +41,7 @@ fn full() -> MemberData {
         pause: Some(true),
         guard: None,
         short_leases: None,
+        ballot: None,
         replication_fault: None,
         site: None,
         raft_address: None,

@@ -49,7 +49,7 @@ pub use history::{History, HistoryLine};
 pub use json::compact as compact_json;
 pub use json_text::json_text;
 pub use keys::Keys;
-pub use lineage::{Branch, Lineage, WalEnd, WalPosition};
+pub use lineage::{Branch, Lineage, SenderWal, WalEnd, WalPosition};
 pub use load::{Groups, RawKey, groups_from_keys};
 pub use member::{
     Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
@@ -57,11 +57,12 @@ pub use member::{
 };
 pub use name_set::NameSet;
 pub use node::{
-    CallbackEvent, CommitWait, ControlData, ControlState, DataDir, NodeStatus, PeerStatus, Postmaster, ProcessStarts,
-    Readiness, ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Unfinished, Upstream, WalFlush,
-    WalReceiver,
+    ArchiveAccess, CallbackEvent, CommitWait, ControlData, ControlState, DataDir, NodeStatus, Postmaster,
+    ProcessStarts, Readiness, ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Unfinished,
+    Upstream, WalFlush, WalReceiver,
 };
 pub use operation::Operation;
+pub use peer::{PeerStatus, WAL_PAGE};
 pub use probe::{ServerIdentity, ServerProbe, ServerState};
 pub use progress::{Progress, Work};
 pub use schedule::ScheduleTime;

@@ -1,6 +1,5 @@
 //! The observed state of one PostgreSQL server, from SQL, the control file or its agent's REST API.
 
-use super::{MemberTags, Role};
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -45,6 +44,12 @@ pub struct NodeStatus {
     /// The record that started the server's timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline_start: Option<TimelineStart>,
+    /// The last lines of the history file of that timeline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub switch_points: Vec<(Timeline, Lsn)>,
+    /// The end of the last complete record, if a standby has received WAL up to a page boundary and not replayed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_lsn: Option<Lsn>,
     /// Where recovery ended, on a primary that has not been restarted since its promotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_at: Option<Lsn>,
@@ -298,6 +303,20 @@ pub struct ServerFacts {
     /// Why the last start failed, until the server accepts connections again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_failure: Option<String>,
+    /// The recovery target of a restored data directory whose recovery has not ended, as in the configuration file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_target: Option<String>,
+}
+
+/// Which files a standby's `restore_command` may fetch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchiveAccess {
+    #[default]
+    Open,
+    /// All but the history files of later timelines, so that recovery does not follow those.
+    UpTo(Timeline),
+    /// None. A running command is ended.
+    Closed,
 }
 
 /// The stage of an unfinished data directory.
@@ -323,79 +342,6 @@ pub struct Upstream {
     pub recovery: indexmap::IndexMap<String, String>,
     /// Whether it is a member of this cluster.
     pub is_member: bool,
-}
-
-/// A member's response to a GET on its `api_url`, as used in the leader race.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct PeerStatus {
-    pub name: String,
-    /// The member responded with JSON that has the required fields.
-    pub reachable: bool,
-    /// `Some(false)` on a primary.
-    pub in_recovery: Option<bool>,
-    /// The larger of a standby's received and replayed positions; otherwise 0.
-    pub position: Lsn,
-    /// The replayed position of a standby, or the written position of a primary.
-    #[serde(default)]
-    pub replayed: Lsn,
-    pub timeline: Option<Timeline>,
-    pub tags: MemberTags,
-    pub watchdog_failed: bool,
-    pub disk_full: bool,
-    /// The member has more WAL than its position shows.
-    #[serde(default)]
-    pub replays_own_wal: bool,
-    /// `None` if absent or not recognized.
-    pub role: Option<Role>,
-    /// When the member responded, for display.
-    pub at: Option<Wall>,
-    /// The agent responded, whatever the state of its server.
-    #[serde(default)]
-    pub answered: bool,
-    /// The newest timeline in the member's data directory, even if its server is stopped. 0 if it has no data; `None`
-    /// if it is not reported.
-    #[serde(default)]
-    pub newest_timeline: Option<Timeline>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeline_start: Option<TimelineStart>,
-    /// A former leader whose agent is down and whose server this member found writable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unfenced_primary: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub site: Option<String>,
-}
-
-impl PeerStatus {
-    /// A member that could not be queried or did not respond.
-    #[must_use]
-    pub fn unreachable(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            reachable: false,
-            in_recovery: None,
-            position: Lsn(0),
-            replayed: Lsn(0),
-            timeline: None,
-            tags: MemberTags::default(),
-            watchdog_failed: false,
-            disk_full: false,
-            replays_own_wal: false,
-            role: None,
-            at: None,
-            answered: false,
-            newest_timeline: None,
-            timeline_start: None,
-            unfenced_primary: None,
-            site: None,
-        }
-    }
-
-    /// The newest timeline that had a primary, according to this member's server or data directory. 0 if it has no
-    /// data; `None` if it is unknown.
-    #[must_use]
-    pub fn evidence(&self) -> Option<Timeline> {
-        self.timeline.filter(|t| t.0 > 0).max(self.newest_timeline)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,10 +1,109 @@
-//! Parses a member's response to a GET on its `api_url`.
+//! A member's response to a GET on its `api_url`.
 
-use super::{MemberTags, PeerStatus, Role};
+use super::{MemberTags, Role, TimelineStart};
 use crate::types::{Lsn, Timeline, Wall};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+/// PostgreSQL's default `wal_block_size`.
+pub const WAL_PAGE: u64 = 8192;
+
+/// A member's response to a GET on its `api_url`, as used in the leader race.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PeerStatus {
+    pub name: String,
+    /// The member responded with JSON that has the required fields.
+    pub reachable: bool,
+    /// `Some(false)` on a primary.
+    pub in_recovery: Option<bool>,
+    /// The end of a standby's last complete record, or what it has received if it does not report that. 0 on a primary.
+    pub position: Lsn,
+    /// What a standby has received, if it has checked where its last complete record ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received: Option<Lsn>,
+    /// The replayed position of a standby, or the written position of a primary.
+    #[serde(default)]
+    pub replayed: Lsn,
+    pub timeline: Option<Timeline>,
+    pub tags: MemberTags,
+    pub watchdog_failed: bool,
+    pub disk_full: bool,
+    /// The member has more WAL than its position shows.
+    #[serde(default)]
+    pub replays_own_wal: bool,
+    /// `None` if absent or not recognized.
+    pub role: Option<Role>,
+    /// When the member responded, for display.
+    pub at: Option<Wall>,
+    /// The agent responded, whatever the state of its server.
+    #[serde(default)]
+    pub answered: bool,
+    /// The newest timeline in the member's data directory, even if its server is stopped. 0 if it has no data; `None`
+    /// if it is not reported.
+    #[serde(default)]
+    pub newest_timeline: Option<Timeline>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline_start: Option<TimelineStart>,
+    /// The last lines of the history file of that timeline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub switch_points: Vec<(Timeline, Lsn)>,
+    /// The ballot for which the standby has detached, or 0. `None`: it cannot detach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ballot: Option<u64>,
+    /// A former leader whose agent is down and whose server this member found writable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfenced_primary: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+}
+
 impl PeerStatus {
+    /// A member that could not be queried or did not respond.
+    #[must_use]
+    pub fn unreachable(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            reachable: false,
+            in_recovery: None,
+            position: Lsn(0),
+            received: None,
+            replayed: Lsn(0),
+            timeline: None,
+            tags: MemberTags::default(),
+            watchdog_failed: false,
+            disk_full: false,
+            replays_own_wal: false,
+            role: None,
+            at: None,
+            answered: false,
+            newest_timeline: None,
+            timeline_start: None,
+            switch_points: Vec::new(),
+            ballot: None,
+            unfenced_primary: None,
+            site: None,
+        }
+    }
+
+    /// The newest timeline that had a primary, according to this member's server or data directory. 0 if it has no
+    /// data; `None` if it is unknown.
+    #[must_use]
+    pub fn evidence(&self) -> Option<Timeline> {
+        self.timeline.filter(|t| t.0 > 0).max(self.newest_timeline)
+    }
+
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.reachable && self.in_recovery == Some(false)
+    }
+
+    /// How far the standby certainly has complete records. Streaming stops inside a record only at a page boundary.
+    #[must_use]
+    pub fn proven_position(&self) -> Lsn {
+        let may_be_inside_record = self.received.is_none() && self.position.0.is_multiple_of(WAL_PAGE);
+        if may_be_inside_record { self.replayed } else { self.position }
+    }
+
     /// Parses the response. If it has no WAL position, the rules treat the member as unreachable. Returns `None` if the
     /// body is not a JSON object.
     #[must_use]
@@ -17,19 +116,28 @@ impl PeerStatus {
         };
         let newest_timeline = timeline("newest_timeline");
         let tags = MemberTags(answer.get("tags").and_then(Value::as_object).cloned().unwrap_or_default());
+        let role: Option<Role> = typed(&answer, "role");
         // Agents before 4.1 call it `xlog`, which may be empty.
         let Some(wal) = filled("wal").or_else(|| answer.get("xlog").and_then(Value::as_object)) else {
-            return Some(Self { answered: true, newest_timeline, tags, at: Some(now), ..Self::unreachable(name) });
+            return Some(Self {
+                answered: true,
+                newest_timeline,
+                role,
+                tags,
+                at: Some(now),
+                ..Self::unreachable(name)
+            });
         };
-        let role = answer.get("role").and_then(|r| serde_json::from_value::<Role>(r.clone()).ok());
         let in_recovery = !(position(wal, "location") > Lsn(0) || role == Some(Role::Primary));
         let standby = position(wal, "received_location").max(position(wal, "replayed_location"));
+        let complete: Option<Lsn> = typed(&answer, "complete_location");
         let says = |key: &str| answer.get(key).and_then(Value::as_bool).unwrap_or(false);
         Some(Self {
             name: name.to_owned(),
             reachable: true,
             in_recovery: Some(in_recovery),
-            position: if in_recovery { standby } else { Lsn(0) },
+            position: if in_recovery { complete.unwrap_or(standby) } else { Lsn(0) },
+            received: complete.map(|_| standby),
             replayed: position(wal, if in_recovery { "replayed_location" } else { "location" }),
             timeline: timeline("timeline"),
             tags,
@@ -40,7 +148,9 @@ impl PeerStatus {
             at: Some(now),
             answered: true,
             newest_timeline,
-            timeline_start: answer.get("timeline_start").and_then(|start| serde_json::from_value(start.clone()).ok()),
+            timeline_start: typed(&answer, "timeline_start"),
+            switch_points: typed(&answer, "switch_points").unwrap_or_default(),
+            ballot: typed(&answer, "ballot"),
             unfenced_primary: answer.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
             site: answer.get("site").and_then(Value::as_str).map(str::to_owned),
         })
@@ -49,4 +159,8 @@ impl PeerStatus {
 
 fn position(wal: &Map<String, Value>, key: &str) -> Lsn {
     Lsn(wal.get(key).and_then(Value::as_u64).unwrap_or(0))
+}
+
+fn typed<T: serde::de::DeserializeOwned>(answer: &Map<String, Value>, key: &str) -> Option<T> {
+    T::deserialize(answer.get(key)?).ok()
 }

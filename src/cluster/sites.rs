@@ -28,6 +28,13 @@ impl Cluster {
         }
     }
 
+    /// The address of a member's node of the embedded store, if the DCS shows it.
+    #[must_use]
+    pub fn raft_address_of(&self, name: &str) -> Option<String> {
+        let published = self.member(name).and_then(|member| member.data.raft_address.clone());
+        published.or_else(|| self.enrolled()?.members.get(name)?.raft_address())
+    }
+
     /// Whether the `sync` key proves that every acknowledged commit is on a standby outside the leader's site.
     #[must_use]
     pub fn commits_cross_sites(&self) -> bool {

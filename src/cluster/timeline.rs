@@ -19,6 +19,9 @@ pub struct TimelineState {
     /// The member that reserved it, until a primary publishes its timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reserved_by: Option<String>,
+    /// That member's replay position then. The reserved timeline cannot begin before it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved_at: Option<Lsn>,
     /// The timeline of the last primary that published one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<PublishedTimeline>,
@@ -26,6 +29,10 @@ pub struct TimelineState {
     /// file and so could not publish its own timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left: Option<(Timeline, Lsn)>,
+    /// Up to here the history is that of a member which took the lock in an empty DCS. Nothing showed that it had all
+    /// commits, so members that diverged earlier keep their data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unverified_until: Option<(Timeline, Lsn)>,
 }
 
 /// A primary's timeline.

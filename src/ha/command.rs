@@ -3,8 +3,8 @@
 use super::{Job, JobId};
 use crate::cluster::operation::{TaskState, UpgradeTask};
 use crate::cluster::{
-    CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation, PeerStatus,
-    Revision, Role, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineState, Upstream,
+    ArchiveAccess, CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation,
+    PeerStatus, Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineState, Upstream,
 };
 use crate::types::{Lsn, Mono, SystemId, Timeline};
 use indexmap::IndexMap;
@@ -93,6 +93,8 @@ pub enum Command {
         ttl: Duration,
         members: Vec<(String, String)>,
     },
+    /// Look up the host names of these URLs in the background, so that failsafe calls work without DNS.
+    ResolvePeers(Vec<String>),
     /// GET /operation on the members of another cluster, within 2 s. [`Outcome::Operation`] is the first response that
     /// has this `id`.
     ReadOperation {
@@ -122,6 +124,10 @@ pub enum Command {
         upstream: Option<Box<Upstream>>,
         role: Role,
     },
+    /// Clear `primary_conninfo` and end the WAL receiver. After [`Outcome::Ok`] the standby confirms no commit.
+    Detach,
+    /// Set which files `restore_command` may fetch, now and after later starts.
+    LimitArchive(ArchiveAccess),
     /// Run CHECKPOINT in the background after a promotion. It is not a job: the outcome is immediate, and completion
     /// triggers a cycle. It is issued in every cycle until the control file shows the new timeline; only one runs at a
     /// time.
@@ -135,6 +141,8 @@ pub enum Command {
     /// Query a leader's timeline history. Connects as the rewind user (recovery and read-write state) and by
     /// replication (IDENTIFY_SYSTEM, and TIMELINE_HISTORY if its timeline is above 1). [`Outcome::LeaderPoint`].
     QueryLeader(Box<Upstream>),
+    /// Ask another member's server by replication connection which WAL it has. [`Outcome::SenderWal`].
+    QuerySender(Box<Upstream>),
     /// Check whether another member's server accepts writes. [`Outcome::Writable`].
     ProbeServer(Box<Upstream>),
     /// Request the WAL that the local standby needs from a server with the same history. [`Outcome::WalRemoved`].
@@ -149,7 +157,7 @@ pub enum Command {
         /// The start of the record.
         lsn: Lsn,
     },
-    /// Check whether the WAL of the stopped server reaches this position. [`Outcome::WalReaches`].
+    /// Check in `pg_wal` whether the local WAL reaches this position. [`Outcome::WalReaches`].
     CheckOwnWal {
         timeline: Timeline,
         lsn: Lsn,
@@ -237,6 +245,7 @@ pub enum Outcome {
         /// The lines of the history file as (timeline, switch point). Empty on timeline 1.
         history: Vec<(Timeline, Lsn)>,
     },
+    SenderWal(SenderWal),
     /// Whether the server is reachable and not in recovery.
     Writable(bool),
     /// The server has the same history and is ahead of the local standby. `true`: it has removed the WAL that the

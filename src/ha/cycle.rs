@@ -8,10 +8,10 @@ use super::facts::Facts;
 use super::failsafe::with_caller;
 use super::memory::StopEvent;
 use super::{
-    Answer, AnswerKind, Command, Exit, Finish, Job, JobId, Level, LogLine, MAX_ROUNDS, Memory, Outcome, RequestId,
-    Round, Rule, View, sentence::sentence,
+    Answer, AnswerKind, Command, Exit, Finish, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory, Outcome,
+    RequestId, Round, Rule, View, sentence::sentence,
 };
-use crate::cluster::{CallbackEvent, Cluster, NodeStatus, Role, WantedSlot};
+use crate::cluster::{CallbackEvent, Cluster, NodeStatus, PeerStatus, Role, WantedSlot};
 use crate::types::{Lsn, Mono};
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +69,8 @@ pub(super) struct Cycle<'a> {
     pub slots_to_copy: Vec<WantedSlot>,
     /// The election that this member has won as a standby.
     pub victory: Option<Victory>,
+    /// The answers in that election, for the check under the lock in the same cycle.
+    pub election_answers: Option<Vec<PeerStatus>>,
     log: Vec<LogLine>,
     tail: Vec<Command>,
     answers: Vec<(RequestId, Answer)>,
@@ -96,6 +98,7 @@ impl<'a> Cycle<'a> {
             slots_done: false,
             slots_to_copy: Vec::new(),
             victory: None,
+            election_answers: None,
             log: Vec::new(),
             tail: Vec::new(),
             answers: Vec::new(),
@@ -112,6 +115,12 @@ impl<'a> Cycle<'a> {
 
     pub fn in_standby_cluster(&self) -> bool {
         self.view.global.standby_cluster.is_some()
+    }
+
+    /// Whether the server has been signalled to end recovery.
+    pub fn is_promoting(&self) -> bool {
+        let is_signalled = self.view.server.job.as_ref().is_some_and(|job| job.phase == JobPhase::Promoting);
+        is_signalled || self.role == Role::Promoted
     }
 
     // --- log ---
@@ -389,7 +398,7 @@ fn default_action(job: &Job) -> &'static str {
         Job::Follow { .. } => "restarting after failure",
         Job::Stop { .. } => "stop",
         Job::Restart { .. } => "restart",
-        Job::Promote { .. } => "promote",
+        Job::PreparePromotion { .. } | Job::Promote { .. } => "promote",
         Job::Rewind { .. } => "running pg_rewind",
         Job::CrashRecovery => "doing crash recovery in a single user mode",
         Job::Bootstrap => "bootstrap",

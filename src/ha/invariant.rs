@@ -84,7 +84,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
     let mut broken = |invariant, detail: &str| violations.push(Violation { invariant, detail: detail.to_owned() });
 
     for job in &jobs {
-        if matches!(job, Job::Promote { .. }) && !lease_in(view) {
+        if job.kind().is_part_of_promotion() && !lease_in(view) {
             broken(Invariant::PromotesOnlyWithLease, "a promotion without a lease from this cycle");
         }
         if matches!(job, Job::Promote { .. }) && !view.global.pause && !is_watched(view) {

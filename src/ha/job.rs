@@ -35,7 +35,12 @@ pub enum Job {
         /// The timeout of the start; `None`: `pg_ctl_timeout`.
         timeout: Option<Duration>,
     },
-    /// Run `pre_promote`, promote, and wait for the end of recovery.
+    /// Run `pre_promote`, and look for timelines in the archive. [`JobResult::Prepared`].
+    PreparePromotion {
+        /// The first number to look for. `None`: there is no `restore_command`.
+        timeline: Option<Timeline>,
+    },
+    /// Promote, and wait for the end of recovery.
     Promote {
         /// How long to wait for "in production".
         wait: Duration,
@@ -91,6 +96,7 @@ pub enum JobKind {
     Follow,
     Stop,
     Restart,
+    PreparePromotion,
     Promote,
     Rewind,
     CrashRecovery,
@@ -105,6 +111,11 @@ pub enum JobKind {
 }
 
 impl JobKind {
+    #[must_use]
+    pub fn is_part_of_promotion(self) -> bool {
+        matches!(self, Self::PreparePromotion | Self::Promote)
+    }
+
     /// Whether the job stops a running server as an intermediate step, which triggers `on_stop`. Demotion and agent
     /// shutdown run that callback from their own rules, and a restart triggers `on_restart`.
     #[must_use]
@@ -117,6 +128,7 @@ impl JobKind {
     pub fn makes_no_primary(self) -> bool {
         match self {
             Self::Follow
+            | Self::PreparePromotion
             | Self::Rewind
             | Self::CrashRecovery
             | Self::Clone
@@ -148,6 +160,7 @@ impl Job {
             Self::Follow { .. } => JobKind::Follow,
             Self::Stop { .. } => JobKind::Stop,
             Self::Restart { .. } => JobKind::Restart,
+            Self::PreparePromotion { .. } => JobKind::PreparePromotion,
             Self::Promote { .. } => JobKind::Promote,
             Self::Rewind { .. } => JobKind::Rewind,
             Self::CrashRecovery => JobKind::CrashRecovery,
@@ -195,7 +208,7 @@ pub enum JobPhase {
         /// What to publish on release: the WAL switch record before it if there is one, else the checkpoint.
         release: Lsn,
     },
-    /// Promote: the `pre_promote` script runs; may be cancelled.
+    /// PreparePromotion: the `pre_promote` script runs; may be cancelled.
     PrePromote,
     /// Promote: the server has been signalled; this cannot be undone.
     Promoting,
@@ -227,7 +240,12 @@ pub enum JobResult {
     /// Start or restart: the server runs but is not ready within the timeout.
     StillStarting,
     Cancelled,
-    /// Promote: the `pre_promote` script failed.
+    /// PreparePromotion: the member may be promoted.
+    Prepared {
+        /// The newest timeline that was found in the archive, or 0.
+        archived: Timeline,
+    },
+    /// PreparePromotion: the `pre_promote` script failed.
     PrePromoteFailed,
     /// The error message.
     Failed(String),

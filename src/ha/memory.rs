@@ -2,6 +2,7 @@
 
 use super::rewind::RewindState;
 use super::sync::SyncMemory;
+use super::takeover::{ArchiveMemory, Attachment, Takeover, is_default};
 use super::{Exit, JobId, JobResult, Outcome, RequestId};
 use crate::cluster::{Cluster, FailsafeCall, Member, Postmaster, ReplicationFault, Role, ScheduledRestartData};
 use crate::types::{Lsn, Mono, Timeline, Wall};
@@ -79,6 +80,12 @@ pub struct Memory {
     pub members_awaited: Option<Mono>,
     #[serde(default)]
     pub race: RaceMemory,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takeover: Option<Box<Takeover>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attachment: Attachment,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub archive: ArchiveMemory,
     /// Since when the DCS refuses the reservation of a timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserving_since: Option<Mono>,
@@ -181,8 +188,8 @@ pub struct WalStall {
 pub struct RaceMemory {
     /// The time of the first election since the leader was lost.
     pub since: Option<Mono>,
-    /// The position of a winner that catches up from another standby, and since when it has not moved.
-    pub catching_up: Option<(Lsn, Mono)>,
+    /// After a failed attempt, this member does not take the lock in order to catch up until this time.
+    pub no_catch_up_until: Option<Mono>,
     /// The newest timeline that any member reported in the last election.
     pub newest_seen: Option<Timeline>,
 }
@@ -200,6 +207,9 @@ pub struct FailsafeMemory {
     /// Members that are kept in the map although their keys have expired, and since when.
     #[serde(default, skip_serializing_if = "IndexMap::is_empty")]
     pub absent_since: IndexMap<String, Mono>,
+    /// When the host names in the map were last looked up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolved_at: Option<Mono>,
 }
 
 /// A primary whose failsafe request this member has accepted.

@@ -30,6 +30,7 @@ pub mod site_loss;
 mod slot_plan;
 pub mod switch;
 pub mod sync;
+pub mod takeover;
 pub mod upstream;
 pub mod view;
 

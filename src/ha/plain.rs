@@ -97,6 +97,8 @@ fn doing(rule: &Rule) -> &'static str {
         Rule::Leader => "is the leader",
         Rule::StandbyLeader => "is the standby leader",
         Rule::WaitingForPromotion | Rule::PromotionPostponed => "is waiting to be promoted",
+        Rule::AwaitingVotes | Rule::CatchingUp(_) => "is waiting to be promoted",
+        Rule::RecoveryTargetPending(_) => "is waiting for the operator",
         Rule::AwaitingMembers => "is waiting before it takes the leader lock",
         Rule::LostLockPaused | Rule::PausedPrimaryWithoutLock => "is running as a primary without the leader lock",
         Rule::LostLockNotPromoting => "will not be promoted",
@@ -168,8 +170,9 @@ fn why(rule: &Rule) -> &'static str {
         Rule::LostLockDemoted | Rule::LostLockPaused => {
             "the leader lock could not be renewed, because it expired or another member holds it"
         }
-        Rule::PromotionPostponed => "the synchronous replication state could not be updated yet",
-        Rule::NotPromotedAfterFailures => "its promotion failed twice; see the PostgreSQL log",
+        Rule::RecoveryTargetPending(_) => {
+            "its data directory has a recovery target that is not reached yet; see its log"
+        }
         Rule::PromotionCancelled => "the pre_promote script failed",
         Rule::DemotedWithoutWatchdog | Rule::NotPromotedWithoutWatchdog => {
             "a watchdog is required and could not be activated"
@@ -188,11 +191,15 @@ fn why(rule: &Rule) -> &'static str {
     }
 }
 
-/// The reason, for a leader whose server makes no progress.
+/// The reason, for a holder of the lock that makes no progress.
 fn why_stalled(rule: &Rule) -> &'static str {
     match rule {
         Rule::WalStalled => "PostgreSQL cannot flush WAL, and no failover is possible; check the disk of pg_wal",
         Rule::DemotedWalStalled => "PostgreSQL cannot flush WAL, and another member can take over",
+        Rule::PromotionPostponed => "the synchronous replication state could not be updated yet",
+        Rule::NotPromotedAfterFailures => "its promotion failed twice; see the PostgreSQL log",
+        Rule::AwaitingVotes => "the voters must first detach from the former primary",
+        Rule::CatchingUp(_) => "it first streams the WAL that it lacks from another standby",
         Rule::PromotionUnfinished => "PostgreSQL accepts no writes until it has replayed the rest of its WAL",
         Rule::PromotionTimedOut => "WAL replay has stalled during the promotion, and another member can take over",
         Rule::DemotedMute => "PostgreSQL has not responded for longer than ttl",

@@ -19,6 +19,8 @@ pub enum RewindState {
     /// Diverged on a timeline with the same number as the leader's. pg_rewind compares only the numbers and changes
     /// nothing, so the member must be reinitialized.
     Twin,
+    /// Diverged from a leader that may lack commits. The data is kept until the operator decides.
+    Kept,
     /// Not diverged.
     NotNeed,
     /// pg_rewind succeeded.
@@ -114,6 +116,21 @@ pub fn compare(local: LocalPoint, leader: LeaderHistory<'_>) -> Option<Verdict> 
         (false, true) => Verdict::NotNeed,
         (false, false) => Verdict::IfCheckpointEndsAt(*switch_point),
     })
+}
+
+/// The last position that both histories have. `own` are the lines of the local history file.
+#[must_use]
+pub fn divergence(local: LocalPoint, own: &[(Timeline, Lsn)], leader: LeaderHistory<'_>) -> (Timeline, Lsn) {
+    let own = own.iter().copied().chain([(local.timeline, local.lsn)]);
+    let theirs = leader.lines.iter().copied().chain([(leader.timeline, Lsn(u64::MAX))]);
+    let mut common = (Timeline(0), Lsn(0));
+    for (own, theirs) in own.zip(theirs).take_while(|(own, theirs)| own.0 == theirs.0) {
+        common = own.min(theirs);
+        if own != theirs {
+            break;
+        }
+    }
+    common
 }
 
 /// Whether two timelines with the same number differ, because they started at different points. `false` if either

@@ -94,6 +94,8 @@ pub enum Rule {
     SystemIdMismatch(SystemId, SystemId),
     /// A standby is running in an uninitialized cluster: the agent exits without stopping it.
     JoinAborted,
+    /// A restored data directory has this recovery target, which a start as a standby would pass.
+    RecoveryTargetPending(String),
 
     // --- the server is down ---
     /// Paused; lock released.
@@ -174,6 +176,10 @@ pub enum Rule {
     DemotingFor(String),
     /// The promotion waits: the `sync` key or the list of synchronous standbys could not be set for it.
     PromotionPostponed,
+    /// The promotion waits until enough standbys have detached from the former primary.
+    AwaitingVotes,
+    /// The promotion waits while the server streams the WAL that it lacks from this standby.
+    CatchingUp(String),
     /// The `pre_promote` script failed: lock released.
     PromotionCancelled,
     /// A required watchdog could not be activated: demotion.

@@ -35,6 +35,8 @@ fn text(rule: &Rule, me: &str) -> String {
         Rule::Rewinding(leader) => format!("running pg_rewind from {leader}"),
         Rule::ReinitializingMissingWal => "reinitializing due to missing WAL".to_owned(),
         Rule::Leader => format!("no action. I am ({me}), the leader with the lock"),
+        Rule::CatchingUp(name) => format!("holding the leader lock and catching up from {name} before the promotion"),
+        Rule::RecoveryTargetPending(target) => format!("waiting for the operator: recovery to {target} has not ended"),
         Rule::DemotingFor(action) => format!("{action}: demoting myself"),
         Rule::Replica(leader) => format!("no action. I am ({me}), a secondary, and following a leader ({leader})"),
         Rule::CopyingSlots(names) => {
@@ -127,6 +129,7 @@ fn fixed(rule: &Rule) -> Option<&'static str> {
         Rule::LostLockDemoted => "demoted self because failed to update leader lock in DCS",
         Rule::LostLockPaused => "continue to run as primary after failing to update leader lock in DCS",
         Rule::LostLockNotPromoting => "not promoting because failed to update leader lock in DCS",
+        Rule::AwaitingVotes => "holding the leader lock and waiting for quorum votes before the promotion",
         Rule::PromotionCancelled => "Promotion cancelled because the pre-promote script failed",
         Rule::DemotedWithoutWatchdog => "Demoting self because watchdog could not be activated",
         Rule::NotPromotedWithoutWatchdog => "Not promoting self because watchdog could not be activated",

@@ -62,6 +62,9 @@ pub struct Me {
     pub replica_method_without_leader: bool,
     /// A `pre_promote` script is configured.
     pub has_pre_promote: bool,
+    /// A standby gets a `restore_command` from the agent's configuration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_restore_command: bool,
     /// The DCS type ("etcd3"), for rules that depend on it.
     pub store: String,
     /// The Citus group. No rule reads it; it is recorded for the journal.

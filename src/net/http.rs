@@ -1,5 +1,6 @@
 //! A small HTTP/1.1 client, with one connection per request, an overall timeout and a limit on the response size.
 
+use super::Names;
 use super::tls::{ClientTls, Verify};
 use base64::Engine;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -113,6 +114,7 @@ pub struct HttpClient {
     tls: ClientTls,
     connector: Mutex<Option<Built>>,
     authorization: Option<HeaderValue>,
+    names: Option<Names>,
 }
 
 /// A TLS context and the modification times of its files.
@@ -141,14 +143,27 @@ impl HttpClient {
             value.set_sensitive(true);
             Some(value)
         });
-        Self { tls: options.tls, connector: Mutex::new(None), authorization }
+        Self { tls: options.tls, connector: Mutex::new(None), authorization, names: None }
+    }
+
+    /// Resolves host names through this cache.
+    #[must_use]
+    pub fn with_names(self, names: Names) -> Self {
+        Self { names: Some(names), ..self }
+    }
+
+    /// Fills the cache with the addresses for this URL, in the background.
+    pub fn resolve_ahead(&self, url: &str) {
+        if let (Some(names), Ok(target)) = (&self.names, Target::parse(url)) {
+            tokio::spawn(names.clone().resolve(target.host));
+        }
     }
 
     /// A client that verifies chains and host names with this context, and sends no credentials.
     #[must_use]
     pub fn with_connector(connector: SslConnector) -> Self {
         let built = Built { files: Vec::new(), connector: Ok(connector) };
-        Self { tls: ClientTls::default(), connector: Mutex::new(Some(built)), authorization: None }
+        Self { tls: ClientTls::default(), connector: Mutex::new(Some(built)), authorization: None, names: None }
     }
 
     /// Sends a request and reads the whole response. Dropping the future closes the connection.
@@ -196,13 +211,22 @@ impl HttpClient {
 
     async fn exchange(&self, target: &Target, message: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
         let connect = |error| HttpError::Connect { host: target.shown.clone(), error };
-        let tcp = super::connect::connect((target.host.as_str(), target.port)).await.map_err(connect)?;
+        let tcp = self.connect(target).await.map_err(connect)?;
         tcp.set_nodelay(true).map_err(connect)?;
         if target.https {
             talk(self.handshake(target, tcp).await?, message, target).await
         } else {
             talk(tcp, message, target).await
         }
+    }
+
+    async fn connect(&self, target: &Target) -> std::io::Result<TcpStream> {
+        let Some(names) = self.names.clone().filter(|_| target.host.parse::<std::net::IpAddr>().is_err()) else {
+            return super::connect::connect((target.host.as_str(), target.port)).await;
+        };
+        let mut addresses = names.resolve(target.host.clone()).await?;
+        addresses.iter_mut().for_each(|address| address.set_port(target.port));
+        super::connect::connect(addresses.as_slice()).await
     }
 
     fn message(&self, target: &Target, request: &HttpRequest<'_>) -> Result<Request<Full<Bytes>>, HttpError> {

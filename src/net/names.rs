@@ -31,6 +31,10 @@ pub(crate) fn system_lookup() -> Lookup {
 pub struct Names {
     clock: Clock,
     lookup: Lookup,
+    /// How long a result is used without a new lookup.
+    fresh: Duration,
+    /// How long a lookup is waited for when there is an old result.
+    timeout: Duration,
     known: Arc<Mutex<HashMap<String, Known>>>,
 }
 
@@ -39,6 +43,8 @@ struct Known {
     addresses: Vec<SocketAddr>,
     /// `None` forces a new lookup.
     since: Option<Mono>,
+    /// When the running lookup began, if names are looked up at each use.
+    asked: Option<Mono>,
 }
 
 impl Names {
@@ -49,7 +55,13 @@ impl Names {
     }
 
     fn with(clock: Clock, lookup: Lookup) -> Self {
-        Self { clock, lookup, known: Arc::default() }
+        Self { clock, lookup, fresh: FRESH, timeout: TIMEOUT, known: Arc::default() }
+    }
+
+    /// Looks a name up at each use, and falls back to the old result if that fails or takes longer than `timeout`.
+    #[must_use]
+    pub fn only_as_fallback(self, timeout: Duration) -> Self {
+        Self { fresh: Duration::ZERO, timeout, ..self }
     }
 
     /// Call after a connection failure: all names are looked up again before their next use.
@@ -70,14 +82,20 @@ impl Names {
     pub async fn resolve(self, host: String) -> io::Result<Vec<SocketAddr>> {
         let old = self.lock().get(&host).cloned();
         let now = self.clock.mono();
-        if let Some(known) = old.as_ref().filter(|k| k.since.is_some_and(|at| now.since(at) < FRESH)) {
+        let is_fresh = |known: &Known| known.since.is_some_and(|at| now.since(at) < self.fresh);
+        // Each lookup occupies a thread until the resolver gives up.
+        let is_stuck = |known: &Known| known.asked.is_some_and(|at| now.since(at) >= self.timeout);
+        if let Some(known) = old.as_ref().filter(|known| is_fresh(known) || is_stuck(known)) {
             return Ok(known.addresses.clone());
+        }
+        if self.fresh.is_zero() {
+            self.lock().entry(host.clone()).and_modify(|known| known.asked = known.asked.or(Some(now)));
         }
         // Use a separate task, so that a late response is not lost.
         let mut asking = tokio::spawn(self.clone().ask(host.clone()));
         let answer = match old {
             None => asking.await,
-            Some(known) => match tokio::time::timeout(TIMEOUT, &mut asking).await {
+            Some(known) => match tokio::time::timeout(self.timeout, &mut asking).await {
                 Ok(Ok(Ok(addresses))) => return Ok(addresses),
                 Ok(Ok(Err(error))) => {
                     tracing::warn!("failed to resolve host {host}: {error}; using its old address");
@@ -90,11 +108,13 @@ impl Names {
     }
 
     async fn ask(self, host: String) -> io::Result<Vec<SocketAddr>> {
-        let addresses = (self.lookup)(host.clone()).await?;
+        let answer = (self.lookup)(host.clone()).await;
+        self.lock().entry(host.clone()).and_modify(|known| known.asked = None);
+        let addresses = answer?;
         if addresses.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no address"));
         }
-        let known = Known { addresses: addresses.clone(), since: Some(self.clock.mono()) };
+        let known = Known { addresses: addresses.clone(), since: Some(self.clock.mono()), asked: None };
         self.lock().insert(host, known);
         Ok(addresses)
     }
@@ -165,5 +185,14 @@ mod tests {
         names.doubt();
         assert_eq!(port(&names).await, Some(6));
         assert_eq!(port(&names).await, Some(6));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_fallback_is_used_only_while_the_lookup_fails_or_hangs() {
+        let (names, mood, asked) = service(&Clock::tokio("2026-01-01T00:00:00Z".parse().unwrap()));
+        let names = names.only_as_fallback(TIMEOUT);
+        assert_eq!((port(&names).await, port(&names).await), (Some(1), Some(2)));
+        mood.store(2, Ordering::SeqCst);
+        assert_eq!((port(&names).await, port(&names).await, asked.load(Ordering::SeqCst)), (Some(2), Some(2), 3));
     }
 }

@@ -7,12 +7,14 @@ pub mod claim;
 pub mod configuration;
 pub mod connection;
 pub mod data_dir;
+mod detach;
 pub mod files;
 pub mod instance;
 pub mod monitoring;
 pub mod mpp;
 pub mod process;
 mod programs;
+mod promotion;
 pub mod provision;
 mod server;
 pub mod slots;
@@ -26,8 +28,9 @@ pub use server::Server;
 
 use crate::cluster::operation::{TaskReport, UpgradeTask};
 use crate::cluster::{
-    CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role, ServerCheckup,
-    ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
+    SenderWal, ServerCheckup, ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
+    WantedSlot,
 };
 use crate::config::Settings;
 use crate::net::HttpOptions;
@@ -245,6 +248,26 @@ pub trait PostgresControl {
 
     /// Runs `pre_promote`. An error vetoes the promotion.
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError>;
+
+    /// Whether the configured `restore_command` delivers the history file of this timeline.
+    async fn is_archived(&self, _timeline: Timeline, _cancel: Cancel) -> bool {
+        false
+    }
+
+    /// Sets which files `restore_command` may fetch, for the running server and for later starts.
+    async fn limit_archive(&self, _access: ArchiveAccess) -> Result<(), PgError> {
+        Ok(())
+    }
+
+    /// After a reload without `primary_conninfo`: returns when no WAL receiver runs and none can start.
+    async fn end_receiver(&self) -> Result<(), PgError> {
+        Err(PgError::Program("this kind of server cannot detach".to_owned()))
+    }
+
+    /// Which WAL another member's server can send.
+    async fn sender_wal(&self, sender: &Upstream) -> Result<SenderWal, PgError> {
+        Err(PgError::NoConnection(format!("{} cannot be queried for its WAL", sender.name)))
+    }
 
     /// Runs `before_stop`; its failure is only logged.
     async fn before_stop(&self);

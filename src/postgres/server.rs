@@ -1,8 +1,9 @@
 //! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
 
 use super::configuration::places::postgresql_conf;
+use super::configuration::restore_gate::RestoreGate;
 use super::configuration::state::Configuration;
-use super::configuration::{config_files, config_writer, parameters, sync_names};
+use super::configuration::{config_files, config_writer, parameters, recovery_target, sync_names};
 use super::connection::local::{self, LocalConnection};
 use super::connection::{readiness, replication};
 use super::data_dir::controldata::ControlFile;
@@ -23,17 +24,17 @@ use super::provision::{archive, bootstrap, create_replica, rewind, rewind_marker
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
 use super::slots::{copy, reconcile};
-use super::timelines::archiver::PlaceholderArchiver;
+use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
-    Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers,
-    programs, upgrade,
+    Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers, detach,
+    programs, promotion, upgrade,
 };
 use crate::clock::Clock;
 use crate::cluster::operation::{TaskReport, UpgradeTask};
 use crate::cluster::{
-    CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role, ServerCheckup,
-    ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
+    SenderWal, ServerCheckup, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
 };
 use crate::config::Settings;
 use crate::net::HttpOptions;
@@ -46,11 +47,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tracing::{error, info};
-
-/// pg_ctl only signals the server.
-const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The cluster has no primary while `pre_promote` runs. After this time the script counts as failed.
-const PRE_PROMOTE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// This member's server. Used on one thread only.
 pub struct Server {
@@ -68,6 +64,7 @@ pub struct Server {
     newest_timeline: NewestTimeline,
     timeline_files: TimelineFiles,
     placeholder_archiver: PlaceholderArchiver,
+    restore_gate: RestoreGate,
     /// A check of disks and certificates is in progress.
     reading_files: Arc<AtomicBool>,
 }
@@ -86,6 +83,7 @@ impl Server {
             status: StatusQuery::new(Rc::clone(&connection), recent_slots),
             timeline_files: TimelineFiles::new(Rc::clone(&instance), Rc::clone(&control)),
             placeholder_archiver: PlaceholderArchiver::default(),
+            restore_gate: RestoreGate::default(),
             instance,
             connection,
             control,
@@ -141,6 +139,7 @@ impl PostgresControl for Server {
             recovery_files,
             backup_label: instance.has_file("backup_label"),
             disk_full: self.disk_room.is_full(&directory, recovery_files),
+            recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
             unfinished: unfinished::look(&directory),
             start_failure: self.start_log.failure(&directory, postmaster.is_some()),
         }
@@ -224,6 +223,7 @@ impl PostgresControl for Server {
         let usable = postmaster::ensure_unused(instance).await.and_then(|()| rewind_marker::refuse_start(instance));
         usable.inspect_err(|error| self.start_log.refused(error))?;
         self.prepare_directory().await;
+        self.restore_gate.write(instance).await?;
         let parameters = config_writer::effective(&self.configuration, start).await?.parameters;
         let (file, options) = (postgresql_conf(instance), parameters::command_line(&parameters));
         let launched = launch::launch(instance, &self.start_log, &file, &options).await;
@@ -275,22 +275,8 @@ impl PostgresControl for Server {
     }
 
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
-        let placeholders = match timeline {
-            Some(timeline) => self.timeline_files.skip_to(timeline).await,
-            None => Vec::new(),
-        };
-        let program =
-            Program::of_server(&self.instance, "pg_ctl").args(["promote", "-W", "-D"]).arg(self.instance.data_dir());
-        let run = |cancel| async move { program.keep_output().within(PROMOTE_TIMEOUT).run(&cancel).await };
-        let error = match uncancelled(run).await {
-            Ok(finished) if finished.success() => return Ok(()),
-            Ok(finished) => PgError::Program(format!("pg_ctl promote failed: {}{}", finished.stdout, finished.stderr)),
-            // The server may have received the signal, so the placeholders must stay.
-            Err(error @ PgError::TimedOut(_)) => return Err(error),
-            Err(error) => error,
-        };
-        self.timeline_files.undo_skip(placeholders).await;
-        Err(error)
+        uncancelled(async |cancel| promotion::signal(&self.instance, &self.timeline_files, timeline, &cancel).await)
+            .await
     }
 
     fn placeholders_due(&self) -> bool {
@@ -302,13 +288,23 @@ impl PostgresControl for Server {
     }
 
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {
-        let Some(command) = self.instance.settings().postgresql.pre_promote.clone() else { return Ok(()) };
-        let finished = Program::command(&self.instance, &command)?.within(PRE_PROMOTE_TIMEOUT).run(&cancel).await?;
-        info!("pre_promote script `{command}` exited with {}", finished.code);
-        if finished.success() {
-            return Ok(());
-        }
-        Err(PgError::Program(format!("pre_promote script `{command}` exited with {}", finished.code)))
+        promotion::pre_promote(&self.instance, &cancel).await
+    }
+
+    async fn is_archived(&self, timeline: Timeline, cancel: Cancel) -> bool {
+        archiver::is_archived(&self.instance, timeline, &cancel).await
+    }
+
+    async fn limit_archive(&self, access: ArchiveAccess) -> Result<(), PgError> {
+        self.restore_gate.set(&self.instance, access).await
+    }
+
+    async fn end_receiver(&self) -> Result<(), PgError> {
+        detach::end_receiver(&self.connection).await
+    }
+
+    async fn sender_wal(&self, sender: &Upstream) -> Result<SenderWal, PgError> {
+        replication::sender_wal(&self.instance, sender).await
     }
 
     async fn before_stop(&self) {

@@ -4,6 +4,7 @@ use super::password;
 use super::system::file_error;
 use crate::config::generate::{self, Login};
 use crate::config::parameters;
+use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::conninfo;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
@@ -100,7 +101,9 @@ async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), Stri
         names.join(", ")
     );
     let rows = session.query_within(&sql, TIMEOUT).await.map_err(failed)?;
-    let parameters = rows.iter().filter_map(|row| Some((row.text(0)?.to_owned(), row.text(1)?.to_owned()))).collect();
+    let parameters = rows.iter().filter_map(|row| row.text(0).zip(row.text(1)));
+    let parameters =
+        parameters.map(|(name, value)| (name.to_owned(), restore_gate::unwrap(value).to_owned())).collect();
     Ok((session.version(), parameters))
 }
 

@@ -23,27 +23,23 @@ const KEPT: &str = "OPTIONS /primary HTTP/1.1\r\nHost: x\r\n\r\n";
 
 #[apply(system_test)]
 #[real_time]
-fn a_hanging_server_delays_only_requests_from_members() {
+fn a_request_without_a_status_waits_for_one_as_long_as_patroni() {
     let fake = Fake::new(snapshot());
     fake.with(|state| state.status_hangs = true);
     let server = start(&fake);
-    let fastest = |path: &str, headers: &[&str]| {
-        let took = |_| {
-            let begin = Instant::now();
-            let reply = send(server.addresses()[0], "GET", path, None, headers);
-            assert!(reply.code == 200 || path != "/primary", "{}", reply.body);
-            begin.elapsed()
-        };
-        // Takes the minimum, because the machine may be busy.
-        (0..5).map(took).min().unwrap()
+    let took = |path: &str, agent: &str| {
+        let begin = Instant::now();
+        let reply = send(server.addresses()[0], "GET", path, None, &[&format!("User-Agent: {agent}")]);
+        assert_eq!(reply.code, 200, "{}", reply.body);
+        begin.elapsed()
     };
-    // These endpoints wait 40 ms for the status; requests from members wait 1.5 s.
-    for path in ["/primary", "/patroni", "/health", "/replica", "/readiness", "/metrics", "/liveness"] {
-        let took = fastest(path, &["User-Agent: curl/8"]);
-        assert!(took < Duration::from_millis(400), "{path}: {took:?}");
-    }
-    let member = fastest("/patroni", &["User-Agent: Patroni/4.1.5 Python/3.11 Linux"]);
-    assert!(member >= Duration::from_millis(1500), "{member:?}");
+    assert!(took("/primary", "curl/8") >= Duration::from_secs(2));
+    // The minimum, because the machine may be busy.
+    let fastest = |path, agent| (0..3).map(|_| took(path, agent)).min().unwrap();
+    assert!(fastest("/liveness", "curl/8") < Duration::from_millis(400));
+    // A member gives up after 2 s.
+    let member = fastest("/patroni", "Patroni/4.1.5 Python/3.11 Linux");
+    assert!((Duration::from_millis(1500)..Duration::from_secs(2)).contains(&member), "{member:?}");
 }
 
 #[apply(system_test)]

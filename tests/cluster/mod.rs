@@ -43,6 +43,7 @@ mod storage;
 mod surroundings;
 mod switchover;
 mod sync;
+mod takeover;
 mod ui;
 mod votes;
 mod watchdog;

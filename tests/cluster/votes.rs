@@ -6,7 +6,7 @@ use serde_json::json;
 use std::process::Command;
 
 /// `postgres-0` is the primary, and a commit needs one standby.
-fn quorum_cluster(test: &str, count: usize) -> Cluster {
+pub fn quorum_cluster(test: &str, count: usize) -> Cluster {
     let cluster = Cluster::with_members(test, count);
     let config = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
     cluster.nodes[0].sql("CREATE TABLE t (lsn pg_lsn)").unwrap();

@@ -2,6 +2,19 @@
 
 use super::world::{Inner, StoreFault};
 use patroni::types::Mono;
+use std::time::Duration;
+
+/// A leader can still step down this long after its fault has ended and the cluster was seen to be healthy.
+const AFTERMATH: Duration = Duration::from_secs(60);
+
+/// Whether anything has happened that justifies a promotion.
+#[derive(Default)]
+pub struct Excuses {
+    /// The last fault of the leader or of the DCS, or the last request of the operator.
+    pub last: Mono,
+    /// When the cluster was last healthy.
+    pub healed: Mono,
+}
 
 /// The last step in which each condition was true.
 #[derive(Default)]
@@ -46,6 +59,12 @@ impl Inner {
             ];
             let links = last.unlinked.iter_mut().zip(self.cut[node].iter().map(|cut| *cut || self.slow_peers));
             conditions.into_iter().chain(links).filter(|(_, holds)| *holds).for_each(|(at, _)| *at = now);
+        }
+    }
+
+    pub(super) fn check_excuse(&mut self, node: usize, now: Mono) {
+        if node < self.members() && self.excuses.last + AFTERMATH < self.excuses.healed {
+            self.violate(now, format!("no fault justifies the promotion of {}", self.name(node)));
         }
     }
 

@@ -2,13 +2,17 @@
 //! continue.
 
 use patroni::ha::invariant::check_round;
+use patroni::ha::rewind::RewindState;
 use patroni::ha::{Round, View, decide};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 thread_local! {
     /// Each cluster has its own thread.
     static VIOLATIONS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    /// The members that have asked the operator what to do with their diverged data.
+    static KEPT: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 /// [`decide`], checked.
@@ -30,6 +34,9 @@ pub fn check(rules: fn(&View) -> Round, view: &View) -> Round {
         note("the rules panic".to_owned());
         resume_unwind(panic)
     });
+    if matches!(&round, Round::Done(finish) if finish.memory.rewind == RewindState::Kept) {
+        KEPT.with_borrow_mut(|kept| kept.insert(view.me.name.clone()));
+    }
     check_round(view, &round).iter().for_each(|violation| note(violation.to_string()));
     round
 }
@@ -37,4 +44,9 @@ pub fn check(rules: fn(&View) -> Round, view: &View) -> Round {
 /// What was found since the last call.
 pub fn take_violations() -> Vec<String> {
     VIOLATIONS.take()
+}
+
+/// Whether this member has asked the operator since the last call.
+pub fn keeps_data(name: &str) -> bool {
+    KEPT.with_borrow_mut(|kept| kept.remove(name))
 }

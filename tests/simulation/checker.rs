@@ -85,7 +85,7 @@ fn check_split(inner: &mut Inner, now: Mono) {
         return;
     }
     let writable: Vec<String> =
-        (0..inner.members()).filter(|n| inner.nodes[*n].server.writable(now)).map(|n| inner.name(n)).collect();
+        (0..inner.members()).filter(|n| inner.serves_writes(*n, now)).map(|n| inner.name(n)).collect();
     if writable.len() > 1 {
         inner.violate_once(now, format!("two servers accept writes: {}", writable.join(" and ")));
     }
@@ -100,7 +100,7 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
         it.agent_since = now;
     }
     let it = &inner.nodes[node];
-    let alone = !it.agent && !inner.guards || inner.paused_since.is_some();
+    let alone = !it.agent && (!inner.guards || it.is_unguarded) || inner.paused_since.is_some();
     let bootstrap = it.server.data.as_ref().is_some_and(|d| inner.wal.timeline(d.end.branch).0 == 1)
         && inner.promotions == 0
         && inner.nodes.iter().all(|n| n.lease.is_none());

@@ -24,10 +24,11 @@ impl Cluster {
             _ => {}
         }
         let is_primary_cluster = !self.world.lock().standby.section;
-        let extra = self.world.lock().rng.u32(0..12);
+        let extra = self.world.lock().rng.u32(0..14);
         match extra {
             0..=2 if is_primary_cluster => return self.events_in_a_row().await,
             3 if is_primary_cluster => return self.lose_primary_as_predicted().await,
+            4 | 5 if self.options.standby == StandbyLife::Never => return self.mishap().await,
             _ => {}
         }
         let turns = self.options.standby != StandbyLife::Never;
@@ -137,25 +138,22 @@ impl Cluster {
             return None;
         }
         let candidates = self.candidates(leader).await;
-        let request = {
-            let mut world = self.world.lock();
-            let named = world.rng.bool() && !candidates.is_empty();
-            let candidate = named.then(|| candidates[world.rng.usize(0..candidates.len())].clone());
-            world.switchover_from = Some(leader);
-            world.must_have = None;
-            FailoverRequest {
-                leader: Some(name),
-                candidate,
-                site: None,
-                scheduled_at: delay.map(|delay| self.time_in(delay)),
-            }
+        let candidate = {
+            let rng = &mut self.world.lock().rng;
+            rng.bool().then(|| rng.choice(candidates)).flatten()
         };
-        self.world.log(format!("switchover asked for: {request:?}"));
-        if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {
-            self.world.log(format!("the operator failed: {error}"));
-            return None;
-        }
+        self.request_switchover(leader, candidate, delay).await;
         Some(leader)
+    }
+
+    pub async fn request_switchover(&self, leader: usize, candidate: Option<String>, delay: Option<Duration>) {
+        let name = {
+            let mut world = self.world.lock();
+            (world.switchover_from, world.must_have) = (Some(leader), None);
+            world.name(leader)
+        };
+        let scheduled_at = delay.map(|delay| self.time_in(delay));
+        self.request(FailoverRequest { leader: Some(name), candidate, site: None, scheduled_at }).await;
     }
 
     async fn harm_in_switchover(&self) {

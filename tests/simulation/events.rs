@@ -120,7 +120,10 @@ impl Cluster {
         self.request(FailoverRequest { leader: None, candidate: None, site: None, scheduled_at: None }).await;
     }
 
-    async fn request(&self, request: FailoverRequest) {
+    pub async fn request(&self, request: FailoverRequest) {
+        if request.leader.is_some() || request.candidate.is_some() {
+            self.excuse_failover();
+        }
         self.world.log(format!("operator writes {request:?}"));
         if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {
             self.violate(format!("the operator failed: {error}"));
@@ -133,6 +136,7 @@ impl Cluster {
             return;
         }
         self.world.log("the DCS is wiped".to_owned());
+        self.excuse_failover();
         self.operator.delete_cluster(BUDGET).await.unwrap();
         self.world.lock().note_wipe();
         // The model's agents have no cache file from which they could restore the configuration.

@@ -83,7 +83,41 @@ impl Fault {
         }
     }
 
+    /// Whether the fault can cost the leader its role. A fault of a standby or of replication cannot.
+    fn justifies_failover(&self, world: &Inner, now: Mono) -> bool {
+        let may_lead = |node: usize| world.holder(now).is_none_or(|holder| holder == node);
+        match *self {
+            Self::AgentKilled(node)
+            | Self::AgentStopped(node)
+            | Self::PostgresKilled(node)
+            | Self::NodeLost(node)
+            | Self::DiskReplaced(node)
+            | Self::StoreCut(node)
+            | Self::AnswersLost(node, _)
+            | Self::Isolated(node)
+            | Self::PostgresFrozen(node)
+            | Self::DiskDead(node)
+            | Self::AgentStalled(node)
+            | Self::Restarted(node)
+            | Self::Restored(node) => may_lead(node),
+            Self::StoreDown | Self::StoreSlow(_) => true,
+            Self::LinkCut(..)
+            | Self::PeersSlow
+            | Self::Lagging(_)
+            | Self::StreamStalled(_)
+            | Self::ForeignStandby(_)
+            | Self::BulkLoad(_) => false,
+        }
+    }
+
+    fn note_excuse(&self, cluster: &Cluster) {
+        if self.justifies_failover(&cluster.world.lock(), cluster.world.now()) {
+            cluster.excuse_failover();
+        }
+    }
+
     pub fn begin(&self, cluster: &Cluster) {
+        self.note_excuse(cluster);
         let world = &cluster.world;
         world.log(format!("fault begins: {self:?}"));
         let now = world.now();
@@ -130,6 +164,7 @@ impl Fault {
     }
 
     pub fn end(&self, cluster: &Cluster) {
+        self.note_excuse(cluster);
         let world = &cluster.world;
         world.log(format!("fault ends: {self:?}"));
         match *self {

@@ -3,7 +3,9 @@
 use super::world::{Inner, World};
 use async_trait::async_trait;
 use patroni::cluster::membership::Membership;
-use patroni::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
+use patroni::cluster::{
+    Cluster, GuardState, History, MemberData, Operation, Revision, Role, Status, SyncState, TimelineState,
+};
 use patroni::config::Store;
 use patroni::dcs::{Dcs, DcsError, FailoverRequest, Lease};
 use patroni::types::{Mono, SystemId, Wall};
@@ -128,7 +130,10 @@ impl Dcs for FaultyDcs {
     }
 
     async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.touch_member(data, budget), nothing).await
+        // The model's guards are no processes, so the agent does not announce them.
+        let state = if data.role == Some(Role::Primary) { GuardState::Armed } else { GuardState::Idle };
+        let data = MemberData { guard: self.world.lock().guards.then_some(state), ..data.clone() };
+        self.send(budget, self.inner.touch_member(&data, budget), nothing).await
     }
 
     async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError> {

@@ -53,6 +53,8 @@ struct Run {
     leader: String,
     pid: i32,
     timeline: Timeline,
+    /// The timeline before it, if that began with a promotion by hand. The change of leader is recorded for that one.
+    by_hand: Option<Timeline>,
     began: Wall,
     /// The end of its last commit.
     end: Position,
@@ -87,7 +89,7 @@ pub fn step(world: &World) {
     let (wall, mut inner) = (world.clock.wall(), world.lock());
     STATE.with_borrow_mut(|state| {
         for node in 0..inner.members() {
-            if inner.nodes[node].server.writable(world.now()) {
+            if inner.serves_writes(node, world.now()) {
                 state.extend_run(&inner, node, wall);
             }
             let member = state.members.get_mut(&inner.nodes[node].name).filter(|_| has_agent(&inner, node));
@@ -121,8 +123,10 @@ pub fn check_completeness(world: &World) {
         let (standby, all): (Vec<_>, Vec<_>) = incidents(&notes).into_iter().partition(|it| it.is_standby);
         // The oldest notes have been dropped, and the newest are not written yet.
         let period = notes.len().checked_sub(300).map_or(Wall::MIN, |index| notes[index].at)..world.clock.wall();
-        let describes =
-            |it: &Incident, run: &Run| (it.new_leader.as_ref(), it.timeline) == (Some(&run.leader), Some(run.timeline));
+        let describes = |it: &Incident, run: &Run| {
+            it.new_leader.as_ref() == Some(&run.leader)
+                && it.timeline.is_some_and(|it| it == run.timeline || Some(it) == run.by_hand)
+        };
         let mut faults = Vec::new();
         for runs in state.runs.windows(3).filter(|runs| period.contains(&runs[0].began)) {
             let count = all.iter().filter(|it| it.changes_leader() && describes(it, &runs[1])).count();
@@ -165,7 +169,19 @@ impl State {
             return;
         }
         let (leader, timeline) = (inner.name(node), inner.wal.timeline(end.branch));
-        self.runs.push(Run { leader, pid, timeline, began, end, has_commits: !inner.idle });
+        let parent = inner.wal.history(end.branch).last().map(|(timeline, _)| *timeline);
+        let is_foreign = |parent: &Timeline| {
+            inner.wal.ancestor(end.branch, *parent).is_some_and(|it| inner.foreign_branches.contains(&it))
+        };
+        self.runs.push(Run {
+            leader,
+            pid,
+            timeline,
+            by_hand: parent.filter(is_foreign),
+            began,
+            end,
+            has_commits: !inner.idle,
+        });
     }
 
     fn exchange(&mut self, inner: &Inner, node: usize) {

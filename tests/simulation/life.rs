@@ -57,6 +57,8 @@ pub struct Options {
     pub sites: bool,
     /// The DCS is wiped at times, and members replace data directories that pg_rewind cannot repair.
     pub wipes: bool,
+    /// Primaries archive their WAL, and standbys have a `restore_command`.
+    pub archive: bool,
     /// A fixed sequence of events instead of random episodes.
     pub story: Option<Story>,
 }
@@ -126,6 +128,7 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
         let names = ["a", "b", "c", REMOTE];
         let count = if options.standby == StandbyLife::Never { 3 } else { 4 };
         let world = World::new(clock, options.seed, &names[..count]);
+        world.lock().archive.is_used = options.archive && options.standby == StandbyLife::Never;
         world.lock().guards = options.guard != GuardLife::Absent;
         world.lock().failsafe.begin(options.failsafe, options.forgets);
         if options.sites {
@@ -232,6 +235,7 @@ impl Cluster {
         let since = self.world.now();
         loop {
             self.restart_ended();
+            self.discard_kept_data().await;
             let mut state = self.is_whole();
             if state.is_ok() && self.options.synchronous {
                 state = self.sync_settled().await;
@@ -253,6 +257,7 @@ impl Cluster {
         self.settle();
         let mut world = self.world.lock();
         world.promise.settle();
+        world.excuses.healed = self.world.now();
         world.take_images(self.world.now());
     }
 
@@ -341,6 +346,17 @@ impl Cluster {
         world.end_process(node, self.world.now(), "power lost");
         world.nodes[node].guard = None;
         world.nodes[node].off = true;
+    }
+
+    /// Something has happened after which a member may be promoted.
+    pub fn excuse_failover(&self) {
+        self.world.lock().excuses.last = self.world.now();
+    }
+
+    /// A new session of this member with the DCS.
+    pub fn client_of(&self, node: usize) -> Arc<dyn Dcs> {
+        let name = self.world.lock().name(node);
+        (self.clients)(Some(&name))
     }
 
     pub fn violate(&self, text: String) {

@@ -1,6 +1,7 @@
 //! The settings of the model's members, limited to what a simulation changes.
 
 use super::model_peers::api_address;
+use super::world::Inner;
 use crate::test_settings;
 use patroni::actors::config_store::ConfigSource;
 use patroni::config::settings::{Bootstrap, SynchronousMode};
@@ -113,7 +114,7 @@ fn global(data: &Map<String, Value>) -> Global {
         strict_placeholder,
         failsafe_mode: data.get("failsafe_mode").and_then(Value::as_bool).unwrap_or(false),
         pause: data.get("pause").and_then(Value::as_bool).unwrap_or(false),
-        use_pg_rewind: true,
+        use_pg_rewind: data["postgresql"]["use_pg_rewind"] == true,
         remove_data_directory_on_diverged_timelines: data["postgresql"][REMOVE_DIVERGED] == true,
         standby_cluster: data
             .get("standby_cluster")
@@ -171,11 +172,14 @@ impl ConfigSource for ModelConfig {
 }
 
 /// The settings of a member.
-pub fn settings(name: &str, node: usize, site: Option<&str>, dynamic: Map<String, Value>) -> Arc<Settings> {
+pub fn settings(world: &Inner, node: usize, dynamic: Map<String, Value>) -> Arc<Settings> {
     Arc::new(test_settings::settings(|s| {
-        name.clone_into(&mut s.name);
+        s.name = world.name(node);
+        if world.archive.is_used {
+            s.postgresql.recovery_conf.insert("restore_command".to_owned(), "fetch %f %p".to_owned());
+        }
         s.scope = "sim".to_owned();
-        s.site = site.map(str::to_owned);
+        s.site = world.sites[node].map(str::to_owned);
         s.global = global(&dynamic);
         s.restapi.connect_address = api_address(node);
         s.bootstrap = Some(Bootstrap { dcs: dynamic.clone(), ..Bootstrap::default() });

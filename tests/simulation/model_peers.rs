@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use patroni::actors::messages::HearPrimary;
 use patroni::actors::peers::{PeerAnswer, PeerTransport};
 use patroni::api::status::status;
-use patroni::api::{Facts, Verdict};
+use patroni::api::{Facts, ForElection, Verdict};
 use patroni::cluster::FailsafeCall;
 use patroni::types::Mono;
 use serde_json::Value;
@@ -131,7 +131,6 @@ pub fn facts(inner: &Inner, node: usize, now: Mono) -> Option<Facts> {
 /// The body of GET /patroni.
 pub fn answer(world: &World, node: usize) -> Result<Vec<u8>, String> {
     let facts = facts(&world.lock(), node, world.now()).ok_or("connection refused")?;
-    let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
-    let facts = Facts { newest_timeline: facts.newest_on_disk(), timeline_start, ..facts };
+    let facts = Facts { for_election: Some(ForElection { ballot: facts.snapshot.ballot }), ..facts };
     Ok(serde_json::to_vec(&status(&facts)).unwrap())
 }

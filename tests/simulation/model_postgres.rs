@@ -5,8 +5,8 @@ use super::wal::Position;
 use super::world::World;
 use async_trait::async_trait;
 use patroni::cluster::{
-    CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster, Readiness,
-    Role, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
+    Readiness, Role, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
 };
 use patroni::config::Settings;
 use patroni::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
@@ -127,6 +127,7 @@ impl PostgresControl for ModelPostgres {
             newest_timeline: Some(server.data.as_ref().map_or(Timeline(0), |d| d.newest_timeline)),
             start_failure: None,
             unfinished: None,
+            recovery_target: None,
         }
     }
 
@@ -263,6 +264,38 @@ impl PostgresControl for ModelPostgres {
 
     async fn pre_promote(&self, _: Cancel) -> Result<(), PgError> {
         Ok(())
+    }
+
+    async fn is_archived(&self, timeline: Timeline, cancel: Cancel) -> bool {
+        loop {
+            if self.cancellable(20, 200, cancel.clone()).await.is_err() {
+                return false;
+            }
+            let archive = &self.world.lock().archive;
+            if !archive.is_down {
+                return archive.has(timeline);
+            }
+        }
+    }
+
+    async fn limit_archive(&self, access: ArchiveAccess) -> Result<(), PgError> {
+        if self.server(|s| s.process.is_some()) {
+            self.disk().await;
+        }
+        self.server(|s| s.archive_access = access);
+        Ok(())
+    }
+
+    async fn end_receiver(&self) -> Result<(), PgError> {
+        self.connect().await?;
+        self.take(3, 130).await;
+        self.log("has detached".to_owned());
+        self.server(|s| s.process.as_mut().map(|process| process.streaming = false).ok_or_else(refused))
+    }
+
+    async fn sender_wal(&self, sender: &Upstream) -> Result<SenderWal, PgError> {
+        let LeaderPoint { timeline, lsn, history, .. } = self.leader_point(sender).await?;
+        Ok(SenderWal { timeline, lsn, history })
     }
 
     async fn before_stop(&self) {}

@@ -54,6 +54,11 @@ impl ModelPostgres {
             stopping: None,
             in_flight: 0,
         });
+        if standby && was_standby {
+            // Recovery begins at the last restartpoint.
+            let restartpoint = data.checkpoint;
+            inner.recover_from_archive(self.node, restartpoint, now);
+        }
         let how = if standby { "standby" } else { "primary" };
         let end = inner.nodes[self.node].server.end().map(|end| inner.wal.show(end)).unwrap_or_default();
         inner.log(now, format!("{name} postgres started as {how} at {end}"));

@@ -38,6 +38,8 @@ impl Inner {
             waits_for_nobody_yet: !data.sync_names.is_empty() && now < process.seen_waiting_at,
             replays_own_wal: replays,
             timeline_start: self.wal.start(data.end.branch),
+            switch_points: self.wal.history(data.end.branch).into_iter().rev().take(8).rev().collect(),
+            complete_lsn: Some(data.end.lsn).filter(|end| data.replayed == *end && server.received() > Some(*end)),
             promoted_at: self.wal.history(data.end.branch).last().map(|line| line.1).filter(|_| !process.in_recovery),
             ..NodeStatus::default()
         })

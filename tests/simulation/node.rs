@@ -155,9 +155,8 @@ impl Handler<DataDirSeen> for Lifecycle {
 fn wire(build: &Build) -> Addr<Coordinator> {
     let (world, node) = (Arc::clone(&build.world), build.node);
     let clock = world.clock.clone();
-    let name = world.lock().name(node);
     let first = if world.lock().failsafe.on { failsafe() } else { dynamic_for(build.standby) };
-    let settings = settings(&name, node, world.lock().sites[node], first);
+    let settings = settings(&world.lock(), node, first);
     let control: Rc<dyn PostgresControl> = Rc::new(ModelPostgres { world: Arc::clone(&world), node });
     let dcs =
         FaultyDcs { inner: Arc::clone(&build.dcs), world: Arc::clone(&world), node, grants_twice: build.grants_twice };

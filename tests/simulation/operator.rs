@@ -86,10 +86,32 @@ impl Cluster {
         if let Some(ttl) = self.short_ttl.get() {
             super::model_config::shorten(&mut data, ttl);
         }
-        if self.options.wipes {
+        if self.world.lock().lacks_repairs {
+            data["postgresql"]["use_pg_rewind"] = false.into();
+        } else if self.options.wipes {
             data["postgresql"][REMOVE_DIVERGED] = true.into();
         }
         data
+    }
+
+    /// After the DCS was wiped, a diverged member keeps its data until the operator reinitializes it.
+    pub async fn discard_kept_data(&self) {
+        for node in (0..self.nodes()).filter(|_| self.options.wipes) {
+            let name = self.world.lock().name(node);
+            if super::checked_rules::keeps_data(&name) && self.primary().is_some_and(|primary| primary != node) {
+                self.world.log(format!("operator reinitializes {name}"));
+                Fault::DiskReplaced(node).begin(self);
+                Fault::DiskReplaced(node).end(self);
+                sleep(STEP).await;
+            }
+        }
+    }
+
+    /// Turns pg_rewind and the removal of diverged data directories on or off.
+    pub async fn set_repairs(&self, are_on: bool) {
+        self.world.log(format!("operator wants repairs: {are_on}"));
+        self.world.lock().lacks_repairs = !are_on;
+        self.write_config().await;
     }
 
     /// Changes `ttl` at run time, mostly to a short one.

@@ -30,7 +30,9 @@ impl Cluster {
     /// Standbys may fall behind. Then clients stop, and the leader is lost at the moment of the prediction.
     pub async fn lose_primary_as_predicted(&self) {
         self.members_known().await;
-        let behind = (0..self.nodes()).filter(|_| self.world.lock().rng.u32(0..3) == 0);
+        // The forecast cannot know what a standby will fetch from the archive.
+        let may_lag = !self.world.lock().archive.is_used;
+        let behind = (0..self.nodes()).filter(|_| may_lag && self.world.lock().rng.u32(0..3) == 0);
         let stalls: Vec<Fault> = behind.map(Fault::StreamStalled).collect();
         stalls.iter().for_each(|fault| fault.begin(self));
         self.wait(0, 30_000).await;

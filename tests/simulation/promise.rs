@@ -174,7 +174,7 @@ impl Inner {
 
     /// Acknowledges the confirmed commits to the clients of this server.
     pub(super) fn acknowledge(&mut self, node: usize, now: Mono) {
-        if !self.nodes[node].server.writable(now) {
+        if !self.serves_writes(node, now) {
             return;
         }
         let Some(end) = self.nodes[node].server.end() else { return };

@@ -79,7 +79,7 @@ impl Inner {
             return false;
         };
         let starts = now < process.started + Duration::from_millis(100) || now < process.replayed_at;
-        !server.frozen && !starts && (process.streaming || now >= process.connect_at)
+        !server.frozen && !starts && (process.streaming || now >= process.connect_at && !self.waits_for_archive(node))
     }
 
     /// From which node this one streams now. PostgreSQL compares only timeline numbers and LSNs, so that can be a twin.

@@ -1,6 +1,7 @@
 //! The state of one model server: its data directory and its process.
 
 use super::wal::Position;
+use patroni::cluster::ArchiveAccess;
 use patroni::cluster::{ControlState, Postmaster, StopMode};
 use patroni::types::{Lsn, Mono, SystemId, Timeline};
 use std::collections::BTreeMap;
@@ -84,6 +85,8 @@ pub struct Server {
     pub lagging: bool,
     /// Its replication connection stays open, but no WAL arrives.
     pub stream_stalled: bool,
+    /// What its agent lets `restore_command` fetch.
+    pub archive_access: ArchiveAccess,
 }
 
 impl Server {

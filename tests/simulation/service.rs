@@ -37,9 +37,13 @@ impl Inner {
         automatic && !(0..self.members()).any(is_primary) && self.holder(now).is_none_or(can_promote)
     }
 
+    fn is_on_history(&self, at: Position) -> bool {
+        !self.is_diverged(at) && !self.is_foreign(at)
+    }
+
     /// The end of a member's WAL, if it is an operational standby that has not diverged.
     fn standby_end(&self, node: usize, now: Mono) -> Option<Position> {
-        self.nodes[node].server.end().filter(|end| self.was_standby(node, now) && !self.is_diverged(*end))
+        self.nodes[node].server.end().filter(|end| self.was_standby(node, now) && self.is_on_history(*end))
     }
 
     /// Whether the member could be promoted without breaking a promise, and could know that.
@@ -48,7 +52,7 @@ impl Inner {
         // A reachable member on a later timeline has precedence.
         let supersedes = |other: usize| {
             let later =
-                |at: Position| at.branch.0 > end.branch.0 && !self.wal.contains(at, end) && !self.is_diverged(at);
+                |at: Position| at.branch.0 > end.branch.0 && !self.wal.contains(at, end) && self.is_on_history(at);
             self.nodes[other].agent && self.linked(node, other) && self.nodes[other].server.end().is_some_and(later)
         };
         let outside_map = self.failsafe.on && !self.failsafe.map.contains(&node);

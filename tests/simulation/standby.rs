@@ -239,6 +239,7 @@ impl Cluster {
     }
 
     async fn set_section(&self, section: bool) {
+        self.excuse_failover();
         {
             let mut world = self.world.lock();
             world.standby.section = section;

@@ -25,6 +25,18 @@ pub enum Story {
     RestoredStandby,
     /// In quorum mode the new primary is isolated during its promotion and then lost. The former primary returns.
     IsolatedSuccessor,
+    /// A test restore is archived. Then all hosts lose power, and that of the primary is late.
+    Drill,
+    /// The same with a `restore_command` that the agents cannot limit.
+    DrillWithoutLimits,
+    /// A standby is promoted by hand, and the primary is switched over.
+    StrayPromotion,
+    /// In quorum mode the agent and the guard of the primary are killed.
+    UnguardedPrimary,
+    /// The DCS is restored to the time before a switchover.
+    RestoredDcs,
+    /// The primary is lost while the archive does not respond.
+    ArchiveDown,
 }
 
 impl Cluster {
@@ -37,6 +49,18 @@ impl Cluster {
             Story::PrimaryRestart => self.primary_restart().await,
             Story::RestoredStandby => self.restored_standby().await,
             Story::IsolatedSuccessor => self.isolated_successor().await,
+            Story::Drill | Story::DrillWithoutLimits => {
+                self.world.lock().archive.ignores_limits = matches!(story, Story::DrillWithoutLimits);
+                self.enter_quorum_mode().await;
+                self.drill_and_power_loss().await
+            }
+            Story::StrayPromotion => self.stray_promotion().await,
+            Story::UnguardedPrimary => {
+                self.enter_quorum_mode().await;
+                self.lose_agent_and_guard().await
+            }
+            Story::RestoredDcs => self.restore_dcs().await,
+            Story::ArchiveDown => self.failover_without_archive().await,
         };
         if played.is_none() {
             self.violate(format!("{story:?} did not reach its end"));
@@ -73,10 +97,14 @@ impl Cluster {
         Some(member)
     }
 
-    async fn isolated_successor(&self) -> Option<()> {
+    async fn enter_quorum_mode(&self) {
         self.set_sync(SyncWish { mode: SynchronousMode::Quorum, ..SYNC }).await;
         self.heal("quorum mode", HEAL_BOUND).await;
         self.wait(20_000, 30_000).await;
+    }
+
+    async fn isolated_successor(&self) -> Option<()> {
+        self.enter_quorum_mode().await;
         let primary = self.primary()?;
         Fault::NodeLost(primary).begin(self);
         self.lose_promoted_member(Duration::from_secs(8)).await?;

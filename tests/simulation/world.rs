@@ -1,6 +1,7 @@
 //! The world outside the agents: servers, network, DCS faults, the leases as granted, and the event log.
 
-use super::availability::Availability;
+use super::archive::Archive;
+use super::availability::{Availability, Excuses};
 use super::model_fence::FenceState;
 use super::model_guard::ModelGuard;
 use super::outage::{Failsafe, Word};
@@ -9,7 +10,7 @@ use super::published::Published;
 use super::replication::Foreign;
 use super::server::{Data, Process, Server, Stopping};
 use super::standby::{REMOTE, Standby};
-use super::wal::{Position, WalTree};
+use super::wal::{BranchId, Position, WalTree};
 use patroni::api::Snapshot;
 use patroni::clock::Clock;
 use patroni::cluster::{ControlState, Revision, StopMode};
@@ -62,6 +63,8 @@ pub struct Node {
     pub agent_since: Mono,
     pub fence: FenceState,
     pub guard: Option<ModelGuard>,
+    /// Its guard was killed together with its agent, so nothing can stop its server.
+    pub is_unguarded: bool,
     pub word: Word,
 }
 
@@ -69,6 +72,12 @@ pub struct Node {
 pub struct Inner {
     pub rng: fastrand::Rng,
     pub wal: WalTree,
+    /// The branches that no holder of the leader key began.
+    pub foreign_branches: Vec<BranchId>,
+    pub archive: Archive,
+    pub excuses: Excuses,
+    /// The dynamic configuration has no setting that repairs a diverged member.
+    pub lacks_repairs: bool,
     pub nodes: Vec<Node>,
     /// Links between members, both ways: `cut[a][b]`.
     pub cut: Vec<Vec<bool>>,
@@ -138,11 +147,16 @@ impl World {
             agent_since: now,
             fence: FenceState::default(),
             guard: None,
+            is_unguarded: false,
             word: Word::default(),
         };
         let inner = Inner {
             rng: fastrand::Rng::with_seed(seed),
             wal: WalTree::default(),
+            foreign_branches: Vec::new(),
+            archive: Archive::default(),
+            excuses: Excuses::default(),
+            lacks_repairs: false,
             nodes: names.iter().map(node).collect(),
             cut: vec![vec![false; names.len()]; names.len()],
             slow_peers: false,
@@ -206,6 +220,7 @@ impl World {
         }
         for node in 0..inner.nodes.len() {
             inner.stream(node, now);
+            inner.use_archive(node, now);
         }
         inner.stream_foreign(now);
         inner.note_availability(now);
@@ -336,7 +351,7 @@ impl Inner {
         if let Some(stopping) = process.stopping {
             return self.move_stop(node, stopping, now);
         }
-        if process.promote_at.is_some_and(|at| now >= at) {
+        if process.promote_at.is_some_and(|at| now >= at) && !self.waits_for_archive(node) {
             self.finish_promotion(node, now);
             return true;
         }
@@ -401,7 +416,9 @@ impl Inner {
             return;
         };
         let skipped = self.process(node).and_then(|p| p.promote_to).map(|wanted| Timeline(wanted.0.saturating_sub(1)));
-        let branch = self.wal.fork(at, newest.max(skipped.unwrap_or_default()));
+        let branch = self.wal.fork(at, newest.max(skipped.unwrap_or_default()).max(self.newest_visible(node)));
+        self.check_archived_number(branch, now);
+        self.check_excuse(node, now);
         if let Some(needed) = self.must_have.take()
             && !self.wal.contains(at, needed)
         {
@@ -411,6 +428,36 @@ impl Inner {
         self.judge_promotion(node, at, branch, now);
         self.switchover_from = None;
         self.promotions += 1;
+        self.begin_branch(node, at, branch, now);
+    }
+
+    /// `pg_promote()` on a standby. No client writes to it.
+    pub fn promote_by_hand(&mut self, node: usize, now: Mono) {
+        let Some((at, newest)) = self.nodes[node].server.data.as_ref().map(|d| (d.end, d.newest_timeline)) else {
+            return;
+        };
+        let branch = self.wal.fork(at, newest.max(self.archive.newest()));
+        self.foreign_branches.push(branch);
+        self.log(now, format!("{} is promoted by hand", self.name(node)));
+        self.begin_branch(node, at, branch, now);
+        // Like an agent that has just started, its agent needs a cycle to find out.
+        self.nodes[node].agent_since = now;
+        let data = self.nodes[node].server.data.as_mut().unwrap();
+        (data.end.lsn, data.checkpoint) = (Lsn(at.lsn.0 + CHECKPOINT_RECORD), at.lsn);
+        data.checkpoint_timeline = self.wal.timeline(branch);
+    }
+
+    pub fn is_foreign(&self, at: Position) -> bool {
+        self.foreign_branches.contains(&at.branch)
+    }
+
+    /// Whether the server accepts writes from clients. They do not use one that was promoted by hand.
+    pub fn serves_writes(&self, node: usize, now: Mono) -> bool {
+        let server = &self.nodes[node].server;
+        server.writable(now) && (self.has_lease(node, now) || !server.end().is_some_and(|end| self.is_foreign(end)))
+    }
+
+    fn begin_branch(&mut self, node: usize, at: Position, branch: BranchId, now: Mono) {
         let timeline = self.wal.timeline(branch);
         let server = &mut self.nodes[node].server;
         if let (Some(process), Some(data)) = (&mut server.process, &mut server.data) {
@@ -432,7 +479,7 @@ impl Inner {
     }
 
     fn commit(&mut self, node: usize, now: Mono) {
-        if self.idle || !self.nodes[node].server.writable(now) {
+        if self.idle || !self.serves_writes(node, now) {
             return;
         }
         let bytes = (self.rng.u64(0..4000) * 8).max(COMMIT_RECORD);

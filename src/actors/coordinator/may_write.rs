@@ -57,6 +57,7 @@ mod tests {
                 disk_full: false,
                 newest_timeline: None,
                 start_failure: None,
+                recovery_target: None,
                 unfinished: None,
             },
             readiness: Readiness::Accepting,

@@ -6,6 +6,7 @@ use crate::config::python::truth;
 use crate::config::settings::Postgresql;
 use crate::dcs::raft::RaftSettings;
 use crate::ha::Me;
+use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::listening::Listening;
 use crate::types::address::{netloc, split_host_port};
 use serde_json::{Map, Value};
@@ -25,6 +26,7 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         dynamic_config: dynamic.clone().into(),
         replica_method_without_leader: methods.iter().any(|m| m.options.get("no_leader").is_some_and(truth)),
         has_pre_promote: postgresql.pre_promote.is_some(),
+        has_restore_command: restore_gate::configured(settings).is_some(),
         store: settings.store.name().to_owned(),
         citus_group: settings.citus.as_ref().map(|citus| citus.group),
         site: settings.site.clone(),

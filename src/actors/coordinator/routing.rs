@@ -51,12 +51,16 @@ pub(super) fn route(command: &Command) -> Route {
         Command::PollPeers(_)
         | Command::PollPeersAndLost { .. }
         | Command::CallFailsafe { .. }
+        | Command::ResolvePeers(_)
         | Command::ReadOperation { .. } => Route::Peers,
         Command::StartJob(_)
         | Command::CancelJob
         | Command::SetRole(_)
         | Command::CheckRecovery { .. }
         | Command::ReloadRecovery { .. }
+        | Command::Detach
+        | Command::LimitArchive(_)
+        | Command::QuerySender(_)
         | Command::CheckpointAfterPromote
         | Command::ResumeReplay
         | Command::EndRecoveryConflicts
@@ -105,6 +109,9 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::SetRole(_)
         | Command::CheckRecovery { .. }
         | Command::ReloadRecovery { .. }
+        | Command::Detach
+        | Command::LimitArchive(_)
+        | Command::QuerySender(_)
         | Command::CheckpointAfterPromote
         | Command::ResumeReplay
         | Command::EndRecoveryConflicts
@@ -121,7 +128,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::QueryOwnStatus
         | Command::ProduceWal => STEP_BUDGET,
         Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_BUDGET,
-        Command::Callback { .. } => NOTICE_BUDGET,
+        Command::Callback { .. } | Command::ResolvePeers(_) => NOTICE_BUDGET,
     }
 }
 

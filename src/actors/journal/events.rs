@@ -41,7 +41,7 @@ fn kind(rule: &Rule) -> Kind {
         R::StartingBehindRemote | R::StartingAfterDemotion | R::RestartInitiated | R::CrashRecovery => Kind::Restart,
         R::Rewinding(_) | R::ReinitializingDiverged | R::ReinitializingMissingWal | R::Stopping => Kind::Restart,
         R::JobRefused(..) | R::NotAllowedFollowing | R::NotHealthiestFollowing | R::AwaitingMembers => Kind::Refusal,
-        R::NotPromotedAfterFailures => Kind::Refusal,
+        R::NotPromotedAfterFailures | R::RecoveryTargetPending(_) => Kind::Refusal,
         R::PromotionCancelled | R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull | R::Bug => Kind::Refusal,
         R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut | R::StartTimedOutAlone => Kind::Refusal,
         R::CrashRecoveryTimedOut | R::BootstrapFailed | R::DataDirInaccessible(_) | R::ServerSilent => Kind::Refusal,

@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 /// The query times out after two attempts of 5 s. This limit covers a connection that hangs beyond that.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 /// After a query has been pending this long, the server counts as unresponsive: the last status is no longer reused,
-/// and REST requests do not wait for the next one.
+/// and a REST request waits only if its own time limit is longer than the query has taken so far.
 const SILENCE: Duration = Duration::from_secs(1);
 
 pub struct PostgresMonitor {
@@ -131,9 +131,9 @@ impl PostgresMonitor {
         self.waiters.join(&self.control, answer);
     }
 
-    /// Whether the running query has been pending for too long.
-    fn is_silent(&self, now: Mono) -> bool {
-        self.running.as_ref().is_some_and(|waiting| now.since(waiting.since) >= SILENCE)
+    /// How long the running query has been pending.
+    fn pending_for(&self, now: Mono) -> Duration {
+        self.running.as_ref().map_or(Duration::ZERO, |waiting| now.since(waiting.since))
     }
 
     /// Starts a query unless one is running, and returns its list of waiting requests.
@@ -175,7 +175,7 @@ impl Handler<AskStatus> for PostgresMonitor {
         if self.last.as_ref().is_some_and(|last| last.is_fresh(now, message.freshness)) {
             return give(message.answer, self.last.clone());
         }
-        if self.is_silent(now) {
+        if self.pending_for(now) >= SILENCE.max(message.time_limit) {
             return give(message.answer, None);
         }
         let id = self.next_ask;
@@ -194,7 +194,7 @@ impl Handler<Impatient> for PostgresMonitor {
         let Some(place) = waiting.asks.iter().position(|ask| ask.id == message.0) else { return };
         let AskStatus { freshness, answer, .. } = waiting.asks.swap_remove(place).request;
         // Members wait for longer than `SILENCE`, and must still see a slow primary.
-        let is_reusable = freshness == Freshness::Current || !self.is_silent(self.clock.mono());
+        let is_reusable = freshness == Freshness::Current || self.pending_for(self.clock.mono()) < SILENCE;
         give(answer, self.last.clone().filter(|last| is_reusable && freshness.accepts_earlier(&last.status)));
     }
 }

@@ -1,13 +1,18 @@
 //! The HTTP transport to other members.
 
 use super::{PeerAnswer, PeerTransport};
+use crate::clock::Clock;
 use crate::config::Settings;
-use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, KeyPair, Verify};
+use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, KeyPair, Names, Verify};
 use async_trait::async_trait;
 use hyper::Method;
 use serde_json::Value;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+
+/// DNS can fail together with the DCS. The last known addresses outlive a reload, which builds a new transport.
+static NAMES: LazyLock<Names> =
+    LazyLock::new(|| Names::system(Clock::system()).only_as_fallback(Duration::from_millis(250)));
 
 struct PeerHttp(HttpClient);
 
@@ -24,13 +29,17 @@ impl PeerTransport for PeerHttp {
         let lsn = answer.headers.iter().find(|(name, _)| name == "lsn").map(|(_, value)| value.clone());
         Ok(PeerAnswer { status: answer.status, lsn, body: answer.text() })
     }
+
+    fn resolve_ahead(&self, url: &str) {
+        self.0.resolve_ahead(url);
+    }
 }
 
 /// Builds the transport from the `ctl` and `restapi` settings. As in Patroni, a member verifies server certificates
 /// only if it has a client certificate, and never verifies host names.
 #[must_use]
 pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
-    Arc::new(PeerHttp(HttpClient::new(options(settings))))
+    Arc::new(PeerHttp(HttpClient::new(options(settings)).with_names(NAMES.clone())))
 }
 
 /// The certificates and credentials of [`transport`].

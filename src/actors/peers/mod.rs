@@ -33,6 +33,9 @@ pub trait PeerTransport: Send + Sync {
 
     /// Returns the response, whatever the status code.
     async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String>;
+
+    /// Looks up the host of this URL in the background, so that a later request does not depend on DNS.
+    fn resolve_ahead(&self, _url: &str) {}
 }
 
 /// A member's response to a POST.
@@ -93,6 +96,10 @@ impl Handler<Execute> for Peers {
                     let until = clock.mono() + *ttl;
                     let answers = call_all(transport.as_ref(), &call.to_json(), members, msg.budget).await;
                     Outcome::Failsafe { until, answers }
+                }
+                Command::ResolvePeers(urls) => {
+                    urls.iter().for_each(|url| transport.resolve_ahead(url));
+                    Outcome::Ok
                 }
                 Command::ReadOperation { id, api_urls } => read_operation(transport.as_ref(), id, api_urls).await,
                 other => Outcome::Failed(format!("not a command for peers: {other:?}")),

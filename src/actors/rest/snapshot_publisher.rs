@@ -33,6 +33,7 @@ impl SnapshotPublisher {
             replica_timeline: None,
             replication_fault: None,
             unfenced_primary: None,
+            ballot: None,
             foreign_standby_names: Vec::new(),
             scheduled_restart: None,
             cycle_started: now,
@@ -123,6 +124,7 @@ impl SnapshotPublisher {
         self.state.replica_timeline = memory.last_timeline;
         self.state.replication_fault = memory.replication_fault;
         self.state.unfenced_primary.clone_from(&memory.unfenced_primary);
+        self.state.ballot = memory.attachment.ballot;
         self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
     }
 
@@ -159,6 +161,7 @@ fn nothing_known(now: Mono) -> ServerReport {
             disk_full: false,
             newest_timeline: None,
             start_failure: None,
+            recovery_target: None,
             unfinished: None,
         },
         readiness: Readiness::Unknown,

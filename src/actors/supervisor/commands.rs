@@ -43,6 +43,9 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         Command::ReloadRecovery { upstream, role } => {
             answer(reload_recovery(server, upstream, role).await, |()| Outcome::Ok)
         }
+        Command::Detach => answer(detach(server).await, |()| Outcome::Ok),
+        Command::LimitArchive(access) => answer(control.limit_archive(access).await, |()| Outcome::Ok),
+        Command::QuerySender(sender) => answer(control.sender_wal(&sender).await, Outcome::SenderWal),
         Command::CheckpointAfterPromote => {
             checkpoint_after_promote(server);
             Outcome::Ok
@@ -117,6 +120,14 @@ async fn reload_recovery(server: &Rc<Server>, upstream: Option<Box<Upstream>>, r
     server.set_role(role);
     server.refresh_pending_restart(AFTER_RELOAD);
     Ok(())
+}
+
+async fn detach(server: &Rc<Server>) -> Result<(), PgError> {
+    let start = StartAs::Standby { upstream: None };
+    server.control.write_config(&start).await?;
+    server.set_started_as(Some(start));
+    server.control.reload().await?;
+    server.control.end_receiver().await
 }
 
 /// Runs in the background, one at a time, and wakes a cycle when it completes.

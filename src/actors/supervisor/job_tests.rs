@@ -230,13 +230,13 @@ fn a_promotion_can_be_cancelled_until_the_script_has_passed_and_a_failed_script_
         let stage = Stage::stopped().await;
         stage.run(follow(None)).await;
         *stage.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
-        stage.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
+        stage.start(Job::PreparePromotion { timeline: None }).await;
         sleep(SECOND).await;
         assert_eq!(stage.observe().await.job.unwrap().phase, JobPhase::PrePromote);
         assert_eq!(stage.execute(Command::CancelJob).await, Outcome::Ok);
         assert_eq!(stage.ended().await.0, JobResult::Cancelled);
         *stage.postgres.pre_promote.borrow_mut() = Err(PgError::Program("exited with code=1".to_owned()));
-        assert_eq!(stage.run(Job::Promote { wait: SECOND, timeline: None }).await.0, JobResult::PrePromoteFailed);
+        assert_eq!(stage.run(Job::PreparePromotion { timeline: None }).await.0, JobResult::PrePromoteFailed);
         assert!(!stage.postgres.was_called("promote"));
         *stage.postgres.pre_promote.borrow_mut() = Ok(Duration::ZERO);
         stage.postgres.promote_takes.set(2 * SECOND);
@@ -381,13 +381,14 @@ fn a_restart_keeps_role_and_recovery_settings() {
 #[test]
 fn an_immediate_stop_takes_the_place_of_whatever_runs() {
     paused(async {
-        for phase in [JobPhase::PrePromote, JobPhase::Promoting] {
+        let (script, promotion) =
+            (Job::PreparePromotion { timeline: None }, Job::Promote { wait: 10 * SECOND, timeline: None });
+        for (job, phase) in [(script, JobPhase::PrePromote), (promotion, JobPhase::Promoting)] {
             let stage = Stage::stopped().await;
             stage.run(follow(None)).await;
-            let script = if phase == JobPhase::PrePromote { 60 * SECOND } else { Duration::ZERO };
-            *stage.postgres.pre_promote.borrow_mut() = Ok(script);
+            *stage.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
             stage.postgres.promote_takes.set(20 * SECOND);
-            stage.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
+            stage.start(job).await;
             sleep(SECOND).await;
             assert_eq!(stage.observe().await.job.unwrap().phase, phase);
             let asked = stage.clock.mono();

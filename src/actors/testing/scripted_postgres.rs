@@ -172,6 +172,7 @@ impl PostgresControl for ScriptedPostgres {
             disk_full: false,
             newest_timeline: None,
             start_failure: None,
+            recovery_target: None,
             unfinished: None,
         }
     }

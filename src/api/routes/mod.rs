@@ -34,8 +34,9 @@ use super::call::{self, Body, Target};
 use super::tls::Secured;
 use super::ui::collect::Collector;
 use super::ui::origin;
-use super::{Facts, Freshness, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
+use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
 use crate::cluster::WorkerEvent;
+use crate::cluster::{NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
 use crate::ha::{Answer, AnswerKind, Request};
 use actix_web::http::header;
@@ -49,14 +50,21 @@ use table::Route;
 #[derive(Clone, Copy)]
 struct StatusPolicy {
     freshness: Freshness,
-    /// Maximum wait for a query, so that a frozen PostgreSQL does not delay the response.
+    /// How long a query is waited for before the last status is used.
     timeout: Duration,
+    /// How much longer it is waited for if there is no usable status.
+    extension: Option<Duration>,
 }
 
-const HEALTH_CHECK: StatusPolicy =
-    StatusPolicy { freshness: Freshness::Recent(Duration::from_millis(250)), timeout: Duration::from_millis(30) };
+/// A slow response is better than a wrong one. The extension is the statement timeout of Patroni.
+const HEALTH_CHECK: StatusPolicy = StatusPolicy {
+    freshness: Freshness::Recent(Duration::from_millis(250)),
+    timeout: Duration::from_millis(30),
+    extension: Some(Duration::from_secs(2)),
+};
 /// A member compares WAL positions in the leader race, and waits 2 s for the response.
-const MEMBER: StatusPolicy = StatusPolicy { freshness: Freshness::Current, timeout: Duration::from_millis(1500) };
+const MEMBER: StatusPolicy =
+    StatusPolicy { freshness: Freshness::Current, timeout: Duration::from_millis(1500), extension: None };
 /// Margin for a gateway that exceeds its own timeout.
 const GATEWAY_SLACK: Duration = Duration::from_millis(10);
 /// Maximum wait for the coordinator to accept a request that needs no work.
@@ -164,9 +172,8 @@ impl Call<'_> {
             Route::Status => {
                 let facts = self.facts(self.status_policy()).await;
                 let progress = self.app.gateway.progress();
-                let (guard, newest_timeline) = (facts.snapshot.guard, facts.newest_on_disk());
-                let timeline_start = facts.status.as_ref().and_then(|status| status.timeline_start);
-                let facts = Facts { progress, guard, newest_timeline, timeline_start, ..facts };
+                let for_election = Some(ForElection { ballot: self.snapshot.ballot });
+                let facts = Facts { progress, guard: facts.snapshot.guard, for_election, ..facts };
                 Ok(Reply::json(200, &status::status(&facts)))
             }
             Route::Cluster => info::cluster(self).await,
@@ -245,18 +252,31 @@ impl Call<'_> {
     }
 
     /// The agent's state, including the server's status if it responds in time.
-    async fn facts(&self, StatusPolicy { freshness, timeout }: StatusPolicy) -> Facts {
+    async fn facts(&self, policy: StatusPolicy) -> Facts {
         let gateway = &self.app.gateway;
-        let server = &self.snapshot.server;
-        let status = if facts::may_answer(server.state) {
-            let time_limit = facts::status_timeout(timeout, server.state, self.now().since(server.state_since));
-            let answer = gateway.live_status(freshness, time_limit);
-            tokio::time::timeout(time_limit + GATEWAY_SLACK, answer).await.unwrap_or_default()
-        } else {
-            None
-        };
+        let status =
+            if facts::may_answer(self.snapshot.server.state) { self.server_status(policy).await } else { None };
         // Take a new snapshot, because the lease may have expired during the wait.
         Facts::new(gateway.snapshot(), status, gateway.clock().mono())
+    }
+
+    async fn server_status(&self, policy: StatusPolicy) -> Option<Arc<NodeStatus>> {
+        let ask = async |time_limit| {
+            let answer = self.app.gateway.live_status(policy.freshness, time_limit);
+            tokio::time::timeout(time_limit + GATEWAY_SLACK, answer).await.unwrap_or_default()
+        };
+        let (server, asked) = (&self.snapshot.server, self.now());
+        let status = ask(policy.timeout).await;
+        let is_late = self.now().since(asked) >= policy.timeout;
+        let is_unusable = match &status {
+            Some(status) => is_late && status.in_recovery && matches!(server.role, Role::Promoted | Role::Primary),
+            // A server that is starting refuses the connection at once, and would do so again.
+            None => is_late || server.state == PgState::Running,
+        };
+        match policy.extension.filter(|_| is_unusable) {
+            Some(extension) => ask(extension).await,
+            None => status,
+        }
     }
 
     async fn json(&self, payload: web::Payload, body: Body) -> Result<Map<String, Value>, Refusal> {

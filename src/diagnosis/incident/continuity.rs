@@ -105,7 +105,7 @@ impl Continuity {
             None => by_holder()?,
         };
         let will_report = match *leader == view.me.name {
-            true => view.server.facts.postmaster.is_some(),
+            true => view.server.facts.postmaster.is_some() && !is_settled_standby(view),
             false => cluster.leader_name().is_some_and(|name| *name == leader.as_str()),
         };
         let found = (leader.clone(), timeline);
@@ -132,6 +132,11 @@ impl Continuity {
     pub fn was_stalled(&self, view: &View) -> bool {
         self.last_read.is_some_and(|(at, _)| view.now.since(at) >= view.global.ttl)
     }
+}
+
+fn is_settled_standby(view: &View) -> bool {
+    let is_in_recovery = view.status.as_ref().is_some_and(|status| status.in_recovery);
+    is_in_recovery && view.server.job.is_none() && view.server.role == Role::Replica
 }
 
 fn lock_holder<'v>(view: &'v View, cluster: &'v Cluster, has_won: bool) -> Option<&'v str> {

@@ -1,10 +1,9 @@
 //! Whether one member may become the leader, before it is compared with the others.
 
 use super::{Election, Entry, Obstacle, Occasion, Verdict};
-use crate::cluster::{Branch, WalEnd};
+use crate::cluster::{Branch, PeerStatus, WalEnd};
 use crate::config::settings::SynchronousMode::{Off, On, Quorum};
 use crate::types::Lsn;
-use std::cmp::Ordering;
 
 impl Election<'_> {
     pub(super) fn eligibility(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Verdict {
@@ -18,13 +17,16 @@ impl Election<'_> {
         let (peer, global) = (entry.peer, self.global);
         let has_tag = self.cluster.member(&peer.name).is_some_and(|member| member.data.tags.nofailover());
         refuse(!peer.reachable, if peer.answered { Obstacle::NoServer } else { Obstacle::NotReachable })?;
-        refuse(has_tag || peer.tags.nofailover(), Obstacle::NoFailover)?;
-        refuse(peer.watchdog_failed, Obstacle::NoWatchdog)?;
+        // Other rules decide whether the holder of the lock keeps it despite its tags, its watchdog or its disk.
+        let is_holder = matches!(self.occasion, Occasion::Takeover { holder, .. } if holder == peer.name);
+        refuse(!is_holder && (has_tag || peer.tags.nofailover()), Obstacle::NoFailover)?;
+        refuse(!is_holder && peer.watchdog_failed, Obstacle::NoWatchdog)?;
         refuse(entry.is_primary(), Obstacle::NotStandby)?;
         let is_forced = self.is_requested(entry) && self.request.is_some_and(|request| request.leader.is_none());
         let reached = match self.occasion {
             // The operator accepts the loss of whatever this member lacks.
-            Occasion::Vacancy { .. } if is_forced => return Ok(()),
+            Occasion::Vacancy { .. } | Occasion::Takeover { .. } if is_forced => return Ok(()),
+            Occasion::Takeover { .. } => None,
             Occasion::Vacancy { .. } => {
                 let map = self.cluster.failsafe.as_ref().filter(|map| global.failsafe_mode && !map.is_empty());
                 refuse(map.is_some_and(|map| !map.contains_key(&peer.name)), Obstacle::NotInFailsafeMap)?;
@@ -57,7 +59,7 @@ impl Election<'_> {
         if !(is_planned && self.is_requested(entry)) {
             self.has_quorum(entry, all)?;
         }
-        refuse(peer.disk_full, Obstacle::DiskFull)
+        refuse(!is_holder && peer.disk_full, Obstacle::DiskFull)
     }
 
     /// How far this member has the WAL of the last leader.
@@ -88,21 +90,21 @@ impl Election<'_> {
         if entry.position.is_none() {
             return Verdict::Ineligible(Obstacle::Diverged);
         }
-        let others = || all.iter().map(|other| other.peer).filter(|peer| peer.answered && peer.name != entry.peer.name);
-        let reserved_by = self.cluster.timeline_key().and_then(|key| key.reserved_by.as_deref()).unwrap_or("the DCS");
-        let seen = others().filter_map(|peer| Some((peer.name.as_str(), peer.evidence()?)));
-        let mut timelines = seen.chain([(reserved_by, lineage.reserved())]);
-        if let Some((member, newer)) = timelines.find(|(_, timeline)| *timeline > own.max(lineage.highest())) {
+        // In an empty DCS, the members' disks are the only record of a later primary.
+        let has_no_record = self.cluster.is_without_past();
+        let others = all.iter().map(|other| other.peer).filter(|peer| peer.answered && peer.name != entry.peer.name);
+        let witnesses = others.filter(|_| has_no_record);
+        let seen = witnesses.clone().filter_map(|peer| Some((peer.evidence()?, peer.name.as_str())));
+        if let Some((newer, member)) = seen.chain(lineage.reservation()).find(|(timeline, _)| *timeline > own) {
             return Verdict::Superseded { member: member.to_owned(), own, newer };
         }
         // In a synchronous mode a member writes the `sync` key before it is promoted.
         let key = &self.cluster.sync;
-        let writer = others().find(|peer| key.leader_matches(&peer.name)).and_then(|peer| peer.evidence());
+        let writer = all.iter().find(|other| key.leader_matches(&other.peer.name)).and_then(|it| it.peer.evidence());
         let is_excluded = self.mode() == On && !key.matches(&entry.peer.name, true) && writer != Some(own);
         let obstacle = refuse(is_excluded, Obstacle::NotSynchronous).and(self.has_quorum(entry, all));
-        let silent = others().find(|peer| peer.evidence().is_none()).map(|peer| peer.name.as_str());
         let awaited = match self.has_reached(entry, self.confirmed()).and(obstacle) {
-            Ok(()) => silent,
+            Ok(()) => witnesses.clone().find(|peer| peer.evidence().is_none()).map(|peer| peer.name.as_str()),
             Err(Obstacle::NotSynchronous) if writer.is_none() => key.leader.as_deref(),
             Err(Obstacle::NoQuorum { .. }) if !self.has_voter_ahead(entry, all) => Some("the members of the sync key"),
             Err(obstacle) => return Verdict::Ineligible(obstacle),
@@ -121,56 +123,66 @@ impl Election<'_> {
     }
 
     fn has_reached(&self, entry: &Entry<'_>, confirmed: Option<Lsn>) -> Result<(), Obstacle> {
-        // A later timeline was started by an elected member, or by an operator who accepted the loss.
-        let own = entry.position.filter(|at| at.branch == Branch::Published);
-        let behind = confirmed.zip(own).map_or(0, |(confirmed, own)| confirmed.ahead_of(own.lsn));
-        refuse(behind > 0, Obstacle::LacksConfirmedCommits { behind })
-    }
-
-    /// Whether this member is on the timeline that the writer of the `sync` key has reserved but not published.
-    /// That timeline contains all acknowledged commits.
-    pub(super) fn is_on_reserved_timeline(&self, entry: &Entry<'_>) -> bool {
-        let Some(key) = self.cluster.timeline_key().filter(|_| self.mode() != Off) else { return false };
-        key.reserved_by.as_deref().is_some_and(|name| self.cluster.sync.leader_matches(name))
-            && entry.position.is_some_and(|at| matches!(at.branch, Branch::Unpublished(own, _) if own == key.reserved))
+        let (Some(confirmed), Some(position)) = (confirmed, entry.position) else { return Ok(()) };
+        let shared = match position.branch {
+            Branch::Unknown | Branch::Published => position.lsn,
+            Branch::Unproven(..) => self.cluster.lineage().fork_point(entry.peer).unwrap_or(position.lsn),
+            // An elected member began it, or one whose loss the operator accepted.
+            Branch::Reserved(_) => return Ok(()),
+        };
+        refuse(shared < confirmed, Obstacle::LacksConfirmedCommits { behind: confirmed.ahead_of(shared) })
     }
 
     /// How many bytes the last leader lacks if it was restored to a state before its unpublished promotion.
     fn lost_own_wal(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> u64 {
-        if !self.is_former_leader(&entry.peer.name) || self.is_on_reserved_timeline(entry) {
+        let name = entry.peer.name.as_str();
+        let has_reserved = self.cluster.lineage().reservation().is_some_and(|(_, member)| member == name);
+        if self.mode() == Off || !self.is_former_leader(name) || !has_reserved || entry.is_on_reserved_timeline() {
             return 0;
         }
-        let followers = all.iter().filter(|other| self.is_on_reserved_timeline(other));
-        let ahead = followers.filter(|other| other.compare(entry) == Some(Ordering::Greater));
-        ahead.map(|other| other.peer.position.ahead_of(entry.peer.position)).max().unwrap_or(0)
+        let followers = all.iter().filter(|other| other.is_on_reserved_timeline());
+        followers.map(|other| other.peer.position.ahead_of(entry.peer.position)).max().unwrap_or(0)
     }
 
     /// The members of the `sync` key that are proven to have no commit that `entry` lacks. Ineligible members vote too.
     pub(super) fn votes<'e>(&self, entry: &'e Entry<'e>, all: &'e [Entry<'e>]) -> impl Iterator<Item = &'e Entry<'e>> {
-        let has_no_more = move |voter: &Entry<'_>| {
-            let peer = voter.peer;
-            let is_exact = !peer.replays_own_wal
-                && !self.may_be_on_newer_timeline(voter, entry)
-                && self.lost_own_wal(voter, all) == 0;
-            let is_contained = voter.shares_history(entry) && voter.compare(entry) != Some(Ordering::Greater);
+        all.iter().filter(move |voter| self.is_voter(voter) && self.votes_for(voter, entry, all))
+    }
+
+    fn votes_for(&self, voter: &Entry<'_>, entry: &Entry<'_>, all: &[Entry<'_>]) -> bool {
+        let peer = voter.peer;
+        if peer.name == entry.peer.name {
+            return true;
+        }
+        if !peer.reachable {
             // A standby that an upgrade keeps on the old version has confirmed no commit of the new one.
-            let is_kept = !peer.reachable && self.cluster.kept_version(&peer.name).is_some();
-            peer.name == entry.peer.name
-                || is_kept
-                || !voter.is_primary() && peer.position.0 > 0 && is_exact && is_contained
-        };
-        all.iter().filter(move |voter| self.is_voter(voter) && has_no_more(voter))
+            return self.cluster.kept_version(&peer.name).is_some();
+        }
+        if voter.is_primary() || peer.position.0 == 0 || self.is_still_to_detach(peer) {
+            return false;
+        }
+        let may_have_more =
+            peer.replays_own_wal || self.may_be_on_newer_timeline(voter, entry) || self.lost_own_wal(voter, all) > 0;
+        !may_have_more && voter.shares_history(entry) && !voter.is_ahead_of(entry)
+    }
+
+    /// Whether this member can detach for the ballot of a takeover, and has not yet. It may still confirm commits.
+    #[must_use]
+    pub fn is_still_to_detach(&self, peer: &PeerStatus) -> bool {
+        let Occasion::Takeover { ballot: Some(ballot), .. } = self.occasion else { return false };
+        self.cluster.sync.matches(&peer.name, true) && peer.ballot.is_some_and(|cast| cast != ballot)
     }
 
     fn is_voter(&self, entry: &Entry<'_>) -> bool {
         self.mode() == Quorum && self.cluster.sync.matches(&entry.peer.name, true)
     }
 
+    /// Whether a voter may have confirmed commits that `entry` lacks, even those of a later primary.
     fn has_voter_ahead(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> bool {
-        all.iter().any(|voter| {
-            self.is_voter(voter)
-                && (voter.compare(entry) == Some(Ordering::Greater)
-                    || voter.peer.reachable && self.may_be_on_newer_timeline(voter, entry))
+        all.iter().filter(|voter| self.is_voter(voter) && voter.peer.reachable).any(|voter| {
+            let is_elsewhere = voter.is_on_unproven_timeline() && !voter.shares_history(entry);
+            let may_follow_successor = is_elsewhere && self.has_reached(voter, self.confirmed()).is_ok();
+            voter.is_ahead_of(entry) || may_follow_successor || self.may_be_on_newer_timeline(voter, entry)
         })
     }
 

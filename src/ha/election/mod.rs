@@ -1,12 +1,13 @@
 //! Chooses the next leader. The leader race, switchover, failover, the REST API, `explain` and `doctor` all use
 //! [`elect`].
 
+mod catch_up;
 mod eligibility;
 mod verdict;
 
 pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, Victory, WaitReason};
 
-use crate::cluster::{Branch, Cluster, Failover, PeerStatus, WalPosition};
+use crate::cluster::{Branch, Cluster, Failover, PeerStatus, Role, WalPosition};
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Wall};
@@ -67,6 +68,12 @@ pub enum Occasion<'a> {
         /// The shutdown checkpoint that the successor must have received.
         reached: Option<Lsn>,
     },
+    /// A standby that holds the lock asks whether it may be promoted. Only its own verdict matters.
+    Takeover {
+        holder: &'a str,
+        /// A voter that can detach counts only if it has done so for this ballot. `None`: every voter counts.
+        ballot: Option<u64>,
+    },
 }
 
 /// The input of [`elect`].
@@ -90,11 +97,27 @@ struct Entry<'a> {
 
 impl Entry<'_> {
     fn is_primary(&self) -> bool {
-        self.peer.reachable && self.peer.in_recovery == Some(false)
+        self.peer.is_primary()
+    }
+
+    fn branch(&self) -> Option<Branch> {
+        self.position.map(|position| position.branch)
+    }
+
+    fn is_on_reserved_timeline(&self) -> bool {
+        self.branch().is_some_and(Branch::is_reserved)
+    }
+
+    fn is_on_unproven_timeline(&self) -> bool {
+        matches!(self.branch(), Some(Branch::Unproven(..)))
+    }
+
+    fn is_ahead_of(&self, other: &Self) -> bool {
+        self.compare(other) == Some(Ordering::Greater)
     }
 
     fn compare(&self, other: &Self) -> Option<Ordering> {
-        self.position?.compare(other.position?)
+        Some(self.position?.compare(other.position?))
     }
 
     fn shares_history(&self, other: &Self) -> bool {
@@ -105,35 +128,29 @@ impl Entry<'_> {
 /// Gives a verdict for each answer, and the result. All members come to the same result from the same answers.
 #[must_use]
 pub fn elect(election: &Election<'_>) -> ElectionResult {
-    let entries = election.entries();
-    let mut verdicts: Vec<Verdict> = entries.iter().map(|entry| election.eligibility(entry, &entries)).collect();
-    let choice = election.choose(&entries, &mut verdicts);
-    let candidate = |(entry, verdict): (&Entry<'_>, Verdict)| {
-        // On another history a member discards WAL that it has not replayed yet, so an eligible one changes only to
-        // the last leader's.
-        let may_follow = |other: &Entry<'_>| {
-            verdict != Verdict::Eligible || other.shares_history(entry) || election.is_on_reserved_timeline(other)
-        };
-        let is_ahead = |other: &&Entry<'_>| other.compare(entry) == Some(Ordering::Greater);
-        let is_usable = |other: &&Entry<'_>| !other.is_primary() && !election.may_exceed_switch_point(other);
-        let sources = entries.iter().filter(is_ahead).filter(is_usable).filter(|other| may_follow(other));
-        let source = sources.max_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
-        Candidate {
-            name: entry.peer.name.clone(),
-            shared: entry
-                .position
-                .filter(|at| at.branch == Branch::Published)
-                .map(|_| election.shared_with_leader(entry)),
-            votes: election.votes(entry, &entries).map(|voter| voter.peer.name.clone()).collect(),
-            source: source.map(|source| source.peer.name.clone()),
-            ahead: entries.iter().filter(is_ahead).map(|other| other.peer.name.clone()).collect(),
-            verdict,
-        }
-    };
-    ElectionResult { candidates: entries.iter().zip(verdicts).map(candidate).collect(), choice }
+    let mut result = election.by_present_positions();
+    election.add_winners_that_catch_up(&mut result);
+    result
 }
 
 impl<'a> Election<'a> {
+    fn by_present_positions(&self) -> ElectionResult {
+        let entries = self.entries();
+        let mut verdicts: Vec<Verdict> = entries.iter().map(|entry| self.eligibility(entry, &entries)).collect();
+        let choice = self.choose(&entries, &mut verdicts);
+        let name = |entry: &Entry<'_>| entry.peer.name.clone();
+        let candidate = |(entry, verdict): (&Entry<'_>, Verdict)| Candidate {
+            name: name(entry),
+            shared: (entry.branch() == Some(Branch::Published)).then(|| self.shared_with_leader(entry)),
+            votes: self.votes(entry, &entries).map(name).collect(),
+            source: self.source_for(entry, &entries).map(name),
+            must_catch_up: false,
+            ahead: entries.iter().filter(|other| other.is_ahead_of(entry)).map(name).collect(),
+            verdict,
+        };
+        ElectionResult { candidates: entries.iter().zip(verdicts).map(candidate).collect(), choice }
+    }
+
     /// The synchronous mode that the `sync` key was written in; `Off` if the key does not apply.
     #[must_use]
     pub fn mode(&self) -> SynchronousMode {
@@ -150,7 +167,7 @@ impl<'a> Election<'a> {
     pub fn is_former_leader(&self, name: &str) -> bool {
         match (self.mode(), self.occasion) {
             (SynchronousMode::Off, Occasion::Vacancy { former_leader, .. }) => former_leader == Some(name),
-            (SynchronousMode::Off, Occasion::Handover { .. }) => false,
+            (SynchronousMode::Off, _) => false,
             _ => self.cluster.sync.leader_matches(name),
         }
     }
@@ -170,17 +187,23 @@ impl<'a> Election<'a> {
         let locate = |peer: &PeerStatus| match self.global.standby_cluster {
             // The timelines of a standby cluster are created by the remote cluster, and `history` is not written.
             Some(_) => Some(WalPosition { branch: Branch::Published, lsn: peer.position }),
-            None => lineage.locate(peer.wal_end()),
+            None => lineage.locate_member(peer),
         };
         let entry = |peer| Entry { peer, position: locate(peer).filter(|_| peer.reachable) };
         let mut entries: Vec<Entry<'a>> = self.answers.iter().map(entry).collect();
-        // A member that does not report its timeline counts as being on the newest one, which keeps the order
-        // transitive.
         let known = entries.iter().filter_map(|entry| entry.position).filter(|at| at.branch != Branch::Unknown);
-        let newest = known.max_by(|a, b| a.compare(*b).unwrap_or(Ordering::Equal)).map(|at| at.branch);
+        let best = known.max_by(|a, b| a.compare(*b)).map_or(Branch::Published, |at| at.branch);
+        let incomplete: Vec<_> = entries.iter().filter_map(|entry| entry.position.zip(entry.peer.received)).collect();
         for position in entries.iter_mut().filter_map(|entry| entry.position.as_mut()) {
+            // A member that does not report its timeline is compared with the best one by LSN.
             if position.branch == Branch::Unknown {
-                position.branch = newest.unwrap_or(Branch::Published);
+                position.branch = best;
+            }
+            // Patroni reports a position inside a record, which another member may know to be incomplete.
+            for (complete, received) in &incomplete {
+                if position.shares_history(*complete) && (complete.lsn..=*received).contains(&position.lsn) {
+                    position.lsn = complete.lsn;
+                }
             }
         }
         entries
@@ -216,14 +239,18 @@ impl<'a> Election<'a> {
             }
         }
         let starting = entries.iter().find(|other| winners.iter().all(|winner| self.may_have_more(other, winner)));
-        match (winners.as_slice(), starting.zip(self.left_of(self.global.primary_start_timeout))) {
-            ([], _) => Choice::Nobody,
-            (_, Some((other, left))) if best > Some(Rank::Requested) => {
-                wait(&other.peer.name, WaitReason::Starting { left })
-            }
-            ([winner], _) => Choice::One(winner.peer.name.clone()),
-            _ => Choice::Tie(winners.iter().map(|winner| winner.peer.name.clone()).collect()),
+        if let Some((other, left)) = starting.zip(self.left_of(self.global.primary_start_timeout))
+            && best > Some(Rank::Requested)
+        {
+            return wait(&other.peer.name, WaitReason::Starting { left });
         }
+        let demoted = entries.iter().find(|other| winners.iter().any(|it| self.may_have_led_unrecorded(other, it)));
+        if let Some((other, left)) = demoted.zip(self.left_of(self.global.usual_ttl()))
+            && best > Some(Rank::Requested)
+        {
+            return wait(&other.peer.name, WaitReason::Starting { left });
+        }
+        Choice::among(winners.iter().map(|winner| winner.peer.name.clone()).collect())
     }
 
     /// The group of candidates that this member is in. Only the best group that is not empty is compared by position.
@@ -255,14 +282,13 @@ impl<'a> Election<'a> {
         };
         let is_synchronous = self.mode() != SynchronousMode::Off;
         match rival.compare(entry)? {
-            Ordering::Greater if rival.shares_history(entry) => {
-                let bytes = rival.position?.lsn.ahead_of(entry.position?.lsn);
-                (!is_synchronous || !is_former).then_some(Verdict::Behind { member, bytes })
+            Ordering::Greater if rival.is_on_reserved_timeline() && !entry.is_on_reserved_timeline() => {
+                let has_time = self.left_of(self.global.primary_start_timeout).is_some();
+                (is_synchronous && !is_former || has_time).then_some(Verdict::OnOlderTimeline { member })
             }
-            Ordering::Greater
-                if is_synchronous && !is_former || self.left_of(self.global.primary_start_timeout).is_some() =>
-            {
-                Some(Verdict::OnOlderTimeline { member })
+            Ordering::Greater if is_synchronous && is_former && rival.shares_history(entry) => None,
+            Ordering::Greater => {
+                Some(Verdict::Behind { member, bytes: rival.position?.lsn.ahead_of(entry.position?.lsn) })
             }
             // A member without a key may be unable to reach the DCS, and so to take the lock.
             Ordering::Equal if !is_former && self.cluster.member(&member).is_some() => {
@@ -280,21 +306,29 @@ impl<'a> Election<'a> {
         (peer.site.as_deref() == Some(current)) != leaves
     }
 
-    /// Whether `other` cannot report its position yet, and has a newer timeline on disk than `winner` has reached.
+    /// Whether `other` may be restarting as a standby after it was the primary of a timeline that the DCS does not
+    /// know. A restored DCS demotes the real primary in this way.
+    fn may_have_led_unrecorded(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
+        let (peer, theirs) = (other.peer, other.peer.evidence());
+        let is_unrecorded = theirs > Some(self.cluster.lineage().highest()) && self.global.standby_cluster.is_none();
+        let was_followed = winner.is_on_unproven_timeline() && winner.peer.wal_end().timeline() == theirs;
+        !peer.reachable && is_unrecorded && (was_followed || peer.role == Some(Role::Demoted))
+    }
+
+    /// Whether `other` cannot report its position yet, and has the cluster's or the reserved timeline on its disk while
+    /// `winner` is on an earlier one.
     fn may_have_more(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
         let (peer, lineage) = (other.peer, self.cluster.lineage());
-        let is_alive = |timeline: &_| *timeline == lineage.timeline() || *timeline > lineage.highest();
-        let newer = peer.evidence().filter(is_alive).zip(winner.peer.wal_end().timeline());
+        let (Some(theirs), Some(own)) = (peer.evidence(), winner.peer.wal_end().timeline()) else { return false };
+        let is_proven = theirs == lineage.timeline() || lineage.reservation().is_some_and(|it| it.0 == theirs);
+        if !is_proven || theirs <= own || peer.tags.nofailover() || self.global.standby_cluster.is_some() {
+            return false;
+        }
+        if peer.reachable {
+            return peer.replays_own_wal && peer.name != winner.peer.name;
+        }
         // The former leader has had `primary_start_timeout` already.
-        let has_had_time = self.is_former_leader(&peer.name) && winner.peer.evidence() >= peer.evidence();
-        let is_starting = match peer.reachable {
-            true => peer.replays_own_wal && peer.name != winner.peer.name,
-            false => !has_had_time,
-        };
-        is_starting
-            && newer.is_some_and(|(theirs, own)| theirs > own)
-            && !peer.tags.nofailover()
-            && self.global.standby_cluster.is_none()
+        !self.is_former_leader(&peer.name) || winner.peer.evidence() < peer.evidence()
     }
 }
 

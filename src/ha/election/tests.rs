@@ -135,7 +135,7 @@ fn is_fit(states: [State; 3], at: usize, election: &Election<'_>) -> bool {
 }
 
 fn check(states: [State; 3], election: &Election<'_>) {
-    let result = elect(election);
+    let result = election.by_present_positions();
     let case = || {
         format!("{states:?} {:?} {:?} {:?}: {result:#?}", election.cluster.sync, election.request, election.occasion)
     };
@@ -147,7 +147,14 @@ fn check(states: [State; 3], election: &Election<'_>) {
         answers.rotate_left(shift);
         let mut names = elect(&Election { answers: &answers, ..*election }).winners().to_vec();
         names.sort();
-        assert_eq!(names, result.winners(), "{}", case());
+        assert_eq!(names, elect(election).winners(), "{}", case());
+    }
+    // Any other winner is a standby that can catch up.
+    let complete = elect(election);
+    for at in (0..3).filter(|at| complete.winners().iter().any(|name| name == NAMES[*at]) != winners.contains(at)) {
+        let candidate = complete.candidate(NAMES[at]).unwrap();
+        assert!(candidate.must_catch_up && candidate.source.is_some(), "{}", case());
+        assert!(states[at].wal().is_some() && states[at] != State::NoFailover, "{}", case());
     }
     if states.iter().any(|state| state.is_primary()) {
         return assert!(winners.iter().all(|at| states[*at] == State::Primary), "{}", case());
@@ -188,13 +195,16 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
     let switchover = Request { leader: Some("a"), candidate: Some("b"), site: None };
     let failover = Request { leader: None, candidate: Some("c"), site: None };
     for (synchronous_mode, key) in keys {
-        let (cluster, global) =
+        let (mut cluster, global) =
             (cluster(key), Global { synchronous_mode, maximum_lag_on_failover: MAX_LAG, ..Global::default() });
         for (request, elapsed) in [(None, 0), (None, 300), (Some(switchover), 0), (Some(failover), 0)] {
             let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
             for number in 0..STATES.len().pow(3) {
                 let states = [0, 1, 2].map(|at| STATES[number / STATES.len().pow(at) % STATES.len()]);
                 let answers = [0, 1, 2].map(|at| states[at].answer(NAMES[at]));
+                let is_reserved = states.contains(&State::Unpublished);
+                cluster.timeline_state.reserved = Timeline(if is_reserved { 3 } else { 2 });
+                cluster.timeline_state.reserved_by = is_reserved.then(|| "d".to_owned());
                 check(states, &Election { cluster: &cluster, global: &global, answers: &answers, request, occasion });
             }
         }
@@ -224,7 +234,7 @@ fn a_member_with_a_full_disk_waits_one_ttl_for_another_to_catch_up() {
     let cluster = cluster(Some((&["b", "c"], 1)));
     let global = Global { synchronous_mode: SynchronousMode::Quorum, ..Global::default() };
     let full = PeerStatus { disk_full: true, ..State::At(OPTIME).answer("b") };
-    for (lsn, elapsed, winners) in [(CONFIRMED, 0, &[][..]), (OPTIME, 0, &["c"]), (CONFIRMED, 30, &["b"])] {
+    for (lsn, elapsed, winners) in [(CONFIRMED, 0, &["c"][..]), (OPTIME, 0, &["c"]), (CONFIRMED, 30, &["b", "c"])] {
         let answers = [State::Unreachable.answer("a"), full.clone(), State::At(lsn).answer("c")];
         let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
         let result =
@@ -255,7 +265,8 @@ fn a_leader_that_has_lost_its_unpublished_timeline_neither_votes_nor_leads_until
     for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
         let with = |a, c| after_reservation(mode, &[], "a", [a, State::At(OPTIME), c]);
         let result = with(State::At(CONFIRMED), State::Unpublished);
-        assert_eq!(result.choice, Choice::Nobody, "{result:#?}");
+        let must_catch_up = |name: &String| result.candidate(name).unwrap().must_catch_up;
+        assert!(result.winners()[0] == "a" && result.winners().iter().all(must_catch_up), "{result:#?}");
         assert_eq!(result.candidate("a").unwrap().source.as_deref(), Some("c"));
         assert_eq!(with(State::Unpublished, State::Unpublished).winners()[0], "a");
         // A reservation alone does not show that the promotion took place.

@@ -53,13 +53,13 @@ pub enum Verdict {
     Eligible,
     /// It could take over, but `member` has `bytes` more WAL.
     Behind { member: String, bytes: u64 },
-    /// It could take over, but `member` is on a newer timeline.
+    /// It could take over, but `member` is on the reserved timeline.
     OnOlderTimeline { member: String },
     /// It could take over, but `member` has the same WAL and a better site or priority, or has replayed more.
     Outranked { member: String },
-    /// A running primary that waits for `member` to report its timeline, for `left` at most.
+    /// A running primary that waits for the state of `member`, for `left` at most.
     Undecided { member: String, left: Duration },
-    /// A running primary on timeline `own`, after `member` has reserved or seen timeline `newer`.
+    /// A running primary on timeline `own`, after `member` has reserved timeline `newer`, or shows it in an empty DCS.
     Superseded { member: String, own: Timeline, newer: Timeline },
     /// It cannot take over.
     Ineligible(Obstacle),
@@ -84,6 +84,8 @@ pub struct Candidate {
     pub votes: Vec<String>,
     /// The standby that is furthest ahead of it, from which it can catch up.
     pub source: Option<String>,
+    /// It wins only because it can catch up from `source`.
+    pub must_catch_up: bool,
     /// The standbys that have WAL that it lacks. They diverge if it is promoted.
     pub ahead: Vec<String>,
 }
@@ -102,6 +104,16 @@ pub enum Choice {
     },
     /// No member. The verdicts give the reasons.
     Nobody,
+}
+
+impl Choice {
+    pub(super) fn among(winners: Vec<String>) -> Self {
+        match <[String; 1]>::try_from(winners) {
+            Ok([winner]) => Self::One(winner),
+            Err(winners) if winners.is_empty() => Self::Nobody,
+            Err(winners) => Self::Tie(winners),
+        }
+    }
 }
 
 /// Why an election waits for a member.

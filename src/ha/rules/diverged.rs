@@ -3,7 +3,9 @@
 use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, Upstream, WalEnd};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, history_excerpt};
+use crate::ha::rewind::{
+    LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, divergence, history_excerpt,
+};
 use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
 use crate::types::{Lsn, Timeline};
 
@@ -82,7 +84,8 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
         return;
     }
     let streams = status.is_some_and(NodeStatus::is_streaming);
-    let is_known = cycle.memory.rewind == RewindState::Twin || cycle.memory.rewind == RewindState::Need && !streams;
+    let rewind = cycle.memory.rewind;
+    let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || rewind == RewindState::Need && !streams;
     if !cycle.facts.is_primary && (is_known || is_off_lineage(cycle)) {
         cycle.memory.replication_fault = Some(ReplicationFault::Diverged);
     } else {
@@ -128,7 +131,35 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         return Ok(());
     }
     cycle.info(format!("primary_timeline={timeline}"));
-    conclude(cycle, local, timeline, &history)
+    conclude(cycle, local, timeline, &history)?;
+    let has_diverged = matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin);
+    if has_diverged && may_have_last_copy(cycle, local, LeaderHistory { timeline, lines: &history })? {
+        let (me, leader) = (cycle.me(), &to_leader.name);
+        let text = format!(
+            "This member has WAL that {leader} lacks. The DCS was empty when that history was chosen, so the WAL can \
+             hold acknowledged commits, and the data directory is kept. Run `patronictl failover --candidate {me}` to \
+             continue from it, or `patronictl reinit` for {me} to discard it"
+        );
+        cycle.log(Level::Error, text);
+        cycle.memory.rewind = RewindState::Kept;
+    }
+    Ok(())
+}
+
+/// Whether this diverged member may have commits that the leader lacks only because the DCS had lost its keys.
+fn may_have_last_copy(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>) -> Result<bool, Stop> {
+    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
+    let Some(unverified_until) = unverified_until.filter(|_| !cycle.in_standby_cluster()) else { return Ok(false) };
+    let Outcome::History(file) = cycle.ask(Command::ReadHistory(local.timeline))? else { return Ok(true) };
+    let own: Vec<(Timeline, Lsn)> = file.lines.iter().map(|line| (line.timeline, line.lsn)).collect();
+    let mut point = divergence(local, &own, leader);
+    if cycle.memory.rewind == RewindState::Twin {
+        point = point.min(own.last().copied().unwrap_or_default());
+    }
+    let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
+    let is_operators_restore = lines.any(|line| (line.timeline, line.lsn) == point && line.is_recovery_target());
+    let has_more = point.0 != local.timeline || local.lsn > point.1;
+    Ok(point <= unverified_until && has_more && !is_operators_restore)
 }
 
 fn conclude(

@@ -102,7 +102,7 @@ fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict
             });
         }
         Verdict::Undecided { member, .. } => {
-            cycle.info(format!("Waiting for {member} to report whether there is a newer timeline"));
+            cycle.info(format!("Waiting for {member} to report whether another member was promoted"));
         }
         Verdict::Superseded { member, own, newer } => {
             cycle.warn(format!("My timeline {own} is behind timeline {newer} of {member}"));
@@ -153,7 +153,7 @@ pub(super) fn title(action: &str) -> &'static str {
     if action == "switchover" { "Switchover" } else { "Manual Failover" }
 }
 
-fn limitation(obstacle: Obstacle) -> &'static str {
+pub(super) fn limitation(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::NotReachable | Obstacle::NoServer => "not reachable",
         Obstacle::NoFailover => "not allowed to promote",

@@ -2,11 +2,14 @@
 //! Members that have consented do not join the leader race.
 
 use super::retention;
-use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role};
+use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role, host_and_port};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
 use crate::ha::{Command, JobKind, Level, Outcome};
 use indexmap::IndexMap;
+use std::time::Duration;
+
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Records the `failsafe` map after a read of the DCS. A new agent process must assume that its predecessor gave a
 /// consent that is still valid.
@@ -24,10 +27,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     if !cycle.view.global.failsafe_mode {
         return;
     }
-    // Clients take a change of the map as a sign of a running primary. The old map is safe while it names this member.
-    let job = cycle.view.server.job.as_ref().map(|running| running.job.kind());
-    let promotes = !cycle.facts.is_primary && (job == Some(JobKind::Promote) || cycle.role == Role::Promoted);
-    if promotes && cycle.cluster.failsafe.as_ref().is_some_and(|map| map.contains_key(cycle.me())) {
+    if !cycle.facts.is_primary && !cycle.in_standby_cluster() && !needs_entry(cycle) {
         return;
     }
     let mut map: IndexMap<String, String> = IndexMap::new();
@@ -40,7 +40,12 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         map.insert(cycle.me().to_owned(), cycle.view.me.api_url.clone());
     }
     keep_streaming_members(cycle, &mut map);
-    if cycle.cluster.failsafe.as_ref() == Some(&map) {
+    let has_changed = cycle.cluster.failsafe.as_ref() != Some(&map);
+    if has_changed {
+        cycle.memory.failsafe.resolved_at = None;
+    }
+    resolve_names(cycle, &map);
+    if !has_changed {
         return;
     }
     // Until the next read the DCS may have either map, so the members of both must consent. Members that find no map
@@ -49,6 +54,30 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         members.extend(map.clone());
     }
     cycle.tail(Command::WriteFailsafe(map));
+}
+
+/// Whether a member that is not a primary yet must change the map. One that may still release the lock must not exclude
+/// the others, and clients take a change as a sign of a running primary.
+fn needs_entry(cycle: &Cycle<'_>) -> bool {
+    let job = cycle.view.server.job.as_ref().map(|running| running.job.kind());
+    let promotes = job == Some(JobKind::Promote) || cycle.role == Role::Promoted;
+    promotes && cycle.cluster.failsafe.as_ref().is_none_or(|map| !map.contains_key(cycle.me()))
+}
+
+/// DNS can fail together with the DCS, so the members' addresses are looked up in advance.
+fn resolve_names(cycle: &mut Cycle<'_>, map: &IndexMap<String, String>) {
+    let now = cycle.view.now;
+    if cycle.memory.failsafe.resolved_at.is_some_and(|at| now.since(at) < RESOLVE_INTERVAL) {
+        return;
+    }
+    let is_name = |host: &str| !host.contains(':') && host.contains(char::is_alphabetic);
+    let has_name = |url: &&String| host_and_port(url).0.is_some_and(|host| is_name(&host));
+    let others = map.iter().filter(|(name, _)| *name != cycle.me()).map(|(_, url)| url);
+    let urls: Vec<String> = others.filter(has_name).cloned().collect();
+    if !urls.is_empty() {
+        cycle.memory.failsafe.resolved_at = Some(now);
+        cycle.tail(Command::ResolvePeers(urls));
+    }
 }
 
 /// Only members in the map may take over. A member whose key has expired stays in it for three times the usual `ttl`

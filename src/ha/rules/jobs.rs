@@ -33,6 +33,8 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     super::missing_wal::bookkeeping(cycle);
     super::wal_stall::bookkeeping(cycle);
     super::promotion::bookkeeping(cycle);
+    super::takeover::bookkeeping(cycle);
+    super::attachment::bookkeeping(cycle);
     super::restored::bookkeeping(cycle);
     requests::settle(cycle);
     Ok(None)
@@ -50,14 +52,15 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
     let failed = match &end.result {
         JobResult::Failed(text) | JobResult::TryAgain(text) => Some(text.clone()),
         JobResult::PrePromoteFailed => Some("the pre_promote script failed".to_owned()),
-        JobResult::Done | JobResult::Stopped { .. } | JobResult::StillStarting | JobResult::Cancelled => None,
+        JobResult::Done | JobResult::Prepared { .. } | JobResult::Stopped { .. } => None,
+        JobResult::StillStarting | JobResult::Cancelled => None,
     };
     if let Some(text) = &failed {
         let name = cycle.memory.action.as_ref().map_or("action", |(_, name)| name.as_str()).to_owned();
         cycle.log(Level::Error, format!("{name} failed: {text}"));
     }
     match end.job.kind() {
-        JobKind::Promote => promoted(cycle, &end.result),
+        JobKind::PreparePromotion | JobKind::Promote => promoted(cycle, &end.result),
         JobKind::Rewind => rewound(cycle, &end.result),
         JobKind::Stop => stopped(cycle, end),
         JobKind::StartPrimary | JobKind::Follow | JobKind::Restart | JobKind::CopySlots => started(cycle, end),
@@ -80,6 +83,11 @@ fn promoted(cycle: &mut Cycle<'_>, result: &JobResult) {
         JobResult::PrePromoteFailed => {
             cycle.memory.pre_promote_failed = true;
             postpone_start(cycle);
+        }
+        JobResult::Prepared { archived } => {
+            if let Some(takeover) = &mut cycle.memory.takeover {
+                takeover.prepared = Some(*archived);
+            }
         }
         JobResult::Failed(_) => postpone_start(cycle),
         _ => went_well(cycle),

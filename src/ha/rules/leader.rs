@@ -1,14 +1,14 @@
 //! The cycle of the member that holds the leader lock.
 
 use super::{
-    candidates, demote, diverged, failover, failsafe, full_disk, history, promotion, replica, restored, retention,
-    slots, sync_primary, timelines, unresponsive, wal_stall,
+    candidates, demote, failover, failsafe, full_disk, history, promotion, replica, retention, sync_primary,
+    unresponsive, wal_stall,
 };
 use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Job, JobKind, JobResult, Level, Rule};
+use crate::ha::{Command, JobKind, JobResult, Level, Rule};
 use std::time::Duration;
 
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
@@ -17,6 +17,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     cycle.info(format!("Lock owner: {0}; I am {0}", cycle.me()));
     let chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
+    let chosen = chosen || cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some());
     let waiting = cycle.facts.paused && !cycle.facts.is_primary;
     let standby_cluster = cycle.in_standby_cluster();
     if waiting && !chosen && !standby_cluster {
@@ -33,17 +34,16 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(Rule::WaitingForPromotion));
     }
     if let Some(rule) = failover::from_leader(cycle)? {
+        // The coming election must know which timelines this primary has abandoned.
+        if let Some(status) = cycle.view.status.as_ref().filter(|status| !status.in_recovery && !standby_cluster) {
+            history::maintain(cycle, status)?;
+        }
         return Ok(Some(rule));
     }
     if standby_cluster {
         return lead_standby_cluster(cycle).map(Some);
     }
-    if cycle.role != Role::Promoted
-        && let Some(rule) = restored::check_lock_holder(cycle)?
-    {
-        return Ok(Some(rule));
-    }
-    enforce(cycle, lease, Rule::Leader, Rule::PromotedWithLock).map(Some)
+    enforce(cycle, lease, Rule::Leader).map(Some)
 }
 
 /// The holder of a standby cluster's lock follows the remote server.
@@ -82,13 +82,12 @@ pub(super) fn upkeep(cycle: &mut Cycle<'_>) {
 }
 
 /// Ensures that the lock holder is a primary and that its watchdog is active.
-pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promoted: Rule) -> Step {
+pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> Step {
     if !cycle.facts.paused {
         if cycle.memory.pre_promote_failed {
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.pre_promote_failed = false;
             cycle.memory.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
-            timelines::cancel_reservation(cycle)?;
             cycle.release(None)?;
             return Ok(Rule::PromotionCancelled);
         }
@@ -120,7 +119,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule, promo
         cycle.wake_within(Duration::ZERO);
         return Ok(Rule::PromotionUnfinished);
     }
-    promote(cycle, promoted)
+    promotion::next_step(cycle)
 }
 
 /// A required watchdog could not be activated, so this member must not be or become a primary.
@@ -133,43 +132,6 @@ fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
     // An activation that timed out may still have armed it.
     cycle.tail(Command::WatchdogDisable);
     Ok(Rule::NotPromotedWithoutWatchdog)
-}
-
-fn promote(cycle: &mut Cycle<'_>, promoted: Rule) -> Step {
-    let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else {
-        // A server that does not respond cannot be promoted.
-        return Ok(Rule::ServerSilent);
-    };
-    if full_disk::gives_way(cycle)? {
-        cycle.release(None)?;
-        return Ok(Rule::NotPromotedDiskFull);
-    }
-    if let Some(rule) = promotion::give_up(cycle)? {
-        return Ok(rule);
-    }
-    if let Some(moment) = diverged::too_early(cycle) {
-        cycle.wake_at(moment);
-        return Ok(Rule::JobInProgress("promote".to_owned()));
-    }
-    let Some(timeline) = timelines::reserve(cycle, status)? else {
-        return Ok(Rule::JobInProgress("promote".to_owned()));
-    };
-    if !sync_primary::before_promotion(cycle)? {
-        return Ok(Rule::PromotionPostponed);
-    }
-    let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: Some(timeline) };
-    let refused = cycle.start("promote", job)?.err();
-    if refused.is_none() {
-        slots::warn_of_unproven(cycle);
-        cycle.memory.promotion_attempts = cycle.memory.promotion_attempts.saturating_add(1);
-        cycle.memory.last_timeline = None;
-        cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.recovering = false;
-        cycle.memory.was_down = false;
-        // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
-        cycle.memory.pre_promote_failed = false;
-    }
-    Ok(refused.unwrap_or(promoted))
 }
 
 /// A rewound or cloned member becomes consistent only with the primary's next WAL record. On an idle primary that can

@@ -3,7 +3,7 @@
 use super::{candidates, demote, leader, promotion};
 use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Command, JobKind, JobPhase, JobReport, Rule};
+use crate::ha::{Command, Job, JobKind, JobPhase, JobReport, Rule};
 
 /// Renews the lock during the job. Without the lock, ensures that the server does not become or stay a primary.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
@@ -16,7 +16,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return beside(cycle, &job, action).map(Some);
     }
     if !cycle.memory.bootstrapping && !cycle.facts.paused {
-        let promotion = job.job.kind() == JobKind::Promote;
+        let promotion = job.job.kind().is_part_of_promotion();
         // The server may have been promoted manually meanwhile.
         if promotion && job.phase != JobPhase::Promoting && !demote::may_write(cycle) {
             cycle.tail(Command::CancelJob);
@@ -31,7 +31,18 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.facts.unlocked {
         cycle.info("not healthy enough for leader race");
     }
+    leave_lost_source(cycle, &job);
     Ok(Some(Rule::JobInProgress(action)))
+}
+
+/// Cancels a rewind whose source has left the cluster. It is repeated from the new leader.
+fn leave_lost_source(cycle: &mut Cycle<'_>, job: &JobReport) {
+    let (Job::Rewind { upstream }, Some(leader)) = (&job.job, cycle.facts.leader.clone()) else { return };
+    let has_left = upstream.is_member && upstream.name != leader && cycle.cluster.member(&upstream.name).is_none();
+    if has_left && !job.cancelled {
+        cycle.warn(format!("Cancelling pg_rewind: {} has left the cluster, and {leader} is the leader", upstream.name));
+        cycle.tail(Command::CancelJob);
+    }
 }
 
 /// Supervises the job after the lock was renewed.
@@ -42,7 +53,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
             demote::begin(cycle, DemoteMode::Cluster)?;
             return Ok(Rule::DemotingCluster);
         }
-        if job.job.kind() == JobKind::Promote && job.phase != JobPhase::Promoting {
+        if job.job.kind().is_part_of_promotion() && job.phase != JobPhase::Promoting {
             cycle.tail(Command::CancelJob);
         }
     }

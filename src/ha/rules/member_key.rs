@@ -5,7 +5,7 @@ use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
 use crate::ha::cycle::Cycle;
 use crate::ha::memory::ServerClaim;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, JobKind, Rule, short_leases};
+use crate::ha::{Command, Rule, short_leases};
 use crate::types::Timeline;
 
 /// The command that writes it; `None` if the DCS is unreachable.
@@ -37,8 +37,9 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
         replication_fault: cycle.memory.replication_fault,
         site: view.me.site.clone(),
-        raft_address: view.me.raft_address.clone().filter(|_| view.me.site.is_some()),
+        raft_address: view.me.raft_address.clone(),
         reserves_timelines: view.me.reserves_timelines,
+        ballot: cycle.memory.takeover.as_ref().and_then(|takeover| takeover.ballot),
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {
@@ -48,7 +49,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
     if cycle.memory.operation.claim == Some(ServerClaim::Parked) {
         data.tags.0.insert("nostream".to_owned(), true.into());
     }
-    let quiet = view.server.job.as_ref().is_none_or(|j| j.job.kind() == JobKind::Promote);
+    let quiet = view.server.job.as_ref().is_none_or(|j| j.job.kind().is_part_of_promotion());
     let up = matches!(view.server.state, PgState::Running | PgState::Restarting | PgState::Starting);
     if quiet
         && up

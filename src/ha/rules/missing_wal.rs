@@ -1,6 +1,6 @@
 //! A standby whose next WAL segment has been removed from its upstream server.
 
-use super::diverged;
+use super::{archive, diverged};
 use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{Stall, StartEvent};
@@ -31,7 +31,8 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 /// Checks whether the upstream of a stalled standby still has its WAL. If not, reinitializes the standby when the
 /// setting allows it.
 pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
-    let Some((whom, position)) = stalled(cycle) else { return Ok(None) };
+    // While the archive is skipped, nothing shows whether it has the WAL.
+    let Some((whom, position)) = stalled(cycle).filter(|_| !archive::is_closed(cycle)) else { return Ok(None) };
     let now = cycle.view.now;
     let next = Stall { position, probe_at: now + (cycle.view.global.loop_wait * STALLED_CYCLES).max(SHORTEST_STALL) };
     // The position is lower for a while after a restart or a rewind.
@@ -73,7 +74,7 @@ fn stalled(cycle: &Cycle<'_>) -> Option<(Upstream, Lsn)> {
 fn is_diverged(cycle: &Cycle<'_>) -> bool {
     let status = cycle.view.status.as_ref().filter(|_| !cycle.in_standby_cluster());
     cycle.memory.replication_fault == Some(ReplicationFault::Diverged)
-        || matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin)
+        || matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin | RewindState::Kept)
         || status.is_some_and(|status| cycle.cluster.lineage().locate(status.wal_end()).is_none())
 }
 

@@ -1,6 +1,8 @@
 //! The rules, by topic, and their order.
 
 mod abandoned;
+mod archive;
+mod attachment;
 mod bootstrap;
 mod candidates;
 mod cut_off;
@@ -17,7 +19,6 @@ mod leader;
 mod long_action;
 mod member_key;
 mod missing_wal;
-mod new_leader;
 mod operation;
 mod pause;
 mod poll;
@@ -38,6 +39,7 @@ mod sync_primary;
 mod sync_priority;
 mod sync_quorum;
 mod sync_reconnect;
+mod takeover;
 mod timelines;
 mod unresponsive;
 mod wal_stall;
@@ -55,7 +57,7 @@ struct Stage {
 }
 
 /// The order of precedence. The diagram in `docs/rules.md` is generated from this list.
-const STAGES: [Stage; 17] = [
+const STAGES: [Stage; 19] = [
     Stage {
         name: "ended jobs",
         says: "process finished jobs and requests that do not need the DCS",
@@ -77,6 +79,7 @@ const STAGES: [Stage; 17] = [
         says: "a newly started agent that sees no other member delays the leader race",
         run: race::await_members,
     },
+    Stage { name: "archive", says: "set which files restore_command may fetch", run: archive::limit },
     Stage { name: "operation", says: "do this member's part of a stored operation", run: operation::rule },
     Stage { name: "demotion", says: "continue a demotion (stop, release the lock, wait, follow)", run: demote::rule },
     Stage {
@@ -99,6 +102,11 @@ const STAGES: [Stage; 17] = [
         name: "data directory",
         says: "bootstrap or clone if it is empty; exit if it belongs to another cluster",
         run: data_dir::rule,
+    },
+    Stage {
+        name: "recovery target",
+        says: "leave a restored data directory alone until its recovery has ended",
+        run: restored::pending_target,
     },
     Stage { name: "stopped, paused", says: "leave PostgreSQL stopped, release the lock", run: pause::stopped },
     Stage { name: "stopped", says: "run crash recovery or pg_rewind, start PostgreSQL", run: recover::rule },

@@ -22,6 +22,15 @@ pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
 /// The other members that take part in an election. A leader hands over only to a member with a key. Without a leader
 /// the members of the failsafe map and those whose keys have just expired are asked too.
 pub(super) fn members(cycle: &Cycle<'_>) -> Vec<Member> {
+    if cycle.facts.unlocked {
+        members_with_earlier(cycle)
+    } else {
+        to_ask(cycle, cycle.cluster.members.iter().cloned())
+    }
+}
+
+/// The same with those members that the DCS no longer shows, whoever holds the lock.
+pub(super) fn members_with_earlier(cycle: &Cycle<'_>) -> Vec<Member> {
     let in_map = |(name, url): (&String, &String)| Member {
         name: name.as_str().into(),
         revision: Revision(0),
@@ -30,9 +39,12 @@ pub(super) fn members(cycle: &Cycle<'_>) -> Vec<Member> {
     };
     let map = cycle.cluster.failsafe.iter().flatten().filter(|_| cycle.view.global.failsafe_mode).map(in_map);
     let expired = cycle.memory.expired_members.iter().map(|(member, _)| member.clone());
-    let before = cycle.memory.last_led.iter().flat_map(|led| led.members.iter().cloned());
-    let absent = map.chain(expired).chain(before).filter(|_| cycle.facts.unlocked);
-    let all = absent.chain(cycle.cluster.members.iter().cloned());
+    let before = cycle.view.memory.last_led.iter().flat_map(|led| led.members.iter().cloned());
+    to_ask(cycle, map.chain(expired).chain(before).chain(cycle.cluster.members.iter().cloned()))
+}
+
+/// A later entry replaces an earlier one of the same name.
+fn to_ask(cycle: &Cycle<'_>, all: impl Iterator<Item = Member>) -> Vec<Member> {
     let known: IndexMap<String, Member> = all.map(|member| (member.name.as_str().to_owned(), member)).collect();
     // A `nofailover` member matters only as a voter, as a source of WAL, or as a primary in failsafe mode.
     let needs_all = sync::is_active(cycle) || cycle.view.global.failsafe_mode;
@@ -72,6 +84,19 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
     Ok(members.iter().map(|member| answer(member.name.as_str())).collect())
 }
 
+/// The answers of these members, and then this member's own.
+pub(super) fn all_answers(
+    cycle: &mut Cycle<'_>,
+    members: &[Member],
+    status: &NodeStatus,
+) -> Result<Vec<PeerStatus>, Stop> {
+    let mut answers = ask(cycle, members)?;
+    let own = own_answer(cycle, status, &answers)?;
+    answers.push(own);
+    cycle.memory.race.newest_seen = answers.iter().filter_map(PeerStatus::evidence).max();
+    Ok(answers)
+}
+
 /// The timeline of the standby's last restartpoint. From PostgreSQL 10 on, `timeline_start` reports any later one.
 pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     cycle.view.status.as_ref()?.control_timeline.filter(|_| cycle.facts.version_at_least(100_000))
@@ -94,7 +119,7 @@ fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus])
 
 /// The status that this member's REST API would return. A standby queries its server for the timeline if the known one
 /// may be out of date.
-pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
+fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
     let (view, end) = (cycle.view, own_wal_end(cycle, status, peers)?);
     let newest_timeline = view.server.facts.newest_timeline;
     let seen = peers.iter().filter_map(PeerStatus::evidence).max().max(Some(cycle.facts.cluster_timeline));
@@ -114,9 +139,11 @@ pub(super) fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[Pe
         answered: true,
         in_recovery: Some(status.in_recovery),
         position: end.received,
+        received: status.complete_lsn.map(|_| status.position()),
         replayed: end.replayed,
         timeline,
         timeline_start: end.start,
+        switch_points: status.switch_points.clone(),
         newest_timeline,
         tags: view.me.tags.clone(),
         site: view.me.site.clone(),

@@ -1,10 +1,13 @@
-//! A standby that is being promoted first replays all of its WAL. These rules keep that from blocking indefinitely.
+//! The promotion of the standby that holds the lock: its steps in order, and the limits that keep it from blocking.
 
-use super::{candidates, demote};
-use crate::cluster::Role;
-use crate::ha::cycle::{Cycle, Maybe};
+use super::{candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines};
+use crate::cluster::NodeStatus;
+use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Command, JobPhase, Rule};
+use crate::ha::rewind::RewindState;
+use crate::ha::takeover::{Origin, Stage};
+use crate::ha::{Command, Job, Rule};
+use crate::types::Timeline;
 use std::time::Duration;
 
 /// Queries that conflict with recovery are terminated when replay has stalled for this long.
@@ -12,14 +15,77 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// After so many failed promotions, another member gets the lock.
 const MAX_ATTEMPTS: u32 = 2;
 
-fn is_under_way(cycle: &Cycle<'_>) -> bool {
-    let is_signalled = cycle.view.server.job.as_ref().is_some_and(|job| job.phase == JobPhase::Promoting);
-    is_signalled || cycle.role == Role::Promoted
+/// Checks the right to promote, runs `pre_promote`, reserves a timeline, writes the `sync` key, and promotes.
+pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
+    // The election compares with the last primary's position, so a holder that may still release the lock keeps that.
+    let publishes_status = std::mem::take(&mut cycle.publish_status);
+    let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else {
+        // A server that does not respond cannot be promoted.
+        return Ok(Rule::ServerSilent);
+    };
+    if full_disk::gives_way(cycle)? {
+        cycle.release(None)?;
+        return Ok(Rule::NotPromotedDiskFull);
+    }
+    if let Some(rule) = give_up(cycle)? {
+        return Ok(rule);
+    }
+    if let Some(rule) = takeover::check(cycle, status)? {
+        return Ok(rule);
+    }
+    if let Some(moment) = diverged::too_early(cycle) {
+        cycle.wake_at(moment);
+        return Ok(Rule::JobInProgress("promote".to_owned()));
+    }
+    let (me, takeover) = (&cycle.view.me, cycle.memory.takeover.as_deref());
+    let is_elected = takeover.is_some_and(|takeover| takeover.origin != Origin::Found);
+    let announcement = if is_elected { Rule::Promoted } else { Rule::PromotedWithLock };
+    let (archived, rule) = match takeover.and_then(|takeover| takeover.prepared) {
+        Some(archived) => (archived, Rule::LeaderDuringJob("promote".to_owned())),
+        None if !me.has_pre_promote && !me.has_restore_command => (Timeline(0), announcement),
+        None => {
+            let timeline = me.has_restore_command.then(|| timelines::next_number(cycle, status, Timeline(0)));
+            // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
+            cycle.memory.pre_promote_failed = false;
+            return Ok(cycle.start("promote", Job::PreparePromotion { timeline })?.err().unwrap_or(announcement));
+        }
+    };
+    if let Some(delay) = promote(cycle, status, archived)? {
+        return Ok(delay);
+    }
+    cycle.publish_status = publishes_status;
+    Ok(rule)
+}
+
+/// `archived` is the newest timeline in the archive. `None`: the promotion has begun.
+fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> Maybe {
+    // This comes last, because a number that is reserved and not used leaves a gap in the archive.
+    let Some(timeline) = timelines::reserve(cycle, status, archived)? else {
+        return Ok(Some(Rule::JobInProgress("promote".to_owned())));
+    };
+    if !sync_primary::before_promotion(cycle)? {
+        return Ok(Some(Rule::PromotionPostponed));
+    }
+    let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: Some(timeline) };
+    if let Err(refused) = cycle.start("promote", job)? {
+        return Ok(Some(refused));
+    }
+    slots::warn_of_unproven(cycle);
+    timelines::warn_of_gap(cycle, status, timeline);
+    let memory = &mut cycle.memory;
+    if let Some(takeover) = &mut memory.takeover {
+        // The server may get the signal even if the job fails, so no later election may release the lock.
+        (takeover.stage, takeover.ballot, takeover.prepared) = (Stage::Final, None, None);
+    }
+    memory.promotion_attempts = memory.promotion_attempts.saturating_add(1);
+    (memory.last_timeline, memory.rewind) = (None, RewindState::Initial);
+    (memory.recovering, memory.was_down, memory.pre_promote_failed) = (false, false, false);
+    Ok(None)
 }
 
 /// Forgets the progress of a promotion that has ended.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    if !is_under_way(cycle) {
+    if !cycle.is_promoting() {
         cycle.memory.promotion_replay = None;
     }
     if cycle.facts.is_primary || !cycle.facts.has_lock {
@@ -28,7 +94,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 }
 
 /// Releases the lock of a standby that crashes in each promotion. Its restarts succeed, so no start timeout applies.
-pub(super) fn give_up(cycle: &mut Cycle<'_>) -> Maybe {
+fn give_up(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.promotion_attempts < MAX_ATTEMPTS || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
@@ -41,7 +107,7 @@ pub(super) fn give_up(cycle: &mut Cycle<'_>) -> Maybe {
 /// For the lock holder. `Some`: the promotion is abandoned.
 pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
     let view = cycle.view;
-    let Some(status) = view.status.as_ref().filter(|status| status.in_recovery && is_under_way(cycle)) else {
+    let Some(status) = view.status.as_ref().filter(|status| status.in_recovery && cycle.is_promoting()) else {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();

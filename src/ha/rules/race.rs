@@ -1,11 +1,11 @@
 //! The leader race: this member runs the election and acts on its result. docs/rules.md gives the reasons.
 
-use super::{candidates, election_log, failsafe, leader, poll, replica};
-use crate::cluster::{Member, NodeStatus, PeerStatus, Upstream};
+use super::{candidates, election_log, failsafe, leader, poll, replica, takeover};
+use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
 use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, Victory, elect};
-use crate::ha::memory::RaceMemory;
+use crate::ha::takeover::Origin;
 use crate::ha::{Command, Outcome, Rule, upstream};
 use crate::types::lease::scaled;
 use std::sync::Arc;
@@ -13,43 +13,41 @@ use std::time::Duration;
 
 /// Members are polled again before a promotion if their responses are older than this.
 const ANSWERS_HOLD: Duration = Duration::from_secs(3);
-/// How soon an election without a new leader is repeated. Positions change while standbys replay or catch up.
+/// How soon an election without a new leader is repeated. Positions change while standbys replay.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often the winner checks whether it has caught up, and how long its position may stand still meanwhile.
-const CATCH_UP_CHECK: Duration = Duration::from_millis(200);
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What this member does after an election.
+/// What this member does after an election. No standby changes its upstream, so a primary that still runs keeps them.
+#[derive(PartialEq, Eq)]
 enum Action {
     TakeLock,
-    /// Stay a standby, and stream from this member if there is one.
-    StandBack(Option<Upstream>),
+    StandBack,
 }
 
 /// Applies when no member holds the lock.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.memory.unfenced_primary = None;
     if !cycle.facts.unlocked {
-        cycle.memory.race = RaceMemory { newest_seen: cycle.memory.race.newest_seen, ..RaceMemory::default() };
+        cycle.memory.race.since = None;
         return Ok(None);
     }
     if let Some(left) = backoff(cycle) {
         cycle.wake_within(left);
         return Ok(Some(Rule::RaceBackoff(left.as_secs_f64().round() as u64)));
     }
-    if let Action::StandBack(source) = take_part(cycle)? {
-        return stand_back(cycle, source).map(Some);
+    if take_part(cycle)? == Action::StandBack {
+        return stand_back(cycle).map(Some);
     }
     let Some(lease) = cycle.acquire()? else {
+        cycle.memory.takeover = None;
         cycle.reload()?;
         return replica::follow(cycle, Rule::LostRaceDemoted, Rule::LostRaceFollowing).map(Some);
     };
     // Another member can have led while a slow DCS was granting the lock.
     let is_fresh = lease.took <= scaled(ANSWERS_HOLD, cycle.view.global.ttl);
-    if !is_fresh && !cycle.facts.is_primary && !matches!(take_part(cycle)?, Action::TakeLock) {
+    if !is_fresh && !cycle.facts.is_primary && take_part(cycle)? == Action::StandBack {
         cycle.warn("The DCS was slow, and I am not the healthiest node any more: releasing the leader key");
         cycle.release(None)?;
-        return stand_back(cycle, None).map(Some);
+        return stand_back(cycle).map(Some);
     }
     won(cycle, lease).map(Some)
 }
@@ -93,16 +91,14 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
 }
 
 fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
+    cycle.memory.takeover = None;
     if abstains(cycle)? {
-        return Ok(Action::StandBack(None));
+        return Ok(Action::StandBack);
     }
     let (view, me) = (cycle.view, cycle.me());
     let Some(status) = &view.status else { return Err(Stop::End(Box::new(Rule::ServerSilent))) };
     let members = poll::members(cycle);
-    let mut answers = poll::ask(cycle, &members)?;
-    let own = poll::own_answer(cycle, status, &answers)?;
-    answers.push(own);
-    cycle.memory.race.newest_seen = answers.iter().filter_map(PeerStatus::evidence).max();
+    let answers = poll::all_answers(cycle, &members, status)?;
 
     let (cluster, last_led) = (Arc::clone(&cycle.cluster), cycle.memory.last_led.clone());
     let former_leader = last_led.as_ref().and_then(|led| led.leader_name()).map(|name| name.as_str());
@@ -111,63 +107,44 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
         (Request::due(&cluster, &view.global, view.wall), Occasion::Vacancy { former_leader, elapsed });
     let election = Election { cluster: &cluster, global: &view.global, answers: &answers, request, occasion };
     let result = elect(&election);
-    let has_won = result.winners().iter().any(|name| name == me);
     election_log::race(cycle, &election, &result);
-    if let Some(Verdict::Undecided { left, .. }) = result.candidate(me).map(|own| &own.verdict) {
-        cycle.wake_within(RETRY.min(*left));
+    let Some(own) = result.candidate(me) else { return Ok(Action::StandBack) };
+    if let Verdict::Undecided { left, .. } = own.verdict {
+        cycle.wake_within(RETRY.min(left));
         return Err(Stop::End(Box::new(Rule::AwaitingMembers)));
     }
+    let has_failed_to_catch_up = own.must_catch_up && cycle.memory.race.no_catch_up_until > Some(view.now);
+    let has_won = result.winners().contains(&own.name) && !has_failed_to_catch_up;
     if cycle.facts.is_primary {
-        return Ok(if has_won { Action::TakeLock } else { Action::StandBack(None) });
+        return Ok(if has_won { Action::TakeLock } else { Action::StandBack });
     }
-    let source = catch_up_source(cycle, &election, &result, &members, elapsed);
-    if has_won && source.is_none() && failsafe::may_race(cycle, &answers) && !finds_unfenced_primary(cycle, &answers)? {
-        cycle.memory.sync.ahead = result.ahead_of(me);
-        let is_on_history = |peer: &&PeerStatus| cluster.lineage().locate(peer.wal_end()).is_some();
-        let is_manual_failover = request.is_some_and(|request| request.leader.is_none());
-        cycle.victory = Some(Victory {
-            is_switchover: request.is_some_and(|request| request.leader.is_some()),
-            is_manual_failover,
-            is_synchronous: election.mode() != SynchronousMode::Off && !is_manual_failover,
-            furthest: answers.iter().filter(is_on_history).map(|peer| peer.position).max(),
-            result,
-        });
-        return Ok(Action::TakeLock);
+    if !has_won || !failsafe::may_race(cycle, &answers) || finds_unfenced_primary(cycle, &answers)? {
+        // A vacancy that lasts is checked at the usual interval.
+        if elapsed < view.global.usual_ttl() {
+            cycle.wake_within(scaled(RETRY, view.global.ttl));
+        }
+        return Ok(Action::StandBack);
     }
-    // A vacancy that lasts is checked at the usual interval.
-    if elapsed < view.global.usual_ttl() || source.is_some() {
-        cycle.wake_within(if has_won && source.is_some() { CATCH_UP_CHECK } else { scaled(RETRY, view.global.ttl) });
-    }
-    Ok(Action::StandBack(source))
+    let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
+    cycle.memory.sync.ahead = result.ahead_of(me);
+    cycle.victory = Some(victory(&election, result, me));
+    takeover::begin(cycle, origin, members, answers);
+    Ok(Action::TakeLock)
 }
 
-/// The standby to stream from while there is no leader. In a synchronous mode and in a switchover the winner first gets
-/// all WAL that another standby has. Other members catch up when no member is eligible, or the winner does not take the
-/// lock.
-fn catch_up_source(
-    cycle: &mut Cycle<'_>,
-    election: &Election<'_>,
-    result: &ElectionResult,
-    members: &[Member],
-    elapsed: Duration,
-) -> Option<Upstream> {
-    let (view, me) = (cycle.view, cycle.me());
-    let name = result.candidate(me)?.source.as_deref()?;
-    let source = upstream::to_member(members.iter().find(|member| member.name == name)?, view)?;
-    let is_wanted = if result.winners().iter().any(|winner| winner == me) {
-        let position = cycle.facts.position?;
-        let progress = cycle.memory.race.catching_up.filter(|(before, _)| *before >= position);
-        let (_, since) = *cycle.memory.race.catching_up.insert(progress.unwrap_or((position, view.now)));
-        let is_lossless = election.request.map_or(election.mode() != SynchronousMode::Off, |r| r.leader.is_some());
-        is_lossless && view.now.since(since) < CATCH_UP_TIMEOUT
-    } else {
-        result.winners().is_empty() && election.mode() != SynchronousMode::Off || elapsed >= view.global.loop_wait
-    };
-    if !is_wanted || view.me.tags.nostream() || cycle.facts.paused || cycle.in_standby_cluster() {
-        return None;
+fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory {
+    let locate = |peer: &PeerStatus| election.cluster.lineage().locate_member(peer);
+    let own = election.answers.iter().find(|peer| peer.name == me).and_then(locate);
+    // Nothing shows that an unproven timeline has the commits after the published position.
+    let is_unproven = own.is_some_and(|own| matches!(own.branch, Branch::Unproven(..)));
+    let is_manual_failover = election.request.is_some_and(|request| request.leader.is_none());
+    Victory {
+        is_switchover: election.request.is_some_and(|request| request.leader.is_some()),
+        is_manual_failover,
+        is_synchronous: election.mode() != SynchronousMode::Off && !is_manual_failover && !is_unproven,
+        furthest: election.answers.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
+        result,
     }
-    cycle.info(format!("Streaming from {name}, which has WAL that I lack"));
-    Some(Upstream { slot: None, ..source })
 }
 
 /// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too. So its server is
@@ -205,16 +182,15 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     (!left.is_zero() && (moves || first)).then_some(left)
 }
 
-fn stand_back(cycle: &mut Cycle<'_>, source: Option<Upstream>) -> Step {
+fn stand_back(cycle: &mut Cycle<'_>) -> Step {
     let is_requested = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
     // A requested candidate need not have the most WAL, and a `nofailover` member can be ahead of the winner.
     if is_requested || cycle.facts.nofailover && !cycle.facts.paused {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }
-    let whom = source.or_else(|| upstream::to_follow(cycle.view, &cycle.cluster));
     match cycle.facts.nofailover {
-        true => replica::follow_server(cycle, whom, Rule::NotAllowedDemoted, Rule::NotAllowedFollowing),
-        false => replica::follow_server(cycle, whom, Rule::NotHealthiestDemoted, Rule::NotHealthiestFollowing),
+        true => replica::follow(cycle, Rule::NotAllowedDemoted, Rule::NotAllowedFollowing),
+        false => replica::follow(cycle, Rule::NotHealthiestDemoted, Rule::NotHealthiestFollowing),
     }
 }
 
@@ -227,7 +203,7 @@ fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
         cycle.reload()?;
         return replica::follow(cycle, Rule::DemotingCluster, Rule::AcquiredStandbyLock);
     }
-    leader::enforce(cycle, lease, Rule::AcquiredLock, Rule::Promoted)
+    leader::enforce(cycle, lease, Rule::AcquiredLock)
 }
 
 /// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over.

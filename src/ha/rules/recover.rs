@@ -1,6 +1,6 @@
 //! Starts a server that is down.
 
-use super::{candidates, demote, diverged, new_leader, restored};
+use super::{attachment, candidates, demote, diverged, restored};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -151,7 +151,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
         } else if cycle.in_standby_cluster() && cycle.facts.unlocked {
             rule = Rule::StartingBehindRemote;
         }
-        (rule, new_leader::upstream_at_start(cycle))
+        (rule, attachment::upstream_at_start(cycle)?)
     };
     if let Some(moment) = diverged::too_early(cycle) {
         cycle.wake_at(moment);

@@ -1,10 +1,9 @@
 //! Makes a standby follow its upstream.
 
-use super::{abandoned, cut_off, demote, diverged, new_leader, slots, sync, timelines};
+use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
-use crate::ha::rewind::RewindState;
 use crate::ha::{Command, Job, Outcome, Rule, upstream};
 use crate::types::Timeline;
 
@@ -20,11 +19,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 
 /// Points the server at its upstream. A running primary is demoted (rule `demoted`), except in maintenance mode.
 pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> Step {
-    follow_server(cycle, upstream::to_follow(cycle.view, &cycle.cluster), demoted, followed)
-}
-
-/// The same with a given upstream.
-pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demoted: Rule, followed: Rule) -> Step {
+    let whom = upstream::to_follow(cycle.view, &cycle.cluster);
     // The promotion has been signalled, so the server is about to become a primary.
     let soon_primary = cycle.role == Role::Promoted && cycle.facts.running && !cycle.facts.paused;
     if cycle.facts.is_primary || soon_primary {
@@ -40,6 +35,7 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
         // The watchdog is not fed without the lock, and a standby needs no fencing.
         cycle.disable_watchdog();
     }
+    attachment::vote(cycle)?;
     diverged::arm_by_lineage(cycle);
     let repairs = diverged::is_at_issue(cycle);
     if cycle.facts.paused && (!repairs || cycle.facts.unlocked) {
@@ -87,6 +83,15 @@ pub(super) fn follow_server(cycle: &mut Cycle<'_>, whom: Option<Upstream>, demot
         return Ok(rule);
     }
     Ok(followed)
+}
+
+/// Lets the holder of the lock catch up from another standby.
+pub(super) fn stream_from(cycle: &mut Cycle<'_>, source: Upstream) -> Result<(), Stop> {
+    let name = source.name.clone();
+    if adjust_recovery(cycle, Some(source), Role::Replica)? {
+        cycle.info(format!("Streaming from {name}, which has WAL that I lack"));
+    }
+    Ok(())
 }
 
 /// In maintenance mode a server is rewound only after a switchover during the same pause.
@@ -145,15 +150,13 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
         }
     }
     let changes = wanted.is_some_and(|(change, _)| change);
-    if whom.as_deref().is_some_and(|whom| changes && new_leader::must_wait(cycle, whom)) {
-        // A failed pg_rewind is repeated, as on a standby that is connected.
-        if cycle.memory.rewind == RewindState::Failed && timeline_behind_leader(cycle).is_some() {
-            cycle.memory.rewind.arm(cycle.facts.wants_repair);
-        }
+    if let Some(whom) = whom.as_deref().filter(|_| changes)
+        && attachment::must_wait(cycle, whom)?
+    {
         keep_or_become_replica(cycle);
         return Ok(true);
     }
-    cycle.memory.sync.unconnected = None;
+    cycle.memory.attachment.waiting_since = None;
     // The configuration files of a server that was already running are rewritten once.
     let adopt = !cycle.memory.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
     if let Some((change, restart)) = wanted

@@ -1,25 +1,17 @@
 //! A data directory can have been restored to an older state while its server was down.
 
-use super::{candidates, demote, poll, sync};
+use super::{poll, sync};
 use crate::cluster::PeerStatus;
-use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
-use crate::ha::election::{Election, Obstacle, Occasion, elect};
-use crate::ha::memory::DemoteMode;
 use crate::ha::{Command, Outcome, Rule};
 use crate::types::{Lsn, Timeline};
-use std::sync::Arc;
-use std::time::Duration;
-
-/// How often to check a standby that is replaying its own WAL.
-const REPLAY_CHECK: Duration = Duration::from_millis(250);
 
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     // A new agent does not know what happened to a server that it finds running.
     let is_new_agent = cycle.memory.members_awaited.is_none();
     if cycle.facts.running && (cycle.facts.is_primary || cycle.in_standby_cluster()) {
         cycle.memory.was_down = false;
-    } else if !cycle.facts.running || is_new_agent {
+    } else if !cycle.facts.running && cycle.memory.takeover.is_none() || is_new_agent {
         cycle.memory.was_down = true;
     }
 }
@@ -65,43 +57,21 @@ fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<
     Ok(standbys.map(|peer| peer.position).chain(confirmed).max())
 }
 
-/// A standby can hold the lock without having won a race: its agent came back before the lease ended. If it lacks WAL,
-/// it releases the lock.
-pub(super) fn check_lock_holder(cycle: &mut Cycle<'_>) -> Maybe {
-    let (view, was_down) = (cycle.view, cycle.memory.was_down);
-    let was_elected = cycle.cluster.timeline_key().is_some_and(|key| key.reserved_by.as_deref() == Some(cycle.me()));
-    // A server that has run since its election may have got the signal to promote, so it must keep the lock.
-    let is_exempt = was_elected && !was_down || cycle.facts.paused;
-    let Some(status) = view.status.as_ref().filter(|status| status.in_recovery && !is_exempt) else { return Ok(None) };
-    let mut answers = if was_down { ask_members(cycle)? } else { Vec::new() };
-    answers.push(PeerStatus { watchdog_failed: false, ..poll::own_answer(cycle, status, &answers)? });
-    let (cluster, occasion) = (Arc::clone(&cycle.cluster), Occasion::Handover { reached: None });
-    let election = Election { cluster: &cluster, global: &view.global, answers: &answers, request: None, occasion };
-    let result = elect(&election);
-    let Some(me) = result.candidate(cycle.me()) else { return Ok(None) };
-    let is_fatal = match me.obstacle() {
-        Some(Obstacle::LacksConfirmedCommits { .. }) => true,
-        // The standby that is ahead can have confirmed commits after the published position.
-        _ if me.source.is_some() => true,
-        // The election has accepted its lag.
-        _ if was_elected => return Ok(None),
-        Some(Obstacle::Lagging { .. }) if election.mode() != SynchronousMode::Off => true,
-        Some(Obstacle::Lagging { .. } | Obstacle::Diverged | Obstacle::StillReplaying) => false,
-        _ => return Ok(None),
-    };
-    if status.replays_own_wal && view.now.since(view.server.state_since) < view.global.primary_start_timeout {
-        cycle.wake_within(REPLAY_CHECK);
-        return Ok(Some(Rule::JobInProgress("promote".to_owned())));
-    }
-    if !is_fatal && !candidates::exists(cycle, None)? {
+/// A start as a standby would drop the recovery target of a restored data directory, and replay what the restore was
+/// meant to undo. So the agent leaves it to the operator until that recovery has ended.
+pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> Maybe {
+    let Some(target) = cycle.view.server.facts.recovery_target.clone() else { return Ok(None) };
+    if cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery) {
         return Ok(None);
     }
-    cycle.warn("Releasing the leader key: the data directory lacks WAL that the last primary had");
-    if was_down {
-        // An earlier agent can have begun a promotion, which only a stop prevents from completing.
-        demote::begin(cycle, DemoteMode::Immediate)?;
-        return Ok(Some(Rule::NotHealthiestDemoted));
+    cycle.warn(format!(
+        "The data directory has recovery.signal or recovery.conf with a recovery target ({target}), so the agent \
+         does not start or promote it. To stop at the target, run `patronictl pause`, start PostgreSQL with pg_ctl and \
+         let it be promoted, then run `patronictl resume`. To replay all WAL as a standby, remove that file"
+    ));
+    cycle.disable_watchdog();
+    if cycle.facts.has_lock {
+        cycle.release(None)?;
     }
-    cycle.release(None)?;
-    Ok(Some(Rule::NotHealthiestFollowing))
+    Ok(Some(Rule::RecoveryTargetPending(target)))
 }

@@ -53,7 +53,7 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
         return demote::proceed(cycle);
     }
     let job = cycle.view.server.job.as_ref();
-    if job.is_some_and(|j| j.job.kind() == JobKind::Promote && j.phase != JobPhase::Promoting) {
+    if job.is_some_and(|j| j.job.kind().is_part_of_promotion() && j.phase != JobPhase::Promoting) {
         // The lock could expire before the promotion is signalled.
         cycle.tail(Command::CancelJob);
     }

@@ -3,7 +3,7 @@
 use crate::cluster::{History, NodeStatus, PublishedTimeline, TimelineState};
 use crate::ha::cycle::{Cycle, Stop, describe};
 use crate::ha::{Command, Outcome};
-use crate::types::Timeline;
+use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,18 +24,40 @@ fn stored(cycle: &Cycle<'_>) -> TimelineState {
     }
 }
 
-/// Reserves the number for this member's promotion. `None`: the promotion has to wait.
-pub(super) fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<Option<Timeline>, Stop> {
-    let (mut state, lineage, me) = (stored(cycle), cycle.cluster.lineage(), cycle.me());
+/// The number for this member's promotion: above all that the DCS, the members and the archive have shown.
+pub(super) fn next_number(cycle: &Cycle<'_>, status: &NodeStatus, archived: Timeline) -> Timeline {
+    let state = stored(cycle);
     let own = status.wal_end().timeline().max(cycle.view.server.facts.newest_timeline).unwrap_or(Timeline(1));
-    let is_plausible = |timeline: &Timeline| timeline.0 < own.0.saturating_add(MAX_SKIPPED);
-    let seen = [cycle.memory.race.newest_seen, Some(lineage.highest())].into_iter().flatten();
-    let used = seen.filter(is_plausible).fold(own, Timeline::max);
-    if state.reserved_by.as_deref() == Some(me) && state.reserved > used && is_plausible(&state.reserved) {
-        return Ok(Some(state.reserved));
+    let is_own_reservation = state.reserved_by.as_deref() == Some(cycle.me());
+    let reserved = Timeline(state.reserved.0.saturating_sub(u32::from(is_own_reservation)));
+    let seen =
+        [cycle.memory.race.newest_seen.unwrap_or_default(), cycle.cluster.lineage().highest(), reserved, archived];
+    let used = seen.into_iter().filter(|timeline| is_plausible(*timeline, own)).fold(own, Timeline::max);
+    Timeline(used.0.saturating_add(1))
+}
+
+fn is_plausible(timeline: Timeline, own: Timeline) -> bool {
+    timeline.0 < own.0.saturating_add(MAX_SKIPPED)
+}
+
+/// Reserves that number. `None`: the promotion has to wait.
+pub(super) fn reserve(
+    cycle: &mut Cycle<'_>,
+    status: &NodeStatus,
+    archived: Timeline,
+) -> Result<Option<Timeline>, Stop> {
+    let (mut state, lineage, me) = (stored(cycle), cycle.cluster.lineage(), cycle.me());
+    let number = next_number(cycle, status, archived);
+    let is_reserved = state.reserved == number && state.reserved_by.as_deref() == Some(me);
+    if is_reserved && state.reserved_at <= status.replay_lsn {
+        return Ok(Some(number));
     }
-    let used = Some(state.reserved).filter(is_plausible).map_or(used, |reserved| reserved.max(used));
-    (state.reserved, state.reserved_by) = (Timeline(used.0.saturating_add(1)), Some(me.to_owned()));
+    (state.reserved, state.reserved_by, state.reserved_at) = (number, Some(me.to_owned()), status.replay_lsn);
+    if cycle.facts.paused || cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover()) {
+        state.unverified_until = None;
+    } else if cycle.cluster.is_without_past() {
+        state.unverified_until = Some((number, Lsn(0)));
+    }
     if let Some(current) = state.current.as_mut().filter(|_| lineage.locate(status.wal_end()).is_none()) {
         // An operator promotes a diverged member: its ancestors are not those of the last primary.
         current.starts.clear();
@@ -53,13 +75,25 @@ pub(super) fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<Opti
     Ok((cycle.view.now.since(since) >= cycle.view.global.usual_ttl()).then_some(state.reserved))
 }
 
-/// Releases the number after `pre_promote` has failed, so that the next promotion does not skip it.
+/// `pg_receivewal` fetches only the history file of the current timeline, so nothing can close the gap in its archive.
+pub(super) fn warn_of_gap(cycle: &mut Cycle<'_>, status: &NodeStatus, number: Timeline) {
+    let own = status.wal_end().timeline().or(cycle.memory.last_timeline).or(super::poll::checkpoint_timeline(cycle));
+    if let Some(own) = own.filter(|own| own.0.saturating_add(1) < number.0) {
+        cycle.warn(format!(
+            "This promotion skips from timeline {own} to {number}. An archive that pg_receivewal or Barman streams \
+             lacks the history files in between, and a restore of an earlier backup ends there without an error. \
+             Take a new backup, or restore with recovery_target_timeline = {number}"
+        ));
+    }
+}
+
+/// Releases the number of a promotion that has not begun, so that the next promotion does not skip it.
 pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let state = stored(cycle);
     let is_unused = cycle.view.server.facts.newest_timeline.is_some_and(|newest| newest < state.reserved);
     if state.reserved_by.as_deref() == Some(cycle.me()) && is_unused {
-        let state =
-            TimelineState { reserved: Timeline(state.reserved.0.saturating_sub(1)), reserved_by: None, ..state };
+        let reserved = Timeline(state.reserved.0.saturating_sub(1));
+        let state = TimelineState { reserved, reserved_by: None, reserved_at: None, ..state };
         cycle.ask(Command::WriteTimeline(Box::new(state)))?;
     }
     Ok(())
@@ -68,7 +102,10 @@ pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 /// The primary publishes its timeline, with `history` as it is about to be in the DCS.
 pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &History) {
     let (state, timeline) = (stored(cycle), status.timeline);
-    if timeline.0 == 1 && state.reserved.0 == 0 {
+    let on_disk = cycle.view.server.facts.newest_timeline.unwrap_or_default();
+    let highest = state.reserved.max(timeline).max(on_disk).max(newest_of_members(cycle, timeline));
+    let unverified_until = state.unverified_until.or(is_unverified(cycle).then_some((timeline, status.write_lsn)));
+    if highest.0 == 1 && state.reserved.0 == 0 && unverified_until.is_none() {
         return;
     }
     let own = status.timeline_start.filter(|start| start.timeline == timeline);
@@ -77,7 +114,6 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
     let before = cycle.cluster.lineage().published().into_iter().flat_map(|current| current.starts.iter().copied());
     let mut starts: Vec<_> = before.filter(|start| is_kept(start.timeline)).chain(own).collect();
     starts.drain(..starts.len().saturating_sub(KEPT_IDENTITIES));
-    let highest = state.reserved.max(timeline).max(cycle.view.server.facts.newest_timeline.unwrap_or_default());
     let (parent, stored_end) = (history.end(), cycle.cluster.history.as_deref().and_then(History::end));
     let replaces = match stored_end == parent {
         true => {
@@ -86,11 +122,33 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
         false => Some(stored_end.unwrap_or_default()),
     };
     let current = PublishedTimeline { timeline, leader: cycle.me().to_owned(), parent, replaces, highest, starts };
-    let wanted =
-        TimelineState { reserved: highest, reserved_by: None, current: Some(current), left: None, ..state.clone() };
+    let wanted = TimelineState {
+        revision: state.revision,
+        system_id: state.system_id.clone(),
+        reserved: highest,
+        current: Some(current),
+        unverified_until,
+        ..TimelineState::default()
+    };
     if wanted != state {
         cycle.tail(Command::WriteTimeline(Box::new(wanted)));
     }
+}
+
+/// The newest timeline that a member is on. The primary abandons it if it is a later one, so that member has diverged.
+fn newest_of_members(cycle: &Cycle<'_>, own: Timeline) -> Timeline {
+    // During an upgrade, members can have the timelines of another system identifier.
+    if cycle.facts.paused || cycle.cluster.running_operation().is_some_and(|it| it.upgrade().is_some()) {
+        return own;
+    }
+    let others = cycle.cluster.members.iter().filter(|member| member.name != cycle.me());
+    others.filter_map(|member| member.data.timeline).filter(|it| is_plausible(*it, own)).fold(own, Timeline::max)
+}
+
+/// Whether this primary has just taken the lock in an empty DCS, and cannot know of a leader in between.
+fn is_unverified(cycle: &Cycle<'_>) -> bool {
+    let has_led_until_now = cycle.view.memory.leads_until() > Some(cycle.view.now);
+    cycle.facts.unlocked && cycle.cluster.is_without_past() && !has_led_until_now && !cycle.facts.paused
 }
 
 /// A primary that cannot read its history file publishes at least its switch point. Otherwise the position in `status`

@@ -15,7 +15,7 @@ pub use crate::cluster::NameSet;
 pub use sites::SitePolicy;
 pub use tracker::{Observed, Tracker, Wanted};
 
-use crate::types::{Lsn, Mono};
+use crate::types::Mono;
 use serde::{Deserialize, Serialize};
 
 /// The synchronous replication state that is kept between cycles.
@@ -46,7 +46,4 @@ pub struct SyncMemory {
     /// report their own end of WAL, which would confirm commits that they do not have.
     #[serde(default, skip_serializing_if = "NameSet::is_empty")]
     pub ahead: NameSet,
-    /// Since when a standby has waited to connect to the leader, at this replay position.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unconnected: Option<(Mono, Option<Lsn>)>,
 }

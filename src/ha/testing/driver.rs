@@ -27,6 +27,9 @@ pub(in crate::ha) struct World {
     /// The status of the local server when it is read again. By default it is unchanged.
     pub(in crate::ha) own_status: Option<NodeStatus>,
     pub(in crate::ha) leader_point: Option<Outcome>,
+    /// The WAL of the lock holder's server. By default it is unreachable.
+    pub(in crate::ha) sender: Option<SenderWal>,
+    pub(in crate::ha) detach: Option<Outcome>,
     pub(in crate::ha) checkpoint_end: Option<u64>,
     pub(in crate::ha) wal_end: Option<u64>,
     pub(in crate::ha) history: Option<History>,
@@ -146,6 +149,10 @@ impl World {
             Command::QueryLeader(_) => {
                 self.leader_point.clone().unwrap_or_else(|| Outcome::Unreachable("no".to_owned()))
             }
+            Command::QuerySender(_) => {
+                self.sender.clone().map_or(Outcome::Unreachable("no".into()), Outcome::SenderWal)
+            }
+            Command::Detach => self.detach.clone().unwrap_or(Outcome::Ok),
             Command::QueryCheckpointEnd { .. } => {
                 self.checkpoint_end.map_or_else(|| Outcome::Failed("no".to_owned()), |l| Outcome::Lsn(Lsn(l)))
             }

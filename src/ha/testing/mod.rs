@@ -12,6 +12,7 @@ use super::{
 };
 use crate::cluster::*;
 use crate::config::{Global, StandbyCluster};
+use crate::ha::takeover::{Origin, Stage, Takeover};
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) fn view() -> View {
         dynamic_config: Arc::new([("ttl".to_owned(), 30.into())].into_iter().collect()),
         replica_method_without_leader: false,
         has_pre_promote: false,
+        has_restore_command: false,
         store: "etcd3".to_owned(),
         citus_group: None,
         site: None,
@@ -100,6 +102,7 @@ fn server() -> ServerReport {
             disk_full: false,
             newest_timeline: Some(Timeline(1)),
             start_failure: None,
+            recovery_target: None,
             unfinished: None,
         },
         readiness: Readiness::Accepting,
@@ -249,9 +252,15 @@ impl View {
         })
     }
 
-    /// Its position has not moved while it streamed from a standby that is ahead.
+    /// It cannot stream from a standby that is ahead.
     pub(in crate::ha) fn cannot_catch_up(self) -> Self {
-        self.change(|v| v.memory.race.catching_up = v.status.as_ref().map(|s| (s.position(), v.now - secs(3))))
+        self.tagged(serde_json::json!({"nostream": true}))
+    }
+
+    /// It holds the lock and has passed the election under it.
+    pub(in crate::ha) fn cleared_for_promotion(self) -> Self {
+        let takeover = Takeover { stage: Stage::Final, ..Takeover::new(self.now, Origin::Found, None, Vec::new()) };
+        self.change(|v| v.memory.takeover = Some(Box::new(takeover)))
     }
 
     pub(in crate::ha) fn silent(mut self) -> Self {

@@ -9,10 +9,10 @@ use crate::ha::{Command, Job, JobKind, Outcome, View};
 use crate::types::{Lsn, Timeline};
 
 pub(super) const WON: &str = "promoted self to leader by acquiring session lock";
-const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
+pub(super) const NOT_FIRST: &str = "following a different leader because i am not the healthiest node";
 pub(super) const PROMOTED: &str = "promoted self to leader because I had the session lock";
 
-fn cluster() -> View {
+pub(super) fn cluster() -> View {
     view().member("b", 1000).member("c", 1000)
 }
 
@@ -25,7 +25,7 @@ pub(super) fn reserved(view: View, number: u32, by: Option<&str>) -> View {
 }
 
 /// `b` has published timeline 2, which began at this position and has the identity 7.
-fn published(view: View, switch_point: u64) -> View {
+pub(super) fn published(view: View, switch_point: u64) -> View {
     reserved(view.history(&[(1, switch_point)]), 2, None).cluster_with(|c| {
         c.timeline_state.current = Some(PublishedTimeline {
             timeline: Timeline(2),
@@ -38,7 +38,7 @@ fn published(view: View, switch_point: u64) -> View {
     })
 }
 
-fn on(view: View, timeline: u32, crc: u32) -> View {
+pub(super) fn on(view: View, timeline: u32, crc: u32) -> View {
     view.change(|v| {
         let status = v.status.as_mut().unwrap();
         status.timeline_start = Some(TimelineStart { timeline: Timeline(timeline), crc });
@@ -50,14 +50,14 @@ fn on(view: View, timeline: u32, crc: u32) -> View {
     })
 }
 
-fn written(course: &Course) -> Option<&TimelineState> {
+pub(super) fn written(course: &Course) -> Option<&TimelineState> {
     course.all().find_map(|command| match command {
         Command::WriteTimeline(state) => Some(&**state),
         _ => None,
     })
 }
 
-fn promoted_to(course: &Course) -> Option<u32> {
+pub(super) fn promoted_to(course: &Course) -> Option<u32> {
     match course.job()? {
         Job::Promote { timeline, .. } => timeline.map(|timeline| timeline.0),
         _ => None,
@@ -72,14 +72,6 @@ pub(super) fn synchronous(mode: SynchronousMode, confirmed: u64, optime: u64) ->
             c.status.confirmed = Some(Confirmed { timeline: Timeline(1), lsn: Lsn(confirmed) });
         },
     )
-}
-
-/// The standby's new upstream and slot.
-fn upstream(course: &Course) -> Option<(&str, Option<&str>)> {
-    course.asked.iter().find_map(|command| match command {
-        Command::CheckRecovery { upstream: Some(to) } => Some((to.name.as_str(), to.slot.as_deref())),
-        _ => None,
-    })
 }
 
 #[test]
@@ -113,8 +105,6 @@ fn a_promotion_waits_for_its_reservation_for_one_ttl() {
         let view = cluster().leader("a").change(|v| v.memory.reserving_since = Some(v.now - secs(later)));
         assert_eq!(promoted_to(&run(&view, &refused())), promotes.then_some(2));
     }
-    let failed = reserved(cluster().leader("a"), 2, Some("a")).change(|v| v.memory.pre_promote_failed = true);
-    assert_eq!(written(&run(&failed, &world())).map(|state| state.reserved), Some(Timeline(1)));
 }
 
 #[test]
@@ -258,35 +248,12 @@ fn a_synchronous_standby_is_judged_by_the_confirmed_position() {
 }
 
 #[test]
-fn a_synchronous_standby_catches_up_before_it_leads() {
-    let ahead = || world().peer(peer("c", 2000));
-    let since = |view: View, position, seconds| {
-        view.change(|v| v.memory.race.catching_up = Some((Lsn(position), v.now - secs(seconds))))
-    };
-    for (case, view, waits) in [
-        ("it lacks confirmed commits", since(synchronous(On, 1500, 1500), 1000, 100), true),
-        ("it may lack later ones", synchronous(On, 1000, 1000), true),
-        ("it makes progress", since(synchronous(On, 1000, 1000), 999, 100), true),
-        ("it makes none", since(synchronous(On, 1000, 1000), 1000, 3), false),
-    ] {
-        let course = run(&view, &ahead());
-        assert_eq!(course.sentence(), if waits { NOT_FIRST } else { WON }, "{case}");
-        assert_eq!(upstream(&course), waits.then_some(("c", None)), "{case}");
-    }
-    // An asynchronous standby does so when the member that is ahead does not take the lock.
-    let waited = |seconds| cluster().change(|v| v.memory.race.since = Some(v.now - secs(seconds)));
-    assert_eq!(upstream(&says(waited(9), ahead(), NOT_FIRST)), None);
-    assert_eq!(upstream(&says(waited(10), ahead(), NOT_FIRST)), Some(("c", None)));
-}
-
-#[test]
 fn a_lock_holder_that_was_restored_from_a_snapshot_is_not_promoted() {
     let holder = |confirmed| key(synchronous(On, confirmed, 1000), "a", 0, &["b"]).leader("a");
     does(holder(1000), world(), PROMOTED, Some(JobKind::Promote));
     assert_eq!(says(holder(1001), world(), NOT_FIRST).release(), Some(None));
     let replays = run(&holder(1001).change(|v| v.status.as_mut().unwrap().replays_own_wal = true), &world());
     assert_eq!((replays.release(), replays.job()), (None, None));
-    does(reserved(holder(1001), 2, Some("a")), world(), PROMOTED, Some(JobKind::Promote));
     let lagging = || cluster().leader("a").cluster_with(|c| c.status.optime = Some(Lsn(2_000_000)));
     assert_eq!(says(lagging(), world().peer(peer("b", 2_000_000)), NOT_FIRST).release(), Some(None));
     does(lagging(), world(), PROMOTED, Some(JobKind::Promote));
@@ -336,7 +303,7 @@ fn no_standby_catches_up_from_a_member_that_may_have_wal_beyond_the_switch_point
     for (position, replays_own_wal, is_source) in [(2000, false, true), (2100, false, false), (1800, true, false)] {
         let (position, timeline) = (Lsn(position), Some(Timeline(1)));
         let c = PeerStatus { position, timeline, replays_own_wal, ..peer("c", 1800) };
-        let world = world().peer(c).change(|w| w.own_timeline = Some(1));
+        let world = world().peer(c).change(|w| (w.own_timeline, w.recovery) = (Some(1), Some((true, false))));
         let course = run(&published(synchronous(On, 1500, 1500), 2000), &world);
         assert_eq!(course.logged("Streaming from c"), is_source, "{position} {replays_own_wal}");
     }
@@ -440,46 +407,4 @@ fn wal_beyond_an_unpublished_switch_point_does_not_hide_a_lag() {
     does(standby(Some((Timeline(2), Lsn(900)))), world(), WON, Some(JobKind::Promote));
     // A later leader has changed `history` and has left the entry in the key.
     does(standby(Some((Timeline(1), Lsn(400)))), world(), WON, Some(JobKind::Promote));
-}
-
-/// Whether this standby is pointed at the leader `b` in a synchronous mode.
-fn connects(view: View) -> bool {
-    let view = view.change(|v| v.global.synchronous_mode = On);
-    let course = run(&view, &world().change(|w| w.recovery = Some((true, false))));
-    course.all().any(|command| match command {
-        Command::ReloadRecovery { upstream, .. } | Command::StartJob(Job::Follow { upstream, .. }) => {
-            upstream.is_some()
-        }
-        _ => false,
-    })
-}
-
-#[test]
-fn a_standby_connects_only_to_a_leader_that_has_all_its_wal() {
-    let leader = |role, timeline| {
-        cluster()
-            .leader("b")
-            .member_with("b", |b| (b.data.role, b.data.timeline) = (Some(role), Some(Timeline(timeline))))
-    };
-    let (elected, unpublished) = (|| leader(Role::Replica, 1), || leader(Role::Primary, 2));
-    let promoted = || published(unpublished(), 1000);
-    let receiving = |view: View| view.change(|v| v.status.as_mut().unwrap().receive_lsn = Some(Lsn(1100)));
-    assert!(connects(elected().replica(1000)) && !connects(elected().replica(1001)));
-    assert!(connects(leader(Role::Primary, 1).replica(5000)), "the leader's key is old");
-    assert!(!connects(unpublished().replica(900)));
-    assert!(connects(promoted().replica(1000)) && !connects(promoted().replica(1001)));
-    assert!(connects(receiving(promoted().replica(1000))) && !connects(receiving(promoted().replica(900))));
-    assert!(!connects(promoted().replica(900).change(|v| v.status.as_mut().unwrap().replays_own_wal = true)));
-
-    let stopped = |view: View, state| view.down(state).change(|v| v.global.use_pg_rewind = false);
-    assert!(connects(stopped(leader(Role::Primary, 1), ControlState::ShutDownInRecovery)));
-    assert!(!connects(stopped(promoted(), ControlState::ShutDownInRecovery)));
-    assert!(!connects(stopped(promoted(), ControlState::InProduction)));
-    assert!(connects(stopped(promoted(), ControlState::ShutDown)));
-    assert!(!connects(stopped(published(unpublished(), 900), ControlState::ShutDown)));
-
-    let waited = |view: View, lsn| {
-        view.replica(lsn).change(|v| v.memory.sync.unconnected = Some((v.now - secs(30), Some(Lsn(lsn)))))
-    };
-    assert!(connects(waited(unpublished(), 900)) && !connects(waited(promoted(), 1001)));
 }

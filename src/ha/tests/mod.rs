@@ -1,5 +1,6 @@
 //! Table tests of the rules. Each case lists its differences from a healthy standby, and the expected result.
 
+mod attachment;
 mod begin;
 mod cut_off;
 mod demotion;
@@ -26,6 +27,7 @@ mod strict_names;
 mod switch;
 mod sync;
 mod sync_takeover;
+mod takeover;
 mod together;
 mod unfinished;
 mod upgrade;

@@ -317,7 +317,10 @@ fn a_failover_key_decides_who_may_race() {
     wins(key(None, Some("gone")), world());
     stands_back(key(None, Some("c")), world().peer(peer("c", 0)));
     // the old leader does not compete, but its WAL is fetched first, and lag counts
-    assert!(stands_back(key(Some("b"), None), world().peer(peer("b", 9000))).logged("Streaming from b"));
+    assert_eq!(
+        run(&key(Some("b"), None), &world().peer(peer("b", 9000))).finish.rule,
+        crate::ha::Rule::CatchingUp("b".to_owned())
+    );
     wins(key(Some("b"), None).cannot_catch_up(), world().peer(peer("b", 9000)));
     stands_back(key(Some("b"), None), world().peer(peer("c", 9000)));
     stands_back(key(Some("b"), None).cluster_with(|c| c.status.optime = Some(Lsn(u64::MAX))), world());

@@ -46,14 +46,15 @@ fn a_restarted_lock_holder_is_not_promoted_while_a_standby_has_more_wal() {
             does(holder, world(), PROMOTED, Some(JobKind::Promote));
         }
     }
-    does(restarted(Off, 900), standby_at(1008), PROMOTED, Some(JobKind::Promote));
+    steps_down(restarted(Off, 900), standby_at(1008));
 }
 
 #[test]
 fn an_election_does_not_cover_a_server_that_was_down_afterwards() {
     let elected = || reserved(restarted(On, 1001), 2, Some("a"));
     steps_down(elected(), world());
-    let running = elected().change(|v| v.memory.was_down = false);
+    let running = elected().change(|v| v.memory.was_down = false).cleared_for_promotion();
+    assert_eq!(run(&running.clone().down(ControlState::InArchiveRecovery), &world()).finish.memory.takeover, None);
     does(running, world().peer(peer("b", 1008)), PROMOTED, Some(JobKind::Promote));
 }
 

@@ -1,5 +1,6 @@
 //! A primary that runs without a leader lock, and members that may have been promoted to a newer timeline.
 
+use super::histories::reserved;
 use super::sync::key;
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{On, Quorum};
@@ -16,6 +17,11 @@ const NOT_FIRST: &str = "following a different leader because i am not the healt
 
 fn cluster() -> View {
     view().member("b", 1000).member("c", 1000)
+}
+
+/// The DCS has no record of a leader.
+fn wiped() -> View {
+    cluster().cluster_with(|c| c.status.optime = None)
 }
 
 fn on(timeline: u32, peer: PeerStatus) -> PeerStatus {
@@ -58,8 +64,8 @@ fn waited(view: View, seconds: u64) -> View {
 #[test]
 fn a_primary_without_leader_takes_the_lock_unless_the_cluster_moved_on() {
     leads(cluster().primary(), world().peer(peer("b", 5000)));
-    // another member was promoted, and the DCS failed before that was recorded
-    steps_down(cluster().primary(), world().peer(on(2, peer("b", 5000))));
+    // another member was promoted, and the DCS has lost that
+    steps_down(wiped().primary(), world().peer(on(2, peer("b", 5000))));
     leads(cluster().primary(), world().peer(on(1, peer("b", 5000))));
     let silent = PeerStatus { reachable: false, answered: false, ..on(2, peer("b", 0)) };
     leads(cluster().primary(), world().peer(silent));
@@ -73,23 +79,36 @@ fn a_primary_without_leader_takes_the_lock_unless_the_cluster_moved_on() {
 }
 
 #[test]
-fn a_returning_primary_believes_the_disks_of_members_whose_servers_are_down() {
-    let asks = |b: PeerStatus| world().peer(b).peer(peer("c", 900));
-    assert!(
-        steps_down(cluster().primary(), asks(down("b", Some(2)))).logged("My timeline 1 is behind timeline 2 of b")
-    );
-    // a server on the same timeline may have the history file of a later one
-    let heard = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("b", 900) };
-    steps_down(cluster().primary(), asks(heard));
-    leads(cluster().primary(), asks(down("b", Some(1))));
-    leads(cluster().primary(), asks(down("b", Some(0))));
-    leads(cluster().primary(), asks(PeerStatus { answered: false, ..down("b", None) }));
+fn a_later_timeline_that_no_leader_reserved_does_not_depose_a_primary() {
+    for stray in [on(2, peer("b", 5000)), down("b", Some(2)), down("b", None)] {
+        leads(cluster().primary(), world().peer(stray));
+    }
 }
 
 #[test]
-fn a_returning_primary_waits_for_members_that_cannot_tell_yet() {
+fn a_primary_that_a_restored_dcs_has_demoted_is_waited_for() {
+    let demoted = |newest| world().peer(PeerStatus { role: Some(Role::Demoted), ..down("b", Some(newest)) });
+    says(waited(cluster(), 29), demoted(2), NOT_FIRST);
+    does(waited(cluster(), 30), demoted(2), WON, Some(JobKind::Promote));
+    does(cluster(), demoted(1), WON, Some(JobKind::Promote));
+}
+
+#[test]
+fn in_an_empty_dcs_a_returning_primary_believes_the_disks_of_members() {
+    let asks = |b: PeerStatus| world().peer(b).peer(peer("c", 900));
+    assert!(steps_down(wiped().primary(), asks(down("b", Some(2)))).logged("My timeline 1 is behind timeline 2 of b"));
+    // a server on the same timeline may have the history file of a later one
+    let heard = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("b", 900) };
+    steps_down(wiped().primary(), asks(heard));
+    leads(wiped().primary(), asks(down("b", Some(1))));
+    leads(wiped().primary(), asks(down("b", Some(0))));
+    leads(wiped().primary(), asks(PeerStatus { answered: false, ..down("b", None) }));
+}
+
+#[test]
+fn in_an_empty_dcs_a_returning_primary_waits_for_members_that_cannot_tell_yet() {
     for unsure in [down("b", None), on(0, peer("b", 900))] {
-        let view = || cluster().primary();
+        let view = || wiped().primary();
         let asks = || world().peer(unsure.clone()).peer(peer("c", 900));
         assert_eq!(waits(view(), asks()), Some(view().now));
         waits(waited(view(), 9), asks());
@@ -103,7 +122,7 @@ fn a_returning_primary_waits_for_members_that_cannot_tell_yet() {
     // each period without a leader has its own wait
     let led = waited(view().primary().leader("a"), 5);
     assert_eq!(run(&led, &world()).finish.memory.race.since, None);
-    let paused = cluster().primary().paused();
+    let paused = wiped().primary().paused();
     says(paused, world().peer(down("b", None)), &format!("PAUSE: {LEADS}"));
 }
 
@@ -164,7 +183,7 @@ fn a_returning_primary_in_quorum_mode_needs_votes_unless_the_key_is_its_own() {
 }
 
 #[test]
-fn a_member_on_a_twin_timeline_has_no_vote_and_is_not_ahead() {
+fn a_member_on_a_twin_timeline_has_no_vote() {
     let start = |crc| Some(TimelineStart { timeline: Timeline(2), crc });
     let me = |view: View, writer, voters| {
         let view = view.change(|v| {
@@ -192,14 +211,15 @@ fn a_member_on_a_twin_timeline_has_no_vote_and_is_not_ahead() {
             assert_eq!(course.asked.contains(&crate::ha::Command::AcquireLeader), votes, "{case}");
         }
     }
-    // The writer of the key has all acknowledged commits, however far a twin timeline advanced.
-    does(me(cluster(), "a", &["b", "c"]), asks(c(start(2), 5000)), WON, Some(JobKind::Promote));
-    leads(me(cluster().primary(), "a", &["b", "c"]), asks(c(start(2), 5000)));
-    says(me(cluster(), "a", &["b", "c"]), asks(c(start(1), 5000)), NOT_FIRST);
+    // Nothing shows which of two unproven timelines is the cluster's.
+    for crc in [1, 2] {
+        says(me(cluster(), "a", &["b", "c"]).cannot_catch_up(), asks(c(start(crc), 5000)), NOT_FIRST);
+    }
 }
 
 #[test]
-fn in_the_race_a_newer_timeline_comes_before_a_position() {
+fn in_the_race_only_the_reserved_timeline_comes_before_a_position() {
+    let (unreserved, cluster) = (cluster, || reserved(cluster(), 2, Some("b")).cannot_catch_up());
     let told = |timeline, newest: Option<u32>, lsn| PeerStatus {
         newest_timeline: newest.map(Timeline),
         ..on(timeline, peer("b", lsn))
@@ -210,6 +230,7 @@ fn in_the_race_a_newer_timeline_comes_before_a_position() {
     for b in [told(2, None, 900), told(2, Some(2), 900), down("b", Some(2))] {
         let course = stands_back(cluster(), world().peer(b.clone()).change(mine(1)));
         assert_eq!(course.finish.memory.race.since, Some(view().now));
+        wins(unreserved(), world().peer(b.clone()).change(mine(1)));
         // this member is on it too, as the query of its server shows
         wins(cluster(), world().peer(b.clone()).change(mine(2)));
         // it is waited for up to primary_start_timeout (300 s)
@@ -248,7 +269,7 @@ fn a_member_that_knows_of_a_newer_timeline_gives_no_vote() {
         v.memory.last_timeline = Some(Timeline(2));
         v.status.as_mut().unwrap().receiver = None;
     });
-    let newer = key(newer, "a", 1, &["b", "c"]);
+    let newer = key(reserved(newer, 2, Some("a")), "a", 1, &["b", "c"]);
     let ask = |timeline, newest| c(timeline, newest, 5000).change(|w| w.own_timeline = Some(2));
     assert_eq!(run(&newer, &ask(1, Some(1))).sentence(), WON);
     assert_eq!(run(&newer, &ask(1, Some(3))).sentence(), NOT_FIRST);
@@ -288,7 +309,8 @@ fn a_standby_that_may_still_replay_a_newer_timeline_is_waited_for() {
         (at_switch_point(), 1, 2, 2, true),
         (at_switch_point(), 1, 1, 2, true),
         (saw_it_lead, 1, 2, 2, true),
-        (racer(&[]), 1, 1, 2, true),
+        (reserved(racer(&[]), 2, Some("b")), 1, 1, 2, true),
+        (racer(&[]), 1, 1, 2, false),
         (at_switch_point(), 1, 1, 1, false),
         (at_switch_point(), 2, 2, 2, false),
     ] {
@@ -307,7 +329,8 @@ fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_continued_on_the_p
     for (writer, voters, heard, expected) in
         [("a", ["b", "c"], 2, WON), ("a", ["b", "c"], 3, NOT_FIRST), ("c", ["a", "b"], 2, NOT_FIRST)]
     {
-        let racer = key(cluster(), writer, 1, &voters).change(|v| v.global.synchronous_mode = Quorum);
+        let racer =
+            key(reserved(cluster(), 2, Some("a")), writer, 1, &voters).change(|v| v.global.synchronous_mode = Quorum);
         let b = PeerStatus { newest_timeline: Some(Timeline(heard)), ..on(1, peer("b", 5000)) };
         let world = world().peer(b).change(|w| w.own_timeline = Some(2));
         assert_eq!(run(&racer, &world).sentence(), expected, "key of {writer}, heard of {heard}");

@@ -102,7 +102,7 @@ fn a_promotion_keeps_those_that_have_everything() {
             vec!["key a 1 b,c".to_owned(), "list ANY 1 (b,c)".to_owned()],
         ),
     ] {
-        let course = does(strict(view), world(), PROMOTED, Some(JobKind::Promote));
+        let course = does(strict(view).cleared_for_promotion(), world(), PROMOTED, Some(JobKind::Promote));
         assert_eq!(steps(&course), wanted, "{what}");
     }
     // Other members could take over at once, so the key excludes them while the list is not in effect.

@@ -11,8 +11,14 @@ const POSTPONED: &str = "Postponing promotion because synchronous replication st
 
 #[test]
 fn before_a_promotion_the_key_and_the_list_are_made_safe() {
-    let holder =
-        |mode| view().leader("a").member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = mode);
+    let holder = |mode| {
+        view()
+            .leader("a")
+            .member("b", 1000)
+            .member("c", 1000)
+            .change(|v| v.global.synchronous_mode = mode)
+            .cleared_for_promotion()
+    };
     let strict = |v: &mut View| v.global.synchronous_mode_strict = true;
     for (what, view, wanted) in [
         ("by priority", key(holder(On), "b", 0, &["a"]), &["key a 0 ", "list "][..]),
@@ -148,7 +154,7 @@ fn a_voter_that_never_leads_has_its_vote_and_no_veto() {
         ("a primary", racer(), primary, false),
         ("on a timeline that was left", moved_on(), old, false),
     ] {
-        let course = run(&view, &world().peer(voter));
+        let course = run(&view.cannot_catch_up(), &world().peer(voter));
         assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", course.finish.log);
     }
     // it blocks no member when its vote is not needed

@@ -6,7 +6,7 @@ use super::parameters::{self, Parameters, SettingRow};
 use super::recovery_check::{self, Seen};
 use super::state::Configuration;
 use super::values::readable;
-use super::{config_writer, hba, sync_names, synchronized_slots};
+use super::{config_writer, hba, recovery_target, sync_names, synchronized_slots};
 use crate::cluster::{PendingRestart, PendingRestartValue, SyncNames, Upstream};
 use crate::config::parameters::{is_recovery, on_command_line};
 use crate::postgres::PgError;
@@ -21,6 +21,10 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     let instance = &*configuration.instance;
     if configuration.custom_bootstrap.get().running {
         info!("Skipping PostgreSQL configuration update while in custom bootstrap.");
+        return Ok(false);
+    }
+    if recovery_target::pending(configuration).is_some() {
+        info!("Skipping PostgreSQL configuration update while a recovery target is pending.");
         return Ok(false);
     }
     let Some(version) = instance.major_version() else { return Ok(false) };

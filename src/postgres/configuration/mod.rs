@@ -13,6 +13,8 @@ pub mod parameters;
 pub mod places;
 pub mod recovery;
 pub mod recovery_check;
+pub mod recovery_target;
+pub mod restore_gate;
 pub mod state;
 pub mod sync_names;
 mod synchronized_slots;

@@ -2,6 +2,7 @@
 
 use super::catalogue::{self, Verdict};
 use super::parameters::{self, Parameters};
+use super::restore_gate;
 use crate::cluster::Upstream;
 use crate::config::Settings;
 use crate::config::parameters::{RECOVERY_PARAMETERS, is_recovery};
@@ -13,7 +14,7 @@ use crate::types::quantity::parse_bool;
 use tracing::warn;
 
 /// Since 12, an included file may set these, which would stop or promote a standby. They are set to empty.
-const TARGETS: [&str; 5] =
+pub(super) const TARGETS: [&str; 5] =
     ["recovery_target", "recovery_target_name", "recovery_target_time", "recovery_target_xid", "recovery_target_lsn"];
 
 /// The recovery parameters that are compared.
@@ -42,6 +43,9 @@ pub fn wanted(settings: &Settings, upstream: Option<&Upstream>, version: PgVersi
         let name = name.to_ascii_lowercase();
         !name.starts_with("recovery_target") && name != "primary_conninfo" && name != "primary_slot_name"
     });
+    if let Some(command) = restore_gate::configured(settings) {
+        parameters::set(&mut values, "restore_command", restore_gate::wrap(command, version));
+    }
     parameters::set(&mut values, "recovery_target_timeline", "latest".to_owned());
     if version.at_least(120_000) {
         for name in TARGETS {

@@ -5,6 +5,7 @@ use super::guc;
 use super::parameters;
 use super::places::postgresql_conf;
 use super::recovery::{self, Recovery};
+use super::restore_gate;
 use crate::cluster::{Postmaster, Upstream, WalReceiver};
 use crate::config::parameters::is_recovery;
 use crate::postgres::PgError;
@@ -234,6 +235,10 @@ fn same(name: &str, actual: &Actual, wanted: &Recovery, receiver: Option<&WalRec
         "recovery_min_apply_delay" => {
             let delay = |text: &str| if text.is_empty() { Some(0) } else { parse_int(text, Some("ms")) };
             delay(&actual.value).is_some_and(|d| Some(d) == delay(value.unwrap_or_default()))
+        }
+        // The wrapper alone is not worth a restart. It takes effect at the next start.
+        "restore_command" if actual.restart => {
+            restore_gate::unwrap(&actual.value) == restore_gate::unwrap(value.unwrap_or_default())
         }
         "standby_mode" => parse_bool(&actual.value) == Some(wanted.standby),
         "primary_conninfo" => {

@@ -7,7 +7,7 @@ use super::session::{IN_RECOVERY, Session};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
 use super::wire::{Endpoint, Wire, endpoints, server_error};
-use crate::cluster::Upstream;
+use crate::cluster::{SenderWal, Upstream};
 use crate::net::Failures;
 use crate::postgres::data_dir::history::parse;
 use crate::postgres::instance::Instance;
@@ -319,13 +319,11 @@ pub async fn leader_point(instance: &Instance, leader: &Upstream) -> Result<Lead
         error!("Exception when working with leader: {error}");
         PgError::from(error)
     })?;
-    let mut conn = member_connection(instance, leader, &instance.replication_user());
-    conn.shift_remove("dbname");
-    conn.shift_remove("target_session_attrs");
-    place_in_history(&conn, read_write).await.map_err(|error| {
+    let SenderWal { timeline, lsn, history } = sender_wal(instance, leader).await.inspect_err(|error| {
         error!("Exception when working with primary via replication connection: {error}");
-        PgError::from(error)
-    })
+    })?;
+    info!("primary_timeline={timeline}");
+    Ok(LeaderPoint { read_write, timeline, lsn, history })
 }
 
 /// Whether this member's server can be reached and is not in recovery.
@@ -346,10 +344,13 @@ pub async fn accepts_writes(instance: &Instance, server: &Upstream) -> bool {
     })
 }
 
-async fn place_in_history(conn: &Conninfo, read_write: bool) -> Result<LeaderPoint, SqlError> {
-    let mut session = ReplicationSession::open(conn).await?;
+/// The timeline, position and timeline history of a member's server.
+pub async fn sender_wal(instance: &Instance, sender: &Upstream) -> Result<SenderWal, PgError> {
+    let mut conn = member_connection(instance, sender, &instance.replication_user());
+    conn.shift_remove("dbname");
+    conn.shift_remove("target_session_attrs");
+    let mut session = ReplicationSession::open(&conn).await?;
     let identity = session.identify_system().await?;
-    info!("primary_timeline={}", identity.timeline);
     let history = if identity.timeline.0 > 1 {
         let text = session.timeline_history(identity.timeline).await?;
         debug!("primary: history={text}");
@@ -357,5 +358,5 @@ async fn place_in_history(conn: &Conninfo, read_write: bool) -> Result<LeaderPoi
     } else {
         Vec::new()
     };
-    Ok(LeaderPoint { read_write, timeline: identity.timeline, lsn: identity.lsn, history })
+    Ok(SenderWal { timeline: identity.timeline, lsn: identity.lsn, history })
 }

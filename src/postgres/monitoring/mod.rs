@@ -1,6 +1,7 @@
 //! Queries for the state of the running server.
 
 pub(super) mod checkup;
+mod last_record;
 mod outage_probe;
 pub mod status;
 pub(super) mod sync_wait_probe;

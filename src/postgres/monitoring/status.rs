@@ -1,5 +1,6 @@
 //! The status query that runs once per cycle, for all versions.
 
+use super::last_record;
 use super::outage_probe::OutageProbe;
 use super::sync_wait_probe::{self, InForce, Replay, SyncWaitProbe};
 use super::timeline_start::TimelineStartProbe;
@@ -131,7 +132,9 @@ impl StatusQuery {
         }
         // Read after the positions, so that it is not older than they are.
         if session.version().at_least(100_000) {
-            status.timeline_start = self.timeline_start.look(session, &status).await?;
+            let found = self.timeline_start.look(session, &status).await?;
+            (status.timeline_start, status.switch_points) = (found.start, found.ancestors);
+            status.complete_lsn = last_record::end(session, &status).await?;
             self.outages.complete(session, &mut status).await;
         }
         Ok(status)
@@ -220,6 +223,8 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         waits_for_nobody_yet: false,
         replays_own_wal: false,
         timeline_start: None,
+        switch_points: Vec::new(),
+        complete_lsn: None,
         wal_flush: match row.from_end(2).filter(|_| version.at_least(100_000)) {
             None => WalFlush::Done,
             Some("t") => WalFlush::Awaited,

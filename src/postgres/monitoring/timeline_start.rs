@@ -14,10 +14,12 @@ use tracing::warn;
 
 const TIMELINES_WITH_SEGMENTS: &str = "SELECT DISTINCT pg_catalog.left(name, 8) COLLATE \"C\" \
     FROM pg_catalog.pg_ls_dir('pg_wal') name WHERE name ~ '^[0-9A-F]{24}$' ORDER BY 1 DESC LIMIT 8";
-const SIZES: &str = "pg_catalog.current_setting('wal_block_size'), \
+pub(super) const SIZES: &str = "pg_catalog.current_setting('wal_block_size'), \
     pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size'))::text";
 /// Large enough for the history of about 20,000 timelines.
 const FILE_BYTES: u64 = 1 << 20;
+/// How many lines of the history file are reported.
+const SWITCH_POINTS: usize = 8;
 
 /// Finds the start of the timeline, once for each timeline of a server that streams or is the primary.
 #[derive(Default)]
@@ -32,20 +34,22 @@ struct Reading {
     position: Lsn,
     /// The timeline for which the result is final.
     final_for: Option<Timeline>,
-    start: Option<TimelineStart>,
+    found: Found,
 }
 
 /// The server's timeline according to its files.
-#[derive(Default)]
-struct Found {
-    start: Option<TimelineStart>,
+#[derive(Clone, Default)]
+pub(super) struct Found {
+    /// `None`: the server is on the first timeline, or the identity is neither stored nor in its `pg_wal`.
+    pub start: Option<TimelineStart>,
+    /// The last lines of the history file.
+    pub ancestors: Vec<(Timeline, Lsn)>,
     /// `None`: the server has no WAL beyond the start of the timeline yet.
     switch_point: Option<Lsn>,
 }
 
 impl TimelineStartProbe {
-    /// `None`: the server is on the first timeline, or the identity is neither stored nor in its `pg_wal`.
-    pub(super) async fn look(&self, session: &Session, status: &NodeStatus) -> Result<Option<TimelineStart>, SqlError> {
+    pub(super) async fn look(&self, session: &Session, status: &NodeStatus) -> Result<Found, SqlError> {
         let streamed = status.receiver.as_ref().map(|receiver| receiver.timeline);
         let current = if status.in_recovery { streamed } else { Some(status.timeline) }.filter(|t| t.0 > 0);
         let mut known = None;
@@ -53,9 +57,9 @@ impl TimelineStartProbe {
             && last.postmaster_start_time == status.postmaster_start_time
         {
             if last.position == status.position() || current.is_some() && last.final_for == current {
-                return Ok(last.start);
+                return Ok(last.found.clone());
             }
-            known = last.start;
+            known = last.found.start;
         }
         let found = match read(session, current, status.position(), known).await {
             // An unreadable file must not fail the status query. A timeout (57014) is retried instead.
@@ -63,7 +67,8 @@ impl TimelineStartProbe {
                 if !self.failing.replace(true) {
                     warn!("Can not read the first WAL record of the timeline: {error}");
                 }
-                Found { start: known.filter(|start| Some(start.timeline) == current), switch_point: Some(Lsn(0)) }
+                let start = known.filter(|start| Some(start.timeline) == current);
+                Found { start, switch_point: Some(Lsn(0)), ..Found::default() }
             }
             found => found.inspect(|_| self.failing.set(false))?,
         };
@@ -73,9 +78,9 @@ impl TimelineStartProbe {
             postmaster_start_time: status.postmaster_start_time.clone(),
             position: status.position(),
             final_for: current.filter(|_| is_passed || found.start.is_some()),
-            start: found.start,
+            found: found.clone(),
         }));
-        Ok(found.start)
+        Ok(found)
     }
 }
 
@@ -95,14 +100,15 @@ async fn read(
             rows.iter().filter_map(|row| u32::from_str_radix(row.text(0)?, 16).ok()).map(Timeline).collect()
         }
     };
-    let mut otherwise = Found { start: None, switch_point: Some(Lsn(0)) };
+    let mut otherwise = Found { switch_point: Some(Lsn(0)), ..Found::default() };
     for timeline in timelines.into_iter().filter(|timeline| timeline.0 > 1) {
         let history = file_part(&format!("pg_wal/{}", history::file_name(timeline)), 0, FILE_BYTES);
         let stored = file_part(identity::FILE, 0, FILE_BYTES);
         let rows = session.query(&format!("SELECT {history}, {stored}, {SIZES}")).await?;
         let garbled = || SqlError::new(Stage::Statement, "the server did not report its WAL page and segment sizes");
         let row = rows.first().ok_or_else(garbled)?;
-        let Some(parent) = history::parse(&String::from_utf8_lossy(&from_hex(row.text(0)))).pop() else { continue };
+        let lines = history::parse(&String::from_utf8_lossy(&from_hex(row.text(0))));
+        let Some(parent) = lines.last() else { continue };
         if position <= parent.lsn {
             otherwise = Found::default();
             continue;
@@ -117,7 +123,12 @@ async fn read(
                 crc_of_promotion(&bytes, timeline, parent.timeline)
             }
         };
-        return Ok(Found { start: crc.map(|crc| TimelineStart { timeline, crc }), switch_point: Some(parent.lsn) });
+        let last_lines = lines.iter().skip(lines.len().saturating_sub(SWITCH_POINTS));
+        return Ok(Found {
+            start: crc.map(|crc| TimelineStart { timeline, crc }),
+            ancestors: last_lines.map(|line| (line.timeline, line.lsn)).collect(),
+            switch_point: Some(parent.lsn),
+        });
     }
     Ok(otherwise)
 }
@@ -129,11 +140,11 @@ async fn wal_bytes(session: &Session, layout: &Layout, timeline: Timeline, from:
 }
 
 /// An expression for bytes of a file in the data directory, in hexadecimal. NULL if the file is missing.
-fn file_part(path: &str, offset: u64, length: u64) -> String {
+pub(super) fn file_part(path: &str, offset: u64, length: u64) -> String {
     format!("pg_catalog.encode(pg_catalog.pg_read_binary_file('{path}', {offset}, {length}, true), 'hex')")
 }
 
-fn from_hex(text: Option<&str>) -> Vec<u8> {
+pub(super) fn from_hex(text: Option<&str>) -> Vec<u8> {
     let pairs = text.unwrap_or_default().as_bytes().chunks_exact(2);
     pairs.map_while(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
 }

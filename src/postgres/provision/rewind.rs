@@ -5,6 +5,7 @@ use super::rewind_marker;
 use crate::cluster::{Upstream, Work};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
+use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::{aim_at_primary, is_primary, member_connection};
@@ -263,14 +264,14 @@ pub(crate) struct Restore {
 pub(crate) async fn restore_command(instance: &Instance) -> Restore {
     if instance.any_version().await.at_least(120_000) {
         match guc::offline(instance, "restore_command").await {
-            Ok(Some(command)) => return Restore { command: Some(command), is_in_files: true },
+            Ok(Some(text)) => {
+                return Restore { command: Some(restore_gate::unwrap(&text).to_owned()), is_in_files: true };
+            }
             Ok(None) => {}
             Err(error) => error!("{error}"),
         }
     }
-    let command =
-        instance.settings().postgresql.recovery_conf.get("restore_command").filter(|c| !c.is_empty()).cloned();
-    Restore { command, is_in_files: false }
+    Restore { command: restore_gate::configured(&instance.settings()).map(str::to_owned), is_in_files: false }
 }
 
 /// Before 11, pg_rewind also copies the leader's slots, which would retain WAL here forever.

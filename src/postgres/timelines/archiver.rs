@@ -5,7 +5,7 @@
 
 use super::placeholders::{marker, remove_if_present};
 use crate::cluster::NodeStatus;
-use crate::postgres::configuration::guc;
+use crate::postgres::configuration::{guc, restore_gate};
 use crate::postgres::data_dir::history::{HistoryFiles, file_name};
 use crate::postgres::instance::Instance;
 use crate::postgres::provision::{archive, rewind};
@@ -197,6 +197,13 @@ async fn wait_for_archiver(wal_dir: &Path, timeline: Timeline) -> Result<Option<
         Ok(is_done) => Ok((!is_done?).then_some(Attempt::Complete)),
         Err(_) => Ok(Some(Attempt::Postponed)),
     }
+}
+
+/// Whether the configured `restore_command` delivers the history file of this timeline.
+pub async fn is_archived(instance: &Instance, timeline: Timeline, cancel: &Cancel) -> bool {
+    let settings = instance.settings();
+    let Some(command) = restore_gate::configured(&settings) else { return false };
+    can_fetch(instance, command, timeline, cancel).await.unwrap_or(false)
 }
 
 async fn can_fetch(instance: &Instance, command: &str, timeline: Timeline, cancel: &Cancel) -> Result<bool, PgError> {

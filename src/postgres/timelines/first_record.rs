@@ -41,6 +41,14 @@ impl Layout {
             .map(|(at, length)| (self.file_name(timeline, at), at % self.segment, length))
     }
 
+    /// How many bytes of records fit between two positions, without the page headers.
+    pub fn capacity(&self, from: Lsn, until: Lsn) -> u64 {
+        let first = self.behind_header(from.0);
+        let boundaries = |size: u64| (until.0.saturating_sub(1) / size).saturating_sub(first / size);
+        let headers = boundaries(self.page) * PAGE_HEADER + boundaries(self.segment) * (SEGMENT_HEADER - PAGE_HEADER);
+        until.0.saturating_sub(first + headers)
+    }
+
     /// The name of the segment that contains this byte.
     pub(super) fn file_name(&self, timeline: Timeline, at: u64) -> String {
         format!("{:08X}{:08X}{:08X}", timeline.0, at >> 32, (at & 0xFFFF_FFFF) / self.segment)
@@ -73,6 +81,14 @@ pub fn crc_of_promotion(bytes: &[u8], timeline: Timeline, parent: Timeline) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn page_headers_hold_no_record() {
+        let layout = Layout::new(256, 1024).unwrap();
+        for (from, until, capacity) in [(100, 256, 156), (256, 512, 232), (100, 768, 620), (1000, 1536, 472)] {
+            assert_eq!(layout.capacity(Lsn(from), Lsn(until)), capacity, "{from} to {until}");
+        }
+    }
 
     #[test]
     fn headers_of_pages_and_segments_are_skipped() {

@@ -10,15 +10,11 @@ use tracing::{info, warn};
 
 /// Polling interval for the control data while the server leaves recovery.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How long the search for timelines in the archive may delay a promotion.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs `pre_promote`, promotes, and waits up to `wait` for the state "in production". On timeout the role stays
-/// `promoted`, and the server completes the promotion later.
-pub(super) async fn run(
-    context: &JobContext,
-    wait: Duration,
-    timeline: Option<Timeline>,
-) -> Result<JobResult, PgError> {
-    let server = &context.server;
+/// Runs `pre_promote`, and searches the archive from timeline `first` upwards.
+pub(super) async fn prepare(context: &JobContext, first: Option<Timeline>) -> Result<JobResult, PgError> {
     context.phase(JobPhase::PrePromote);
     let allowed = context.program("pre_promote", context.control().pre_promote(context.cancel.clone())).await?;
     if let Err(error) = allowed {
@@ -26,13 +22,50 @@ pub(super) async fn run(
         warn!("pre_promote script failed: {error}");
         return Ok(JobResult::PrePromoteFailed);
     }
+    let archived = match first {
+        Some(first) => newest_archived(context, first).await,
+        None => Timeline(0),
+    };
+    check_cancelled(context)?;
+    Ok(JobResult::Prepared { archived })
+}
+
+/// The last of the consecutive timelines from `first` whose history files are in the archive, or 0.
+async fn newest_archived(context: &JobContext, first: Timeline) -> Timeline {
+    let mut newest = Timeline(0);
+    let search = async {
+        for timeline in (first.0..u32::MAX).map(Timeline) {
+            if !context.control().is_archived(timeline, context.cancel.clone()).await {
+                break;
+            }
+            newest = timeline;
+        }
+    };
+    if tokio::time::timeout(ARCHIVE_TIMEOUT, search).await.is_err() {
+        warn!(
+            "restore_command has not responded within {} s. The promotion goes ahead without the archive",
+            ARCHIVE_TIMEOUT.as_secs()
+        );
+    }
+    newest
+}
+
+fn check_cancelled(context: &JobContext) -> Result<(), PgError> {
+    context.check_cancelled().inspect_err(|_| info!("PostgreSQL promote cancelled."))
+}
+
+/// Promotes, and waits up to `wait` for the state "in production". On timeout the role stays `promoted`, and the server
+/// completes the promotion later.
+pub(super) async fn run(
+    context: &JobContext,
+    wait: Duration,
+    timeline: Option<Timeline>,
+) -> Result<JobResult, PgError> {
+    let server = &context.server;
     let Some(postmaster) = server.postmaster() else {
         return Err(PgError::Program("postmaster is not running".to_owned()));
     };
-    if context.check_cancelled().is_err() {
-        info!("PostgreSQL promote cancelled.");
-        return Err(PgError::Cancelled);
-    }
+    check_cancelled(context)?;
     server.announce(WorkerChange::BeforePromote).await;
     server.check_lease()?;
     // The promotion cannot be cancelled from here on.

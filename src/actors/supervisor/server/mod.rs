@@ -110,6 +110,7 @@ impl Server {
             disk_full: false,
             newest_timeline: None,
             start_failure: None,
+            recovery_target: None,
             unfinished: None,
         };
         let report = ServerReport {

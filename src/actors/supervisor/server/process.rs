@@ -66,7 +66,7 @@ impl Server {
             inner.report.facts.at = self.clock.mono();
             inner.report.readiness = Readiness::NoResponse;
             let kind = inner.report.job.as_ref().map(|j| j.job.kind());
-            let unexpected = matches!(kind, None | Some(JobKind::Promote | JobKind::PostBootstrap));
+            let unexpected = kind.is_none_or(|kind| kind.is_part_of_promotion() || kind == JobKind::PostBootstrap);
             inner.left = unexpected.then(|| self.clock.mono());
             unexpected.then(|| state_after_exit(inner.report.state, inner.settings.global.pause))
         };

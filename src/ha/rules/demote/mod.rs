@@ -303,7 +303,7 @@ fn follow(cycle: &mut Cycle<'_>) -> Step {
         if let Some(rule) = diverged::repair(cycle)? {
             return Ok(rule);
         }
-        whom = super::new_leader::upstream_at_start(cycle);
+        whom = super::attachment::upstream_at_start(cycle)?;
     }
     let role = upstream::role(whom.as_deref(), cycle.facts.has_lock && cycle.facts.is_leader);
     let job = Job::Follow { upstream: whom, role, timeout: None };

@@ -33,6 +33,7 @@ fn a_crashed_postmaster_is_started_in_place() {
 #[test]
 fn a_lost_node_is_replaced_and_comes_back_as_a_replica() {
     let world = cluster();
+    world.borrow_mut().store.status.optime = Some(crate::types::Lsn(1));
     change(&world, "a", |n| {
         n.alive = false;
         n.down(PgState::Crashed, ControlState::InProduction);
@@ -70,7 +71,9 @@ fn a_stolen_lock_demotes_the_old_leader() {
     let stolen = Leader { name: "b".into(), own_session: false, revision: Revision(9) };
     world.borrow_mut().store.leader = Some(stolen);
     second(&world);
-    assert_eq!(settles(&world, 20), "b");
+    settles(&world, 20);
+    let has_said = |text| world.borrow().said.iter().any(|line| line.contains(text));
+    assert!(has_said("a: demoting self because I do not have the lock"), "{:#?}", world.borrow().said);
 }
 
 proptest::proptest! {

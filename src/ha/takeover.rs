@@ -1,0 +1,110 @@
+//! The state of a change of leader: on the standby that holds the lock, and on the standbys that follow it.
+
+use crate::cluster::{ArchiveAccess, Failover, Member, Revision};
+use crate::types::{Lsn, Mono, Timeline};
+use serde::{Deserialize, Serialize};
+
+/// From the moment at which a standby has the lock until it is a primary.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Takeover {
+    pub since: Mono,
+    pub origin: Origin,
+    /// The switchover or manual failover that was due. Its key is cleared when the lock is taken.
+    pub request: Option<Failover>,
+    /// The members to ask. Their keys may have expired.
+    pub members: Vec<Member>,
+    /// The number under which it has asked for votes.
+    pub ballot: Option<u64>,
+    pub catch_up: Option<CatchUp>,
+    pub stage: Stage,
+    /// `pre_promote` has succeeded, and this was the newest timeline in the archive.
+    pub prepared: Option<Timeline>,
+}
+
+/// How the standby came to hold the lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    Elected,
+    /// It won only because it can catch up from another standby.
+    ElectedToCatchUp,
+    /// The key had its name: its server or its agent was restarted within `ttl`, or the DCS was restored.
+    Found,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    Checking,
+    /// It may be promoted while the `sync` key has this revision.
+    Passed(Option<Revision>),
+    /// It is not checked again.
+    Final,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatchUp {
+    /// The position of the source at the start. A source that cannot detach may keep moving.
+    pub goal: Lsn,
+    pub position: Lsn,
+    /// When `position` last changed.
+    pub moved_at: Mono,
+}
+
+impl Takeover {
+    #[must_use]
+    pub fn new(since: Mono, origin: Origin, request: Option<Failover>, members: Vec<Member>) -> Self {
+        let stage = Stage::Checking;
+        Self { since, origin, request, members, ballot: None, catch_up: None, stage, prepared: None }
+    }
+
+    #[must_use]
+    pub fn is_manual_failover(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| request.leader.is_none())
+    }
+}
+
+/// A standby's relation to the holder of the lock in a synchronous mode.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Attachment {
+    /// The holder, and since when this standby has known it.
+    pub holder: Option<(String, Mono)>,
+    pub link: Link,
+    /// What GET /patroni reports: the ballot for which it has detached, or 0. `None`: it cannot detach.
+    pub ballot: Option<u64>,
+    /// Since when it has waited to connect.
+    pub waiting_since: Option<Mono>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Link {
+    /// It may stream from a former primary.
+    #[default]
+    Unchecked,
+    /// It has detached under this holder, and has connected to no other server since.
+    Fenced,
+    /// The attempt to detach failed.
+    Unfenced,
+}
+
+/// What `restore_command` may fetch, and whether it holds up recovery.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ArchiveMemory {
+    /// `None`: this process has not set it yet.
+    pub access: Option<ArchiveAccess>,
+    pub stall: Option<ArchiveStall>,
+    pub closed_until: Option<Mono>,
+}
+
+/// A standby that neither streams nor replays.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ArchiveStall {
+    pub leader: String,
+    pub replayed: Lsn,
+    pub since: Mono,
+    /// How often the archive was closed without streaming starting.
+    pub closings: u32,
+}
+
+/// For fields that the journal omits.
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -1,0 +1,93 @@
+//! When a standby detaches from a former primary and attaches to the holder of the lock.
+
+use super::histories::{cluster, published, synchronous};
+use crate::cluster::*;
+use crate::config::settings::SynchronousMode::{On, Quorum};
+use crate::ha::testing::*;
+use crate::ha::{Command, Job, Outcome, View};
+use crate::types::{Lsn, PgVersion, Timeline};
+
+fn led_by(role: Role, timeline: u32) -> View {
+    let describe = |b: &mut Member| (b.data.role, b.data.timeline) = (Some(role), Some(Timeline(timeline)));
+    cluster().leader("b").member_with("b", describe).change(|v| v.global.synchronous_mode = On)
+}
+
+/// The holder's server, on timeline 1 up to `lsn`.
+fn holder(lsn: u64, is_promoted: bool) -> World {
+    let sender = match is_promoted {
+        true => SenderWal { timeline: Timeline(2), lsn: Lsn(9000), history: vec![(Timeline(1), Lsn(lsn))] },
+        false => SenderWal { timeline: Timeline(1), lsn: Lsn(lsn), history: Vec::new() },
+    };
+    world().change(|w| w.sender = Some(sender))
+}
+
+fn connects(view: View, world: World) -> bool {
+    let course = run(&view, &world.change(|w| w.recovery = Some((true, false))));
+    course.all().any(|command| match command {
+        Command::ReloadRecovery { upstream, .. } | Command::StartJob(Job::Follow { upstream, .. }) => {
+            upstream.is_some()
+        }
+        _ => false,
+    })
+}
+
+#[test]
+fn a_running_standby_attaches_when_the_holder_has_all_its_wal() {
+    let (elected, promoted) =
+        (|lsn| led_by(Role::Replica, 1).replica(lsn), |lsn| led_by(Role::Primary, 2).replica(lsn));
+    let receiving = |view: View| view.change(|v| v.status.as_mut().unwrap().receive_lsn = Some(Lsn(1100)));
+    let replaying = promoted(900).change(|v| v.status.as_mut().unwrap().replays_own_wal = true);
+    for (case, view, world, expected) in [
+        ("level with the elected standby", elected(1000), holder(1000, false), true),
+        ("ahead of it", elected(1001), holder(1000, false), false),
+        ("the holder's server is silent", elected(900), world(), false),
+        ("a primary of the same timeline", led_by(Role::Primary, 1).replica(5000), world(), true),
+        ("at the switch point", promoted(1000), holder(1000, true), true),
+        ("past it", promoted(1001), holder(1000, true), false),
+        ("an incomplete record after it", receiving(promoted(1000)), holder(1000, true), true),
+        ("it may replay past it", receiving(promoted(900)), holder(1000, true), false),
+        ("the end of its WAL is unknown", replaying, holder(1000, true), false),
+    ] {
+        assert_eq!(connects(view, world), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_stopped_server_is_started_with_an_upstream_only_if_its_wal_ends_before_the_switch_point() {
+    for (state, switch_point, wal_end, expected) in [
+        (ControlState::ShutDown, 1000, None, true),
+        (ControlState::ShutDown, 900, None, false),
+        (ControlState::ShutDownInRecovery, 1000, None, false),
+        (ControlState::ShutDownInRecovery, 1000, Some(1000), true),
+        (ControlState::ShutDownInRecovery, 1000, Some(1001), false),
+    ] {
+        let view = published(led_by(Role::Primary, 2), switch_point).down(state);
+        let world = holder(switch_point, true).change(|w| w.wal_end = wal_end);
+        let view = view.change(|v| v.global.use_pg_rewind = false);
+        assert_eq!(connects(view, world), expected, "{state:?} {switch_point} {wal_end:?}");
+    }
+}
+
+#[test]
+fn a_voter_reports_a_ballot_only_after_it_has_detached() {
+    let asked = |ballot| {
+        let view = synchronous(Quorum, 1000, 1000).leader("c");
+        view.member_with("c", |c| (c.data.role, c.data.ballot) = (Some(Role::Replica), ballot))
+    };
+    let cast = |view: &View, world: World| {
+        let course = run(view, &world);
+        (course.asked.contains(&Command::Detach), course.finish.memory.attachment.ballot)
+    };
+    assert_eq!(cast(&asked(None), world()), (false, Some(0)));
+    assert_eq!(cast(&asked(Some(7)), world()), (true, Some(7)));
+    let failure = world().change(|w| w.detach = Some(Outcome::Failed("no".to_owned())));
+    assert_eq!(cast(&asked(Some(7)), failure), (true, None));
+    let old = asked(Some(7)).change(|v| {
+        (v.server.version, v.server.facts.data_dir) =
+            (Some(PgVersion(120_000)), DataDir::Present(Some(PgVersion(120_000))));
+    });
+    assert_eq!(cast(&old, world()), (false, None));
+    let voted = run(&asked(Some(7)), &world()).finish.memory;
+    let vacancy = synchronous(Quorum, 1000, 1000).change(|v| v.memory = voted);
+    assert_eq!(cast(&vacancy, world()).1, Some(0), "a vote ends with the lock");
+}

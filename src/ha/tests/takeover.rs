@@ -1,0 +1,155 @@
+//! What the standby that holds the lock does before its promotion: votes, catching up, `pre_promote`, the archive.
+
+use super::histories::{NOT_FIRST, PROMOTED, WON, cluster, on, promoted_to, synchronous, written};
+use crate::cluster::*;
+use crate::config::settings::SynchronousMode::{On, Quorum};
+use crate::ha::testing::*;
+use crate::ha::{Command, Job, JobEnd, JobId, JobKind, JobResult, Rule, View};
+use crate::types::{Lsn, Timeline};
+
+/// The next cycle of the member that has taken the lock, so many seconds later.
+fn later(view: View, course: &Course, seconds: u64) -> View {
+    let memory = course.finish.memory.clone();
+    view.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds))).leader("a")
+}
+
+fn source(course: &Course) -> Option<(&str, Option<&str>)> {
+    course.asked.iter().find_map(|command| match command {
+        Command::CheckRecovery { upstream: Some(to) } => Some((to.name.as_str(), to.slot.as_deref())),
+        _ => None,
+    })
+}
+
+fn voter(ballot: Option<u64>, lsn: u64) -> World {
+    world().peer(PeerStatus { ballot, ..peer("c", lsn) })
+}
+
+#[test]
+fn a_vote_counts_when_the_voter_has_detached_for_this_takeover() {
+    let view = || synchronous(Quorum, 1000, 1000);
+    let asked = run(&view(), &voter(Some(0), 1000));
+    assert_eq!((&asked.finish.rule, asked.job(), written(&asked)), (&Rule::AwaitingVotes, None, None));
+    let ballot = asked.member_key().unwrap().ballot.unwrap();
+    let next = |cast, lsn, seconds| run(&later(view(), &asked, seconds), &voter(Some(cast), lsn));
+    assert_eq!(next(ballot - 1, 1000, 1).finish.rule, Rule::AwaitingVotes, "an earlier takeover");
+    assert_eq!(promoted_to(&next(ballot, 1000, 1)), Some(2));
+    assert_eq!(next(ballot, 1100, 1).finish.rule, Rule::CatchingUp("c".to_owned()), "it confirmed more meanwhile");
+    let late = next(0, 1000, 30);
+    assert!(late.job().is_some() && late.logged("has not detached"));
+    // Patroni cannot detach.
+    does(view(), voter(None, 1000), WON, Some(JobKind::Promote));
+}
+
+#[test]
+fn no_standby_changes_its_upstream_while_the_lock_is_free() {
+    let changes = voter(None, 2000).change(|w| w.recovery = Some((true, false)));
+    for view in [cluster(), synchronous(Quorum, 1000, 1000)] {
+        let course = says(view, changes.clone(), NOT_FIRST);
+        assert!(!course.all().any(|c| matches!(c, Command::ReloadRecovery { .. } | Command::Detach)));
+    }
+}
+
+#[test]
+fn a_synchronous_standby_catches_up_under_the_lock() {
+    for (confirmed, is_promoted_without) in [(1000, true), (1500, false)] {
+        let view = || synchronous(On, confirmed, confirmed);
+        let first = run(&view(), &voter(None, 2000));
+        assert!(first.asked.contains(&Command::AcquireLeader));
+        assert_eq!((source(&first), first.job()), (Some(("c", None)), None));
+        let next = |lsn, seconds| run(&later(view().replica(lsn), &first, seconds), &voter(None, 2000));
+        assert_eq!(next(1200, 3).finish.rule, Rule::CatchingUp("c".to_owned()));
+        assert_eq!(promoted_to(&next(2000, 3)), Some(2));
+        let stalled = next(1000, 3);
+        assert_eq!((stalled.job().is_some(), stalled.release().is_none()), (is_promoted_without, is_promoted_without));
+    }
+}
+
+#[test]
+fn an_asynchronous_standby_catches_up_if_the_member_that_is_ahead_does_not_take_the_lock() {
+    let waited = |seconds| cluster().change(|v| v.memory.race.since = Some(v.now - secs(seconds)));
+    says(waited(9), voter(None, 2000), NOT_FIRST);
+    assert_eq!(source(&run(&waited(10), &voter(None, 2000))), Some(("c", None)));
+}
+
+#[test]
+fn a_lock_from_a_restored_dcs_is_released_to_a_primary_or_to_more_wal() {
+    let primary = PeerStatus { in_recovery: Some(false), position: Lsn(0), ..peer("c", 900) };
+    let incomplete = PeerStatus { received: Some(Lsn(8192)), ..peer("c", 1000) };
+    let of_patroni = PeerStatus { position: Lsn(8192), ..peer("c", 1000) };
+    for (other, is_released) in
+        [(primary, true), (peer("c", 1001), true), (peer("c", 1000), false), (incomplete, false), (of_patroni, false)]
+    {
+        let course = run(&cluster().leader("a"), &world().peer(other.clone()));
+        let expected = if is_released { NOT_FIRST } else { PROMOTED };
+        assert_eq!((course.sentence(), course.release().is_some()), (expected, is_released), "{other:?}");
+    }
+}
+
+#[test]
+fn a_later_timeline_that_no_leader_reserved_must_have_the_confirmed_commits() {
+    for (fork, expected) in [(499, NOT_FIRST), (500, WON)] {
+        let drill = on(synchronous(On, 500, 500), 2, 7);
+        let view = drill.change(|v| v.status.as_mut().unwrap().switch_points = vec![(Timeline(1), Lsn(fork))]);
+        assert_eq!(run(&view, &world()).sentence(), expected);
+    }
+}
+
+#[test]
+fn the_number_is_reserved_after_pre_promote_and_above_those_in_the_archive() {
+    let view = || cluster().change(|v| (v.me.has_pre_promote, v.me.has_restore_command) = (true, true));
+    let first = does(view(), world(), WON, Some(JobKind::PreparePromotion));
+    let job = Job::PreparePromotion { timeline: Some(Timeline(2)) };
+    assert_eq!((first.job(), written(&first)), (Some(&job), None));
+    let next = |result| {
+        let end = |v: &View| JobEnd { id: JobId(41), job: job.clone(), result, at: v.now };
+        let view = later(view(), &first, 1);
+        let end = end(&view);
+        run(&view.change(|v| v.server.ended = vec![end]), &world())
+    };
+    let plain = next(JobResult::Prepared { archived: Timeline(0) });
+    assert_eq!((promoted_to(&plain), plain.logged("skips from")), (Some(2), false));
+    let skips = next(JobResult::Prepared { archived: Timeline(3) });
+    assert_eq!((promoted_to(&skips), skips.logged("skips from timeline 1 to 4")), (Some(4), true));
+    let vetoed = next(JobResult::PrePromoteFailed);
+    assert_eq!((written(&vetoed), vetoed.release()), (None, Some(None)));
+}
+
+fn access(course: &Course) -> Option<ArchiveAccess> {
+    course.asked.iter().find_map(|c| if let Command::LimitArchive(access) = c { Some(*access) } else { None })
+}
+
+#[test]
+fn the_archive_is_limited_to_the_cluster_s_timeline_and_skipped_while_it_delivers_nothing() {
+    let view = |replayed| {
+        cluster().leader("b").replica(replayed).cluster_with(|c| c.status.optime = Some(Lsn(1000))).change(|v| {
+            v.me.has_restore_command = true;
+            v.status.as_mut().unwrap().receiver = None;
+        })
+    };
+    let next = |course: &Course, replayed, seconds| {
+        let memory = course.finish.memory.clone();
+        run(&view(replayed).change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds))), &world())
+    };
+    let limited = Some(ArchiveAccess::UpTo(Timeline(1)));
+    let first = run(&view(900), &world());
+    assert_eq!((access(&first), access(&next(&first, 900, 9)), access(&next(&first, 901, 10))), (limited, None, None));
+    let closed = next(&first, 900, 10);
+    assert_eq!((access(&closed), access(&next(&closed, 900, 20))), (Some(ArchiveAccess::Closed), limited));
+    assert_eq!(access(&run(&view(900).standby_cluster(), &world())), Some(ArchiveAccess::Open));
+}
+
+#[test]
+fn a_pending_recovery_target_keeps_the_server_stopped() {
+    for view in [cluster(), cluster().leader("a"), cluster().leader("b")] {
+        let target = Some("recovery_target_name = 'good'".to_owned());
+        let view = view.down(ControlState::InProduction).change(|v| v.server.facts.recovery_target = target);
+        let course = run(&view, &world());
+        assert!(course.job().is_none() && course.logged("recovery_target_name = 'good'"), "{course:?}");
+    }
+}
+
+#[test]
+fn a_holder_that_may_release_the_lock_does_not_write_the_failsafe_map() {
+    let course = run(&cluster().leader("a").change(|v| v.global.failsafe_mode = true), &voter(None, 2000));
+    assert!(course.release().is_some() && !course.all().any(|c| matches!(c, Command::WriteFailsafe(_))));
+}

@@ -1,0 +1,75 @@
+//! What happens between taking the lock and the promotion: votes, and the limits of `restore_command`.
+
+use super::harness::{Cluster, NodeOptions, shell};
+use super::votes::quorum_cluster;
+use serde_json::json;
+
+#[apply(system_test)]
+#[needs(Etcd)]
+#[also_on(Postgres18)]
+fn a_voter_whose_replay_is_paused_stops_confirming_before_the_promotion() {
+    let mut cluster = quorum_cluster("takeover-detach", 3);
+    cluster.nodes[2].sql("SELECT pg_wal_replay_pause()").unwrap();
+    cluster.nodes[0].sql("INSERT INTO t VALUES ('0/1')").unwrap();
+    let received = "SELECT count(*) FROM pg_stat_replication WHERE flush_lsn = pg_current_wal_flush_lsn()";
+    cluster.wait("equal positions", 30, || cluster.nodes[0].sql(received).as_deref() == Ok("2"));
+    // In maintenance mode no guard is armed, so this primary outlives its agent.
+    cluster.pause();
+    cluster.nodes[0].kill_agent();
+    cluster.store.delete(&format!("/service/{}/leader", cluster.scope));
+    assert_eq!(cluster.nodes[1].send("PATCH", "/config", &json!({"pause": null})).code, 200);
+
+    let is_promoted = |node: usize| cluster.nodes[node].sql("SELECT pg_is_in_recovery()").as_deref() == Ok("f");
+    cluster.wait("a promotion", 90, || is_promoted(1) || is_promoted(2));
+    let voted = ["Voting for postgres-1", "Voting for postgres-2"].map(|text| cluster.logs().contains(text));
+    assert!(voted.contains(&true), "{}", cluster.logs());
+    let standbys = || cluster.nodes[0].sql("SELECT count(*) FROM pg_stat_replication");
+    cluster.wait("the former primary to have no standby", 10, || standbys().as_deref() == Ok("0"));
+}
+
+#[apply(system_test)]
+fn a_failover_neither_follows_a_test_restore_nor_waits_for_a_dead_archive() {
+    let mut cluster = Cluster::new("takeover-archive");
+    let dir = cluster.dir.clone();
+    let restore = format!("test ! -e {0}/down || sleep 1000; cp {0}/archive/%f %p", dir.display());
+    let config = json!({"postgresql": {"recovery_conf": {"restore_command": restore}}});
+    assert_eq!(shell(&dir, "mkdir archive").0, 0);
+    for number in 0..2 {
+        cluster.add(NodeOptions::new(number).with(config.clone()));
+        cluster.wait_leader(40);
+    }
+    cluster.wait_streaming(1, 60);
+    cluster.wait_running();
+    let position = cluster.nodes[0].sql("SELECT pg_current_wal_lsn()").unwrap();
+    assert_eq!(shell(&dir, &format!("printf '1\\t{position}\\tdrill\\n' > archive/00000002.history")).0, 0);
+    cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
+    let timeline = |node: usize| cluster.nodes[node].get("/patroni").json()["timeline"].as_u64();
+
+    cluster.switch_over(0, 1);
+    cluster.wait_streaming(1, 60);
+    assert_eq!((timeline(1), cluster.nodes[1].sql("SELECT i FROM t").as_deref()), (Some(3), Ok("1")));
+
+    assert_eq!(shell(&dir, "touch down").0, 0);
+    assert_eq!(cluster.nodes[1].stop(), 0);
+    assert_eq!(cluster.wait_other_leader(1, 60), 0);
+    assert_eq!(cluster.nodes[0].sql("SELECT i FROM t").as_deref(), Ok("1"));
+    assert!(cluster.nodes[0].log().contains("Ended restore_command"), "{}", cluster.logs());
+}
+
+#[apply(system_test)]
+fn a_recovery_target_in_a_restored_data_directory_is_not_dropped() {
+    let mut cluster = Cluster::with_members("takeover-target", 1);
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    let restore = "echo \"recovery_target_name = 'good'\" >> postgresql.auto.conf && touch recovery.signal";
+    assert_eq!(shell(&data_dir, restore).0, 0);
+    cluster.nodes[0].start();
+    cluster.wait("the warning", 30, || cluster.nodes[0].log().contains("recovery_target_name = 'good'"));
+    cluster.wait_cycles(0, 2);
+    let settings = || std::fs::read_to_string(data_dir.join("postgresql.auto.conf")).unwrap();
+    assert!(cluster.nodes[0].postmaster().is_none() && settings().contains("good"), "{}", cluster.logs());
+
+    std::fs::remove_file(data_dir.join("recovery.signal")).unwrap();
+    cluster.wait_leader(60);
+    assert!(!settings().contains("recovery_target"));
+}
