@@ -3,6 +3,7 @@
 pub mod answer;
 pub mod doctor;
 pub mod explain;
+pub mod handover;
 pub mod incident;
 pub mod sites;
 pub mod succession;

@@ -5,15 +5,13 @@ use super::{Call, Refusal, info};
 use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
-use crate::cluster::{Cluster, Modes, PeerStatus};
-use crate::config::Global;
+use crate::cluster::{Cluster, Modes};
 use crate::config::python::{text, truth};
 use crate::dcs::FailoverRequest;
-use crate::diagnosis::succession::reason;
-use crate::ha::election::{Choice, Election, Obstacle, Occasion, Request, WaitReason, elect};
+use crate::diagnosis::handover;
+use crate::ha::election::Request;
 use crate::types::{Mono, Wall};
 use actix_web::web::Payload;
-use indexmap::IndexMap;
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -133,25 +131,16 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
     };
     let (leader, candidate) = (wish.leader.as_deref(), wish.candidate.as_deref());
     let site = wish.site.as_deref();
-    if let Some(site) = site.filter(|site| !cluster.sites().contains(site)) {
-        return Ok(Reply::text(412, format!("{} is not possible: can not find members in site {site}", action.name())));
+    let request = Request { leader, candidate, site };
+    if let Err(text) = handover::check_site(&cluster, request) {
+        return Ok(Reply::text(412, text));
     }
     if scheduled_at.is_none() {
-        let mut members = match good_members(&cluster, leader, candidate, action) {
-            Ok(members) => members,
+        let answers = match handover::members_to_ask(&cluster, request) {
+            Ok(members) => gateway.poll_peers(members).await,
             Err(text) => return Ok(Reply::text(412, text)),
         };
-        // The election explains why the members of that site cannot take over.
-        let of_site = cluster.members.iter().filter(|m| site.is_some() && m.data.site.as_deref() == site);
-        let of_site = of_site.filter(|m| Some(m.name.as_str()) != leader);
-        members.extend(of_site.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default())));
-        // Without a leader, any member may still be running as a primary.
-        let others = cluster.members.iter().filter(|_| cluster.is_unlocked());
-        let others = others.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default()));
-        let asked: IndexMap<String, String> = members.into_iter().chain(others).collect();
-        let answers = gateway.poll_peers(asked.into_iter().collect()).await;
-        let request = Request { leader, candidate, site };
-        if let Some(text) = refusal(&cluster, &answers, request, action) {
+        if let Err(text) = handover::successors(&cluster, &answers, request) {
             return Ok(Reply::text(412, text));
         }
     }
@@ -189,91 +178,6 @@ pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
             Ok(Reply::error(409))
         }
     }
-}
-
-/// The names and API URLs of the members that could take over according to the DCS.
-fn good_members(
-    cluster: &Cluster,
-    leader: Option<&str>,
-    candidate: Option<&str>,
-    action: Action,
-) -> Result<Vec<(String, String)>, String> {
-    let modes = Modes::of(cluster);
-    let by_list = modes.synchronous && !modes.quorum;
-    let current = cluster.leader_name().map(|n| n.as_str());
-    if leader.is_some() && current != leader {
-        return Err("leader name does not match".to_owned());
-    }
-    let pick = |test: &dyn Fn(&str) -> bool| -> Vec<(String, String)> {
-        let members = cluster.members.iter().filter(|m| test(m.name.as_str()));
-        members.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default())).collect()
-    };
-    let (members, reason) = match candidate {
-        Some(name) => {
-            if action == Action::Switchover && by_list && !cluster.sync.matches(name, false) {
-                return Err("candidate name does not match with sync_standby".to_owned());
-            }
-            (pick(&|m| m == name), "candidate does not exists".to_owned())
-        }
-        None if by_list => {
-            let reason = format!("{} is not possible: can not find sync_standby", action.name());
-            (pick(&|m| cluster.sync.matches(m, false)), reason)
-        }
-        None => {
-            let mut members = pick(&|m| Some(m) != current);
-            members.retain(|(_, url)| current.is_none() || !url.is_empty());
-            let reason = format!("{} is not possible: cluster does not have members except leader", action.name());
-            (members, reason)
-        }
-    };
-    if members.is_empty() { Err(reason) } else { Ok(members) }
-}
-
-/// Why the election would not honour the request, if so.
-fn refusal(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>, action: Action) -> Option<String> {
-    let (global, _) = &Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
-    let occasion = match cluster.is_unlocked() {
-        true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
-        false => Occasion::Handover { reached: None },
-    };
-    let result = elect(&Election { cluster, global, answers, request: Some(request), occasion });
-    let is_requested = |name: &String| {
-        request.candidate.is_none_or(|candidate| candidate == name)
-            && request.site.is_none_or(|site| cluster.site_of(name) == Some(site))
-    };
-    // An elected primary reacquires the lock and then hands over.
-    let is_primary = |name: &String| answers.iter().any(|peer| peer.name == *name && peer.in_recovery == Some(false));
-    let is_fit =
-        result.candidates.iter().any(|candidate| is_requested(&candidate.name) && candidate.obstacle().is_none());
-    let leads = |name: &String| is_requested(name) || is_fit && is_primary(name);
-    if result.winners().iter().any(leads)
-        || request.candidate.is_some_and(|name| cluster.leader_name().is_some_and(|l| *l == name))
-    {
-        return None;
-    }
-    let head = format!("{} is not possible", action.name());
-    if let Choice::Wait { member, reason: WaitReason::StillPrimary | WaitReason::Unfenced } = &result.choice {
-        return Some(format!(
-            "{head}: PostgreSQL of {member} still accepts writes. Stop it (pg_ctl stop) and try again"
-        ));
-    }
-    let obstacles =
-        result.candidates.iter().filter(|c| is_requested(&c.name)).filter_map(|c| Some((&c.name, c.obstacle()?)));
-    let details = obstacles.filter_map(|(name, obstacle)| {
-        let remedy = match obstacle {
-            // No details for these, because clients compare the message with Patroni's.
-            Obstacle::NotReachable | Obstacle::NoServer | Obstacle::NoFailover | Obstacle::NoWatchdog => return None,
-            Obstacle::Lagging { .. } => " Wait until it has caught up, or raise that setting.".to_owned(),
-            Obstacle::Diverged | Obstacle::NotSynchronous | Obstacle::NoQuorum { .. } => {
-                format!(
-                    " `patronictl failover --candidate {name}` overrides this and accepts the loss of what it lacks."
-                )
-            }
-            _ => String::new(),
-        };
-        Some(format!("\n{name}: {}.{remedy}", reason(obstacle)))
-    });
-    Some(format!("{head}: no good candidates have been found{}", details.collect::<String>()))
 }
 
 /// A switchover in progress.

@@ -1,6 +1,6 @@
 use super::*;
 use crate::api::fixture::{cluster, object};
-use crate::cluster::{Failover, Leader, MemberTags, Revision, SyncState};
+use crate::cluster::{Failover, Revision};
 use serde_json::json;
 
 fn check(body: Value, action: Action, paused: bool) -> Result<Option<String>, (u16, String)> {
@@ -73,76 +73,6 @@ fn wishes_are_checked() {
         let wanted = wanted.map_err(|(code, text): (u16, &str)| (code, text.to_owned()));
         assert_eq!(check(body.clone(), action, paused), wanted, "{body}");
     }
-}
-
-#[test]
-fn members_are_picked_by_what_the_store_says() {
-    let pick = |cluster: &Cluster, leader, candidate, action| {
-        good_members(cluster, leader, candidate, action).map(|m| m.into_iter().map(|(n, _)| n).collect::<Vec<_>>())
-    };
-    let plain = cluster();
-    assert_eq!(pick(&plain, Some("a"), None, Action::Switchover), Ok(vec!["b".to_owned()]));
-    assert_eq!(pick(&plain, None, Some("b"), Action::Failover), Ok(vec!["b".to_owned()]));
-    assert_eq!(pick(&plain, Some("b"), None, Action::Switchover), Err("leader name does not match".into()));
-    assert_eq!(pick(&plain, Some("a"), Some("x"), Action::Switchover), Err("candidate does not exists".into()));
-    let mut alone = cluster();
-    alone.members.truncate(1);
-    let wanted = Err("switchover is not possible: cluster does not have members except leader".to_owned());
-    assert_eq!(pick(&alone, Some("a"), None, Action::Switchover), wanted);
-    let mut sync = cluster();
-    sync.config.as_mut().unwrap().data = object(json!({"synchronous_mode": true})).into();
-    let wanted = Err("candidate name does not match with sync_standby".to_owned());
-    assert_eq!(pick(&sync, Some("a"), Some("b"), Action::Switchover), wanted);
-    let wanted = Err("switchover is not possible: can not find sync_standby".to_owned());
-    assert_eq!(pick(&sync, Some("a"), None, Action::Switchover), wanted);
-    assert_eq!(pick(&sync, None, Some("b"), Action::Failover), Ok(vec!["b".to_owned()]));
-    sync.sync = SyncState { leader: Some("a".into()), sync_standby: vec!["b".into()], ..SyncState::default() };
-    assert_eq!(pick(&sync, Some("a"), None, Action::Switchover), Ok(vec!["b".to_owned()]));
-}
-
-#[test]
-fn peers_say_whether_they_may_take_over() {
-    let request = Request { leader: None, candidate: Some("b"), site: None };
-    let may_take_over = |peer: &PeerStatus| {
-        refusal(&Cluster::default(), std::slice::from_ref(peer), request, Action::Failover).is_none()
-    };
-    let peer =
-        |tags: Value| PeerStatus { reachable: true, tags: MemberTags(object(tags)), ..PeerStatus::unreachable("b") };
-    for (tags, wanted) in [
-        (json!({}), true),
-        (json!({"nofailover": true}), false),
-        (json!({"nofailover": false, "failover_priority": 0}), true),
-        (json!({"failover_priority": "0"}), false),
-        (json!({"failover_priority": 1}), true),
-        (json!({"failover_priority": "x"}), true),
-    ] {
-        assert_eq!(may_take_over(&peer(tags.clone())), wanted, "{tags}");
-    }
-    assert!(!may_take_over(&PeerStatus::unreachable("b")));
-    assert!(!may_take_over(&PeerStatus { watchdog_failed: true, ..peer(json!({})) }));
-}
-
-#[test]
-fn a_refusal_gives_the_reason_and_the_command_that_overrides_it() {
-    let led = Cluster {
-        leader: Some(Leader { name: "a".into(), own_session: false, revision: Revision(1) }),
-        history: crate::cluster::History::parse(br#"[[1,100,"x"]]"#).map(Into::into),
-        ..Cluster::default()
-    };
-    let answer =
-        |name: &str, body: Value| PeerStatus::parse(name, body.to_string().as_bytes(), Wall::UNIX_EPOCH).unwrap();
-    let diverged = [answer("b", json!({"timeline": 1, "xlog": {"received_location": 200, "replayed_location": 200}}))];
-    let text =
-        refusal(&led, &diverged, Request { leader: Some("a"), candidate: Some("b"), site: None }, Action::Switchover)
-            .unwrap();
-    assert!(text.contains("b: it has diverged") && text.contains("`patronictl failover --candidate b`"), "{text}");
-    let forced = Request { leader: None, candidate: Some("b"), site: None };
-    assert_eq!(refusal(&led, &diverged, forced, Action::Failover), None);
-
-    let unlocked = Cluster { leader: None, ..led };
-    let answers = [diverged[0].clone(), answer("c", json!({"timeline": 1, "xlog": {"location": 300}}))];
-    let text = refusal(&unlocked, &answers, forced, Action::Failover).unwrap();
-    assert!(text.contains("PostgreSQL of c still accepts writes. Stop it"), "{text}");
 }
 
 #[test]

@@ -1,18 +1,15 @@
 //! `--dry-run` of `switchover` and `failover`: the election on the members' present state.
 
-use crate::cluster::{Cluster, PeerStatus};
-use crate::config::Global;
-use crate::config::settings::SynchronousMode;
+use crate::cluster::{Cluster, Modes, PeerStatus};
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
 use crate::dcs::FailoverRequest;
+use crate::diagnosis::handover;
 use crate::diagnosis::succession::verdict;
 use crate::diagnosis::units::bytes;
-use crate::ha::election::{Election, Occasion, Request, elect};
+use crate::ha::election::Request;
 use crate::types::Lsn;
-use serde_json::Map;
-use std::time::Duration;
 
 /// Exits with 1 if the request would not be carried out.
 pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &FailoverRequest) -> Result<(), CtlError> {
@@ -35,31 +32,26 @@ fn forecast(
     request: Request<'_>,
     written: Option<Lsn>,
 ) -> (Vec<String>, bool) {
-    let (global, _) = &Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
-    let occasion = match cluster.is_unlocked() {
-        true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
-        false => Occasion::Handover { reached: None },
-    };
-    let election = Election { cluster, global, answers, request: Some(request), occasion };
-    let result = elect(&election);
-    let is_selective = request.candidate.or(request.site).is_some();
-    let wins = |peer: &&PeerStatus| result.winners().contains(&peer.name) && (!is_selective || request.selects(peer));
-    let winners: Vec<&PeerStatus> = answers.iter().filter(wins).collect();
+    let result = handover::election(cluster, answers, request);
     let mut lines = vec!["Dry run: nothing is changed.".to_owned()];
     lines.extend(result.candidates.iter().map(|it| format!("  {}: {}", it.name, verdict(&it.verdict))));
-    let Some(shared) = winners.iter().map(|peer| result.candidate(&peer.name)?.shared).min() else {
-        lines.push(format!("The {} would be refused.", request.action()));
-        return (lines, false);
+    let winners = match handover::successors(cluster, answers, request) {
+        Ok(winners) => winners,
+        Err(text) => {
+            let first_line = text.lines().next().unwrap_or_default();
+            lines.push(format!("The {} would be refused. The response: {first_line}", request.action()));
+            return (lines, false);
+        }
     };
-    let names = winners.iter().map(|peer| peer.name.as_str()).collect::<Vec<_>>().join(" or ");
-    lines.push(format!("{names} would take over."));
+    lines.push(format!("{} would take over.", winners.join(" or ")));
+    let shared = winners.iter().map(|name| result.candidate(name)?.shared).min().flatten();
     let Some(position) = shared else {
         lines.push("It is not on the cluster's history. All commits since it diverged would be lost.".to_owned());
         return (lines, true);
     };
     let known = result.candidates.iter().filter_map(|candidate| candidate.shared).chain([cluster.last_lsn()]).max();
     let missing = written.or(known).unwrap_or_default().ahead_of(position);
-    let is_synchronous = election.mode() != SynchronousMode::Off && request.leader.is_some();
+    let is_synchronous = Modes::of(cluster).synchronous && request.leader.is_some();
     lines.push(match (written, missing) {
         (Some(_), 0) => "It has all WAL of the leader, which stops cleanly. No data would be lost.".to_owned(),
         (Some(_), _) if is_synchronous => "No acknowledged commit would be lost.".to_owned(),
@@ -75,7 +67,7 @@ fn forecast(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{History, Leader, Revision};
+    use crate::cluster::{History, Leader, Member, MemberData, Revision};
     use crate::types::Timeline;
 
     #[test]
@@ -83,6 +75,12 @@ mod tests {
         let cluster = Cluster {
             leader: Some(Leader { name: "a".into(), own_session: false, revision: Revision(1) }),
             history: History::parse(br#"[[1,100,"x"]]"#).map(Into::into),
+            members: vec![Member {
+                name: "b".into(),
+                revision: Revision(1),
+                own_session: false,
+                data: MemberData::default(),
+            }],
             ..Cluster::default()
         };
         for (timeline, replayed, expected) in [

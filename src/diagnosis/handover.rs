@@ -1,0 +1,149 @@
+//! Whether a switchover or a manual failover would be carried out. The REST API and `--dry-run` share this answer.
+//!
+//! An error is the text of the refusal.
+
+use super::succession::reason;
+use crate::cluster::{Cluster, Member, Modes, PeerStatus};
+use crate::config::Global;
+use crate::ha::election::{Choice, Election, ElectionResult, Obstacle, Occasion, Request, WaitReason, elect};
+use indexmap::IndexMap;
+use serde_json::Map;
+use std::time::Duration;
+
+fn action(request: Request<'_>) -> &'static str {
+    if request.leader.is_some() { "switchover" } else { "failover" }
+}
+
+/// # Errors
+/// The requested site has no members.
+pub fn check_site(cluster: &Cluster, request: Request<'_>) -> Result<(), String> {
+    match request.site.filter(|site| !cluster.sites().contains(site)) {
+        Some(site) => Err(format!("{} is not possible: can not find members in site {site}", action(request))),
+        None => Ok(()),
+    }
+}
+
+/// The names and API URLs of the members whose status decides.
+///
+/// # Errors
+/// The DCS alone shows that the request cannot be carried out.
+pub fn members_to_ask(cluster: &Cluster, request: Request<'_>) -> Result<Vec<(String, String)>, String> {
+    check_site(cluster, request)?;
+    let mut members: IndexMap<String, String> = good_members(cluster, request)?.into_iter().collect();
+    // The election explains why the members of that site cannot take over.
+    let is_of_site = |member: &Member| {
+        request.site.is_some()
+            && member.data.site.as_deref() == request.site
+            && Some(member.name.as_str()) != request.leader
+    };
+    // Without a leader, any member may still be running as a primary.
+    let others = cluster.members.iter().filter(|member| is_of_site(member) || cluster.is_unlocked());
+    members.extend(others.map(|member| (member.name.to_string(), member.data.api_url.clone().unwrap_or_default())));
+    Ok(members.into_iter().collect())
+}
+
+/// The members of which one would take over. Answers of members that need not be asked are ignored.
+///
+/// # Errors
+/// No member that the request selects would.
+pub fn successors(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
+    let asked = members_to_ask(cluster, request)?;
+    let is_asked = |peer: &&PeerStatus| asked.iter().any(|(name, _)| *name == peer.name);
+    winners(cluster, &answers.iter().filter(is_asked).cloned().collect::<Vec<_>>(), request)
+}
+
+/// The election that would follow the request.
+#[must_use]
+pub fn election(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> ElectionResult {
+    let (global, _) = &Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
+    let occasion = match cluster.is_unlocked() {
+        true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
+        false => Occasion::Handover { reached: None },
+    };
+    elect(&Election { cluster, global, answers, request: Some(request), occasion })
+}
+
+fn is_requested(cluster: &Cluster, request: Request<'_>, name: &str) -> bool {
+    request.candidate.is_none_or(|candidate| candidate == name)
+        && request.site.is_none_or(|site| cluster.site_of(name) == Some(site))
+}
+
+fn winners(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
+    if let Some(leader) = request.candidate.filter(|name| cluster.leader_name().is_some_and(|it| *it == *name)) {
+        return Ok(vec![leader.to_owned()]);
+    }
+    let result = election(cluster, answers, request);
+    let mut names = result.winners().to_vec();
+    // An elected primary reacquires the lock and then hands over.
+    let is_primary = |name: &String| answers.iter().any(|peer| peer.name == *name && peer.is_primary());
+    if names.iter().any(|name| is_primary(name) && !is_requested(cluster, request, name)) {
+        names = result.candidates.iter().filter(|it| it.obstacle().is_none()).map(|it| it.name.clone()).collect();
+    }
+    names.retain(|name| is_requested(cluster, request, name));
+    if names.is_empty() { Err(refusal(cluster, &result, request)) } else { Ok(names) }
+}
+
+/// The names and API URLs of the members that could take over according to the DCS.
+fn good_members(cluster: &Cluster, request: Request<'_>) -> Result<Vec<(String, String)>, String> {
+    let Request { leader, candidate, .. } = request;
+    let modes = Modes::of(cluster);
+    let by_list = modes.synchronous && !modes.quorum;
+    let current = cluster.leader_name().map(|n| n.as_str());
+    if leader.is_some() && current != leader {
+        return Err("leader name does not match".to_owned());
+    }
+    let pick = |test: &dyn Fn(&str) -> bool| -> Vec<(String, String)> {
+        let members = cluster.members.iter().filter(|m| test(m.name.as_str()));
+        members.map(|m| (m.name.to_string(), m.data.api_url.clone().unwrap_or_default())).collect()
+    };
+    let (members, reason) = match candidate {
+        Some(name) => {
+            if leader.is_some() && by_list && !cluster.sync.matches(name, false) {
+                return Err("candidate name does not match with sync_standby".to_owned());
+            }
+            (pick(&|m| m == name), "candidate does not exists".to_owned())
+        }
+        None if by_list => {
+            let reason = format!("{} is not possible: can not find sync_standby", action(request));
+            (pick(&|m| cluster.sync.matches(m, false)), reason)
+        }
+        None => {
+            let mut members = pick(&|m| Some(m) != current);
+            members.retain(|(_, url)| current.is_none() || !url.is_empty());
+            let reason = format!("{} is not possible: cluster does not have members except leader", action(request));
+            (members, reason)
+        }
+    };
+    if members.is_empty() { Err(reason) } else { Ok(members) }
+}
+
+fn refusal(cluster: &Cluster, result: &ElectionResult, request: Request<'_>) -> String {
+    let head = format!("{} is not possible", action(request));
+    if let Choice::Wait { member, reason: WaitReason::StillPrimary | WaitReason::Unfenced } = &result.choice {
+        return format!("{head}: PostgreSQL of {member} still accepts writes. Stop it (pg_ctl stop) and try again");
+    }
+    let obstacles = result
+        .candidates
+        .iter()
+        .filter(|c| is_requested(cluster, request, &c.name))
+        .filter_map(|c| Some((&c.name, c.obstacle()?)));
+    let details = obstacles.filter_map(|(name, obstacle)| {
+        let remedy = match obstacle {
+            // No details for these, because clients compare the message with Patroni's.
+            Obstacle::NotReachable | Obstacle::NoServer | Obstacle::NoFailover | Obstacle::NoWatchdog => return None,
+            Obstacle::Lagging { .. } => " Wait until it has caught up, or raise that setting.".to_owned(),
+            Obstacle::Diverged | Obstacle::NotSynchronous | Obstacle::NoQuorum { .. } => {
+                format!(
+                    " `patronictl failover --candidate {name}` overrides this and accepts the loss of what it lacks."
+                )
+            }
+            _ => String::new(),
+        };
+        Some(format!("\n{name}: {}.{remedy}", reason(obstacle)))
+    });
+    format!("{head}: no good candidates have been found{}", details.collect::<String>())
+}
+
+#[cfg(test)]
+#[path = "handover_tests.rs"]
+mod tests;
