@@ -236,6 +236,9 @@ fn members_are_counted_when_their_number_is_known() {
 
 #[test]
 fn the_succession_is_examined() {
+    one("WARNING failover: no member can take over if the leader's host is lost: 1 of 3 voters", |w| {
+        w.succession.standstill = Some(Standstill::DcsLosesMajority { left: 1, total: 3 });
+    });
     one("WARNING failover: there is no other member", |w| w.succession.standstill = Some(Standstill::Alone));
     one("CRITICAL failover: no member can take over (b: its tags exclude it from failover", |w| {
         w.succession.standstill = Some(Standstill::NobodyFit);
@@ -474,4 +477,24 @@ fn a_long_series_of_like_findings_is_grouped() {
     assert!(report.starts_with("CRITICAL: cluster c: 9000 checks, 1 critical") && report.contains("m0: slot 0\n"));
     assert!(report.lines().count() == 6 && report.contains("slot: 8996 more like these on 30 members"), "{report}");
     assert_eq!(text("c", &[(String::new(), (0..12).map(finding).collect())]).lines().count(), 13);
+}
+
+#[test]
+fn a_skipped_timeline_is_reported_for_a_week_if_an_archive_is_streamed() {
+    for (history, at, receiver, is_reported) in [
+        ([1, 3], "2026-04-30T12:00:00.5+00:00", "barman_receive_wal", true),
+        ([1, 3], "2026-04-20T12:00:00+00:00", "pg_receivewal", false),
+        ([1, 3], "2026-04-30T12:00:00+00:00", "b", false),
+        ([1, 2], "2026-04-30T12:00:00+00:00", "pg_receivewal", false),
+    ] {
+        let lines = json!(history.map(|timeline| json!([timeline, 100, "x", at, "a"]))).to_string();
+        let history = crate::cluster::History::parse(lines.as_bytes()).map(Into::into);
+        let found = sick(|report| {
+            report.cluster = Box::leak(Box::new(Cluster { history, ..cluster() }));
+            let status = report.members[0].status.as_mut().unwrap();
+            status.insert("replication".to_owned(), json!([{"application_name": receiver}]));
+        });
+        let expected = "WARNING archive: a promotion skipped from timeline 1 to 3";
+        assert_eq!(found.iter().any(|text| text.starts_with(expected)), is_reported, "{found:?}");
+    }
 }

@@ -28,6 +28,10 @@ pub fn successor(succession: &Succession) -> String {
         (Some(Standstill::MemberStarting { member }), _) => format!(
             "No member would take over for up to primary_start_timeout: {member} has a newer timeline and is starting."
         ),
+        (Some(Standstill::DcsLosesMajority { left, total }), Some(next)) => format!(
+            "No member would take over if its host is lost: the embedded store would have no majority, with {left} of \
+             {total} voters up. If only its PostgreSQL fails, {next} would take over."
+        ),
         _ => "No member would take over: none is eligible.".to_owned(),
     }
 }

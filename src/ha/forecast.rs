@@ -8,6 +8,9 @@ use crate::types::Lsn;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The address of each voter of the embedded store, and whether it is up. Empty with an external DCS.
+pub type Voters = [(String, bool)];
+
 /// Why no member would take over automatically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -25,6 +28,8 @@ pub enum Standstill {
     PrimaryAlive { member: String },
     /// `member` has a newer timeline on disk and is still starting.
     MemberStarting { member: String },
+    /// Without the leader's host, `left` of the `total` voters of the embedded store would be up.
+    DcsLosesMajority { left: usize, total: usize },
 }
 
 /// A member other than the leader.
@@ -53,6 +58,24 @@ pub struct Succession {
     pub missing: Option<u64>,
     /// The winner has every acknowledged commit.
     pub commits_are_safe: bool,
+}
+
+impl Succession {
+    /// Takes into account that the leader's host can be a voter of the embedded store.
+    #[must_use]
+    pub fn with_voters(mut self, cluster: &Cluster, voters: &Voters) -> Self {
+        let Some(leader) = cluster.leader_name().filter(|_| !voters.is_empty()) else { return self };
+        let up = || voters.iter().filter(|(_, is_up)| *is_up);
+        let left = match cluster.raft_address_of(leader.as_str()) {
+            Some(lost) => up().filter(|(address, _)| *address != lost).count(),
+            // An older agent does not publish its address.
+            None => up().count().saturating_sub(1),
+        };
+        if self.standstill.is_none() && left * 2 <= voters.len() {
+            self.standstill = Some(Standstill::DcsLosesMajority { left, total: voters.len() });
+        }
+        self
+    }
 }
 
 /// Runs the election without the leader. `position` is where the leader writes now. A member that is not in `peers` is

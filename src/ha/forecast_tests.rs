@@ -130,3 +130,15 @@ fn no_loss_is_computed_from_a_position_on_another_history() {
     let found = succession(&cluster(), &global(), Some(Lsn(5100)), &[promoted_by_hand]);
     assert_eq!((found.next.as_deref(), found.missing), (Some("b"), None));
 }
+
+#[test]
+fn the_leader_s_host_can_hold_the_majority_of_the_embedded_store() {
+    let view = super::super::testing::view().member("b", 1000).leader("a");
+    let cluster = view.member_with("a", |a| a.data.raft_address = Some("a:1".to_owned())).cluster.unwrap();
+    let lost = Some(Standstill::DcsLosesMajority { left: 1, total: 3 });
+    for (up, expected) in [(&["a:1", "b:1", "w:1"][..], None), (&["a:1", "b:1"], lost), (&["b:1", "w:1"], None)] {
+        let voters = ["a:1", "b:1", "w:1"].map(|address| (address.to_owned(), up.contains(&address)));
+        let found = succession(&cluster, &Global::default(), None, &[super::super::testing::peer("b", 1000)]);
+        assert_eq!(found.with_voters(&cluster, &voters).standstill, expected, "{up:?}");
+    }
+}

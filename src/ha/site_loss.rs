@@ -1,5 +1,6 @@
 //! Predicts what the loss of a whole site would do, for `explain`, `doctor`, `/ui` and the metrics.
 
+pub use super::forecast::Voters;
 use super::forecast::{Succession, succession};
 use super::sync::SitePolicy;
 use crate::cluster::{Cluster, Member, PeerStatus};
@@ -8,9 +9,6 @@ use crate::config::settings::{CrossSite, SynchronousMode};
 use crate::types::Lsn;
 use serde::Serialize;
 use std::collections::BTreeSet;
-
-/// The address of each voter of the embedded store, and whether it is up. Empty with an external DCS.
-pub type Voters = [(String, bool)];
 
 /// The voters of the embedded store, as seen from one site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

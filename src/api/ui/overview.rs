@@ -41,7 +41,7 @@ pub fn group(
         MemberReport::new(member, answer, checkup.as_ref().filter(|_| answer.is_there()))
     });
     let report = ClusterReport {
-        succession: succession(cluster, &global, written, &peers),
+        succession: succession(cluster, &global, written, &peers).with_voters(cluster, voters),
         sites: site_losses(cluster, &global, written, &peers, voters),
         members: reports.collect(),
         cluster,

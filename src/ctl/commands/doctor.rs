@@ -90,9 +90,10 @@ async fn gather<'c>(
         shown,
         ..MemberReport::new(member, status, Some(checkup))
     };
+    let voters = dcs.quorum.clone().unwrap_or_default().states();
     ClusterReport {
-        succession: succession(cluster, &global, None, &peers),
-        sites: site_losses(cluster, &global, None, &peers, &dcs.quorum.clone().unwrap_or_default().states()),
+        succession: succession(cluster, &global, None, &peers).with_voters(cluster, &voters),
+        sites: site_losses(cluster, &global, None, &peers, &voters),
         members: members.iter().copied().zip(statuses.iter().zip(&checkups).zip(shown)).map(member_report).collect(),
         cluster,
         expected: None,

@@ -79,8 +79,8 @@ async fn explain<'a>(
     let nothing = Map::new();
     let (global, _) = Global::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
     let voters = match context.nodes() {
-        Ok(nodes) if !cluster.sites().is_empty() => nodes.quorum(TIMEOUT).await.unwrap_or_default().states(),
-        _ => Vec::new(),
+        Ok(nodes) => nodes.quorum(TIMEOUT).await.unwrap_or_default().states(),
+        Err(_) => Vec::new(),
     };
     let chosen = |explained: &MemberExplanation<'_>| wanted.is_none_or(|name| explained.member.name == name);
     let stories =
@@ -94,7 +94,7 @@ async fn explain<'a>(
         name,
         cluster,
         members: stories.filter(chosen).collect(),
-        succession: succession(cluster, &global, position, &peers),
+        succession: succession(cluster, &global, position, &peers).with_voters(cluster, &voters),
         sites: site_losses(cluster, &global, position, &peers, &voters),
         now: context.local_now(),
     }

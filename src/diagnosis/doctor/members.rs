@@ -1,13 +1,20 @@
 //! Checks the leader, the members, replication, failover readiness and versions.
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
-use crate::cluster::ReplicationFault;
+use crate::cluster::{HistoryLine, ReplicationFault};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::{bytes, server_version};
 use crate::ha::forecast::Standstill;
+use crate::types::Wall;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The default application names of programs that stream WAL into an archive.
+const WAL_STREAMERS: [&str; 3] = ["pg_receivewal", "pg_receivexlog", "barman_receive_wal"];
+/// How long a skipped timeline number is reported: the usual interval between base backups.
+const GAP_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     leader(report, out);
@@ -21,6 +28,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         foreign_standbys(member_report, out);
     }
     succession(report, out);
+    streamed_archive(report, out);
     versions(report, out);
 }
 
@@ -166,7 +174,9 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
     let found = &report.succession;
     match &found.standstill {
         None | Some(Standstill::Paused) => {
-            let fit = found.candidates.iter().filter(|c| c.obstacle.is_none()).map(|c| c.name.as_str());
+            let wins = |name: &String| found.next.as_ref() == Some(name) || found.tied.contains(name);
+            let fit =
+                found.candidates.iter().filter(|c| c.obstacle.is_none() || wins(&c.name)).map(|c| c.name.as_str());
             out.ok("failover", None, format!("eligible candidates: {}", fit.collect::<Vec<_>>().join(", ")));
         }
         Some(Standstill::Alone) => {
@@ -189,12 +199,42 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
             let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");
             out.add(Grade::Warning, "failover", None, text, "Check its PostgreSQL log.");
         }
+        Some(Standstill::DcsLosesMajority { left, total }) => {
+            let text = format!(
+                "no member can take over if the leader's host is lost: {left} of {total} voters of the embedded store \
+                 would be up"
+            );
+            out.add(Grade::Warning, "failover", None, text, "Start the voters that are down, or add a witness.");
+        }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));
             let text = format!("no member can take over ({})", why.collect::<Vec<_>>().join("; "));
             out.add(Grade::Critical, "failover", None, text, "Fix the listed cause on at least one member.");
         }
     }
+}
+
+/// `pg_receivewal` never gets the history file of a number that a promotion has skipped.
+fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
+    let lines = report.cluster.history.as_ref().map_or(&[][..], |history| &history.lines);
+    let current = report.cluster.lineage().timeline();
+    let next = lines.iter().skip(1).map(|line| line.timeline).chain([current]);
+    let is_recent = |line: &HistoryLine| {
+        let at = line.timestamp.as_deref().and_then(|text| text.parse::<Wall>().ok());
+        at.is_some_and(|at| report.now.duration_since(at).unsigned_abs() < GAP_WARNING)
+    };
+    let gaps = lines.iter().zip(next).filter(|(line, next)| line.timeline.0.saturating_add(1) < next.0);
+    let Some((line, next)) = gaps.filter(|(line, _)| is_recent(line)).last() else { return };
+    let connections = report.members.iter().filter_map(|member| member.told("replication")?.as_array()).flatten();
+    let mut names = connections.filter_map(|connection| connection["application_name"].as_str());
+    let Some(name) = names.find(|name| WAL_STREAMERS.iter().any(|streamer| name.contains(streamer))) else { return };
+    let text = format!(
+        "a promotion skipped from timeline {} to {next}, so a restore of an earlier backup from the archive of {name} \
+         ends there without an error",
+        line.timeline
+    );
+    let advice = format!("Take a new backup, or restore with recovery_target_timeline = {current}.");
+    out.add(Grade::Warning, "archive", None, text, &advice);
 }
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
