@@ -343,6 +343,7 @@ paths:
                         wal_status: {type: string, nullable: true}
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
                   dropped_parameters: {type: array, items: {type: string}, description: Parameters that the agent has left out or limited}
+                  debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   wal_bytes: {type: integer, nullable: true}
                   max_wal_size: {type: integer, nullable: true, description: Bytes}
                   archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}

@@ -43,6 +43,9 @@ pub struct ServerCheckup {
     /// The configured parameters that the agent has left out or limited, in the words of its log.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropped_parameters: Vec<String>,
+    /// Set if Debian's tools have the data directory registered under another major version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub debian_warning: Option<String>,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
 }

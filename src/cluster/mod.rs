@@ -35,6 +35,7 @@ mod sync;
 pub mod sync_list;
 mod tags;
 mod timeline;
+mod upgrade_files;
 mod view;
 
 pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse};
@@ -71,6 +72,7 @@ pub use slot_name::slot_name;
 pub use status::{Confirmed, Status};
 pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState};
+pub use upgrade_files::{Milestone, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};

@@ -1,5 +1,6 @@
 //! The observed state of one PostgreSQL server, from SQL, the control file or its agent's REST API.
 
+use super::upgrade_files::UpgradeFiles;
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -306,6 +307,8 @@ pub struct ServerFacts {
     /// The recovery target of a restored data directory whose recovery has not ended, as in the configuration file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_target: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_files: Option<Box<UpgradeFiles>>,
 }
 
 /// Which files a standby's `restore_command` may fetch.

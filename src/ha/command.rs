@@ -4,7 +4,8 @@ use super::{Job, JobId};
 use crate::cluster::operation::{TaskState, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation,
-    PeerStatus, Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineState, Upstream,
+    PeerStatus, PendingRestart, Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState,
+    TimelineState, Upstream,
 };
 use crate::types::{Lsn, Mono, SystemId, Timeline};
 use indexmap::IndexMap;
@@ -124,6 +125,12 @@ pub enum Command {
         upstream: Option<Box<Upstream>>,
         role: Role,
     },
+    /// Apply the settings, wait until the server has read them, and return [`Outcome::PendingRestart`].
+    QueryPendingRestart,
+    /// Write the record of an upgrade durably to the data directory.
+    SaveUpgrade(Box<Operation>),
+    /// [`Outcome::Operation`] with that record.
+    ReadSavedUpgrade,
     /// Clear `primary_conninfo` and end the WAL receiver. After [`Outcome::Ok`] the standby confirms no commit.
     Detach,
     /// Set which files `restore_command` may fetch, now and after later starts.
@@ -246,6 +253,7 @@ pub enum Outcome {
         history: Vec<(Timeline, Lsn)>,
     },
     SenderWal(SenderWal),
+    PendingRestart(PendingRestart),
     /// Whether the server is reachable and not in recovery.
     Writable(bool),
     /// The server has the same history and is ahead of the local standby. `true`: it has removed the WAL that the

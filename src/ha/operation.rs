@@ -8,7 +8,7 @@ use crate::cluster::operation::{
     Direction, OperationKind, OperationState, Participant, RemovalStep, RollingRestart, Switch, SwitchStep, Turn,
     Upgrade, UpgradeStep,
 };
-use crate::cluster::{Cluster, Member, Operation};
+use crate::cluster::{Cluster, Member, Operation, PendingRestart, sync_list};
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
 use crate::types::Wall;
@@ -17,6 +17,8 @@ use std::time::Duration;
 /// The oldest versions to upgrade from and to. From 15 on, `pg_upgrade` keeps the OIDs of tablespaces.
 const OLDEST_SOURCE: u32 = 13;
 const OLDEST_TARGET: u32 = 15;
+/// How many earlier upgrades the record names.
+const KEPT_UPGRADES: usize = 8;
 /// A standby cannot start with a lower value of these than its primary runs with.
 const LIMITS: [&str; 5] = [
     "max_connections",
@@ -58,6 +60,8 @@ pub struct Situation<'a> {
     /// The major version of its data directory.
     pub major: Option<u32>,
     pub is_citus: bool,
+    /// `synchronous_standby_names` in its configuration.
+    pub standby_names: &'a str,
     pub now: Wall,
 }
 
@@ -95,11 +99,14 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
     let kind = match wish {
         Wish::Restart { pending_only, timeout } => {
             let timeout = timeout.unwrap_or(global.primary_start_timeout.max(global.usual_ttl())).as_secs();
-            let (pending_only, turns) = (*pending_only, turns(cluster, leader));
+            let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
+            let pending = leader.data.pending_restart_reason.clone().unwrap_or_default();
+            let (pending_only, turns) = (*pending_only, turns(cluster, &names, leader, &pending));
             OperationKind::Restart(RollingRestart {
                 pending_only,
                 timeout,
                 turns,
+                awaits_plan: true,
                 done: 0,
                 postmaster: None,
                 position: None,
@@ -124,7 +131,9 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
     };
     let revision = cluster.operation.as_ref().and_then(|last| last.revision);
     let (started_at, state) = (situation.now, OperationState::Running);
-    Ok(Operation { revision, id, requested_by, started_at, state, error: None, kind })
+    let mut earlier_upgrades: Vec<_> = cluster.operation.iter().flat_map(|last| last.upgrades()).collect();
+    earlier_upgrades.drain(..earlier_upgrades.len().saturating_sub(KEPT_UPGRADES));
+    Ok(Operation { revision, id, requested_by, started_at, state, error: None, earlier_upgrades, kind })
 }
 
 /// Whether a member's key shows that it leads, streams, or runs without streaming on purpose.
@@ -140,12 +149,13 @@ fn standbys<'c>(cluster: &'c Cluster, leader: &'c Member) -> impl Iterator<Item 
 
 /// The standbys come first, the synchronous ones last among them. A limit that is lowered takes effect on a standby only
 /// after the primary has restarted with it, which a switchover cannot achieve.
-fn turns(cluster: &Cluster, leader: &Member) -> Vec<Turn> {
+#[must_use]
+pub fn turns(cluster: &Cluster, members: &[&str], leader: &Member, pending: &PendingRestart) -> Vec<Turn> {
     let turn = |member: &Member, in_place| Turn { member: member.name.to_string(), in_place };
-    let mut others: Vec<Turn> = standbys(cluster, leader).map(|member| turn(member, false)).collect();
+    let names = members.iter().filter(|name| leader.name != **name);
+    let mut others: Vec<Turn> = names.map(|name| Turn { member: (*name).to_owned(), in_place: false }).collect();
     others.sort_by_key(|turn| cluster.sync.matches(&turn.member, false));
-    let pending =
-        leader.data.pending_restart_reason.iter().flatten().filter(|(name, _)| LIMITS.contains(&name.as_str()));
+    let pending = pending.iter().filter(|(name, _)| LIMITS.contains(&name.as_str()));
     let number = |text: &str| text.parse::<u64>().ok();
     let lowered: Vec<bool> = pending.map(|(_, value)| number(&value.new_value) < number(&value.old_value)).collect();
     match (lowered.contains(&true) && leader.is_primary(), lowered.contains(&false)) {
@@ -180,6 +190,13 @@ fn plan_upgrade(situation: &Situation<'_>, leader: &Member, to: u32, keep: Optio
     if let Some(member) = standbys(cluster, leader).find(|member| member.data.tags.nostream()) {
         return Err(format!("{} has the tag nostream; remove it, or stop its agent to leave it out", member.name));
     }
+    let kept = kept(situation, leader, keep)?;
+    let participant = |member: &Member| {
+        let name = member.name.to_string();
+        let warning = (Some(&name) == kept.as_ref()).then(|| cost_of_keeping(cluster, leader, &name)).flatten();
+        (name, Participant { warnings: warning.into_iter().collect(), ..Participant::default() })
+    };
+    let members = cluster.members.iter().map(participant).collect();
     Ok(Upgrade {
         from,
         to,
@@ -187,24 +204,25 @@ fn plan_upgrade(situation: &Situation<'_>, leader: &Member, to: u32, keep: Optio
         step: UpgradeStep::Check,
         direction: Direction::Forward,
         leader: leader.name.to_string(),
-        kept: kept(cluster, global, leader, keep)?,
+        kept,
         old_system_id: cluster.system_id().ok_or("the cluster is not initialized")?.to_string(),
         estimate: None,
         checkpoint: None,
         new: None,
         stopped_at: None,
-        members: cluster.members.iter().map(|member| (member.name.to_string(), Participant::default())).collect(),
+        members,
     })
 }
 
 /// The standby that stays on the old version. By default it is one that neither commits nor other standbys depend on.
-fn kept(cluster: &Cluster, global: &Global, leader: &Member, wanted: Option<&str>) -> Result<Option<String>, String> {
+fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Result<Option<String>, String> {
+    let cluster = situation.cluster;
     let all: Vec<&Member> = standbys(cluster, leader).collect();
     if let Some(name) = wanted {
         return match all.iter().any(|member| member.name == name) {
             false => Err(format!("{name} is not a standby of this cluster")),
-            true if all.len() < 2 && global.synchronous_mode != SynchronousMode::Off => {
-                Err(format!("{name} cannot stay on the old version, because it is the only synchronous standby"))
+            true if !can_commit_without(situation, &all, name) => {
+                Err(format!("{name} cannot stay on the old version, because commits need it as a synchronous standby"))
             }
             true => Ok(Some(name.to_owned())),
         };
@@ -214,8 +232,24 @@ fn kept(cluster: &Cluster, global: &Global, leader: &Member, wanted: Option<&str
         let is_upstream = all.iter().any(|other| other.data.tags.replicatefrom() == Some(name));
         (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover())
     };
-    let best = all.iter().rev().min_by_key(|member| is_needed(member)).filter(|_| all.len() >= 2);
+    let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
+    let best = possible.min_by_key(|member| is_needed(member)).filter(|_| all.len() >= 2);
     Ok(best.map(|member| member.name.to_string()))
+}
+
+fn can_commit_without(situation: &Situation<'_>, standbys: &[&Member], name: &str) -> bool {
+    let others = standbys.iter().filter(|other| other.name != name);
+    if situation.global.synchronous_mode != SynchronousMode::Off {
+        return others.filter(|other| !other.data.tags.nosync()).count() > 0;
+    }
+    let Ok(list) = sync_list::parse(situation.standby_names) else { return true };
+    let is_listed = |name: &str| list.star || list.names.contains(name);
+    !is_listed(name) || others.filter(|other| is_listed(other.name.as_str())).count() >= list.num
+}
+
+fn cost_of_keeping(cluster: &Cluster, leader: &Member, name: &str) -> Option<String> {
+    let has_successor = standbys(cluster, leader).any(|other| other.name != name && !other.data.tags.nofailover());
+    (!has_successor).then(|| "it stays on the old version, so no failover is possible until --finish".to_owned())
 }
 
 /// A request about the operation that is under way.
@@ -271,10 +305,17 @@ fn act_on_upgrade(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> R
         }
         // The members complete these steps even if the record has ended.
         (Action::Abort, Finish | Revert) => return Ok(OperationState::Aborted),
+        // The primary is stopped only after the kept standby has started, and nothing is lost until that has the lock.
+        (Action::Abort, Rollback) => upgrade.step = Follow,
         (Action::Abort, _) if is_new => {
             return Err("the new version has been started; use patronictl upgrade --finish or --rollback".to_owned());
         }
         (Action::Finish, Wait) => upgrade.step = Finish,
+        (Action::Finish, Finalize) => {
+            let text = "post_upgrade, the updates of extensions or vacuumdb had not finished; repeat them manually";
+            upgrade.members.get_mut(&upgrade.leader).into_iter().for_each(|it| it.warnings.push(text.to_owned()));
+            upgrade.step = Finish;
+        }
         (Action::Rollback, Start | Follow | Finalize | Wait) if is_new => {
             let kept = upgrade.kept.as_deref().ok_or("no standby was kept on the old version; restore a backup")?;
             cluster.member(kept).ok_or(format!("the agent of {kept}, which has the old version, is not running"))?;

@@ -20,7 +20,9 @@ fn with_synchronous(view: View, name: &str) -> View {
 
 fn begun(view: &View, wish: &Wish) -> Result<Operation, String> {
     let cluster = view.cluster.as_ref().unwrap();
-    let situation = Situation { cluster, global: &view.global, major: Some(15), is_citus: false, now: view.wall };
+    let standby_names = view.status.as_ref().map_or("", |status| &status.synchronous_standby_names);
+    let (global, now) = (&view.global, view.wall);
+    let situation = Situation { cluster, global, major: Some(15), is_citus: false, standby_names, now };
     begin(&situation, wish, "1".to_owned(), "ann".to_owned())
 }
 
@@ -76,6 +78,10 @@ fn the_kept_standby_is_one_that_nothing_depends_on() {
         Some("b")
     );
     assert_eq!(kept(three().cluster_with(|cluster| cluster.members.truncate(2))), None);
+    for (names, expected) in [("C", Some("b")), ("ANY 1 (b, c)", Some("c")), ("2 (*)", None), ("other", Some("c"))] {
+        let view = three().change(|v| v.status.as_mut().unwrap().synchronous_standby_names = names.to_owned());
+        assert_eq!(kept(view).as_deref(), expected, "{names}");
+    }
 }
 
 #[test]
@@ -86,7 +92,8 @@ fn an_upgrade_can_be_aborted_only_before_the_point_of_no_return() {
         (Relink, Action::Abort, Some(Revert)),
         (Start, Action::Abort, None),
         (Start, Action::Rollback, Some(Rollback)),
-        (Finalize, Action::Finish, None),
+        (Finalize, Action::Finish, Some(Finish)),
+        (Rollback, Action::Abort, Some(UpgradeStep::Follow)),
         (Wait, Action::Finish, Some(Finish)),
         (Finish, Action::Rollback, None),
     ] {

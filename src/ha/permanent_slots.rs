@@ -1,6 +1,7 @@
 //! Parses the permanent slots of the dynamic configuration.
 
 use crate::cluster::SlotKind;
+use crate::config::permanent_slots_key;
 use crate::config::python::truth;
 use serde_json::Value;
 
@@ -21,6 +22,14 @@ pub fn kind(value: &Value) -> Option<SlotKind> {
         }
         _ => None,
     }
+}
+
+/// The logical slots of a dynamic configuration, with their definitions.
+#[must_use]
+pub fn logical(config: &serde_json::Map<String, Value>) -> Vec<(String, Value)> {
+    let slots = config.get(permanent_slots_key(config)).and_then(Value::as_object).into_iter().flatten();
+    let logical = slots.filter(|(_, value)| matches!(kind(value), Some(SlotKind::Logical { .. })));
+    logical.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// PostgreSQL's rule for the names of slots.

@@ -116,7 +116,16 @@ impl World {
     fn begin(&mut self, id: &str, what: Rotated) {
         let kind = OperationKind::Rotate(Rotate { what, phase: Phase::Distribute });
         let (id, requested_by, state) = (id.to_owned(), String::new(), OperationState::Running);
-        let operation = Operation { revision: None, id, requested_by, started_at: self.now, state, error: None, kind };
+        let operation = Operation {
+            revision: None,
+            earlier_upgrades: Vec::new(),
+            id,
+            requested_by,
+            started_at: self.now,
+            state,
+            error: None,
+            kind,
+        };
         self.cluster.operation = Some(Arc::new(operation));
     }
 

@@ -7,6 +7,7 @@ pub mod claim;
 pub mod configuration;
 pub mod connection;
 pub mod data_dir;
+mod debian;
 mod detach;
 pub mod files;
 pub mod instance;
@@ -26,7 +27,7 @@ pub mod upgrade;
 pub use connection::session::SessionEnd;
 pub use server::Server;
 
-use crate::cluster::operation::{TaskReport, UpgradeTask};
+use crate::cluster::operation::{Operation, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
     SenderWal, ServerCheckup, ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
@@ -182,6 +183,20 @@ pub trait PostgresControl {
     async fn rewrite_config(&self) -> Result<bool, PgError>;
 
     async fn reload(&self) -> Result<(), PgError>;
+
+    /// Reloads, and returns when the server has read its files.
+    async fn confirm_reload(&self) -> Result<(), PgError> {
+        self.reload().await
+    }
+
+    /// Writes the record of an upgrade durably to the data directory.
+    async fn save_upgrade(&self, _record: &Operation) -> Result<(), PgError> {
+        Err(PgError::File("this kind of server is not upgraded".to_owned()))
+    }
+
+    async fn saved_upgrade(&self) -> Result<Operation, PgError> {
+        Err(PgError::File("this kind of server is not upgraded".to_owned()))
+    }
 
     /// Parameters that need a restart (pending_restart of pg_settings, and the command line).
     async fn pending_restart(&self) -> Result<PendingRestart, PgError>;

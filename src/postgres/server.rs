@@ -31,7 +31,7 @@ use super::{
     programs, promotion, upgrade,
 };
 use crate::clock::Clock;
-use crate::cluster::operation::{TaskReport, UpgradeTask};
+use crate::cluster::operation::{Operation, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
     SenderWal, ServerCheckup, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
@@ -140,6 +140,7 @@ impl PostgresControl for Server {
             backup_label: instance.has_file("backup_label"),
             disk_full: self.disk_room.is_full(&directory, recovery_files),
             recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
+            upgrade_files: upgrade::saved::look(&directory).map(Box::new),
             unfinished: unfinished::look(&directory),
             start_failure: self.start_log.failure(&directory, postmaster.is_some()),
         }
@@ -205,6 +206,18 @@ impl PostgresControl for Server {
     async fn reload(&self) -> Result<(), PgError> {
         info!("Reloading PostgreSQL configuration.");
         postmaster::reload(&self.instance)
+    }
+
+    async fn confirm_reload(&self) -> Result<(), PgError> {
+        config_files::confirm_reload(&self.configuration).await
+    }
+
+    async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
+        upgrade::saved::write(&self.instance.data_dir(), record).await
+    }
+
+    async fn saved_upgrade(&self) -> Result<Operation, PgError> {
+        upgrade::saved::read(&self.instance.data_dir())
     }
 
     async fn pending_restart(&self) -> Result<PendingRestart, PgError> {

@@ -125,6 +125,13 @@ pub fn cwd_is(pid: i32, directory: &Path) -> bool {
     is_place_of(pid, Path::new(&format!("/proc/{pid}/cwd")), directory)
 }
 
+/// Whether this absolute path is the same directory for that process.
+#[must_use]
+pub fn sees_same_directory(pid: i32, directory: &Path) -> bool {
+    let inside = directory.strip_prefix("/").unwrap_or(directory);
+    is_place_of(pid, &Path::new(&format!("/proc/{pid}/root")).join(inside), directory)
+}
+
 /// Whether a path below `/proc/PID` resolves to this directory.
 fn is_place_of(pid: i32, path: &Path, directory: &Path) -> bool {
     let place = |m: std::fs::Metadata| (m.dev(), m.ino());

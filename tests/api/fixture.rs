@@ -71,6 +71,7 @@ pub fn snapshot() -> Snapshot {
                 newest_timeline: None,
                 start_failure: None,
                 recovery_target: None,
+                upgrade_files: None,
                 unfinished: None,
             },
             readiness: Readiness::Accepting,

@@ -128,6 +128,7 @@ impl PostgresControl for ModelPostgres {
             start_failure: None,
             unfinished: None,
             recovery_target: None,
+            upgrade_files: None,
         }
     }
 

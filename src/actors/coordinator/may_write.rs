@@ -58,6 +58,7 @@ mod tests {
                 newest_timeline: None,
                 start_failure: None,
                 recovery_target: None,
+                upgrade_files: None,
                 unfinished: None,
             },
             readiness: Readiness::Accepting,

@@ -59,6 +59,9 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::CheckRecovery { .. }
         | Command::ReloadRecovery { .. }
         | Command::Detach
+        | Command::QueryPendingRestart
+        | Command::SaveUpgrade(_)
+        | Command::ReadSavedUpgrade
         | Command::LimitArchive(_)
         | Command::QuerySender(_)
         | Command::CheckpointAfterPromote
@@ -110,6 +113,9 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::CheckRecovery { .. }
         | Command::ReloadRecovery { .. }
         | Command::Detach
+        | Command::QueryPendingRestart
+        | Command::SaveUpgrade(_)
+        | Command::ReadSavedUpgrade
         | Command::LimitArchive(_)
         | Command::QuerySender(_)
         | Command::CheckpointAfterPromote

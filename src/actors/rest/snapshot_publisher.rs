@@ -162,6 +162,7 @@ fn nothing_known(now: Mono) -> ServerReport {
             newest_timeline: None,
             start_failure: None,
             recovery_target: None,
+            upgrade_files: None,
             unfinished: None,
         },
         readiness: Readiness::Unknown,

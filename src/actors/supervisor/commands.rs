@@ -4,18 +4,20 @@ use super::server::{Server, bounded};
 use super::{jobs, tasks};
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::messages::Wake;
-use crate::cluster::{Role, StopMode, Upstream};
+use crate::cluster::{CallbackEvent, PendingRestart, Role, StopMode, Upstream};
 use crate::ha::{Command, Job, Outcome};
 use crate::postgres::{PgError, StartAs};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;
-use tracing::warn;
+use tracing::{info, warn};
 
 /// Delay between a reload and the query for settings that need a restart.
 pub(super) const AFTER_RELOAD: Duration = Duration::from_secs(1);
 /// On a busy server, the CHECKPOINT after a promotion can take as long as `checkpoint_timeout` allows.
 const PROMOTION_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Timeout for rewriting the files and for the reload.
+pub(super) const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn execute(server: &Rc<Server>, command: Command, budget: Duration) -> Outcome {
     match timeout(budget, dispatch(server, command)).await {
@@ -42,6 +44,15 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         }
         Command::ReloadRecovery { upstream, role } => {
             answer(reload_recovery(server, upstream, role).await, |()| Outcome::Ok)
+        }
+        Command::QueryPendingRestart => answer(pending_restart(server).await, Outcome::PendingRestart),
+        Command::SaveUpgrade(record) => {
+            let saved = control.save_upgrade(&record).await;
+            server.look().await;
+            answer(saved, |()| Outcome::Ok)
+        }
+        Command::ReadSavedUpgrade => {
+            answer(control.saved_upgrade().await, |record| Outcome::Operation(Box::new(record)))
         }
         Command::Detach => answer(detach(server).await, |()| Outcome::Ok),
         Command::LimitArchive(access) => answer(control.limit_archive(access).await, |()| Outcome::Ok),
@@ -122,6 +133,12 @@ async fn reload_recovery(server: &Rc<Server>, upstream: Option<Box<Upstream>>, r
     Ok(())
 }
 
+async fn pending_restart(server: &Rc<Server>) -> Result<PendingRestart, PgError> {
+    apply_settings(server, false).await?;
+    server.control.confirm_reload().await?;
+    server.control.pending_restart().await
+}
+
 async fn detach(server: &Rc<Server>) -> Result<(), PgError> {
     let start = StartAs::Standby { upstream: None };
     server.control.write_config(&start).await?;
@@ -144,4 +161,23 @@ fn checkpoint_after_promote(server: &Rc<Server>) {
         server.end_checkpoint();
         server.wake(Wake::Job);
     });
+}
+
+/// Rewrites the files of a running server, and reloads it if they have changed or `anyway` is set.
+pub(super) async fn apply_settings(server: &Rc<Server>, anyway: bool) -> Result<(), PgError> {
+    if server.postmaster().is_none() {
+        return Ok(());
+    }
+    let control = &server.control;
+    if bounded(RELOAD_TIMEOUT, "writing the configuration", control.rewrite_config()).await? || anyway {
+        bounded(RELOAD_TIMEOUT, "reload", control.reload()).await?;
+        if server.may_call_back() {
+            control.callback(CallbackEvent::OnReload, server.role());
+        }
+        server.refresh_pending_restart(AFTER_RELOAD);
+    } else {
+        info!("No PostgreSQL configuration items changed, nothing to reload.");
+        server.refresh_pending_restart(Duration::ZERO);
+    }
+    Ok(())
 }

@@ -17,14 +17,14 @@ use super::messages::{
     Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved, SettingsChanged,
     StatusSeen, Wake,
 };
-use super::supervisor::commands::{AFTER_RELOAD, execute};
+use super::supervisor::commands::{apply_settings, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
 use super::watchdog::LeadRenewed;
 use crate::clock::Clock;
-use crate::cluster::{CallbackEvent, DataDir, PgState, Role, ServerFacts, ServerProbe};
+use crate::cluster::{DataDir, PgState, Role, ServerFacts, ServerProbe};
 use crate::config::Settings;
 use crate::ha::{Command, Outcome};
-use crate::postgres::{PgError, PostgresControl};
+use crate::postgres::PostgresControl;
 use actix::{Actor, AsyncContext, Context, Handler, Recipient, ResponseFuture};
 use futures_util::future::join_all;
 use std::cell::Cell;
@@ -33,10 +33,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
-use tracing::{info, warn};
+use tracing::warn;
 
-/// Timeout for rewriting the files and for the reload.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval for a missing pg_rewind. Its package may be installed, or its disk mounted, later.
 const INSTALLATION_LOOK: Duration = Duration::from_secs(60);
 /// Timeout of the query for the role of an already running server.
@@ -296,38 +294,19 @@ fn role_by_files(facts: &ServerFacts) -> Role {
     }
 }
 
-/// Rewrites the files of a running server, and reloads it if they have changed or `anyway` is set.
-async fn apply_settings(server: &Rc<Server>, anyway: bool) -> Result<(), PgError> {
-    if server.postmaster().is_none() {
-        return Ok(());
-    }
-    let control = &server.control;
-    if bounded(RELOAD_TIMEOUT, "writing the configuration", control.rewrite_config()).await? || anyway {
-        bounded(RELOAD_TIMEOUT, "reload", control.reload()).await?;
-        if server.may_call_back() {
-            control.callback(CallbackEvent::OnReload, server.role());
-        }
-        server.refresh_pending_restart(AFTER_RELOAD);
-    } else {
-        info!("No PostgreSQL configuration items changed, nothing to reload.");
-        server.refresh_pending_restart(Duration::ZERO);
-    }
-    Ok(())
-}
-
 /// Tracks whether pg_rewind can be executed while `use_pg_rewind` is set. No decision depends on it until the result is
 /// known, because a data directory may be removed if pg_rewind is unusable.
 async fn follow_rewind(server: &Rc<Server>, reloaded: &Notify) {
     loop {
         let next = if server.settings().global.use_pg_rewind {
-            match timeout(RELOAD_TIMEOUT, server.control.pg_rewind_works()).await {
+            match timeout(commands::RELOAD_TIMEOUT, server.control.pg_rewind_works()).await {
                 Ok(Some(works)) => {
                     server.set_pg_rewind_works(works);
                     (!works).then_some(INSTALLATION_LOOK)
                 }
                 _ => {
                     warn!("pg_rewind --help did not complete: check its disk and the machine's free memory");
-                    Some(RELOAD_TIMEOUT)
+                    Some(commands::RELOAD_TIMEOUT)
                 }
             }
         } else {

@@ -9,6 +9,7 @@ use crate::cluster::operation::{OPERATION_KINDS, UpgradeStep, abridged, token_di
 use crate::cluster::{Member, Operation};
 use crate::config::loose::{parse_bool, parse_int};
 use crate::dcs::DcsError;
+use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::ha::operation::{self, Action, Situation, Wish};
 use actix_web::web::Payload;
 use futures_util::future::join_all;
@@ -93,11 +94,14 @@ pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
 async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
     let wish = wish(body).map_err(|reason| refusal(400, reason))?;
     let (cluster, settings) = (info::load(call).await?, &call.snapshot.settings);
+    let mut parameters = settings.postgresql.parameters.iter();
+    let standby_names = parameters.find(|(name, _)| name.eq_ignore_ascii_case("synchronous_standby_names"));
     let situation = Situation {
         cluster: &cluster,
         global: &settings.global,
         major: call.snapshot.server.facts.data_dir.major(),
         is_citus: settings.citus.is_some(),
+        standby_names: standby_names.map_or("", |(_, value)| value),
         now: call.app.gateway.clock().wall(),
     };
     let address = call.address_text();
@@ -116,6 +120,9 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         of_switch.iter().flat_map(|wish| &wish.other.servers).map(|it| (it.api_url.as_str(), it.api_url.as_str()));
     let answers = join_all(others.chain(remote).map(|(name, url)| can_take_part(call, name, url, wish.kind()))).await;
     answers.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
+    if matches!(wish, Wish::Rotate(_)) {
+        all_voters_respond(call).await.map_err(|reason| refusal(412, reason))?;
+    }
     if let Some(wish) = of_switch {
         let lost_slots = switch::check(call, &cluster, wish).await?;
         if wish.check_only {
@@ -125,6 +132,19 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
     match write(call, &operation).await? {
         Some(reply) => Ok(reply),
         None => Err(refusal(409, "another operation has just begun; see patronictl operation")),
+    }
+}
+
+/// A witness has no member key, and a rotation that waits for it blocks `patroni join`.
+async fn all_voters_respond(call: &Call<'_>) -> Result<(), String> {
+    let store = Some(&call.snapshot.settings.store).filter(|store| store.name() == "raft");
+    let Some(store) = store else { return Ok(()) };
+    let nodes = Nodes::new(&RaftSettings::of(store), call.app.gateway.clock()).map_err(|error| error.to_string())?;
+    match nodes.quorum(MEMBER_TIMEOUT).await.unwrap_or_default().down.first() {
+        Some((address, reason)) => Err(format!(
+            "the voter {address} cannot take part ({reason}); start it, or remove it with patronictl member remove"
+        )),
+        None => Ok(()),
     }
 }
 

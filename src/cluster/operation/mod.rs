@@ -1,12 +1,14 @@
 //! The `operation` key: work that spans several members, such as a rolling restart. There is at most one, and it is
 //! changed by compare-and-swap only. The last one stays in the key until the next one begins. Patroni ignores the key.
 
+mod generation;
 mod members;
 mod restart;
 mod switch;
 mod task;
 mod upgrade;
 
+pub use generation::EarlierUpgrade;
 pub use members::{Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
 pub use switch::{OtherCluster, RemoteServer, Side, StopPoint, Switch, SwitchStep};
@@ -32,6 +34,9 @@ pub struct Operation {
     /// Why it has failed, or why a step has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Passed on from record to record, for members that were away.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_upgrades: Vec<EarlierUpgrade>,
     #[serde(flatten)]
     pub kind: OperationKind,
 }
@@ -75,6 +80,7 @@ impl Operation {
             started_at: Wall::UNIX_EPOCH,
             state: OperationState::Failed,
             error: Some("the operation key in the DCS is invalid".to_owned()),
+            earlier_upgrades: Vec::new(),
             kind: OperationKind::Unknown,
         };
         let parsed = serde_json::from_slice(value).ok().or_else(of_newer_agent).unwrap_or_else(invalid);
@@ -123,6 +129,12 @@ impl Operation {
             OperationKind::Switch(switch) => Some(switch),
             _ => None,
         }
+    }
+
+    /// The upgrades up to this operation that have stopped the primary, oldest first.
+    pub fn upgrades(&self) -> impl Iterator<Item = EarlierUpgrade> {
+        let own = self.upgrade().and_then(|upgrade| EarlierUpgrade::of(&self.id, upgrade));
+        self.earlier_upgrades.iter().cloned().chain(own)
     }
 
     /// Whether the primary is stopped on purpose, so that clients should wait for it.

@@ -11,6 +11,9 @@ pub struct RollingRestart {
     /// Seconds that a member may take to start and to stream again.
     pub timeout: u64,
     pub turns: Vec<Turn>,
+    /// The leader still has to order the turns by the settings that it must restart for.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_plan: bool,
     /// The number of completed turns.
     pub done: usize,
     /// The server that the current turn replaces. Set when the turn begins.

@@ -27,7 +27,7 @@ pub enum UpgradeWork {
     Park { checkpoint: Lsn },
     /// Fetch the parcel from the leader's REST API, link the old data files, and put the new files in place.
     Relink { api_url: String, new: NewCluster },
-    /// Put the old files back in place.
+    /// Put the old files of a standby back in place, without their replication slots.
     Unpark,
     /// `Unpark`, then `CleanUp`.
     Revert,

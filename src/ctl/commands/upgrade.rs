@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, Operation};
 use crate::ctl::context::Context;
 use crate::ctl::{CtlError, operation_args};
 use crate::diagnosis::units::bytes;
+use crate::ha::permanent_slots;
 use hyper::Method;
 use serde_json::json;
 
@@ -123,11 +124,16 @@ async fn rollback(context: &mut Context<'_>, name: &str, force: bool) -> Result<
 /// What a rollback loses. `None` if none is possible.
 fn loss(cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
     let (kept, new, to) = (upgrade.kept.as_ref()?, upgrade.new.as_ref()?, upgrade.to);
+    let slots = cluster.config.as_ref().map(|config| permanent_slots::logical(&config.data)).unwrap_or_default();
+    let names: Vec<String> = slots.iter().map(|(name, definition)| format!("{name} {definition}")).collect();
+    let permanent = if names.is_empty() { String::new() } else { format!(", also from `slots`: {}", names.join(", ")) };
     let since = upgrade.stopped_at?.strftime("%Y-%m-%d %H:%M:%S UTC");
     Some(format!(
         "{kept} has the data as of {since}, when the old primary stopped.\n\
          A rollback LOSES EVERY TRANSACTION COMMITTED SINCE THEN: all WAL of PostgreSQL {to} after {}, {} so far.\n\
-         Unlogged tables will be empty. All other members are then copied from {kept}, which removes their data.",
+         Unlogged tables will be empty. All other members are then copied from {kept}, which removes their data.\n\
+         All logical slots are removed{permanent}. Their subscribers stop with an error, and must be set up again.\n\
+         If the WAL archive has a path for each version, empty that of {to} before another upgrade.",
         new.checkpoint,
         bytes(cluster.last_lsn().ahead_of(new.checkpoint)),
     ))

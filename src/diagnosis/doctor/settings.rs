@@ -68,6 +68,10 @@ fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mu
         let advice = "Correct it with `patronictl edit-config`, or in the member's file.";
         out.add(Grade::Warning, "parameters", name, complaint.clone(), advice);
     }
+    let debian = member_report.checkup.as_ref().and_then(|checkup| checkup.server.debian_warning.as_deref());
+    if let Some((text, remedy)) = debian.and_then(|warning| warning.split_once("; before")) {
+        out.add(Grade::Critical, "packages", name, text, &format!("Before{remedy}."));
+    }
     let is = |setting: &str, value: &str| member_report.setting(setting) == Some(value);
     if report.global.use_pg_rewind && is("wal_log_hints", "off") && is("data_checksums", "off") {
         let text =

@@ -39,8 +39,14 @@ fn me(name: &str) -> Me {
 }
 
 fn request(cluster: &Cluster, member: &str) -> Result<Operation, String> {
-    let situation =
-        Situation { cluster, global: &global(cluster), major: None, is_citus: false, now: Wall::UNIX_EPOCH };
+    let situation = Situation {
+        cluster,
+        global: &global(cluster),
+        major: None,
+        is_citus: false,
+        standby_names: "",
+        now: Wall::UNIX_EPOCH,
+    };
     begin(&situation, &Wish::Remove { member: member.to_owned() }, "1".to_owned(), String::new())
 }
 

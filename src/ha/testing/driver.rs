@@ -167,6 +167,10 @@ impl World {
                 found
                     .map_or_else(|| Outcome::Unreachable("no".to_owned()), |(_, removed)| Outcome::WalRemoved(*removed))
             }
+            Command::QueryPendingRestart => Outcome::PendingRestart(view.server.pending_restart.clone()),
+            Command::ReadSavedUpgrade => {
+                self.other_record.clone().map_or(Outcome::Conflict, |it| Outcome::Operation(it.into()))
+            }
             Command::QueryArchiving => Outcome::Archiving(self.archives),
             Command::SyncSlots(_) => Outcome::Slots(SlotReport {
                 slots: self.slots.clone(),

@@ -103,6 +103,7 @@ fn server() -> ServerReport {
             newest_timeline: Some(Timeline(1)),
             start_failure: None,
             recovery_target: None,
+            upgrade_files: None,
             unfinished: None,
         },
         readiness: Readiness::Accepting,

@@ -34,6 +34,7 @@ fn record(side: Side, step: SwitchStep) -> Operation {
         started_at: view().wall,
         state: OperationState::Running,
         error: None,
+        earlier_upgrades: Vec::new(),
         kind: OperationKind::Switch(Box::new(switch)),
     }
 }

@@ -1,7 +1,7 @@
 //! The decisions of an upgrade that a kill at a random moment rarely reaches. `b` is the leader, and `c` is kept.
 
 use crate::cluster::operation::*;
-use crate::cluster::{ControlState, DataDir, PeerStatus, PgState, Revision};
+use crate::cluster::{ControlState, DataDir, Milestone, PeerStatus, PgState, Revision, SavedUpgrade, UpgradeFiles};
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
 use crate::ha::election::{Election, Occasion, elect};
@@ -40,6 +40,7 @@ fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
         started_at: view().wall,
         state: OperationState::Running,
         error: None,
+        earlier_upgrades: Vec::new(),
         kind: OperationKind::Upgrade(Box::new(upgrade)),
     };
     let view = view().change(|v| v.me.name = me.to_owned()).member("c", 1000).leader("b").down(ControlState::ShutDown);
@@ -178,4 +179,76 @@ fn a_rollback_stops_the_primary_only_when_the_old_files_are_in_place() {
     let kept = at(Rollback, "c", [Upgraded, Upgraded, MemberProgress::Restored]);
     assert_eq!(result(&kept, &world()), (None, None));
     assert_eq!(result(&unlocked_for(kept, 0), &world()), (Some(Follow), None));
+}
+
+fn record_of(view: &View) -> Operation {
+    view.cluster.as_ref().unwrap().operation.as_deref().unwrap().clone()
+}
+
+fn with_system_id(view: View, id: &str) -> View {
+    view.change(|v| v.server.facts.control.as_mut().unwrap().system_id = crate::types::SystemId::parse(id))
+}
+
+#[test]
+fn a_member_whose_disk_is_ahead_of_the_dcs_restores_the_record_and_changes_nothing() {
+    let progress = [Upgraded, Upgraded, Parked];
+    assert!(run(&at(Follow, "a", progress), &world()).asked.iter().any(|it| matches!(it, Command::SaveUpgrade(_))));
+    let upgraded = |view: View| {
+        let (id, target_system_id) = ("1".to_owned(), NEW_ID.to_owned());
+        let saved = SavedUpgrade { id, started_at: view.wall, milestone: Milestone::Started, target_system_id };
+        let files = UpgradeFiles { work: Some("1".to_owned()), saved: Some(saved) };
+        with_system_id(on_version(view, Some(18)), NEW_ID).change(|v| v.server.facts.upgrade_files = Some(files.into()))
+    };
+    let world = world().change(|w| w.other_record = Some(record_of(&at(Follow, "a", progress))));
+    let wiped = || at(Follow, "a", progress).cluster_with(|cluster| cluster.operation = None);
+    for view in [at(UpgradeStep::Check, "a", progress), at(Revert, "a", progress), unlocked_for(wiped(), 0)] {
+        let view = upgraded(view);
+        assert_eq!(result(&view, &world), (Some(Follow), None));
+        assert!(!run(&view, &world).all().any(|command| matches!(command, Command::RunTask(_))));
+    }
+    assert_eq!(result(&upgraded(wiped()), &world).0, None, "the leader may have been restored from a backup");
+}
+
+#[test]
+fn a_member_that_has_missed_an_upgrade_sets_its_data_aside_once_a_primary_runs() {
+    let upgraded = at(Wait, "d", [Upgraded, Upgraded, Parked]).cluster_with(|c| c.initialize = Some(NEW_ID.to_owned()));
+    let record = record_of(&upgraded);
+    let later = Operation {
+        id: "2".to_owned(),
+        earlier_upgrades: record.upgrades().collect(),
+        kind: OperationKind::Unknown,
+        ..record
+    };
+    for view in [upgraded.clone(), upgraded.cluster_with(|cluster| cluster.operation = Some(later.into()))] {
+        assert_eq!(result(&view, &world()).1, Some(JobKind::MoveDataAside));
+        assert_eq!(result(&unlocked_for(view.clone(), 0), &world()).1, None);
+        assert_ne!(result(&with_system_id(view, "7000000000000000003"), &world()).1, Some(JobKind::MoveDataAside));
+    }
+}
+
+#[test]
+fn the_kept_standby_must_run_before_the_primary_is_given_up() {
+    let done = world().change(|w| w.task = Some(TaskState::Done(Box::default())));
+    let kept = || at(Rollback, "c", [Upgraded, Upgraded, Parked]);
+    assert_eq!(result(&kept().empty(), &done), (Some(Follow), None));
+    assert_eq!(result(&kept(), &done), (None, Some(JobKind::Follow)));
+    for (replayed, step) in [(900, Rollback), (700, Follow)] {
+        assert_eq!(result(&kept().change(|v| v.server = view().server).replica(replayed), &done), (Some(step), None));
+    }
+}
+
+#[test]
+fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
+    let archiving = |step, seconds| {
+        let stop =
+            crate::ha::Job::Stop { mode: crate::cluster::StopMode::Fast, checkpoint: true, timeout: None, role: None };
+        let phase = crate::ha::JobPhase::ShutDown { checkpoint: Lsn(800), release: Lsn(800) };
+        at(step, "b", [Checked; 3]).job(stop, phase).change(|v| {
+            v.memory.operation.claim = Some(crate::ha::memory::ServerClaim::Exclusive);
+            v.memory.operation.step = Some(("1 archiving".to_owned(), v.now - secs(seconds)));
+        })
+    };
+    assert_eq!(result(&archiving(UpgradeStep::Stop, 59), &world()), (None, None));
+    assert_eq!(result(&archiving(UpgradeStep::Stop, 60), &world()), (Some(Revert), None));
+    assert_eq!(result(&archiving(Revert, 1), &world()), (None, Some(JobKind::Stop)));
 }

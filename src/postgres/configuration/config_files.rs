@@ -58,6 +58,23 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     Ok(changed)
 }
 
+/// Reloads, and waits until a session has read the files again. The caller sets the deadline.
+///
+/// # Errors
+/// The server cannot be signalled or queried.
+pub async fn confirm_reload(configuration: &Configuration) -> Result<(), PgError> {
+    let loaded_at = async || {
+        let rows = configuration.connection.query("SELECT pg_catalog.pg_conf_load_time()::text").await?;
+        Ok::<_, PgError>(rows.first().and_then(|row| row.text(0)).map(str::to_owned))
+    };
+    let before = loaded_at().await?;
+    postmaster::reload(&configuration.instance)?;
+    while loaded_at().await? == before {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
+
 /// Sets `synchronous_standby_names` for this and all later rewrites. Returns whether a file changed.
 ///
 /// # Errors

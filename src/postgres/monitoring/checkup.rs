@@ -7,8 +7,10 @@ use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::data_dir::controldata::ControlFile;
+use crate::postgres::debian;
 use crate::postgres::instance::Instance;
 use crate::postgres::slots::reconcile::Slots;
+use crate::types::PgVersion;
 use indexmap::IndexMap;
 use serde::Deserialize;
 use std::os::unix::fs::MetadataExt;
@@ -84,7 +86,10 @@ pub async fn look(
         _ => text.clone(),
     };
     let dropped_parameters = instance.dropped_parameters.borrow().iter().map(without_value).collect();
-    let mut found = ServerCheckup { dropped_parameters, ..ServerCheckup::default() };
+    let major = instance.major_version().map(PgVersion::number);
+    let registration = debian::registration(&instance.data_dir(), &instance.config_dir());
+    let debian_warning = registration.filter(|it| major.is_some_and(|major| major != it.major)).map(|it| it.warning());
+    let mut found = ServerCheckup { dropped_parameters, debian_warning, ..ServerCheckup::default() };
     let asked = tokio::time::timeout(SQL_TIMEOUT, ask(instance, &mut found)).await;
     let late = || SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
     if let Err(error) = asked.unwrap_or_else(|_| Err(late())) {

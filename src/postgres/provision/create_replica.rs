@@ -214,7 +214,14 @@ async fn custom_method(
     };
     let mut was_cancelled = false;
     match run.await {
-        Ok(finished) if finished.success() => return Ok(true),
+        Ok(finished) if finished.success() => match foreign_system_id(instance, place.upstream).await {
+            None => return Ok(true),
+            Some(id) => error!(
+                "Error creating replica using method {}: it has restored the system identifier {id}, which is not the \
+                 cluster's. After a major upgrade, take a new backup",
+                method.name
+            ),
+        },
         Ok(finished) => {
             error!("Error creating replica using method {}: {command} exited with code={}", method.name, finished.code)
         }
@@ -225,6 +232,17 @@ async fn custom_method(
         wipe(instance).await?;
     }
     if was_cancelled { Err(PgError::Cancelled) } else { Ok(false) }
+}
+
+/// The system identifier of the copy, if the source is known to have another one.
+async fn foreign_system_id(instance: &Instance, source: Option<&Upstream>) -> Option<u64> {
+    // It is the first field of the control file in every version.
+    let control = std::fs::read(instance.data_dir().join("global/pg_control")).ok()?;
+    let own = u64::from_ne_bytes(*control.first_chunk()?);
+    let mut conn = member_connection(instance, source?, &instance.replication_user());
+    conn.shift_remove("dbname");
+    let theirs = ReplicationSession::open(&conn).await.ok()?.identify_system().await.ok()?.system_id;
+    (theirs != own.to_string()).then_some(own)
 }
 
 /// `--key=value` for each key of the section and for `given`. With `no_params`, only for the user's own keys.

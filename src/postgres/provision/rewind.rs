@@ -169,7 +169,7 @@ async fn pg_rewind(
     let config_file = postgresql_conf(instance);
     let separate_config = config_file != instance.data_dir().join("postgresql.conf");
     // Before 15, pg_rewind looks for postgresql.conf only in the data directory.
-    let restores_itself =
+    let mut restores_itself =
         restore.is_in_files && (version.at_least(150_000) || (version.at_least(130_000) && !separate_config));
     let mut source = conn.clone();
     source.insert("target_session_attrs".to_owned(), "read-write".to_owned());
@@ -177,31 +177,34 @@ async fn pg_rewind(
     source.shift_remove("password");
     let dsn = conninfo::format(&source, version);
     info!("running pg_rewind from {dsn}");
-    let mut program = Program::of_server(instance, "pg_rewind").keep_output();
-    if restores_itself {
-        program = program.arg("--restore-target-wal");
-        if separate_config {
-            program = program.arg(format!("--config-file={}", config_file.display()));
+    let config_option = separate_config.then(|| format!("--config-file={}", config_file.display()));
+    let command = |restores_itself: bool| {
+        let mut program = Program::of_server(instance, "pg_rewind").keep_output();
+        if restores_itself {
+            program = program.arg("--restore-target-wal").args(config_option.clone());
         }
-    }
-    program = program
-        .arg("-D")
-        .arg(instance.data_dir())
-        .arg("--source-server")
-        .arg(format!("{dsn} {}", conninfo::KEEPALIVES));
-    let options = &instance.settings().postgresql.rewind_options;
-    program = program.arg("--progress").tell_progress(progress, Work::Rewind);
-    program = program.args(options.iter().map(|(name, value)| program::option(name, value.as_deref())));
-    let session = format!("{SESSION}{}", session_defaults::startup_options(version));
-    program = program.env("LANG", "C").env("LC_ALL", "C").env("PGOPTIONS", &session);
-    if let Some(file) = passfile {
-        program = program.env("PGPASSFILE", &file.to_string_lossy());
-    }
+        program = program
+            .arg("-D")
+            .arg(instance.data_dir())
+            .arg("--source-server")
+            .arg(format!("{dsn} {}", conninfo::KEEPALIVES));
+        let options = &instance.settings().postgresql.rewind_options;
+        program = program.arg("--progress").tell_progress(progress, Work::Rewind);
+        program = program.args(options.iter().map(|(name, value)| program::option(name, value.as_deref())));
+        let session = format!("{SESSION}{}", session_defaults::startup_options(version));
+        program = program.env("LANG", "C").env("LC_ALL", "C").env("PGOPTIONS", &session);
+        program.envs(passfile.as_ref().map(|file| ("PGPASSFILE".to_owned(), file.to_string_lossy().into_owned())))
+    };
     let mut fetched: Option<String> = None;
     loop {
-        let finished = run_marked(instance, program.clone(), cancel).await?;
+        let finished = run_marked(instance, command(restores_itself), cancel).await?;
         if finished.success() {
             return Ok(true);
+        }
+        if restores_itself && finished.stderr.contains("could not restore file") {
+            // Unlike the server, pg_rewind does not run the command in the data directory.
+            restores_itself = false;
+            continue;
         }
         let Some(command) = restore.command.as_deref().filter(|_| !restores_itself) else { return Ok(false) };
         let Some(segment) = missing(instance, &finished) else { return Ok(false) };

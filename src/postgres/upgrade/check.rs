@@ -10,7 +10,7 @@ use crate::cluster::operation::TaskReport;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::{conninfo, local};
 use crate::postgres::process::program::{Program, raised};
-use crate::postgres::{PgError, files};
+use crate::postgres::{PgError, debian, files};
 use crate::types::PgVersion;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,6 +34,11 @@ const LOST_SLOTS: &str = "SELECT pg_catalog.format('the logical slot %I will be 
 const PLUGINS: &str = "SELECT DISTINCT plugin FROM pg_catalog.pg_replication_slots WHERE NOT temporary";
 const SUBSCRIPTIONS: &str = "SELECT pg_catalog.format('the subscription %I will be disabled; enable it afterwards, and \
     refresh it if the old version is before 17', subname) FROM pg_catalog.pg_subscription";
+const NO_ORIGIN: &str = "SELECT pg_catalog.format('the subscription %I has no replication origin; drop it', subname) \
+    FROM pg_catalog.pg_subscription s WHERE 'pg_' || s.oid NOT IN (SELECT roname FROM pg_catalog.pg_replication_origin)";
+const BACKLOG: &str = "SELECT pg_catalog.format('%s WAL files are not archived yet. The stop of the primary waits for \
+    them, and the upgrade is reverted if that takes a minute; let the archiver catch up first', count(*)) \
+    FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready' HAVING count(*) > 2";
 const DELAY: &str = "SELECT 'recovery_min_apply_delay is set, so this standby will be copied again' \
     WHERE pg_catalog.pg_is_in_recovery() AND pg_catalog.current_setting('recovery_min_apply_delay') <> '0'";
 const ARCHIVING: &str = "SELECT name FROM pg_catalog.pg_settings WHERE setting NOT LIKE '%PG\\_VERSION%' AND \
@@ -51,6 +56,7 @@ pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Res
     examine_server(work, &session, is_leader, &mut report).await?;
     if is_leader && work.task.from >= 17 {
         facts.libraries.extend(column(&session, PLUGINS).await?);
+        report.obstacles.append(&mut facts.unready_tables);
     }
     drop(session);
     let on_disk = examine_disks(work, &facts);
@@ -76,6 +82,8 @@ async fn examine_server(
     report: &mut TaskReport,
 ) -> Result<(), PgError> {
     report.warnings.extend(column(session, DELAY).await?);
+    let registration = debian::registration(&work.instance.data_dir(), &work.instance.config_dir());
+    report.warnings.extend(registration.filter(|it| it.major != work.task.to).map(|it| it.warning()));
     let settings = work.instance.settings();
     let archiving = column(session, ARCHIVING).await?;
     if settings.postgresql.post_upgrade.is_none() && !archiving.is_empty() {
@@ -89,10 +97,12 @@ async fn examine_server(
         return Ok(());
     }
     let keeps_slots = work.task.from >= 17;
-    for sql in [PREPARED, CLOSED_DATABASES].into_iter().chain(keeps_slots.then_some(UNREAD_SLOTS)) {
+    for sql in
+        [PREPARED, CLOSED_DATABASES].into_iter().chain([UNREAD_SLOTS, NO_ORIGIN].into_iter().filter(|_| keeps_slots))
+    {
         report.obstacles.extend(column(session, sql).await?);
     }
-    for sql in [SUBSCRIPTIONS].into_iter().chain((!keeps_slots).then_some(LOST_SLOTS)) {
+    for sql in [SUBSCRIPTIONS, BACKLOG].into_iter().chain((!keeps_slots).then_some(LOST_SLOTS)) {
         report.warnings.extend(column(session, sql).await?);
     }
     if settings.restapi.certfile.is_none() {

@@ -25,6 +25,11 @@ const EXTENSIONS: &str = "SELECT extname FROM pg_catalog.pg_extension";
 const COLLATIONS: &str = "SELECT DISTINCT c.collname || ' ' || c.collversion FROM pg_catalog.pg_collation c \
     JOIN pg_catalog.pg_depend d ON d.refobjid = c.oid AND d.refclassid = 'pg_catalog.pg_collation'::regclass \
     WHERE c.collversion IS NOT NULL AND c.oid < 16384 AND d.deptype = 'n'";
+/// From 17 on, `pg_upgrade` keeps the state of subscriptions, and refuses any table that is being copied.
+const UNREADY_TABLES: &str = "SELECT pg_catalog.format('the subscription %I has not finished copying the table %s in \
+    database %I; wait for it, or drop the subscription', subname, srrelid::regclass, pg_catalog.current_database()) \
+    FROM pg_catalog.pg_subscription_rel JOIN pg_catalog.pg_subscription s ON s.oid = srsubid \
+    WHERE srsubstate NOT IN ('i', 'r')";
 /// The large objects are linked like user data.
 const CATALOG_SIZE: &str = "SELECT sum(pg_catalog.pg_total_relation_size(oid)) FROM pg_catalog.pg_class \
     WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'";
@@ -66,6 +71,8 @@ pub(super) struct Facts {
     /// Name and version.
     pub collations: BTreeSet<String>,
     pub catalog_size: u64,
+    /// A message for each subscribed table whose first copy has not finished.
+    pub unready_tables: Vec<String>,
 }
 
 impl Facts {
@@ -92,6 +99,7 @@ impl Facts {
             facts.libraries.extend(column(&session, LIBRARIES).await?);
             facts.extensions.extend(column(&session, EXTENSIONS).await?);
             facts.collations.extend(column(&session, COLLATIONS).await?);
+            facts.unready_tables.extend(column(&session, UNREADY_TABLES).await?);
             facts.catalog_size +=
                 column(&session, CATALOG_SIZE).await?.iter().filter_map(|size| size.parse::<u64>().ok()).sum::<u64>();
         }

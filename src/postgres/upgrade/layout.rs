@@ -5,7 +5,7 @@
 //! has a work directory of its own. `PG_VERSION` is moved out first and in last: no server starts on a mixture.
 
 use crate::cluster::operation::UpgradeTask;
-use crate::postgres::data_dir::directory::{LOST_AND_FOUND, UPGRADE_DIRECTORY as OUTER};
+use crate::postgres::data_dir::directory::UPGRADE_DIRECTORY as OUTER;
 use crate::postgres::files;
 use std::fs::{self, File};
 use std::io;
@@ -34,15 +34,48 @@ pub(super) fn work_directory(data_dir: &Path) -> PathBuf {
     data_dir.join(OUTER).join(INNER)
 }
 
-/// Whether an entry of a data directory belongs to one major version. `pg_stat_tmp` may be a mount point.
+/// The entries of a data directory that belong to one major version. `pg_stat_tmp` may be a mount point, so it stays.
+const OF_VERSION: [&str; 18] = [
+    VERSION,
+    "base",
+    "global",
+    "patroni.timeline",
+    "pg_commit_ts",
+    "pg_dynshmem",
+    "pg_logical",
+    "pg_multixact",
+    "pg_notify",
+    "pg_replslot",
+    "pg_serial",
+    "pg_snapshots",
+    "pg_stat",
+    "pg_subtrans",
+    "pg_tblspc",
+    "pg_twophase",
+    "pg_xact",
+    "postmaster.opts",
+];
+
 pub(super) fn is_of_version(name: &str) -> bool {
-    let is_directory =
-        name.starts_with("pg_") && !name.contains('.') && !["pg_wal", "pg_log", "pg_stat_tmp"].contains(&name);
-    is_directory || ["base", "global", VERSION, "postmaster.opts", "patroni.timeline"].contains(&name)
+    OF_VERSION.contains(&name)
 }
 
+/// The same inside the work directory, where a later version may have created further directories.
+pub(super) fn is_of_any_version(name: &str) -> bool {
+    let is_directory =
+        name.starts_with("pg_") && !name.contains('.') && !["pg_wal", "pg_log", "pg_stat_tmp"].contains(&name);
+    is_directory || is_of_version(name)
+}
+
+/// Whether PostgreSQL or the agent has created this entry of `pg_wal`.
 fn is_wal(name: &str) -> bool {
-    name != OUTER && name != LOST_AND_FOUND
+    let (stem, suffix) = name.split_at(name.find('.').unwrap_or(name.len()));
+    let is_number = |length: usize| stem.len() == length && stem.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_segment = is_number(24) && (["", ".partial"].contains(&suffix) || suffix.ends_with(".backup"));
+    is_segment
+        || is_number(8) && suffix == ".history"
+        || ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY", "xlogtemp"].contains(&stem)
+        || name == "patroni.restore"
 }
 
 impl Layout {
@@ -148,7 +181,7 @@ impl Layout {
 
     fn move_in(&self, source: &Path, wal: &Path) -> io::Result<()> {
         move_entries(wal, &self.wal(), is_wal)?;
-        move_entries(source, &self.data, |name| name != VERSION && is_of_version(name))?;
+        move_entries(source, &self.data, |name| name != VERSION && is_of_any_version(name))?;
         move_entries(source, &self.data, |name| name == VERSION)
     }
 
@@ -175,8 +208,31 @@ impl Layout {
         // A server that pg_upgrade ran may have been killed.
         remove(&old.join("postmaster.pid"))?;
         self.rename_old_tablespaces(HIDDEN, "")?;
+        self.return_foreign_entries()?;
         self.move_in(&old, &self.old_wal())?;
         remove(&old)
+    }
+
+    /// Earlier agents moved the operator's own entries aside too. One whose name is in use again gets a suffix.
+    fn return_foreign_entries(&self) -> io::Result<()> {
+        let of_data = entries(&self.old())?.into_iter().map(|entry| (entry, self.data.clone(), false));
+        for (entry, target, is_in_wal) in
+            of_data.chain(entries(&self.old_wal())?.into_iter().map(|it| (it, self.wal(), true)))
+        {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_foreign = if is_in_wal { !is_wal(&name) } else { is_of_any_version(&name) && !is_of_version(&name) };
+            if is_foreign {
+                let is_taken = target.join(&name).symlink_metadata().is_ok();
+                fs::rename(entry.path(), target.join(if is_taken { name + ".before-upgrade" } else { name }))?;
+                sync(&target)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn remove_old_slots(&self) -> io::Result<()> {
+        let slots = self.old().join("pg_replslot");
+        entries(&slots)?.iter().try_for_each(|slot| remove(&slot.path()).and_then(|()| sync(&slots)))
     }
 
     /// Removes both work directories, and the tablespace directories of the version that is not in place.
@@ -188,6 +244,7 @@ impl Layout {
                 remove_tablespaces(&directory, major)?;
             }
         }
+        self.return_foreign_entries()?;
         remove(&self.wal().join(OUTER))?;
         remove(&self.data.join(OUTER))
     }
@@ -205,11 +262,13 @@ pub(super) fn tablespace_prefix(major: u32) -> String {
     format!("PG_{major}_")
 }
 
-/// The entries with this prefix in the tablespaces of a data directory.
+/// The entries with this prefix and a catalog version in the tablespaces of a data directory.
 fn tablespace_directories(data_dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for tablespace in entries(&data_dir.join("pg_tblspc"))? {
-        let has_prefix = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(prefix);
+        let is_number = |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit());
+        let has_prefix =
+            |entry: &fs::DirEntry| entry.file_name().to_string_lossy().strip_prefix(prefix).is_some_and(is_number);
         found.extend(entries(&tablespace.path())?.into_iter().filter(has_prefix).map(|entry| entry.path()));
     }
     Ok(found)

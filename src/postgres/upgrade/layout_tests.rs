@@ -116,3 +116,24 @@ fn the_files_of_an_earlier_upgrade_are_never_put_back() {
     let rest = ["data/pg_hba.conf=hba", "space/PG_18_2/5/16390=more rows", "wal/0000000100000000000000AC=new"];
     assert_eq!(contents(root.path()), [&new[..], &rest[..]].concat());
 }
+
+#[test]
+fn the_operator_s_own_files_are_never_removed() {
+    let own = ["data/pg_backup/a.sql", "data/pg_logs/audit.log", "space/PG_17_backup/b.sql", "wal/notes.txt"];
+    for was_moved_by_earlier_agent in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let layout = old_cluster(root.path());
+        own.iter().for_each(|path| put(&root.path().join(path), "kept"));
+        layout.park().unwrap();
+        if was_moved_by_earlier_agent {
+            move_entries(&layout.data, &layout.old(), is_of_any_version).unwrap();
+            move_entries(&layout.wal(), &layout.old_wal(), |name| name != OUTER).unwrap();
+            put(&layout.data.join("pg_logs/new.log"), "new");
+        }
+        link_new_cluster(&layout);
+        layout.install().and_then(|()| layout.clean_up()).unwrap();
+        let kept: Vec<String> = contents(root.path()).into_iter().filter(|it| it.ends_with("=kept")).collect();
+        let paths: Vec<String> = kept.iter().map(|it| it.replace(".before-upgrade", "").replace("=kept", "")).collect();
+        assert_eq!(paths, own);
+    }
+}

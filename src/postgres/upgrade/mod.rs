@@ -5,6 +5,7 @@ mod facts;
 mod finalize;
 mod layout;
 mod parcel;
+pub(super) mod saved;
 mod tools;
 mod transfer;
 
@@ -16,7 +17,7 @@ use super::{Cancel, PgError, files};
 use crate::cluster::ControlState;
 use crate::cluster::operation::{NewCluster, TaskReport, UpgradeTask, UpgradeWork};
 use crate::net::HttpOptions;
-use crate::types::Lsn;
+use crate::types::{Lsn, PgVersion};
 use layout::Layout;
 use tools::Tools;
 use tracing::{error, info};
@@ -46,7 +47,7 @@ pub(super) async fn run(
         }
         UpgradeWork::Park { checkpoint } => park(&work, *checkpoint).await.map(done),
         UpgradeWork::Relink { api_url, new } => relink(&work, http, api_url, new).await.map(done),
-        UpgradeWork::Unpark => unpark(&work).await.map(done),
+        UpgradeWork::Unpark => unpark_standby(&work).await.map(done),
         UpgradeWork::Revert => async {
             unpark(&work).await?;
             clean_up(&work).await
@@ -146,7 +147,33 @@ async fn unpark(work: &Work<'_>) -> Result<(), PgError> {
         return Ok(());
     }
     work.refuse_while_running().await?;
+    if has_run_new_version(work).await? {
+        let (from, to) = (work.task.from, work.task.to);
+        return Err(PgError::Program(format!(
+            "PostgreSQL {to} has run on this member and has changed the data files, so the files of {from} are not \
+             put back. The DCS was probably restored: stop all agents, run patronictl remove, and start them again"
+        )));
+    }
     work.on_disk("put the old files back", Layout::unpark).await
+}
+
+/// Whatever the record says, the first start changes the control file that `pg_upgrade` wrote.
+async fn has_run_new_version(work: &Work<'_>) -> Result<bool, PgError> {
+    if work.instance.major_version().map(PgVersion::number) != Some(work.task.to) {
+        return Ok(false);
+    }
+    let control = Tools::of(work, work.task.to).await?.control_data(&work.layout.data).await?;
+    let result = work.layout.read("result").ok().and_then(|text| serde_json::from_str::<NewCluster>(&text).ok());
+    let has_checkpointed = result.is_some_and(|new| new.checkpoint != control.checkpoint_lsn);
+    Ok(control.state != ControlState::ShutDown || control.timeline.0 > 1 || has_checkpointed)
+}
+
+/// A subscriber that has read the new version's WAL would continue on an old slot, and skip commits without an error.
+async fn unpark_standby(work: &Work<'_>) -> Result<(), PgError> {
+    if work.layout.has_moved_files() {
+        work.on_disk("remove the old replication slots", Layout::remove_old_slots).await?;
+    }
+    unpark(work).await
 }
 
 async fn clean_up(work: &Work<'_>) -> Result<(), PgError> {

@@ -1,7 +1,7 @@
 //! The parcel: what a standby needs to become a copy of the upgraded primary. It is a tar archive of the new data
 //! directory in which each data file is a hard link entry that names the file's path in the old data directory.
 
-use super::layout::{Layout, is_of_version, tablespace_prefix};
+use super::layout::{Layout, is_of_any_version, tablespace_prefix};
 use crate::postgres::files;
 use crate::types::digest::hex;
 use openssl::sha::Sha256;
@@ -58,7 +58,7 @@ fn is_allowed(path: &Path, major: u32) -> bool {
         // The primary's logical slots and its last command line are not the standby's.
         Some(["pg_replslot", _, ..] | ["postmaster.opts"]) => false,
         Some(["pg_wal", segment]) => segment.bytes().all(|byte| byte.is_ascii_hexdigit()),
-        Some([first, ..]) => is_of_version(first),
+        Some([first, ..]) => is_of_any_version(first),
         _ => false,
     }
 }

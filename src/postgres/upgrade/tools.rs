@@ -221,7 +221,11 @@ pub(super) async fn end_leftovers(work: &Path) -> Result<(), PgError> {
             name.starts_with("pg_") || ["postgres", "psql", "initdb", "vacuumdb"].contains(&name.as_str())
         };
         let is_here = std::fs::read_link(format!("/proc/{}/cwd", process.pid)).is_ok_and(|cwd| cwd.starts_with(&work));
-        !process.ended && is_here && sys::executable_name(process.pid).is_some_and(is_tool)
+        // In another container, the same path is another directory.
+        !process.ended
+            && is_here
+            && sys::sees_same_directory(process.pid, &work)
+            && sys::executable_name(process.pid).is_some_and(is_tool)
     };
     for round in 0..ALL_ROUNDS {
         let left: Vec<ProcessStat> = sys::process_stats().into_iter().filter(is_left).collect();

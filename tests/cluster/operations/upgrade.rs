@@ -212,3 +212,32 @@ fn obstacles_are_reported_and_failures_return_to_the_old_version() {
         ("3".to_owned(), &json!("done"))
     );
 }
+
+#[apply(system_test)]
+#[needs(TwoMajors, Etcd)]
+fn a_restored_dcs_is_corrected_and_a_member_that_was_away_is_copied() {
+    let (mut cluster, mut versions) = Versions::install("generation");
+    versions.fill(&mut cluster, 3, |_, _| json!({}));
+    assert_eq!(cluster.nodes[2].stop(), 0);
+    cluster.wait("the member key to go", 40, || cluster.value("members/postgres-2").is_none());
+    let old_system_id = cluster.key("initialize").unwrap();
+    let (code, text) = cluster.ctl(&["upgrade", "--to", &versions.to, "--force"]);
+    assert_eq!(code, 0, "{text}\n{}", cluster.logs());
+    cluster.nodes[0].sql("INSERT INTO acknowledged VALUES (1)").unwrap();
+
+    let mut stale = record(&cluster);
+    (stale["step"], stale["new"], stale["stopped_at"]) = (json!("check"), json!(null), json!(null));
+    cluster.nodes[..2].iter().for_each(|node| node.agent.signal("STOP"));
+    for (key, value) in [("operation", stale.to_string()), ("initialize", old_system_id)] {
+        assert!(cluster.store.put(&format!("/service/{}/{key}", cluster.scope), &value));
+    }
+    cluster.nodes[..2].iter().for_each(|node| node.agent.signal("CONT"));
+    cluster.wait("the corrected record", 90, || record(&cluster)["step"] == "wait");
+
+    cluster.nodes[2].start();
+    wait_in_service(&cluster);
+    succeeds(&cluster, &["upgrade", "--finish", "--force"]);
+    versions.check_whole(&cluster, &versions.to);
+    assert!(cluster.nodes.iter().all(|node| node.sql("SELECT id FROM acknowledged").as_deref() == Ok("1")));
+    assert!(cluster.nodes[2].data_dir.with_added_extension("failed").join("PG_VERSION").exists());
+}

@@ -111,6 +111,7 @@ impl Server {
             newest_timeline: None,
             start_failure: None,
             recovery_target: None,
+            upgrade_files: None,
             unfinished: None,
         };
         let report = ServerReport {

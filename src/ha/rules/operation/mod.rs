@@ -1,15 +1,19 @@
 //! This member's part of the stored operation. Each kind is a state machine over the record, the cluster and the local
 //! server. It changes the record by compare-and-swap, and each of its steps can be repeated.
 
+mod generation;
 mod restart;
+mod slow_stop;
 mod switch;
 mod upgrade;
 
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, abridged};
+use crate::config::{patch, permanent_slots_key};
 use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::memory::OperationMemory;
 use crate::ha::{Command, Outcome};
+use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,12 +23,16 @@ const POLL: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+    slow_stop::supervise(cycle)?;
     // The later stages supervise these, and renew the lock meanwhile.
     if cycle.job.is_some() || cycle.memory.demotion.is_some() || cycle.memory.bootstrapping {
         return Ok(None);
     }
-    let operation = cycle.cluster.operation.clone().filter(|operation| operation.concerns(cycle.me()));
     cycle.memory.operation.claim = None;
+    if let Some(rule) = generation::reconcile(cycle)? {
+        return Ok(Some(rule));
+    }
+    let operation = cycle.cluster.operation.clone().filter(|operation| operation.concerns(cycle.me()));
     if cycle.facts.paused || operation.is_none() {
         cycle.memory.operation = OperationMemory::default();
     }
@@ -65,4 +73,29 @@ fn write(cycle: &mut Cycle<'_>, next: Operation) -> Result<bool, Stop> {
         }
     }
     Ok(false)
+}
+
+/// Compare-and-swaps the dynamic configuration, and returns whether that succeeded. The settings of this cycle are out
+/// of date afterwards.
+fn write_config(cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Map<String, Value>)) -> Result<bool, Stop> {
+    let Some(config) = cycle.cluster.config.clone() else { return Ok(false) };
+    let mut data = (*config.data).clone();
+    change(&mut data);
+    let outcome = cycle.ask(Command::WriteConfig { data, expect: Some(config.revision) })?;
+    if !matches!(outcome, Outcome::Ok | Outcome::Conflict) {
+        cycle.warn(format!("Could not write the dynamic configuration: {}", describe(&outcome)));
+    }
+    cycle.wake_within(if outcome.is_silence() { RETRY } else { Duration::ZERO });
+    Ok(outcome == Outcome::Ok)
+}
+
+/// Sets a permanent slot, or removes it if `value` is null.
+fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
+    let slot = Map::from_iter([(name.to_owned(), value)]);
+    let key = permanent_slots_key(config);
+    match config.get_mut(key).and_then(Value::as_object_mut) {
+        Some(slots) => drop(patch(slots, &slot)),
+        None if slot.values().all(Value::is_null) => {}
+        None => drop(config.insert(key.to_owned(), slot.into())),
+    }
 }

@@ -3,13 +3,14 @@
 
 use super::{POLL, time_in, write};
 use crate::cluster::operation::{OperationKind, OperationState, RollingRestart, Turn};
-use crate::cluster::{Operation, PgState};
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::cluster::{Operation, PendingRestart, PgState};
+use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::ServerClaim;
-use crate::ha::operation::is_in_service;
+use crate::ha::operation::{is_in_service, turns};
 use crate::ha::request::RestartFilter;
 use crate::ha::rules::{candidates, restart};
-use crate::ha::{Command, Rule};
+use crate::ha::{Command, Outcome, Rule};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The checkpoint and the shutdown do not count against the operation's timeout, but against this one.
@@ -21,14 +22,21 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
         write(cycle, Operation { state: OperationState::Failed, error: Some(error), ..operation.clone() })?;
         return Ok(None);
     }
+    // An earlier agent does not wait for the plan.
+    if state.awaits_plan && state.done == 0 && state.postmaster.is_none() {
+        return plan(cycle, operation, state).map(|()| None);
+    }
     if turn.member != cycle.me() {
         return Ok(None);
     }
     cycle.wake_within(POLL);
     let next = match state.postmaster {
         None if !may_begin(cycle, state) => return Ok(None),
-        None if state.pending_only && cycle.view.server.pending_restart.is_empty() => next_turn(cycle, state, turn),
-        None => RollingRestart { postmaster: cycle.view.server.facts.postmaster, ..state.clone() },
+        None => match if state.pending_only { pending(cycle)?.map(|it| !it.is_empty()) } else { Some(true) } {
+            Some(true) => RollingRestart { postmaster: cycle.view.server.facts.postmaster, ..state.clone() },
+            Some(false) => next_turn(cycle, state, turn),
+            None => return Ok(None),
+        },
         before if before == cycle.view.server.facts.postmaster => return restart(cycle, state, turn),
         Some(_) if is_back(cycle) => next_turn(cycle, state, turn),
         Some(_) => return Ok(None),
@@ -36,6 +44,30 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
     let state = if next.turn().is_some() { OperationState::Running } else { OperationState::Done };
     write(cycle, Operation { state, kind: OperationKind::Restart(next), ..operation.clone() })?;
     Ok(None)
+}
+
+/// The settings that need a restart, with the configuration of this cycle. A member key can be older than a change.
+fn pending(cycle: &mut Cycle<'_>) -> Result<Option<PendingRestart>, Stop> {
+    Ok(if let Outcome::PendingRestart(pending) = cycle.ask(Command::QueryPendingRestart)? {
+        Some(pending)
+    } else {
+        None
+    })
+}
+
+/// The leader orders the turns by its own pending settings.
+fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Result<(), Stop> {
+    let cluster = Arc::clone(&cycle.cluster);
+    let Some(leader) = cluster.leader_member().filter(|_| cycle.facts.has_lock && is_back(cycle)) else {
+        return Ok(());
+    };
+    cycle.wake_within(POLL);
+    let Some(pending) = pending(cycle)? else { return Ok(()) };
+    let mut names: Vec<&str> = state.turns.iter().map(|turn| turn.member.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    let next = RollingRestart { turns: turns(&cluster, &names, leader, &pending), awaits_plan: false, ..state.clone() };
+    write(cycle, Operation { kind: OperationKind::Restart(next), ..operation.clone() }).map(drop)
 }
 
 /// Why the restart ends at this turn. Every member checks this, because the one whose turn it is may be gone.

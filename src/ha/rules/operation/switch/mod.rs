@@ -7,15 +7,13 @@
 mod source;
 mod target;
 
-use super::{POLL, RETRY, time_in};
+use super::{POLL, RETRY, set_slot, time_in, write_config};
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, OperationState, Side, Switch, SwitchStep};
-use crate::config::{patch, permanent_slots_key};
 use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::memory::{DemoteMode, ServerClaim};
 use crate::ha::rules::demote;
 use crate::ha::{Command, Outcome, Rule};
-use serde_json::{Map, Value};
 use std::time::Duration;
 
 /// How often a leader checks the other cluster while clients wait.
@@ -131,29 +129,4 @@ impl Other {
 /// For the steps after the primary has stopped.
 fn result_timeout(cycle: &Cycle<'_>) -> Duration {
     cycle.view.global.primary_start_timeout.max(cycle.view.global.usual_ttl())
-}
-
-/// Compare-and-swaps the dynamic configuration, and returns whether that succeeded. The settings of this cycle are out
-/// of date afterwards.
-fn write_config(cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Map<String, Value>)) -> Result<bool, Stop> {
-    let Some(config) = cycle.cluster.config.clone() else { return Ok(false) };
-    let mut data = (*config.data).clone();
-    change(&mut data);
-    let outcome = cycle.ask(Command::WriteConfig { data, expect: Some(config.revision) })?;
-    if !matches!(outcome, Outcome::Ok | Outcome::Conflict) {
-        cycle.warn(format!("Could not write the dynamic configuration: {}", describe(&outcome)));
-    }
-    cycle.wake_within(if outcome.is_silence() { RETRY } else { Duration::ZERO });
-    Ok(outcome == Outcome::Ok)
-}
-
-/// Sets a permanent slot, or removes it if `value` is null.
-fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
-    let slot = Map::from_iter([(name.to_owned(), value)]);
-    let key = permanent_slots_key(config);
-    match config.get_mut(key).and_then(Value::as_object_mut) {
-        Some(slots) => drop(patch(slots, &slot)),
-        None if slot.values().all(Value::is_null) => {}
-        None => drop(config.insert(key.to_owned(), slot.into())),
-    }
 }

@@ -40,6 +40,7 @@ fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let Some(result) = record.run(cycle, work)? else { return Ok(()) };
     let mut report = result.unwrap_or_else(|error| TaskReport { obstacles: vec![error], ..TaskReport::default() });
     report.warnings.extend(foreign_clients(cycle));
+    report.warnings.extend(second_attempt(record).filter(|_| record.is_leader(cycle)));
     if let Some(more) = report.obstacles.len().checked_sub(MAX_MESSAGES).filter(|more| *more > 0) {
         report.obstacles.truncate(MAX_MESSAGES);
         report.obstacles.push(format!("{more} more obstacles are shown when these are removed"));
@@ -54,6 +55,17 @@ fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
         }
     });
     written.map(drop)
+}
+
+/// The new version begins at timeline 1 again, so its WAL files get the names of those of the first attempt.
+fn second_attempt(record: Record<'_>) -> Option<String> {
+    let to = record.upgrade.to;
+    record.operation.earlier_upgrades.iter().any(|it| it.was_rolled_back && it.to == to).then(|| {
+        format!(
+            "an upgrade to {to} was rolled back. If the WAL archive has a path for each version, empty that of {to} \
+             first: otherwise archiving fails, and standbys restore the first attempt's WAL"
+        )
+    })
 }
 
 /// Replication clients that are not members.

@@ -2,13 +2,13 @@
 //! version, and is then left to the usual rules.
 
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
-use crate::cluster::operation::{Direction, MemberProgress, UpgradeStep, UpgradeWork};
+use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
 use crate::cluster::{Confirmed, DataDir, History, Status, StopMode, SyncState};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::rules::operation::{POLL, RETRY};
+use crate::ha::rules::operation::{POLL, RETRY, set_slot, write_config};
 use crate::ha::rules::{diverged, slots};
-use crate::ha::{Command, Job, Outcome, upstream};
+use crate::ha::{Command, Job, Outcome, permanent_slots, upstream};
 use crate::types::{Lsn, SystemId, Timeline};
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -20,6 +20,13 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         if cycle.facts.has_lock {
             cycle.release(None)?;
             return Ok(Some(held(cycle, record)));
+        }
+        if cycle.facts.running {
+            return stop_server(
+                cycle,
+                record,
+                Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None },
+            );
         }
         if let Some(checkpoint) =
             upgrade.checkpoint.filter(|_| record.own != MemberProgress::Parked || has_files(cycle))
@@ -39,6 +46,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         }
         return hold(cycle, record);
     }
+    if remove_logical_slots(cycle, record)? {
+        return hold(cycle, record);
+    }
     let is_primary = cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery);
     let receiver = cycle.view.status.as_ref().and_then(|status| status.receiver.as_ref());
     let expected = [MemberProgress::Upgraded, MemberProgress::Serving];
@@ -52,6 +62,35 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         _ => cycle.wake_within(if record.elapsed < super::FOLLOW_TIMEOUT { POLL } else { cycle.view.global.loop_wait }),
     }
     if waits && record.is_leader(cycle) && is_synchronous(cycle) { hold(cycle, record) } else { Ok(None) }
+}
+
+/// Adds a member that has joined since the upgrade began, so that it takes part in a rollback and may lead the rest.
+pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+    if record.upgrade.milestone().is_none() || !has_identity(cycle, record) || !has_target_data(cycle, record) {
+        return Ok(false);
+    }
+    let (me, progress) = (cycle.me().to_owned(), MemberProgress::Upgraded);
+    record.write(cycle, |next| drop(next.members.insert(me, Participant { progress, ..Participant::default() })))
+}
+
+/// After a rollback, the position of a subscriber is ahead of the WAL, so it would skip commits without an error. Without
+/// its slot it fails instead. Returns whether the promotion has to wait for this.
+fn remove_logical_slots(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+    let upgrade = record.upgrade;
+    let is_due = upgrade.direction == Direction::RolledBack && upgrade.step == UpgradeStep::Follow;
+    if !is_due || !cycle.facts.has_lock || cycle.facts.is_primary {
+        return Ok(false);
+    }
+    let slots = cycle.cluster.config.as_ref().map(|config| permanent_slots::logical(&config.data)).unwrap_or_default();
+    for (name, definition) in &slots {
+        cycle.warn(format!("Removing the permanent slot {name} ({definition}): its client is ahead of the rollback"));
+    }
+    if !slots.is_empty() {
+        write_config(cycle, |config| {
+            slots.iter().for_each(|(name, _)| set_slot(config, name, serde_json::Value::Null))
+        })?;
+    }
+    Ok(!slots.is_empty())
 }
 
 /// Whether the usual rules would start, or reject, a data directory that the operation has not dealt with yet.
@@ -77,8 +116,16 @@ fn has_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     cycle.cluster.initialize.as_deref() == record.upgrade.target_system_id()
 }
 
+fn has_target_data(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    cycle.facts.system_id.is_some_and(|own| Some(own.to_string().as_str()) == record.upgrade.target_system_id())
+}
+
+/// After the step `Follow`, only a restored DCS has the identifier of the other version.
 fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
-    record.upgrade.step == UpgradeStep::Follow && !has_identity(cycle, record)
+    let is_restored =
+        cycle.cluster.initialize.as_deref().is_some_and(|id| Some(id) == record.upgrade.replaced_system_id());
+    let is_due = record.upgrade.step == UpgradeStep::Follow || is_restored && has_target_data(cycle, record);
+    is_due && !has_identity(cycle, record)
 }
 
 /// Resets the keys that describe the other version's WAL. `initialize` comes last, because it releases the members.

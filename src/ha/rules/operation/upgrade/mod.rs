@@ -43,6 +43,9 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Up
     let elapsed = time_in(cycle, operation, &format!("{:?}", upgrade.step));
     let record = Record { operation, upgrade, own: own.unwrap_or_default(), elapsed };
     let suspends_failover = upgrade.step.has_no_primary() && upgrade.step != UpgradeStep::Stop;
+    if own.is_none() && !cycle.facts.paused && join::enrol(cycle, record)? {
+        return hold(cycle, record);
+    }
     if own.is_none() || cycle.facts.paused {
         let is_left_out = own.is_none() && cycle.facts.has_lock;
         let waits = suspends_failover && !is_left_out || own.is_some() && join::is_unsettled(cycle, record);

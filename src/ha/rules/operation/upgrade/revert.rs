@@ -3,10 +3,11 @@
 
 use super::{FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous, note, start_primary, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, UpgradeStep, UpgradeWork};
-use crate::cluster::{PgState, StopMode};
+use crate::cluster::{PgState, Role, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
-use crate::ha::rules::operation::RETRY;
+use crate::ha::memory::StartEvent;
+use crate::ha::rules::operation::{POLL, RETRY};
 use std::time::Duration;
 
 /// Includes the shutdown of the primary, or the expiry of its lease.
@@ -36,10 +37,15 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 
 /// Whether the server is a stopped primary that has not failed to start on the restored files.
 fn may_start(cycle: &Cycle<'_>) -> bool {
+    let is_primary = !cycle.view.server.facts.recovery_files && !cycle.in_standby_cluster();
+    !cycle.facts.running && is_primary && !has_failed_to_start(cycle)
+}
+
+/// Whether a start has failed during the current step.
+fn has_failed_to_start(cycle: &Cycle<'_>) -> bool {
     let server = &cycle.view.server;
     let is_recent = cycle.memory.operation.step.as_ref().is_some_and(|(_, since)| server.state_since > *since);
-    let has_failed = is_recent && matches!(server.state, PgState::StartFailed | PgState::Crashed);
-    !cycle.facts.running && !server.facts.recovery_files && !has_failed && !cycle.in_standby_cluster()
+    is_recent && matches!(server.state, PgState::StartFailed | PgState::Crashed)
 }
 
 fn awaits_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> bool {
@@ -54,7 +60,7 @@ fn awaits_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> bool {
     waits
 }
 
-/// The kept standby restores its files, the primary stops and releases the lock, and the kept standby takes it. Until
+/// The kept standby restores its files and starts, the primary stops and releases the lock, and the kept standby takes it. Until
 /// then nothing is lost, and a failure returns to the new version.
 pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let kept = record.upgrade.kept.as_deref().unwrap_or_default();
@@ -82,11 +88,38 @@ fn give_up(cycle: &mut Cycle<'_>, record: Record<'_>, reason: String) -> Result<
         .map(drop)
 }
 
+/// Reports that the primary may be stopped, once the old version runs here with all of its WAL.
+fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    let (upgrade, me) = (record.upgrade, cycle.me());
+    cycle.wake_within(POLL);
+    if cycle.facts.system_id.is_none_or(|own| own.to_string() != upgrade.old_system_id) {
+        return give_up(cycle, record, format!("{me} does not have the data of PostgreSQL {} any more", upgrade.from));
+    }
+    if has_failed_to_start(cycle) {
+        let reason = cycle.view.server.facts.start_failure.as_deref().unwrap_or("see the log of its agent");
+        return give_up(cycle, record, format!("PostgreSQL {} does not start on {me}: {reason}", upgrade.from));
+    }
+    match cycle.view.status.as_ref().filter(|status| !status.replays_own_wal) {
+        Some(status) if status.replay_lsn > upgrade.checkpoint => drop(record.report(cycle, MemberProgress::Restored)?),
+        Some(_) => give_up(cycle, record, format!("{me} lacks the last WAL of PostgreSQL {}", upgrade.from))?,
+        None if cycle.facts.running => {}
+        None => {
+            if cycle
+                .start("starting as a secondary", Job::Follow { upstream: None, role: Role::Replica, timeout: None })?
+                .is_ok()
+            {
+                cycle.memory.start_event = Some(StartEvent::Start);
+            }
+        }
+    }
+    Ok(())
+}
+
 fn take_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     if record.own != MemberProgress::Restored {
         match record.run(cycle, UpgradeWork::Unpark)? {
             None => {}
-            Some(Ok(_)) => drop(record.report(cycle, MemberProgress::Restored)?),
+            Some(Ok(_)) => start_old_version(cycle, record)?,
             Some(Err(error)) => give_up(cycle, record, error)?,
         }
         return hold(cycle, record);

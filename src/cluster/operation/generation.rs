@@ -1,0 +1,52 @@
+//! Which data is current after an upgrade or a rollback, according to the DCS and to a member's disk. Either can be
+//! older than the other: a member can have been away, and the DCS can have been restored.
+
+use super::upgrade::{Direction, Upgrade, UpgradeStep};
+use crate::cluster::upgrade_files::Milestone;
+use serde::{Deserialize, Serialize};
+
+impl Upgrade {
+    /// Derived from the step, so that it survives a write by an agent that does not know it.
+    #[must_use]
+    pub fn milestone(&self) -> Option<Milestone> {
+        use UpgradeStep::{Finalize, Finish, Follow, Rollback, Wait};
+        match (self.direction, self.step) {
+            (Direction::RolledBack, _) | (Direction::Forward, Finish) => Some(Milestone::Decided),
+            (Direction::Forward, Follow | Finalize | Wait | Rollback) => Some(Milestone::Started),
+            _ => None,
+        }
+    }
+
+    /// The system identifier of the version on which the cluster does not end.
+    #[must_use]
+    pub fn replaced_system_id(&self) -> Option<&str> {
+        match self.direction {
+            Direction::Forward => self.milestone().map(|_| self.old_system_id.as_str()),
+            _ => self.new.as_ref().map(|new| new.system_id.as_str()),
+        }
+    }
+}
+
+/// What a member that has missed the end of an upgrade needs to know about it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EarlierUpgrade {
+    pub id: String,
+    pub from: u32,
+    pub to: u32,
+    /// Data with this system identifier is out of date.
+    pub replaced_system_id: Option<String>,
+    pub was_rolled_back: bool,
+}
+
+impl EarlierUpgrade {
+    /// `None`: no member has moved its files.
+    pub(super) fn of(id: &str, upgrade: &Upgrade) -> Option<Self> {
+        upgrade.stopped_at.map(|_| Self {
+            id: id.to_owned(),
+            from: upgrade.from,
+            to: upgrade.to,
+            replaced_system_id: upgrade.replaced_system_id().map(str::to_owned),
+            was_rolled_back: upgrade.direction == Direction::RolledBack,
+        })
+    }
+}

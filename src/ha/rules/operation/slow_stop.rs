@@ -1,0 +1,50 @@
+//! Limits the time without a primary while its stop for an operation waits for the archiver.
+//!
+//! The operation cannot go on without that WAL in the archive, so it is reverted. The shutdown checkpoint is written by
+//! then, and the server archives the rest after its next start.
+
+use super::{RETRY, time_in, write};
+use crate::cluster::operation::{Direction, OperationKind, SwitchStep, UpgradeStep};
+use crate::cluster::{Operation, StopMode};
+use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::{Job, JobPhase, JobReport};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    let is_archiving = |job: &JobReport| matches!(job.phase, JobPhase::ShutDown { .. }) && Some(job.id) == cycle.job;
+    let is_own_stop = cycle.view.server.job.as_ref().is_some_and(is_archiving) && cycle.memory.operation.owns_server();
+    let Some(operation) = cycle.cluster.operation.clone().filter(|_| is_own_stop && !cycle.facts.paused) else {
+        return Ok(());
+    };
+    cycle.wake_within(RETRY);
+    let waited = time_in(cycle, &operation, "archiving");
+    match reverted(&operation) {
+        Some(next) if waited >= TIMEOUT => drop(write(cycle, next)?),
+        None if waited >= RETRY => {
+            cycle.warn("Not waiting for the archiver and the standbys any longer: stopping PostgreSQL immediately");
+            let job = Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout: None, role: None };
+            cycle.start("stop", job)?.ok();
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The record after a timeout. `None`: the operation does not need a complete stop any more.
+fn reverted(operation: &Operation) -> Option<Operation> {
+    let mut next = Some(operation.clone()).filter(Operation::is_running)?;
+    match &mut next.kind {
+        OperationKind::Upgrade(it) if it.step == UpgradeStep::Stop => {
+            (it.step, it.direction) = (UpgradeStep::Revert, Direction::Reverted);
+        }
+        OperationKind::Switch(it) if it.step == SwitchStep::Stop => it.step = SwitchStep::Revert,
+        _ => return None,
+    }
+    next.error = Some(format!(
+        "the stop of the primary has waited {} s for archive_command or a standby; let them catch up, and try again",
+        TIMEOUT.as_secs()
+    ));
+    Some(next)
+}
