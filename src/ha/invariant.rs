@@ -189,7 +189,7 @@ fn may_destroy(view: &View, job: &Job) -> bool {
             let allowed = global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
             empty || asked || allowed || is_left_behind_by_upgrade(view)
         }
-        Job::MoveDataAside => view.memory.bootstrapping || unfinished == Some(Unfinished::Started),
+        Job::MoveDataAside => view.memory.bootstrapping || unfinished == Some(Unfinished::Started) || is_replaced(view),
         Job::RemoveData => {
             view.memory.remove_data || rewind_failed(view) || unfinished == Some(Unfinished::NeverStarted)
         }
@@ -203,6 +203,16 @@ fn is_left_behind_by_upgrade(view: &View) -> bool {
     let Some(upgrade) = cluster.operation.as_ref().and_then(|operation| operation.upgrade()) else { return false };
     let has_target = view.server.facts.data_dir.major() == Some(upgrade.target());
     !has_target && cluster.initialize.is_some() && cluster.initialize.as_deref() == upgrade.target_system_id()
+}
+
+/// Whether a recorded upgrade or rollback has replaced this member's system identifier, and a primary runs.
+fn is_replaced(view: &View) -> bool {
+    let Ok(cluster) = &view.cluster else { return false };
+    let own = view.server.facts.control.as_ref().and_then(|control| control.system_id);
+    let Some(own) = own.filter(|own| cluster.system_id().is_some_and(|current| current != *own)) else { return false };
+    let mut upgrades = cluster.operation.iter().flat_map(|operation| operation.upgrades());
+    upgrades.any(|upgrade| upgrade.replaced_system_id == Some(own.to_string()))
+        && cluster.leader_member().is_some_and(|leader| leader.is_primary() && leader.is_running())
 }
 
 /// Whether the setting is on, and this cycle found the WAL removed and the leader ahead on the same history.
