@@ -90,9 +90,12 @@ impl Witness {
         }
         // The server can have been started manually while the agent was down.
         self.was_idle |= self.flushed.is_none() && open_stop(&view.me.name, notes.iter()).is_some();
+        // A server that was promoted manually did not lead, so its next term does not continue the last leader's WAL.
+        let is_stray = self.pending.is_some() && view.cluster.is_ok() && !has_lock(view);
         let stop = self.stop(view, finish);
+        let stray_has_stopped = is_stray && stop.is_some();
         let mut facts = vec![self.published(view, &finish.commands, notes, stop.as_ref()), stop, self.end_of_wal(view)];
-        let may_be_restored = self.term.is_none() && restore::is_possible(view, self.flushed);
+        let is_unmanaged = stray_has_stopped || self.term.is_none() && restore::is_possible(view, self.flushed);
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
         }
@@ -125,7 +128,7 @@ impl Witness {
         let mut new: Vec<Note> =
             facts.into_iter().flatten().map(|(at, fact)| Note { at, member: view.me.name.clone(), fact }).collect();
         new.extend(inquiry(view, notes, &new));
-        if may_be_restored {
+        if is_unmanaged {
             new.extend(restore::note(view, notes, &new));
         }
         new
