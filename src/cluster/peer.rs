@@ -1,7 +1,7 @@
 //! A member's response to a GET on its `api_url`.
 
 use super::{MemberTags, Role, TimelineStart};
-use crate::types::{Lsn, Timeline, Wall};
+use crate::types::{Lsn, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -55,6 +55,8 @@ pub struct PeerStatus {
     pub unfenced_primary: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system_id: Option<SystemId>,
 }
 
 impl PeerStatus {
@@ -82,6 +84,7 @@ impl PeerStatus {
             ballot: None,
             unfenced_primary: None,
             site: None,
+            system_id: None,
         }
     }
 
@@ -117,12 +120,14 @@ impl PeerStatus {
         let newest_timeline = timeline("newest_timeline");
         let tags = MemberTags(answer.get("tags").and_then(Value::as_object).cloned().unwrap_or_default());
         let role: Option<Role> = typed(&answer, "role");
+        let system_id = answer.get("database_system_identifier").and_then(Value::as_str).and_then(SystemId::parse);
         // Agents before 4.1 call it `xlog`, which may be empty.
         let Some(wal) = filled("wal").or_else(|| answer.get("xlog").and_then(Value::as_object)) else {
             return Some(Self {
                 answered: true,
                 newest_timeline,
                 role,
+                system_id,
                 tags,
                 at: Some(now),
                 ..Self::unreachable(name)
@@ -153,6 +158,7 @@ impl PeerStatus {
             ballot: typed(&answer, "ballot"),
             unfenced_primary: answer.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
             site: answer.get("site").and_then(Value::as_str).map(str::to_owned),
+            system_id,
         })
     }
 }

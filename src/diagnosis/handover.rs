@@ -28,6 +28,9 @@ pub fn check_site(cluster: &Cluster, request: Request<'_>) -> Result<(), String>
 /// # Errors
 /// The DCS alone shows that the request cannot be carried out.
 pub fn members_to_ask(cluster: &Cluster, request: Request<'_>) -> Result<Vec<(String, String)>, String> {
+    if Modes::of(cluster).paused && request.candidate.is_none() {
+        return Err("Switchover is possible only to a specific candidate in a paused state".to_owned());
+    }
     check_site(cluster, request)?;
     let mut members: IndexMap<String, String> = good_members(cluster, request)?.into_iter().collect();
     // The election explains why the members of that site cannot take over.

@@ -5,7 +5,7 @@ use crate::cluster::operation::{TaskState, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation,
     PeerStatus, PendingRestart, Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState,
-    TimelineState, Upstream,
+    TimelineStart, TimelineState, Upstream,
 };
 use crate::types::{Lsn, Mono, SystemId, Timeline};
 use indexmap::IndexMap;
@@ -131,6 +131,8 @@ pub enum Command {
     SaveUpgrade(Box<Operation>),
     /// [`Outcome::Operation`] with that record.
     ReadSavedUpgrade,
+    /// Read the identity of the local timeline from the data directory. [`Outcome::Identity`].
+    ReadIdentity,
     /// Clear `primary_conninfo` and end the WAL receiver. After [`Outcome::Ok`] the standby confirms no commit.
     Detach,
     /// Set which files `restore_command` may fetch, now and after later starts.
@@ -253,6 +255,7 @@ pub enum Outcome {
         history: Vec<(Timeline, Lsn)>,
     },
     SenderWal(SenderWal),
+    Identity(Option<TimelineStart>),
     PendingRestart(PendingRestart),
     /// Whether the server is reachable and not in recovery.
     Writable(bool),

@@ -279,6 +279,11 @@ pub trait PostgresControl {
         Err(PgError::Program("this kind of server cannot detach".to_owned()))
     }
 
+    /// The identity of the local timeline according to the data directory, if that is known.
+    async fn identity(&self) -> Option<crate::cluster::TimelineStart> {
+        None
+    }
+
     /// Which WAL another member's server can send.
     async fn sender_wal(&self, sender: &Upstream) -> Result<SenderWal, PgError> {
         Err(PgError::NoConnection(format!("{} cannot be queried for its WAL", sender.name)))

@@ -316,6 +316,10 @@ impl PostgresControl for Server {
         detach::end_receiver(&self.connection).await
     }
 
+    async fn identity(&self) -> Option<crate::cluster::TimelineStart> {
+        self.timeline_files.identity().await
+    }
+
     async fn sender_wal(&self, sender: &Upstream) -> Result<SenderWal, PgError> {
         replication::sender_wal(&self.instance, sender).await
     }

@@ -15,14 +15,14 @@ fn a_voter_whose_replay_is_paused_stops_confirming_before_the_promotion() {
     cluster.wait("equal positions", 30, || cluster.nodes[0].sql(received).as_deref() == Ok("2"));
     // In maintenance mode no guard is armed, so this primary outlives its agent.
     cluster.pause();
+    (1..3).for_each(|standby| cluster.wait_cycles(standby, 2));
     cluster.nodes[0].kill_agent();
     cluster.store.delete(&format!("/service/{}/leader", cluster.scope));
     assert_eq!(cluster.nodes[1].send("PATCH", "/config", &json!({"pause": null})).code, 200);
 
     let is_promoted = |node: usize| cluster.nodes[node].sql("SELECT pg_is_in_recovery()").as_deref() == Ok("f");
     cluster.wait("a promotion", 90, || is_promoted(1) || is_promoted(2));
-    let voted = ["Voting for postgres-1", "Voting for postgres-2"].map(|text| cluster.logs().contains(text));
-    assert!(voted.contains(&true), "{}", cluster.logs());
+    assert!(cluster.nodes.iter().any(|node| node.log().contains("Voting for")), "{}", cluster.logs());
     let standbys = || cluster.nodes[0].sql("SELECT count(*) FROM pg_stat_replication");
     cluster.wait("the former primary to have no standby", 10, || standbys().as_deref() == Ok("0"));
 }

@@ -294,6 +294,12 @@ impl PostgresControl for ModelPostgres {
         self.server(|s| s.process.as_mut().map(|process| process.streaming = false).ok_or_else(refused))
     }
 
+    async fn identity(&self) -> Option<patroni::cluster::TimelineStart> {
+        self.disk().await;
+        let inner = self.world.lock();
+        inner.wal.start(inner.nodes[self.node].server.end()?.branch)
+    }
+
     async fn sender_wal(&self, sender: &Upstream) -> Result<SenderWal, PgError> {
         let LeaderPoint { timeline, lsn, history, .. } = self.leader_point(sender).await?;
         Ok(SenderWal { timeline, lsn, history })

@@ -59,6 +59,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::CheckRecovery { .. }
         | Command::ReloadRecovery { .. }
         | Command::Detach
+        | Command::ReadIdentity
         | Command::QueryPendingRestart
         | Command::SaveUpgrade(_)
         | Command::ReadSavedUpgrade
@@ -113,6 +114,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::CheckRecovery { .. }
         | Command::ReloadRecovery { .. }
         | Command::Detach
+        | Command::ReadIdentity
         | Command::QueryPendingRestart
         | Command::SaveUpgrade(_)
         | Command::ReadSavedUpgrade

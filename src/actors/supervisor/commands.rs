@@ -54,6 +54,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         Command::ReadSavedUpgrade => {
             answer(control.saved_upgrade().await, |record| Outcome::Operation(Box::new(record)))
         }
+        Command::ReadIdentity => Outcome::Identity(control.identity().await),
         Command::Detach => answer(detach(server).await, |()| Outcome::Ok),
         Command::LimitArchive(access) => answer(control.limit_archive(access).await, |()| Outcome::Ok),
         Command::QuerySender(sender) => answer(control.sender_wal(&sender).await, Outcome::SenderWal),

@@ -99,7 +99,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
 /// Checks whether a running standby receives WAL, and its lag.
 fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
-    if let Some((text, advice)) = replication_fault(member_report) {
+    if let Some((text, advice)) = replication_fault(report, member_report) {
         return out.add(Grade::Critical, "replication", name, text, advice);
     }
     if member_report.told("state").and_then(Value::as_str) != Some("running") {
@@ -132,12 +132,21 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
 }
 
 /// The finding and its advice, from the member's status or else from its key.
-fn replication_fault(member_report: &MemberReport<'_>) -> Option<(&'static str, &'static str)> {
+fn replication_fault(
+    report: &ClusterReport<'_>,
+    member_report: &MemberReport<'_>,
+) -> Option<(&'static str, &'static str)> {
+    let unverified = report.cluster.timeline_key().and_then(|key| key.unverified_until);
+    let is_unverified = unverified.is_some_and(|(limit, _)| member_report.member.data.timeline <= Some(limit));
     let fault = match &member_report.status {
         Ok(status) => ReplicationFault::deserialize(status.get("replication_fault")?).ok(),
         Err(_) => member_report.member.data.replication_fault,
     };
     Some(match fault? {
+        ReplicationFault::Diverged if is_unverified => (
+            "the standby has diverged, and can have commits that the cluster lost when the DCS was empty",
+            "Read its log before you run `patronictl reinit`, which discards its data.",
+        ),
         ReplicationFault::Diverged => (
             "the standby has diverged: it has replayed WAL that is not in the cluster's history",
             "Run `patronictl reinit` for it, or set use_pg_rewind or remove_data_directory_on_diverged_timelines.",

@@ -321,7 +321,9 @@ impl<'a> Election<'a> {
         let (peer, lineage) = (other.peer, self.cluster.lineage());
         let (Some(theirs), Some(own)) = (peer.evidence(), winner.peer.wal_end().timeline()) else { return false };
         let is_proven = theirs == lineage.timeline() || lineage.reservation().is_some_and(|it| it.0 == theirs);
-        if !is_proven || theirs <= own || peer.tags.nofailover() || self.global.standby_cluster.is_some() {
+        // An empty DCS proves no timeline, and rules out none.
+        let may_be_real = is_proven || self.cluster.is_without_past();
+        if !may_be_real || theirs <= own || peer.tags.nofailover() || self.global.standby_cluster.is_some() {
             return false;
         }
         if peer.reachable {

@@ -4,7 +4,8 @@
 //! that timeline forks earlier. So it gets no history file above the cluster's timeline. PostgreSQL also waits for
 //! `restore_command` before it streams and before it ends recovery, so an archive that delivers nothing is skipped.
 
-use crate::cluster::ArchiveAccess;
+use super::diverged;
+use crate::cluster::{ArchiveAccess, PgState};
 use crate::ha::cycle::{Cycle, Maybe, describe};
 use crate::ha::takeover::ArchiveStall;
 use crate::ha::{Command, Outcome};
@@ -42,6 +43,10 @@ fn by_timeline(cycle: &Cycle<'_>) -> ArchiveAccess {
     if cycle.in_standby_cluster() || cycle.cluster.is_without_past() {
         return ArchiveAccess::Open;
     }
+    // The WAL receiver fetches the later history files once the standby is known not to have diverged.
+    if let Some(own) = diverged::unverified_timeline(cycle).filter(|_| !cycle.view.me.tags.nostream()) {
+        return ArchiveAccess::UpTo(own);
+    }
     // `history` gives only a lower bound if the leader does not publish its timeline.
     let of_leader = cycle.facts.leader_timeline.unwrap_or_default();
     ArchiveAccess::UpTo(cycle.cluster.lineage().timeline().max(of_leader).max(Timeline(1)))
@@ -72,15 +77,23 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
     cycle.memory.archive.stall = Some(stall);
 }
 
-/// The state of a standby that should stream or be promoted, and does not stream.
+/// The state of a standby that should start, stream or be promoted, and does not stream.
 fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
-    let (view, leader) = (cycle.view, cycle.facts.leader.clone()?);
-    let status = view.status.as_ref().filter(|status| status.in_recovery && !status.is_streaming())?;
-    let needs_archive = cycle.in_standby_cluster() || view.me.tags.nostream() && !cycle.facts.has_lock;
-    if needs_archive {
+    let (view, leader) = (cycle.view, cycle.facts.leader.clone());
+    if cycle.in_standby_cluster() || view.me.tags.nostream() && !cycle.facts.has_lock {
         return None;
     }
-    let replayed = status.replay_lsn.unwrap_or_default();
+    let facts = &view.server.facts;
+    let (leader, replayed) = match &view.status {
+        // The lock holder may still stream from the member that it has caught up with.
+        Some(status) if !status.in_recovery || status.is_streaming() && !cycle.facts.has_lock => return None,
+        Some(status) => (leader?, status.replay_lsn.unwrap_or_default()),
+        // A server that is not consistent yet tries the archive even for the WAL that it has.
+        None if view.server.state == PgState::Starting && facts.recovery_files && !cycle.cluster.is_without_past() => {
+            (leader.unwrap_or_default(), facts.control.as_ref()?.min_recovery_lsn)
+        }
+        None => return None,
+    };
     let before = cycle.memory.archive.stall.as_ref().filter(|before| before.leader == leader);
     let since = before.filter(|before| before.replayed == replayed).map_or(view.now, |before| before.since);
     Some(ArchiveStall { leader, replayed, since, closings: before.map_or(0, |before| before.closings) })

@@ -26,7 +26,30 @@ enum Verdict {
 }
 
 fn applies(cycle: &Cycle<'_>) -> bool {
-    sync::mode(cycle) != SynchronousMode::Off && !cycle.facts.paused && !cycle.facts.has_lock
+    let is_needed = sync::mode(cycle) != SynchronousMode::Off || diverged::unverified_timeline(cycle).is_some();
+    is_needed && !cycle.facts.paused && !cycle.facts.has_lock
+}
+
+/// Whether the local timeline has a number from the cluster's history and another identity. PostgreSQL would stream in
+/// any mode, overwrite its own WAL with the leader's, and confirm it.
+fn is_twin(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    let has_identities = cycle.cluster.lineage().published().is_some_and(|current| !current.starts.is_empty());
+    if !has_identities || cycle.facts.paused || cycle.facts.has_lock || cycle.in_standby_cluster() {
+        return Ok(false);
+    }
+    let start = match &cycle.view.status {
+        Some(status) => status.timeline_start,
+        None => match cycle.ask(Command::ReadIdentity)? {
+            Outcome::Identity(start) => start,
+            _ => None,
+        },
+    };
+    Ok(cycle.cluster.lineage().is_twin(WalEnd { start, ..WalEnd::default() }))
+}
+
+/// A twin can have connected before the leader published its timeline.
+pub(super) fn must_disconnect(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    Ok(cycle.view.status.as_ref().is_some_and(|status| status.receiver.is_some()) && is_twin(cycle)?)
 }
 
 /// Before PostgreSQL 13, `primary_conninfo` changes only with a restart.
@@ -117,6 +140,10 @@ pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, 
             if cycle.facts.leader.as_ref() != Some(&whom.name) {
                 cycle.memory.attachment.link = Link::Unchecked;
             }
+            if cycle.memory.rewind == RewindState::Kept {
+                // The leader has changed since that was decided.
+                cycle.memory.rewind = RewindState::Check;
+            }
             return Ok(false);
         }
         Verdict::Diverged => {
@@ -139,7 +166,13 @@ pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, 
 
 fn verdict(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<Verdict, Stop> {
     // A server with a backup label was copied or rewound from the leader, and needs its WAL.
-    if !applies(cycle) || cycle.view.server.facts.backup_label {
+    if cycle.view.server.facts.backup_label {
+        return Ok(Verdict::Attach);
+    }
+    if is_twin(cycle)? {
+        return Ok(Verdict::Diverged);
+    }
+    if !applies(cycle) {
         return Ok(Verdict::Attach);
     }
     let Some(member) = cycle.cluster.member(&whom.name).cloned() else { return Ok(Verdict::Wait) };

@@ -137,13 +137,24 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         let (me, leader) = (cycle.me(), &to_leader.name);
         let text = format!(
             "This member has WAL that {leader} lacks. The DCS was empty when that history was chosen, so the WAL can \
-             hold acknowledged commits, and the data directory is kept. Run `patronictl failover --candidate {me}` to \
-             continue from it, or `patronictl reinit` for {me} to discard it"
+             hold acknowledged commits, and the data directory is kept. Decide before you reinitialize it: \
+             `patronictl failover --candidate {me}` continues from its data, and `patronictl reinit` discards that"
         );
         cycle.log(Level::Error, text);
         cycle.memory.rewind = RewindState::Kept;
     }
     Ok(())
+}
+
+/// The local timeline, if this member may turn out to have the last copy of commits. It must then get no history file of
+/// the leader before their histories are compared: it would drop WAL, or no longer start.
+pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
+    let (limit, _) = cycle.cluster.timeline_key()?.unverified_until.filter(|_| !cycle.in_standby_cluster())?;
+    let facts = &cycle.view.server.facts;
+    let control = facts.control.as_ref().filter(|_| !facts.backup_label)?;
+    let running = cycle.view.status.as_ref().and_then(|status| status.wal_end().timeline());
+    let own = control.timeline.max(control.min_recovery_timeline).max(running.unwrap_or_default());
+    Some(own).filter(|own| *own <= limit)
 }
 
 /// Whether this diverged member may have commits that the leader lacks only because the DCS had lost its keys.

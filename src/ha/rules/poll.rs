@@ -81,7 +81,16 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
         _ => Vec::new(),
     };
     let answer = |name: &str| answers.iter().find(|p| p.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
-    Ok(members.iter().map(|member| answer(member.name.as_str())).collect())
+    Ok(members.iter().map(|member| without_foreign_data(&cycle.cluster, answer(member.name.as_str()))).collect())
+}
+
+/// The WAL of another system identifier, as around an upgrade, says nothing about this cluster's.
+fn without_foreign_data(cluster: &Cluster, peer: PeerStatus) -> PeerStatus {
+    let is_foreign = peer.system_id.zip(cluster.system_id()).is_some_and(|(theirs, ours)| theirs != ours);
+    if !is_foreign || peer.is_primary() {
+        return peer;
+    }
+    PeerStatus { answered: true, newest_timeline: Some(Timeline(0)), ..PeerStatus::unreachable(&peer.name) }
 }
 
 /// The answers of these members, and then this member's own.

@@ -134,6 +134,7 @@ fn resume_replay(cycle: &mut Cycle<'_>) {
 /// Compares and applies the recovery settings. Slots and the local timeline are handled in the same batch. Returns
 /// whether the settings were changed, or that has to wait.
 fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, Stop> {
+    let whom = if attachment::must_disconnect(cycle)? { None } else { whom };
     let whom = whom.map(Box::new);
     let mut questions = vec![Command::CheckRecovery { upstream: whom.clone() }];
     if wants_own_timeline(cycle) {

@@ -60,7 +60,7 @@ pub(super) fn reserve(
     }
     if let Some(current) = state.current.as_mut().filter(|_| lineage.locate(status.wal_end()).is_none()) {
         // An operator promotes a diverged member: its ancestors are not those of the last primary.
-        current.starts.clear();
+        current.starts = status.timeline_start.into_iter().collect();
     }
     let outcome = cycle.ask(Command::WriteTimeline(Box::new(state.clone())))?;
     if let Outcome::Written(revision) = outcome {

@@ -29,6 +29,7 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) leader_point: Option<Outcome>,
     /// The WAL of the lock holder's server. By default it is unreachable.
     pub(in crate::ha) sender: Option<SenderWal>,
+    pub(in crate::ha) identity: Option<TimelineStart>,
     pub(in crate::ha) detach: Option<Outcome>,
     pub(in crate::ha) checkpoint_end: Option<u64>,
     pub(in crate::ha) wal_end: Option<u64>,
@@ -152,6 +153,7 @@ impl World {
             Command::QuerySender(_) => {
                 self.sender.clone().map_or(Outcome::Unreachable("no".into()), Outcome::SenderWal)
             }
+            Command::ReadIdentity => Outcome::Identity(self.identity),
             Command::Detach => self.detach.clone().unwrap_or(Outcome::Ok),
             Command::QueryCheckpointEnd { .. } => {
                 self.checkpoint_end.map_or_else(|| Outcome::Failed("no".to_owned()), |l| Outcome::Lsn(Lsn(l)))

@@ -2,7 +2,7 @@
 
 use super::histories::{cluster, published, synchronous};
 use crate::cluster::*;
-use crate::config::settings::SynchronousMode::{On, Quorum};
+use crate::config::settings::SynchronousMode::{Off, On, Quorum};
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, Outcome, View};
 use crate::types::{Lsn, PgVersion, Timeline};
@@ -90,4 +90,25 @@ fn a_voter_reports_a_ballot_only_after_it_has_detached() {
     let voted = run(&asked(Some(7)), &world()).finish.memory;
     let vacancy = synchronous(Quorum, 1000, 1000).change(|v| v.memory = voted);
     assert_eq!(cast(&vacancy, world()).1, Some(0), "a vote ends with the lock");
+}
+
+#[test]
+fn a_twin_does_not_stream_in_any_mode() {
+    for (crc, expected) in [(7, true), (8, false)] {
+        let view = || published(led_by(Role::Primary, 2), 900).change(|v| v.global.synchronous_mode = Off);
+        let identity = Some(TimelineStart { timeline: Timeline(2), crc });
+        let stopped = view().down(ControlState::ShutDownInRecovery);
+        assert_eq!(connects(stopped, world().change(|w| w.identity = identity)), expected);
+        assert_eq!(connects(super::histories::on(view(), 2, crc), world()), expected);
+    }
+}
+
+#[test]
+fn a_member_that_may_have_the_last_copy_gets_no_history_file_of_the_leader() {
+    let view = published(led_by(Role::Primary, 2), 900).down(ControlState::ShutDown).change(|v| {
+        (v.global.synchronous_mode, v.global.use_pg_rewind, v.me.has_restore_command) = (Off, false, true);
+    });
+    let view = view.cluster_with(|c| c.timeline_state.unverified_until = Some((Timeline(2), Lsn(0))));
+    assert!(run(&view, &world()).asked.contains(&Command::LimitArchive(ArchiveAccess::UpTo(Timeline(1)))));
+    assert!(!connects(view, holder(900, true)));
 }

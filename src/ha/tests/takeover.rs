@@ -76,9 +76,15 @@ fn a_lock_from_a_restored_dcs_is_released_to_a_primary_or_to_more_wal() {
     let primary = PeerStatus { in_recovery: Some(false), position: Lsn(0), ..peer("c", 900) };
     let incomplete = PeerStatus { received: Some(Lsn(8192)), ..peer("c", 1000) };
     let of_patroni = PeerStatus { position: Lsn(8192), ..peer("c", 1000) };
-    for (other, is_released) in
-        [(primary, true), (peer("c", 1001), true), (peer("c", 1000), false), (incomplete, false), (of_patroni, false)]
-    {
+    let foreign = PeerStatus { system_id: Some(crate::types::SystemId(1)), ..peer("c", 5000) };
+    for (other, is_released) in [
+        (foreign, false),
+        (primary, true),
+        (peer("c", 1001), true),
+        (peer("c", 1000), false),
+        (incomplete, false),
+        (of_patroni, false),
+    ] {
         let course = run(&cluster().leader("a"), &world().peer(other.clone()));
         let expected = if is_released { NOT_FIRST } else { PROMOTED };
         assert_eq!((course.sentence(), course.release().is_some()), (expected, is_released), "{other:?}");
@@ -135,6 +141,16 @@ fn the_archive_is_limited_to_the_cluster_s_timeline_and_skipped_while_it_deliver
     assert_eq!((access(&first), access(&next(&first, 900, 9)), access(&next(&first, 901, 10))), (limited, None, None));
     let closed = next(&first, 900, 10);
     assert_eq!((access(&closed), access(&next(&closed, 900, 20))), (Some(ArchiveAccess::Closed), limited));
+    let starting =
+        |memory, seconds| view(900).starting(0).change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds)));
+    let started = run(&starting(view(900).memory, 0), &world());
+    assert_eq!(access(&run(&starting(started.finish.memory, 10), &world())), Some(ArchiveAccess::Closed));
+    let catching_up = |memory, seconds| {
+        let holder = cluster().leader("a").replica(900).change(|v| v.me.has_restore_command = true);
+        run(&holder.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds))), &world())
+    };
+    let streaming = catching_up(view(900).memory, 0);
+    assert_eq!(access(&catching_up(streaming.finish.memory, 10)), Some(ArchiveAccess::Closed));
     assert_eq!(access(&run(&view(900).standby_cluster(), &world())), Some(ArchiveAccess::Open));
 }
 

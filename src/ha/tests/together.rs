@@ -119,6 +119,9 @@ impl World3 {
                 | Command::QueryOwnTimeline
                 | Command::QueryOwnStatus
                 | Command::QueryLeader(_)
+                | Command::QuerySender(_)
+                | Command::ReadIdentity
+                | Command::Detach
                 | Command::Callback { .. }
                 | Command::SetRole(_)
                 | Command::ReloadRecovery { .. }
@@ -172,6 +175,7 @@ impl World3 {
                 return Outcome::Peers(members.iter().chain([lost]).map(|(n, _)| self.poll(n)).collect());
             }
             Command::QueryLeader(upstream) => return self.leader_point(&upstream.name),
+            Command::QuerySender(upstream) => return self.sender_wal(&upstream.name),
             _ => {}
         }
         self.server_answer(me, command)
@@ -191,6 +195,11 @@ impl World3 {
                 return Outcome::RecoveryCheck { change, restart: false };
             }
             Command::ReloadRecovery { upstream, .. } => node.upstream = upstream.as_ref().map(|u| u.name.clone()),
+            Command::Detach => node.upstream = None,
+            Command::QueryOwnStatus => {
+                node.refresh();
+                return node.view.status.clone().map_or(Outcome::Ok, |status| Outcome::Status(status.into()));
+            }
             Command::QueryOwnTimeline => return Outcome::Timeline(Timeline(node.timeline)),
             Command::QueryCheckpointEnd { lsn, .. } => return Outcome::Lsn(*lsn),
             Command::ReadHistory(timeline) => {
@@ -231,6 +240,15 @@ impl World3 {
                 lsn: Lsn(n.lsn),
                 history: (1..n.timeline).map(|t| (Timeline(t), Lsn(u64::from(t) * 1_000_000))).collect(),
             },
+        }
+    }
+
+    fn sender_wal(&self, name: &str) -> Outcome {
+        match self.leader_point(name) {
+            Outcome::LeaderPoint { timeline, lsn, history, .. } => {
+                Outcome::SenderWal(SenderWal { timeline, lsn, history })
+            }
+            failure => failure,
         }
     }
 

@@ -108,6 +108,18 @@ impl TimelineFiles {
         }
     }
 
+    /// The stored identity. That of a stopped server is first updated from its WAL.
+    pub async fn identity(&self) -> Option<TimelineStart> {
+        let is_stopped = postmaster::find(&self.instance).is_none();
+        let control = self.control.read().await.filter(|_| is_stopped);
+        let work = move |data_dir: &Path, wal_dir: &Path| {
+            control.map_or(Ok(()), |control| update_identity(data_dir, wal_dir, &control))?;
+            identity::read(data_dir)
+        };
+        let Stored { timeline, crc } = self.run(work).await.ok()??;
+        Some(TimelineStart { timeline, crc: crc? })
+    }
+
     /// Removes the identity file before a replica is created. Returns the identity that is in the WAL.
     pub async fn before_copy(&self) -> Result<Option<TimelineStart>, PgError> {
         let layout = self.control.read().await.as_ref().and_then(layout_in);
