@@ -60,11 +60,14 @@ fn can_detach(cycle: &Cycle<'_>) -> bool {
 /// In each cycle: a vote lasts only while the DCS shows its ballot.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let is_standby = cycle.facts.running && !cycle.facts.is_primary;
-    if !applies(cycle) || !is_standby || cycle.view.cluster.is_err() {
+    if !is_standby || cycle.facts.has_lock || cycle.view.cluster.is_err() {
         cycle.memory.attachment = Attachment::default();
         return;
     }
-    if cycle.memory.attachment.holder.as_ref().map(|(name, _)| name) != cycle.facts.leader.as_ref() {
+    if !applies(cycle) {
+        // It remains a voter in maintenance mode: another member can see the end of that first.
+        cycle.memory.attachment = Attachment::default();
+    } else if cycle.memory.attachment.holder.as_ref().map(|(name, _)| name) != cycle.facts.leader.as_ref() {
         let holder = cycle.facts.leader.clone().map(|name| (name, cycle.view.now));
         cycle.memory.attachment = Attachment { holder, ..Attachment::default() };
     }

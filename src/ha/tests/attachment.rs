@@ -80,6 +80,7 @@ fn a_voter_reports_a_ballot_only_after_it_has_detached() {
     };
     assert_eq!(cast(&asked(None), world()), (false, Some(0)));
     assert_eq!(cast(&asked(Some(7)), world()), (true, Some(7)));
+    assert_eq!(cast(&asked(Some(7)).change(|v| v.global.pause = true), world()), (false, Some(0)));
     let failure = world().change(|w| w.detach = Some(Outcome::Failed("no".to_owned())));
     assert_eq!(cast(&asked(Some(7)), failure), (true, None));
     let old = asked(Some(7)).change(|v| {
