@@ -218,7 +218,7 @@ impl Plain<'_> {
             }
             Ok(Value::Object(mut status)) if path.split('?').next() == Some("/patroni") => {
                 // Fields that only our agent reports.
-                for own in ["newest_timeline", "timeline_start", "switch_points", "guard"] {
+                for own in ["newest_timeline", "timeline_start", "switch_points", "ballot", "guard"] {
                     status.shift_remove(own);
                 }
                 self.value(&Value::Object(status)).to_string()
