@@ -353,12 +353,14 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     );
     assert_eq!(lab.ok("db1", &psql(kept)), before);
 
-    // The witness is down, so the rotation stays in its first phase while the leader changes.
-    lab.power_off("db3");
+    // The witness cannot replace its state file, so the rotation stays in its first phase while the leader changes.
+    lab.ok("db3", &format!("mount --bind {DIR}/state.json {DIR}/state.json"));
     let rotate = "patronictl rotate certificates --authority --force >/dev/null 2>&1 &";
     lab.until("db2", &format!("{rotate} sleep 3; grep -c BEGIN {DIR}/ca.crt | grep -qx 2"));
     lab.ok("db2", "patronictl operation --abort");
     lab.refused("db2", "patronictl rotate passwords --force", "run patronictl rotate certificates --authority first");
+    lab.power_off("db3");
+    lab.refused("db2", "patronictl rotate certificates --authority --force", "cannot take part");
     lab.power_on("db3");
     lab.until("db2", "patronictl raft | grep -c running | grep -qx 3 && patronictl list | grep 'Quorum Standby'");
     lab.power_off("db1");

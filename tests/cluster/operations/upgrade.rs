@@ -219,7 +219,7 @@ fn a_restored_dcs_is_corrected_and_a_member_that_was_away_is_copied() {
     let (mut cluster, mut versions) = Versions::install("generation");
     versions.fill(&mut cluster, 3, |_, _| json!({}));
     assert_eq!(cluster.nodes[2].stop(), 0);
-    cluster.wait("the member key to go", 40, || cluster.value("members/postgres-2").is_none());
+    cluster.wait("the member key to go", 40, || cluster.key("members/postgres-2").as_deref() == Some(""));
     let old_system_id = cluster.key("initialize").unwrap();
     let (code, text) = cluster.ctl(&["upgrade", "--to", &versions.to, "--force"]);
     assert_eq!(code, 0, "{text}\n{}", cluster.logs());
