@@ -312,7 +312,8 @@ impl<'a> Election<'a> {
         let (peer, theirs) = (other.peer, other.peer.evidence());
         let is_unrecorded = theirs > Some(self.cluster.lineage().highest()) && self.global.standby_cluster.is_none();
         let was_followed = winner.is_on_unproven_timeline() && winner.peer.wal_end().timeline() == theirs;
-        !peer.reachable && is_unrecorded && (was_followed || peer.role == Some(Role::Demoted))
+        let is_starting = !peer.reachable || peer.replays_own_wal && peer.name != winner.peer.name;
+        is_starting && is_unrecorded && (was_followed || peer.role == Some(Role::Demoted))
     }
 
     /// Whether `other` cannot report its position yet, and has the cluster's or the reserved timeline on its disk while

@@ -92,6 +92,16 @@ fn a_lock_from_a_restored_dcs_is_released_to_a_primary_or_to_more_wal() {
 }
 
 #[test]
+fn a_primary_that_a_restored_dcs_has_demoted_is_waited_for_until_it_has_replayed_its_wal() {
+    for (replays_own_wal, expected) in [(true, NOT_FIRST), (false, WON)] {
+        let timeline = Some(Timeline(2));
+        let demoted = PeerStatus { timeline, newest_timeline: timeline, replays_own_wal, ..peer("c", 900) };
+        let view = on(cluster().cluster_with(|c| c.status.optime = Some(Lsn(500))), 2, 7);
+        assert_eq!(run(&view, &world().peer(demoted)).sentence(), expected);
+    }
+}
+
+#[test]
 fn a_later_timeline_that_no_leader_reserved_must_have_the_confirmed_commits() {
     for (fork, expected) in [(499, NOT_FIRST), (500, WON)] {
         let drill = on(synchronous(On, 500, 500), 2, 7);
