@@ -1,7 +1,9 @@
 //! The DCS session: owns the DCS client, runs its operations within their budgets, and turns DCS changes into wake-ups.
 //! It never renews the lease on its own, because a hung coordinator must lose the lock.
 
-use super::messages::{ClusterLoaded, Execute, Executed, LoadCluster, LocalReread, Report, SettingsChanged, Wake};
+use super::messages::{
+    ClusterLoaded, ConfirmReload, Execute, Executed, LoadCluster, LocalReread, Report, SettingsChanged, Wake,
+};
 use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, Operation, Revision, Status};
@@ -9,7 +11,7 @@ use crate::config::Settings;
 use crate::dcs::{Dcs, DcsError, FailoverRequest};
 use crate::ha::{Command, Outcome};
 use crate::types::{Lsn, Mono};
-use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, ResponseFuture};
 use futures_util::FutureExt;
 use serde_json::{Map, Value};
 use std::cell::{Cell, RefCell};
@@ -48,9 +50,7 @@ pub enum StoreWrite {
 }
 
 impl StoreWrite {
-    /// # Errors
-    /// See [`DcsError`].
-    pub async fn send(&self, dcs: &dyn Dcs, budget: Duration) -> Result<(), DcsError> {
+    async fn send(&self, dcs: &dyn Dcs, budget: Duration) -> Result<(), DcsError> {
         match self {
             Self::Failover(request, expect) => within(budget, dcs.write_failover(request, *expect, budget)).await,
             Self::Config(data, expect) => within(budget, dcs.write_config(data, *expect, budget)).await,
@@ -262,6 +262,19 @@ impl Handler<LocalReread> for DcsSession {
     }
 }
 
+impl Handler<ConfirmReload> for DcsSession {
+    type Result = ResponseFuture<Result<(), String>>;
+
+    fn handle(&mut self, _msg: ConfirmReload, _ctx: &mut Self::Context) -> Self::Result {
+        let (dcs, settings) = (self.dcs.clone(), self.settings.clone());
+        Box::pin(async move {
+            // Without a change, the client still has the settings that it was built with.
+            let Some(settings) = settings else { return Ok(()) };
+            dcs.confirm_adopted(&settings.store).await.map_err(|error| format!("the DCS client: {error}"))
+        })
+    }
+}
+
 async fn load(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
     within(budget, dcs.load(budget)).await
 }
@@ -281,7 +294,7 @@ async fn within<T>(budget: Duration, verb: impl Future<Output = Result<T, DcsErr
     }
 }
 
-async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
+pub(super) async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
     match command {
         Command::ReloadCluster => load_now(dcs, budget).await.map_or_else(failure, Outcome::Cluster),
         Command::AcquireLeader => lease(within(budget, dcs.acquire_leader(budget))).await,
@@ -306,6 +319,9 @@ async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
         }
         Command::WriteOperation(operation) => {
             within(budget, dcs.write_operation(&operation, budget)).await.map_or_else(failure, Outcome::Written)
+        }
+        Command::WriteMembership(membership) => {
+            within(budget, dcs.write_membership(&membership, budget)).await.map_or_else(failure, Outcome::Written)
         }
         Command::WriteFailsafe(members) => {
             let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();

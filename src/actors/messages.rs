@@ -201,3 +201,13 @@ pub struct Report(pub StoreEvent);
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReportTo(pub Recipient<Report>);
+
+/// The membership actor's report. It starts a cycle.
+#[derive(Clone, Debug, Message)]
+#[rtype(result = "()")]
+pub struct HostReported(pub Box<crate::cluster::host::HostReport>);
+
+/// Completes when the recipient uses the settings that it was last sent, and the files that they name.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "Result<(), String>")]
+pub struct ConfirmReload;

@@ -18,6 +18,7 @@ pub mod rest;
 pub mod slot_manager;
 pub mod supervisor;
 pub mod sync_manager;
+mod tasks;
 #[cfg(test)]
 mod testing;
 pub mod watchdog;

@@ -11,6 +11,7 @@ mod failover;
 mod failsafe;
 mod guard;
 mod history;
+pub mod host;
 mod json;
 mod json_text;
 mod keys;
@@ -130,8 +131,7 @@ pub struct Cluster {
     /// `operation`: the current or the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Arc<Operation>>,
-    /// The HA rules do not read it, so the journal omits it.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Arc<membership::Membership>>,
 }
 

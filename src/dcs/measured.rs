@@ -188,6 +188,10 @@ impl Dcs for Measured {
         self.inner.set_ttl(ttl);
     }
 
+    async fn confirm_adopted(&self, store: &Store) -> Result<(), DcsError> {
+        self.inner.confirm_adopted(store).await
+    }
+
     fn adopt(&self, store: &Store) {
         self.inner.adopt(store);
     }

@@ -179,6 +179,11 @@ pub trait Dcs: Send + Sync {
     /// ones are used until the DCS accepts the new ones. The session continues.
     fn adopt(&self, store: &Store);
 
+    /// Returns when the embedded store uses the certificates of these settings. Other stores do not use a member's.
+    async fn confirm_adopted(&self, _store: &Store) -> Result<(), DcsError> {
+        Ok(())
+    }
+
     /// Waits for a change that should start a cycle (leader, config, failover and, where the back end can watch them,
     /// members). Reconnects automatically, and treats a reconnection as a change. Also returns when the session needs a
     /// renewal sooner than `loop_wait` would provide (ZooKeeper).

@@ -1,6 +1,8 @@
 //! The commands that the rules can issue, and their outcomes.
 
 use super::{Job, JobId};
+use crate::cluster::host::HostTask;
+use crate::cluster::membership::Membership;
 use crate::cluster::operation::{TaskState, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation,
@@ -71,6 +73,8 @@ pub enum Command {
     WriteTimeline(Box<TimelineState>),
     /// Compare-and-swap `operation` against the value's revision. [`Outcome::Written`].
     WriteOperation(Box<Operation>),
+    /// Compare-and-swap `membership` against the value's revision. [`Outcome::Written`].
+    WriteMembership(Box<Membership>),
     /// Delete `sync` if it still has this revision.
     DeleteSync(Revision),
 
@@ -191,6 +195,8 @@ pub enum Command {
     EnforceFeedback(bool),
 
     // --- others ---
+    /// Like `RunTask`, for the membership directory. [`Outcome::HostTask`].
+    RunHostTask(Box<HostTask>),
     /// Run a callback.
     Callback {
         event: CallbackEvent,
@@ -270,6 +276,7 @@ pub enum Outcome {
     Status(Box<NodeStatus>),
     Slots(SlotReport),
     Task(TaskState),
+    HostTask(TaskState<Option<Membership>>),
     /// The record of another cluster.
     Operation(Box<Operation>),
 }

@@ -58,6 +58,12 @@ pub fn decide(view: &View) -> Round {
     rules::walk(view)
 }
 
+/// Like [`decide`] for a witness, whose cycle only follows the `membership` key and the operations on it.
+#[must_use]
+pub fn decide_as_witness(view: &View) -> Round {
+    rules::walk_as_witness(view)
+}
+
 /// The election that a finished cycle has won as a standby, if any. It runs the rules on the cycle's last view again.
 #[must_use]
 pub fn victory(view: &View) -> Option<election::Victory> {

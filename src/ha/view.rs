@@ -2,6 +2,7 @@
 
 use super::memory::FailsafeCaller;
 use super::{Command, JobEnd, JobReport, Memory, Outcome, PendingRequest};
+use crate::cluster::host::HostReport;
 use crate::cluster::{
     Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, Readiness, Role, ServerFacts,
 };
@@ -29,6 +30,9 @@ pub struct View {
     /// twice.
     pub status: Option<NodeStatus>,
     pub watchdog: WatchdogReport,
+    /// Only in a cluster that `patroni init` created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Box<HostReport>>,
     /// REST requests that have no response yet.
     pub requests: Vec<PendingRequest>,
     /// The agent received SIGTERM or SIGINT.
@@ -42,7 +46,7 @@ pub struct View {
 }
 
 /// The local configuration that the rules read.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Me {
     /// Member name.
     pub name: String,

@@ -3,6 +3,7 @@
 
 use super::pki::{self, Signer};
 use super::{MembershipError, Secrets, read};
+use crate::cluster::host::{HostReport, Order};
 use crate::cluster::membership::{Authority, Certificate, Enrolled, Membership, Phase, Rotated, Rotation};
 use crate::types::Wall;
 use crate::types::digest::random_hex;
@@ -84,6 +85,21 @@ impl State {
         Ok(pki::fits(&read(&files.key)?, &certificate.pem).then_some(certificate))
     }
 
+    /// What the rules need to know about these files.
+    pub fn report(&self) -> Result<HostReport> {
+        let installed = &self.entry()?.certificate;
+        Ok(HostReport {
+            name: self.name.clone(),
+            cluster_id: self.membership.id.clone(),
+            key: installed.key.clone(),
+            saved: self.membership.version,
+            rotation: self.membership.rotation.as_ref().map(|rotation| rotation.id.clone()),
+            next_key: self.next_public_key()?,
+            own_certificate: self.own_certificate()?.or(self.own_files.as_ref().map(|_| installed.clone())),
+            ..HostReport::default()
+        })
+    }
+
     /// The state for this version of the key.
     pub fn follow(&self, membership: &Membership, now: Wall) -> Result<Self> {
         let membership = Membership { revision: None, tokens: Vec::new(), ..membership.clone() };
@@ -149,6 +165,13 @@ impl State {
         };
         membership.members.insert(name.to_owned(), entry);
         Ok(())
+    }
+
+    /// The next version of the key, with these certificates.
+    pub fn issue_all(&self, membership: &Membership, orders: &[Order], now: Wall) -> Result<Membership> {
+        let mut next = membership.next_version();
+        orders.iter().try_for_each(|order| self.issue(&mut next, &order.member, order.is_next, now))?;
+        Ok(next)
     }
 
     /// Renews a certificate that expired while the host was down, because the embedded store would not accept it.

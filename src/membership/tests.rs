@@ -3,6 +3,7 @@
 use super::join::{Applicant, Reception};
 use super::token::{DEFAULT_TTL, JoinToken};
 use super::*;
+use crate::cluster::host::{HostReport, HostWork};
 use crate::cluster::membership::{Enrolled, Membership, Phase, Ports, Rotated};
 use crate::cluster::operation::{OperationKind, OperationState, Rotate};
 use crate::cluster::{Cluster, Leader, Operation, Revision};
@@ -84,11 +85,14 @@ impl World {
     fn step(&mut self, at: usize) -> bool {
         let (state, current, now) = (self.states[at].clone(), self.membership().clone(), self.now);
         let leads = self.cluster.leader_name().is_some_and(|name| *name == *state.name);
-        let (name, cluster_id, next_key) = (state.name.clone(), "x".to_owned(), state.next_public_key().unwrap());
-        let me = Me { name, cluster_id, applied: self.applied[at], leads, next_key, now, ..Me::default() };
-        let Some(task) = next_task(&self.cluster, &me) else { return false };
+        let host = HostReport { applied: self.applied[at], ..state.report().unwrap() };
+        let task = match next_task(&self.cluster, &Me { host, leads, now, ..Me::default() }) {
+            Some(Task::After(HostWork::SetPassword, task)) => *task,
+            Some(task) => task,
+            None => return false,
+        };
         let next = match task {
-            Task::Apply => {
+            Task::Run(HostWork::Apply) => {
                 (self.states[at], self.applied[at]) = (state.follow(&current, now).unwrap(), current.version);
                 current
             }
@@ -96,13 +100,9 @@ impl World {
                 self.cluster.operation = Some(Arc::new(*operation));
                 current
             }
-            Task::Write(next) | Task::SetPassword(next) => *next,
-            Task::BeginRotation(what) => state.begin_rotation(&current, what, now).unwrap(),
-            Task::Issue(orders) => {
-                let mut next = current.next_version();
-                orders.iter().for_each(|order| state.issue(&mut next, &order.member, order.is_next, now).unwrap());
-                next
-            }
+            Task::Write(next) => *next,
+            Task::Run(HostWork::BeginRotation(what)) => state.begin_rotation(&current, what, now).unwrap(),
+            Task::Run(HostWork::Issue(orders)) => state.issue_all(&current, &orders, now).unwrap(),
             other => panic!("{other:?}"),
         };
         self.cluster.membership = Some(Arc::new(Membership::parse(Revision(1), next.to_json().as_bytes())));

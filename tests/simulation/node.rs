@@ -204,6 +204,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
             peers: peers.recipient(),
             callbacks: CallbackRunner::new(control).start().recipient(),
             watchdog: watchdog.clone().recipient(),
+            membership: None,
             renewals: vec![watchdog.recipient(), supervisor.recipient()],
             config: config.clone().recipient(),
             data_dir_seen: lifecycle.clone().recipient(),

@@ -4,7 +4,7 @@ use crate::api::own_metrics;
 use crate::ha::invariant::check_round;
 use crate::ha::{Command, Level, LogLine, Outcome, Round, View};
 
-pub(super) fn lines(lines: &[LogLine]) {
+pub(in crate::actors) fn lines(lines: &[LogLine]) {
     for line in lines {
         let text = line.text.as_str();
         match line.level {

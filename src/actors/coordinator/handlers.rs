@@ -4,8 +4,8 @@ use super::run_cycle::{CONFIGURE, LOAD, OBSERVE, STATUS};
 use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_budget};
 use crate::actors::config_store::{ApplyDynamic, DynamicApplied};
 use crate::actors::messages::{
-    ApiServed, Ask, ClusterLoaded, Executed, Observed, ReportTo, ServerMoved, SettingsChanged, StatusAnswered, Ticket,
-    Wake,
+    ApiServed, Ask, ClusterLoaded, Executed, HostReported, Observed, ReportTo, ServerMoved, SettingsChanged,
+    StatusAnswered, Ticket, Wake,
 };
 use crate::actors::watchdog::WatchdogChanged;
 use crate::cluster::Cluster;
@@ -215,6 +215,15 @@ impl Handler<ApiServed> for Coordinator {
             self.api_url = msg.0;
             self.handle(Wake::Request, ctx);
         }
+    }
+}
+
+impl Handler<HostReported> for Coordinator {
+    type Result = ();
+
+    fn handle(&mut self, msg: HostReported, ctx: &mut Self::Context) {
+        self.host = Some(msg.0);
+        self.handle(Wake::Job, ctx);
     }
 }
 

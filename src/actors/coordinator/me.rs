@@ -1,6 +1,8 @@
 //! The agent's own description for the rules, built from its settings and the address that the server listens on.
 
 use crate::cluster::MemberTags;
+use crate::cluster::host::HostReport;
+use crate::cluster::membership::Ports;
 use crate::config::Settings;
 use crate::config::python::truth;
 use crate::config::settings::Postgresql;
@@ -33,6 +35,19 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         raft_address: (settings.store.name() == "raft").then(|| RaftSettings::of(&settings.store).self_addr).flatten(),
         reserves_timelines: Some(true),
     }
+}
+
+/// Adds the configured ports to the membership actor's report.
+pub(super) fn with_ports(host: &HostReport, settings: &Settings) -> Box<HostReport> {
+    let port = |address: &str| split_host_port(address, 0).map(|(_, port)| port);
+    let ports = Ports {
+        postgres: port(&settings.postgresql.connect_address).or(Some(settings.postgresql.port)),
+        api: port(&settings.restapi.connect_address),
+        raft: None,
+        proxy_primary: settings.proxy.primary_listen.as_ref().map(|(_, port)| *port),
+        proxy_replica: settings.proxy.replica_listen.as_ref().map(|(_, port)| *port),
+    };
+    Box::new(HostReport { ports: Some(ports), ..host.clone() })
 }
 
 /// The address at which other members reach the server. The parts that `connect_address` shares with `listen` change

@@ -17,12 +17,15 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
+pub(super) use cycle_log::lines as log_lines;
+
 use crate::actors::config_store::{ApplyDynamic, DataDirSeen};
 use crate::actors::journal::Journal;
 use crate::actors::messages::{Execute, LoadCluster, Observe, QueryStatus, Ticket};
 use crate::actors::rest::snapshot_publisher::SnapshotPublisher;
 use crate::actors::watchdog::LeadRenewed;
 use crate::clock::Clock;
+use crate::cluster::host::HostReport;
 use crate::cluster::{ClusterConfig, Postmaster};
 use crate::config::Settings;
 use crate::fencing::Fencing;
@@ -57,6 +60,8 @@ pub struct Partners {
     pub callbacks: Recipient<Execute>,
     /// Watchdog: commands.
     pub watchdog: Recipient<Execute>,
+    /// Only in a cluster that `patroni init` created.
+    pub membership: Option<Recipient<Execute>>,
     /// Watchdog and supervisor: lease renewals.
     pub renewals: Vec<Recipient<LeadRenewed>>,
     /// Config store: the dynamic configuration that a cycle has read.
@@ -119,6 +124,7 @@ pub struct Coordinator {
     settings: Arc<Settings>,
     /// The URL at which the REST API is actually served.
     api_url: String,
+    host: Option<Box<HostReport>>,
     dynamic: Arc<Map<String, Value>>,
     /// The `config` key that the config store has acknowledged, and the one last sent to it, each with the reason that
     /// prevented short leases.
@@ -187,6 +193,7 @@ impl Coordinator {
             publisher: parts.publisher,
             journal: parts.journal,
             lifecycle: parts.lifecycle,
+            host: None,
             api_url: parts.settings.restapi.api_url(),
             actor_check: parts.actor_check,
             settings: parts.settings,

@@ -14,6 +14,7 @@ pub(super) enum Route {
     Sync,
     Callbacks,
     Watchdog,
+    Membership,
 }
 
 /// The peer timeout, plus a margin for passing through two actors.
@@ -47,6 +48,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::WriteSync(_)
         | Command::WriteTimeline(_)
         | Command::WriteOperation(_)
+        | Command::WriteMembership(_)
         | Command::DeleteSync(_) => Route::Store,
         Command::PollPeers(_)
         | Command::PollPeersAndLost { .. }
@@ -79,6 +81,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::RunTask(_)
         | Command::PausePools
         | Command::QueryArchiving => Route::Server,
+        Command::RunHostTask(_) => Route::Membership,
         Command::SyncSlots(_) => Route::Slots,
         Command::SetSyncNames(_) | Command::ProduceWal | Command::QueryOwnStatus => Route::Sync,
         Command::Callback { .. } => Route::Callbacks,
@@ -104,6 +107,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::WriteSync(_)
         | Command::WriteTimeline(_)
         | Command::WriteOperation(_)
+        | Command::WriteMembership(_)
         | Command::DeleteSync(_) => one_try(global),
         Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::ReadOperation { .. } => PEER_BUDGET,
         Command::CallFailsafe { .. } => FAILSAFE_BUDGET,
@@ -136,7 +140,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::QueryOwnStatus
         | Command::ProduceWal => STEP_BUDGET,
         Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_BUDGET,
-        Command::Callback { .. } | Command::ResolvePeers(_) => NOTICE_BUDGET,
+        Command::Callback { .. } | Command::ResolvePeers(_) | Command::RunHostTask(_) => NOTICE_BUDGET,
     }
 }
 

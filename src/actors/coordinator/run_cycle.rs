@@ -6,7 +6,7 @@ use super::may_write::{makes_writable, may_write};
 use super::routing::{FAILSAFE_BUDGET, Route, budget, route, silence};
 use super::{AgentDone, CheckActors, Coordinator, cycle_log, lease_budget};
 use crate::actors::config_store::DataDirSeen;
-use crate::actors::coordinator::me::me;
+use crate::actors::coordinator::me::{me, with_ports};
 use crate::actors::journal::Record;
 use crate::actors::messages::{Execute, Executed, LoadCluster, Observe, QueryStatus, Ticket};
 use crate::api::own_metrics;
@@ -197,6 +197,7 @@ impl Coordinator {
             server,
             status,
             watchdog: self.watchdog,
+            host: self.host.as_deref().map(|host| with_ports(host, &self.settings)),
             requests: self.requests.pending(),
             stopping: self.stopping,
             caller: self.caller.clone(),
@@ -309,6 +310,10 @@ impl Coordinator {
             Route::Sync => &self.partners.sync,
             Route::Callbacks => &self.partners.callbacks,
             Route::Watchdog => &self.partners.watchdog,
+            Route::Membership => match &self.partners.membership {
+                Some(actor) => actor,
+                None => return ctx.address().do_send(Executed { ticket, outcome: silence(&command) }),
+            },
         };
         actor.do_send(Execute { ticket, command, budget, reply: ctx.address().recipient() });
     }

@@ -118,6 +118,7 @@ fn rig_of(decide: fn(&View) -> Round, fence: Box<dyn Fencing>, settings: Setting
         peers: probe.clone().recipient(),
         callbacks: probe.clone().recipient(),
         watchdog: probe.clone().recipient(),
+        membership: None,
         renewals: vec![Fed(feed).start().recipient()],
         config: probe.clone().recipient(),
         data_dir_seen: probe.clone().recipient(),

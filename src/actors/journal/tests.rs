@@ -30,6 +30,7 @@ fn view(cycle: u64) -> View {
         requests: Vec::new(),
         stopping: false,
         caller: None,
+        host: None,
         memory: Memory::default(),
         done: Vec::new(),
     }

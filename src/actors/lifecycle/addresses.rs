@@ -55,9 +55,9 @@ pub(super) struct Addresses {
     /// Also outlives the watchdog actor.
     pub guard: GuardLine,
     pub lines: watch::Sender<Lines>,
-    /// Only in a cluster that `patroni init` created.
     pub incidents: crate::actors::incidents::Keeper,
-    pub membership: Option<(Addr<MembershipActor>, Agent)>,
+    /// Only in a cluster that `patroni init` created.
+    pub membership: Option<(Addr<MembershipActor<Agent>>, Agent)>,
 }
 
 /// Actors that can be restarted, because all their state can be recovered.
@@ -166,6 +166,7 @@ impl Addresses {
             peers: helpers.peers.clone().recipient(),
             callbacks: helpers.callbacks.clone().recipient(),
             watchdog: helpers.watchdog.clone().recipient(),
+            membership: None,
             renewals: vec![helpers.watchdog.clone().recipient(), supervisor.clone().recipient()],
             config: config.clone().recipient(),
             data_dir_seen: config.clone().recipient(),
@@ -201,7 +202,9 @@ impl Addresses {
     /// Distributes the addresses, at startup and after an actor was restarted.
     pub(super) fn connect(&self) {
         let (session, helpers) = (&self.session, &self.helpers);
-        self.coordinator.do_send(Self::partners(session, &self.supervisor, helpers, &self.config));
+        let membership = self.membership.as_ref().map(|(actor, _)| actor.clone().recipient());
+        self.coordinator
+            .do_send(Partners { membership, ..Self::partners(session, &self.supervisor, helpers, &self.config) });
         self.coordinator.do_send(ReportTo(session.clone().recipient()));
         self.lines.send_replace(Self::rest_lines(
             session,
@@ -279,7 +282,8 @@ impl Addresses {
         }
         if let Some((_, agent)) = self.membership.take_if(|(actor, _)| !actor.connected()) {
             tracing::error!("the membership actor has failed; restarting it");
-            self.membership = agent.start().map(|actor| (actor, agent));
+            self.membership = Some((agent.start(), agent));
+            self.connect();
         }
         if !self.session.connected() {
             tracing::error!("the DCS session has failed; restarting it");

@@ -13,14 +13,14 @@ pub use start::{Blueprint, LocalChange, StartError, run};
 use super::client_manager::ReleasePools;
 use super::config_store::{Flush, ReloadLocal};
 use super::coordinator::{AgentDone, CheckActors, StopAgent};
-use super::messages::{LocalReread, SettingsChanged};
+use super::messages::{ConfirmReload, LocalReread, SettingsChanged};
 use super::rest::server::StopRest;
 use crate::api::Snapshot;
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::sys::notify;
 use crate::types::Mono;
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, SpawnHandle, WrapFuture};
 use addresses::Addresses;
 use std::sync::Arc;
 use std::time::Duration;
@@ -217,6 +217,19 @@ impl Handler<LocalReread> for Lifecycle {
         (self.local_change)(&self.settings);
         self.addresses.renew_transport(&self.settings);
         notify::ready();
+    }
+}
+
+impl Handler<ConfirmReload> for Lifecycle {
+    type Result = ResponseFuture<Result<(), String>>;
+
+    fn handle(&mut self, msg: ConfirmReload, _ctx: &mut Self::Context) -> Self::Result {
+        let Addresses { session, rest, supervisor, .. } = &self.addresses;
+        let (store, api, server) = (session.send(msg), rest.send(msg), supervisor.send(msg));
+        Box::pin(async move {
+            let (store, api, server) = tokio::try_join!(store, api, server).map_err(|error| error.to_string())?;
+            store.and(api).and(server)
+        })
     }
 }
 

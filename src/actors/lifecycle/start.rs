@@ -281,8 +281,6 @@ fn assemble(
     let log = Arc::clone(&history.incidents);
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
     let incidents = Keeper { log, gateway: gateway.clone(), transport }.start();
-    let stop = Rc::new(stopper(lifecycle.clone()));
-    let agent = membership::Agent { gateway: gateway.clone(), snapshots: snapshots.clone(), stop };
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
         .start();
@@ -300,7 +298,7 @@ fn assemble(
         memory: Memory::default(),
     };
     coordinator_context.run(Coordinator::new(parts));
-    let addresses = Addresses {
+    let mut addresses = Addresses {
         clock: clock.clone(),
         snapshots,
         control,
@@ -318,14 +316,26 @@ fn assemble(
         guard,
         lines,
         incidents,
-        membership: agent.start().map(|actor| (actor, agent)),
+        membership: None,
     };
+    addresses.membership = membership_host(&addresses).map(|agent| (agent.start(), agent));
     addresses.connect();
     let (end, ended) = oneshot::channel();
     lifecycle_context.run(Lifecycle::new(clock, addresses, local_change, end));
     Ok((lifecycle, ended))
 }
 
-fn stopper(lifecycle: Addr<Lifecycle>) -> impl Fn() {
-    move || lifecycle.do_send(Signal::Stop)
+/// `None` without `membership.dir`.
+fn membership_host(addresses: &Addresses) -> Option<membership::Agent> {
+    let lifecycle = addresses.lifecycle.clone();
+    Some(membership::Agent {
+        dir: addresses.snapshots.borrow().settings.membership.dir.clone()?,
+        clock: addresses.clock.clone(),
+        snapshots: addresses.snapshots.clone(),
+        config: addresses.config.clone().recipient(),
+        services: lifecycle.clone().recipient(),
+        coordinator: addresses.coordinator.clone().recipient(),
+        stop: Rc::new(move || lifecycle.do_send(Signal::Stop)),
+        must_reload: false.into(),
+    })
 }

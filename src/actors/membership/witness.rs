@@ -1,38 +1,36 @@
 //! A witness: a voter of the embedded store without PostgreSQL. Unlike `patroni_raft_controller`, it follows the
 //! `membership` key.
 
-use super::keeper::{Host, Keeper};
-use crate::actors::dcs_session::StoreWrite;
+use super::actor::MembershipActor;
+use super::host::{self, Host, HostError, StateWork};
+use super::witness_cycle;
 use crate::clock::Clock;
-use crate::cluster::Cluster;
+use crate::config::ControllerConfig;
 use crate::config::environment::text_variables;
-use crate::config::{ControllerConfig, Settings, Store};
 use crate::dcs::raft::{self, RaftSettings};
-use crate::dcs::{self, Dcs, DcsError};
+use crate::dcs::{self, Dcs};
 use crate::logging::Logging;
+use crate::membership::State;
 use crate::sys::{hangup, notify};
+use actix::Actor as _;
 use anyhow::Context as _;
 use async_trait::async_trait;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::sync::Notify;
 
-const BUDGET: Duration = Duration::from_secs(10);
-/// The longest time between two reads, in case the watch misses a change.
-const READ_EVERY: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy)]
-struct Witness<'a> {
-    path: &'a Path,
-    store: &'a Store,
-    node: &'a raft::Host,
-    dcs: &'a dyn Dcs,
-    log: &'a Logging,
-    has_read: bool,
+#[derive(Clone)]
+struct Witness {
+    path: PathBuf,
+    dir: PathBuf,
+    node: Rc<raft::Host>,
+    dcs: Arc<dyn Dcs>,
+    removed: Rc<Notify>,
 }
 
 /// Runs until SIGTERM or SIGINT, or until the witness is removed.
@@ -49,79 +47,72 @@ pub fn run(path: &Path, dir: &Path, scope: &str, log: &Logging) -> anyhow::Resul
     let mut reload = signal(SignalKind::hangup())?;
     hangup::release()?;
     let address = settings.self_addr.as_deref().context("raft.self_addr is missing")?;
-    let node = raft::Host::start(&settings, address, &clock)?;
+    let node = Rc::new(raft::Host::start(&settings, address, &clock)?);
     let dcs = dcs::connect_for_ctl(&config.store, &config.namespace, scope, None, clock.clone())?;
-    let witness = Witness { path, store: &config.store, node: &node, dcs: dcs.as_ref(), log, has_read: false };
+    let witness = Witness { path: path.to_owned(), dir: dir.to_owned(), node, dcs, removed: Rc::default() };
     tracing::info!("This host is a witness of {scope} at {address}");
     notify::ready();
-    runtime.block_on(async {
-        let mut keeper = std::pin::pin!(Keeper::new(witness, dir.to_owned(), clock).run());
+    tokio::task::LocalSet::new().block_on(&runtime, async {
+        let start = |listener| MembershipActor::new(witness.clone(), clock.clone(), listener).start().recipient();
+        let mut cycles = std::pin::pin!(witness_cycle::run(witness.dcs.as_ref(), &clock, start));
         loop {
             tokio::select! {
-                () = &mut keeper => return,
+                () = &mut cycles => return,
+                () = witness.removed.notified() => return,
                 _ = terminate.recv() => return,
                 _ = interrupt.recv() => return,
-                _ = reload.recv() => if let Err(error) = witness.reread() {
-                    tracing::error!("The configuration was not reloaded: {error}");
-                },
+                _ = reload.recv() => {}
+            }
+            if let Err(error) = witness.reread().await.and_then(|config| Ok(log.configure(&config.log)?)) {
+                tracing::error!("The configuration was not reloaded: {error}");
             }
         }
     });
     notify::stopping();
-    node.end(CLOSE_TIMEOUT);
+    // The actor has been dropped with its tasks.
+    if let Some(node) = Rc::into_inner(witness.node) {
+        node.end(CLOSE_TIMEOUT);
+    }
     Ok(())
 }
 
-impl Witness<'_> {
-    fn reread(&self) -> anyhow::Result<()> {
-        let config = ControllerConfig::load(Some(self.path), text_variables(), &raft::KIND)?;
-        self.log.configure(&config.log)?;
+impl Witness {
+    async fn reread(&self) -> anyhow::Result<ControllerConfig> {
+        let config = ControllerConfig::load(Some(&self.path), text_variables(), &raft::KIND)?;
         self.node.security().adopt(&RaftSettings::of(&config.store))?;
         self.dcs.adopt(&config.store);
-        Ok(())
+        self.dcs.confirm_adopted(&config.store).await?;
+        Ok(config)
     }
 }
 
 #[async_trait(?Send)]
-impl Host for Witness<'_> {
-    async fn next_view(&mut self) -> Arc<Cluster> {
-        if std::mem::replace(&mut self.has_read, true) {
-            timeout(READ_EVERY, self.dcs.changed()).await.unwrap_or_default();
-        }
-        loop {
-            match self.load().await {
-                Ok(cluster) => return cluster,
-                Err(_) => sleep(RETRY).await,
-            }
-        }
+impl Host for Witness {
+    async fn read<T: Send + 'static>(&self, work: impl StateWork<T>) -> Result<T, HostError> {
+        host::read(&self.dir, work).await
     }
 
-    async fn load(&self) -> Result<Arc<Cluster>, DcsError> {
-        self.dcs.load_now(BUDGET).await
+    async fn update(&self, work: impl StateWork<State>) -> Result<(), HostError> {
+        host::update(&self.dir, work).await
     }
 
-    async fn write(&self, write: StoreWrite) -> Result<(), DcsError> {
-        write.send(self.dcs, BUDGET).await
+    async fn reload(&self, _version: u64) -> Result<(), HostError> {
+        self.reread().await.map(drop).map_err(|error| HostError::NotReloaded(error.to_string()))
     }
 
-    fn store(&self) -> Store {
-        self.store.clone()
+    async fn set_password(&self) -> Result<(), HostError> {
+        Err(HostError::NoServer)
     }
 
-    fn settings(&self) -> Option<Arc<Settings>> {
-        None
-    }
-
-    fn has_lease(&self) -> bool {
-        false
-    }
-
-    async fn reload(&mut self, _version: u64) -> Result<(), String> {
-        self.reread().map_err(|error| error.to_string())?;
-        sleep(super::RELOAD_DELAY).await;
+    async fn end_replication(&self, _member: &str) -> Result<(), HostError> {
         Ok(())
     }
 
-    /// [`run`] returns with the keeper.
-    fn stop(&self) {}
+    async fn remove_vote(&self, _address: &str) -> Result<(), HostError> {
+        Err(HostError::NoServer)
+    }
+
+    fn stop(&self) {
+        self.removed.notify_one();
+    }
 }

@@ -1,7 +1,7 @@
 //! The REST actor: starts the REST server, applies new settings and certificates, and restarts it after a failure or a
 //! change of address. It reports the served URL to the coordinator, which publishes it to the other members.
 
-use crate::actors::messages::{ApiServed, LocalReread, SettingsChanged};
+use crate::actors::messages::{ApiServed, ConfirmReload, LocalReread, SettingsChanged};
 use crate::api::{ApiError, Gateway, ServerHandle, same_port, server};
 use crate::config::Settings;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle, WrapFuture};
@@ -258,6 +258,18 @@ impl Handler<LocalReread> for RestServer {
 
     fn handle(&mut self, _: LocalReread, ctx: &mut Self::Context) {
         self.renew_soon(ctx);
+    }
+}
+
+impl Handler<ConfirmReload> for RestServer {
+    type Result = Result<(), String>;
+
+    fn handle(&mut self, _: ConfirmReload, ctx: &mut Self::Context) -> Self::Result {
+        if self.due {
+            self.renew(ctx);
+        }
+        let is_current = self.served.membership.version == self.settings.membership.version;
+        is_current.then_some(()).ok_or_else(|| "the REST API keeps its former settings".to_owned())
     }
 }
 

@@ -146,7 +146,7 @@ impl SnapshotPublisher {
 }
 
 /// The server's state before its first report.
-fn nothing_known(now: Mono) -> ServerReport {
+pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
     ServerReport {
         state: PgState::Stopped,
         state_since: now,

@@ -14,8 +14,8 @@ mod tests;
 use super::citus::AnnounceTo;
 use super::client_manager::PausePoolsBy;
 use super::messages::{
-    Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved, SettingsChanged,
-    StatusSeen, Wake,
+    ConfirmReload, Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved,
+    SettingsChanged, StatusSeen, Wake,
 };
 use super::supervisor::commands::{apply_settings, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::cluster::{DataDir, PgState, Role, ServerFacts, ServerProbe};
 use crate::config::Settings;
 use crate::ha::{Command, Outcome};
-use crate::postgres::PostgresControl;
+use crate::postgres::{PgError, PostgresControl};
 use actix::{Actor, AsyncContext, Context, Handler, Recipient, ResponseFuture};
 use futures_util::future::join_all;
 use std::cell::Cell;
@@ -37,6 +37,7 @@ use tracing::warn;
 
 /// Polling interval for a missing pg_rewind. Its package may be installed, or its disk mounted, later.
 const INSTALLATION_LOOK: Duration = Duration::from_secs(60);
+const RELOAD_POLL: Duration = Duration::from_millis(20);
 /// Timeout of the query for the role of an already running server.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -55,6 +56,8 @@ pub struct PostgresSupervisor {
 #[derive(Clone, Copy, PartialEq)]
 enum Reload {
     Idle,
+    /// Idle after an update that has failed.
+    Failed,
     Running,
     /// Settings changed again while the files were rewritten.
     Again,
@@ -223,10 +226,36 @@ impl Handler<LocalReread> for PostgresSupervisor {
     }
 }
 
+impl Handler<ConfirmReload> for PostgresSupervisor {
+    type Result = ResponseFuture<Result<(), String>>;
+
+    fn handle(&mut self, _: ConfirmReload, _: &mut Self::Context) -> Self::Result {
+        let (server, reloading) = (Rc::clone(&self.server), Rc::clone(&self.reloading));
+        Box::pin(async move {
+            let confirmed = bounded(commands::RELOAD_TIMEOUT, "reload", confirm_reload(&server, &reloading)).await;
+            confirmed.map_err(|error| format!("PostgreSQL: {error}"))
+        })
+    }
+}
+
+/// A stopped server reads its files when it starts.
+async fn confirm_reload(server: &Server, reloading: &Cell<Reload>) -> Result<(), PgError> {
+    while server.postmaster().is_some() {
+        match reloading.get() {
+            Reload::Running | Reload::Again => tokio::time::sleep(RELOAD_POLL).await,
+            Reload::Failed => return Err(PgError::File("the configuration could not be applied".to_owned())),
+            Reload::Idle if server.state() == PgState::Running => return server.control.confirm_reload().await,
+            // It cannot be asked, but it handles the signal before it accepts a connection.
+            Reload::Idle => return server.control.reload().await,
+        }
+    }
+    Ok(())
+}
+
 impl PostgresSupervisor {
     /// Updates the files and reloads a running server once no job is running. Only one update runs at a time.
     fn apply_soon(&self) {
-        if self.reloading.get() != Reload::Idle {
+        if matches!(self.reloading.get(), Reload::Running | Reload::Again) {
             self.reloading.set(Reload::Again);
             return;
         }
@@ -244,14 +273,15 @@ impl PostgresSupervisor {
                 server.no_job().await;
                 // This round covers all requests so far. A reload sends two.
                 reloading.set(Reload::Running);
-                if let Err(error) = apply_settings(&server, anyway.take()).await {
+                let result = apply_settings(&server, anyway.take()).await;
+                if let Err(error) = &result {
                     warn!("could not apply the changed configuration: {error}");
                 }
                 if reloading.get() != Reload::Again {
+                    reloading.set(if result.is_ok() { Reload::Idle } else { Reload::Failed });
                     break;
                 }
             }
-            reloading.set(Reload::Idle);
             reloaded.notify_one();
         });
     }

@@ -38,9 +38,9 @@ pub enum UpgradeWork {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum TaskState {
+pub enum TaskState<R = TaskReport> {
     Running,
-    Done(Box<TaskReport>),
+    Done(Box<R>),
     Failed(String),
 }
 

@@ -132,6 +132,11 @@ pub trait KeyValueStore: Send + Sync {
     /// See [`super::Dcs::adopt`].
     fn adopt(&self, store: &Store);
 
+    /// See [`super::Dcs::confirm_adopted`].
+    async fn confirm_adopted(&self, _store: &Store) -> Result<(), DcsError> {
+        Ok(())
+    }
+
     /// See [`super::Dcs::server`].
     async fn server(&self, _budget: Duration) -> Option<StoreServer> {
         None

@@ -240,6 +240,10 @@ impl Dcs for KeyValueDcs {
         self.store.set_ttl(ttl);
     }
 
+    async fn confirm_adopted(&self, store: &Store) -> Result<(), DcsError> {
+        self.store.confirm_adopted(store).await
+    }
+
     fn adopt(&self, store: &Store) {
         self.store.adopt(store);
     }

@@ -242,6 +242,12 @@ impl KeyValueStore for RaftStore {
 
     /// Reloads the partners and the certificates. The password and the other settings need a restart, because all members must
     /// agree on them.
+    async fn confirm_adopted(&self, store: &Store) -> Result<(), DcsError> {
+        let (security, raft) = (Arc::clone(&self.security), RaftSettings::of(store));
+        let adopted = tokio::task::spawn_blocking(move || security.adopt(&raft).map_err(|error| error.to_string()));
+        adopted.await.map_err(|error| error.to_string()).flatten().map_err(DcsError::Refused)
+    }
+
     fn adopt(&self, store: &Store) {
         let (security, raft) = (Arc::clone(&self.security), RaftSettings::of(store));
         self.client.adopt(&raft);

@@ -1,12 +1,13 @@
-//! The rules for the `membership` key: what a member or a witness does next. They run outside the HA cycle, because a
-//! witness has none. Each task can be repeated.
+//! The rules for the `membership` key: what a member or a witness does next. Each task can be repeated. The cycle carries
+//! them out in `rules::operation::members`.
 
 mod removal;
 mod rotation;
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports, Rotated};
+use crate::cluster::host::{HostReport, HostWork, Order};
+use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports};
 use crate::cluster::operation::{OperationKind, OperationState, abridged};
 use crate::cluster::{Cluster, Operation};
 use crate::config::Global;
@@ -22,20 +23,8 @@ const RENEW_BEFORE: jiff::SignedDuration = jiff::SignedDuration::from_hours(120 
 /// What a member knows about itself.
 #[derive(Clone, Debug, Default)]
 pub struct Me {
-    pub name: String,
-    /// [`Membership::id`] of its cluster.
-    pub cluster_id: String,
-    /// The digest of its public key.
-    pub key: String,
-    /// The version that is in effect here.
-    pub applied: u64,
+    pub host: HostReport,
     pub leads: bool,
-    /// The public key that it has created for the current rotation.
-    pub next_key: Option<String>,
-    /// The operator's certificate as it is on disk.
-    pub own_certificate: Option<Certificate>,
-    /// The ports in its configuration; `None` on a witness.
-    pub ports: Option<Ports>,
     /// For how long it has seen the operation at the current step.
     pub waited: Duration,
     pub now: Wall,
@@ -43,32 +32,14 @@ pub struct Me {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Task {
-    /// Write the key from the local copy, because the DCS has none or an invalid one.
-    Restore,
-    /// Write the local files for the current version, and reload.
-    Apply,
-    /// This member was removed: stop the agent permanently.
-    Leave,
+    /// Do this work, and write the key if that is its result.
+    Run(HostWork),
+    /// Do this work, and then the other task.
+    After(HostWork, Box<Task>),
     Write(Box<Membership>),
     Record(Box<Operation>),
-    /// Issue these certificates and write the next version.
-    Issue(Vec<Order>),
-    /// Create the new secrets and write the first phase.
-    BeginRotation(Rotated),
-    /// Give the superuser the new password, then write this.
-    SetPassword(Box<Membership>),
     /// Hand the leader role to any other member.
     Switchover,
-    /// Remove this node from the embedded store if the others are a working majority, then write the record.
-    RemoveVote(String, Box<Operation>),
-}
-
-/// A certificate to issue.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Order {
-    pub member: String,
-    /// It is for the member's new key.
-    pub is_next: bool,
 }
 
 /// The running operation, if it belongs to these rules and is not suspended by maintenance mode.
@@ -86,13 +57,17 @@ fn global(cluster: &Cluster) -> Global {
 /// The next task, if any.
 #[must_use]
 pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
-    let Some(membership) = cluster.enrolled() else { return me.leads.then_some(Task::Restore) };
-    if membership.id != me.cluster_id {
+    let Some(membership) = cluster.enrolled() else { return me.leads.then_some(Task::Run(HostWork::Restore)) };
+    if membership.id != me.host.cluster_id {
         return None;
     }
-    let Some(own) = membership.members.get(&me.name) else { return removal::leave(cluster, membership, me) };
+    // A restored DCS would bring back revoked keys and old secrets.
+    if membership.version < me.host.saved && !membership.revoked.contains_key(&me.host.key) {
+        return Some(Task::Run(HostWork::Restore));
+    }
+    let Some(own) = membership.members.get(&me.host.name) else { return removal::leave(cluster, membership, me) };
     if removal::is_told_to_stop(cluster, me) {
-        return Some(Task::Leave);
+        return Some(Task::Run(HostWork::Leave));
     }
     let step = operation(cluster).and_then(|operation| match &operation.kind {
         OperationKind::Rotate(rotate) => Some((operation, rotation::step(membership, operation, rotate, me))),
@@ -109,14 +84,15 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
         let failed = Operation { state: OperationState::Failed, error: Some(error), ..(*operation).clone() };
         return Some(Task::Record(Box::new(failed)));
     }
-    if me.applied != membership.version {
-        return Some(Task::Apply);
+    let rotation = membership.rotation.as_ref().map(|rotation| &rotation.id);
+    if me.host.applied != membership.version || me.host.rotation.as_ref() != rotation {
+        return Some(Task::Run(HostWork::Apply));
     }
     if let Some(next) = published(membership, own, me) {
         return Some(Task::Write(Box::new(next)));
     }
     let orders = if me.leads { orders(membership, me.now) } else { Vec::new() };
-    if orders.is_empty() { step?.1.ok() } else { Some(Task::Issue(orders)) }
+    if orders.is_empty() { step?.1.ok() } else { Some(Task::Run(HostWork::Issue(orders))) }
 }
 
 /// Longer than a failover followed by the expiry of the failsafe entries.
@@ -126,15 +102,16 @@ fn step_timeout(cluster: &Cluster) -> Duration {
 
 /// The key with this member's entry brought up to date, if that changes it.
 fn published(membership: &Membership, own: &Enrolled, me: &Me) -> Option<Membership> {
-    let certificate = me.own_certificate.as_ref().filter(|certificate| **certificate != own.certificate);
-    let ports = me.ports.map_or(own.ports, |ports| Ports { raft: own.ports.raft, ..ports });
-    if (own.applied, &own.next_key, own.ports) == (me.applied, &me.next_key, ports) && certificate.is_none() {
+    let certificate = me.host.own_certificate.as_ref().filter(|certificate| **certificate != own.certificate);
+    let ports = me.host.ports.map_or(own.ports, |ports| Ports { raft: own.ports.raft, ..ports });
+    if (own.applied, &own.next_key, own.ports) == (me.host.applied, &me.host.next_key, ports) && certificate.is_none() {
         return None;
     }
     let mut next = if certificate.is_some() { membership.next_version() } else { membership.clone() };
     let certificate = certificate.unwrap_or(&own.certificate).clone();
-    let entry = Enrolled { applied: me.applied, next_key: me.next_key.clone(), ports, certificate, ..own.clone() };
-    next.members.insert(me.name.clone(), entry);
+    let entry =
+        Enrolled { applied: me.host.applied, next_key: me.host.next_key.clone(), ports, certificate, ..own.clone() };
+    next.members.insert(me.host.name.clone(), entry);
     Some(next)
 }
 

@@ -2,6 +2,7 @@
 //! is revoked after that, so that it can still read that it has to stop.
 
 use super::{Me, NO_LEADER, Step, Task, global, lagging};
+use crate::cluster::host::HostWork;
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
 use crate::cluster::{Cluster, Operation, PgState, slot_name};
@@ -42,15 +43,15 @@ pub(in crate::ha) fn plan(
 }
 
 pub(super) fn is_told_to_stop(cluster: &Cluster, me: &Me) -> bool {
-    let is_mine = |removal: &Removal| removal.member == me.name && removal.step >= RemovalStep::Stop;
+    let is_mine = |removal: &Removal| removal.member == me.host.name && removal.step >= RemovalStep::Stop;
     !me.leads && super::operation(cluster).and_then(Operation::removal).is_some_and(is_mine)
 }
 
 /// For a member without an entry. Only a revocation proves a removal: the key may have been restored from a backup that
 /// is older than this member.
 pub(super) fn leave(cluster: &Cluster, membership: &Membership, me: &Me) -> Option<Task> {
-    let is_removed = membership.revoked.contains_key(&me.key) || is_told_to_stop(cluster, me);
-    is_removed.then_some(Task::Leave)
+    let is_removed = membership.revoked.contains_key(&me.host.key) || is_told_to_stop(cluster, me);
+    is_removed.then_some(Task::Run(HostWork::Leave))
 }
 
 pub(super) fn step(
@@ -73,7 +74,7 @@ pub(super) fn step(
     }
     let at = |step| Operation { kind: OperationKind::Remove(Removal { step, ..removal.clone() }), ..operation.clone() };
     let without_vote = |next: Operation| match &removal.raft_address {
-        Some(address) => Task::RemoveVote(address.clone(), Box::new(next)),
+        Some(address) => Task::After(HostWork::RemoveVote(address.clone()), Box::new(Task::Record(Box::new(next)))),
         None => Task::Record(Box::new(next)),
     };
     let entry = membership.members.get(name);

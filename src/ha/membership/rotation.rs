@@ -2,6 +2,7 @@
 //! so any two members accept each other at any time.
 
 use super::{Me, NO_LEADER, Step, Task};
+use crate::cluster::host::HostWork;
 use crate::cluster::membership::{Enrolled, Membership, Phase, Rotated, Rotation};
 use crate::cluster::operation::{OperationKind, OperationState, Rotate};
 use crate::cluster::{Cluster, Operation};
@@ -54,11 +55,11 @@ pub(super) fn step(membership: &Membership, operation: &Operation, rotate: &Rota
             record(Operation { kind, ..operation.clone() })
         }
         _ if !late.is_empty() => waiting(),
-        None => Ok(Task::BeginRotation(rotate.what)),
+        None => Ok(Task::Run(HostWork::BeginRotation(rotate.what))),
         Some(rotation) => {
-            let next = Box::new(after_phase(membership, rotation, &operation.id, me.now));
+            let next = Task::Write(Box::new(after_phase(membership, rotation, &operation.id, me.now)));
             let sets_password = rotation.what == Rotated::Passwords && rotation.phase == Phase::Switch;
-            Ok(if sets_password { Task::SetPassword(next) } else { Task::Write(next) })
+            Ok(if sets_password { Task::After(HostWork::SetPassword, Box::new(next)) } else { next })
         }
     }
 }
@@ -84,7 +85,7 @@ fn after_phase(membership: &Membership, rotation: &Rotation, operation_id: &str,
             }
             next.rotation = Some(Rotation { phase: Phase::Retire, authority: None, ..rotation.clone() });
         }
-        // This changes no file, so the version stays.
+        // This changes no setting, so the version stays.
         Phase::Retire => {
             next = Membership { rotation: None, rotated_by: Some(operation_id.to_owned()), ..membership.clone() };
         }

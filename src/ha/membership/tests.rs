@@ -35,7 +35,14 @@ fn cluster(keys: &Value) -> Cluster {
 
 fn me(name: &str) -> Me {
     let (cluster_id, key) = ("x".to_owned(), format!("key of {name}"));
-    Me { name: name.to_owned(), cluster_id, key, applied: 1, leads: name == "a", ..Me::default() }
+    let host = HostReport { name: name.to_owned(), cluster_id, key, applied: 1, ..HostReport::default() };
+    Me { host, leads: name == "a", ..Me::default() }
+}
+
+fn with_host(name: &str, change: impl FnOnce(&mut HostReport)) -> Me {
+    let mut me = me(name);
+    change(&mut me.host);
+    me
 }
 
 fn request(cluster: &Cluster, member: &str) -> Result<Operation, String> {
@@ -62,7 +69,8 @@ fn shown(task: Option<Task>) -> String {
     match task {
         None => String::new(),
         Some(Task::Record(next)) => record(&next),
-        Some(Task::RemoveVote(address, next)) => format!("remove {address}, {}", record(&next)),
+        Some(Task::After(HostWork::RemoveVote(address), next)) => format!("remove {address}, {}", shown(Some(*next))),
+        Some(Task::Run(work)) => format!("{work:?}"),
         Some(Task::Write(next)) => format!("{:?} without {:?}", next.members.keys(), next.revoked.keys()),
         Some(other) => format!("{other:?}"),
     }
@@ -122,7 +130,7 @@ fn any_member_ends_a_step_that_takes_too_long() {
     let after = |seconds| shown(next_task(&cluster, &Me { waited: Duration::from_secs(seconds), ..me("c") }));
     assert_eq!(after(179), "");
     assert!(after(180).starts_with("failed: no other member has taken over from a"), "{}", after(180));
-    let cannot_apply = Me { applied: 0, waited: Duration::from_secs(180), ..me("c") };
+    let cannot_apply = Me { waited: Duration::from_secs(180), ..with_host("c", |host| host.applied = 0) };
     assert_eq!(shown(next_task(&cluster, &cannot_apply)), after(180));
 }
 
@@ -130,11 +138,25 @@ fn any_member_ends_a_step_that_takes_too_long() {
 fn only_the_leader_restores_the_key_and_only_a_revocation_stops_a_member() {
     for lost in [json!(null), json!("{")] {
         let cluster = cluster(&json!({"membership": lost}));
-        assert_eq!([next_task(&cluster, &me("a")), next_task(&cluster, &me("b"))], [Some(Task::Restore), None]);
+        assert_eq!(
+            [next_task(&cluster, &me("a")), next_task(&cluster, &me("b"))],
+            [Some(Task::Run(HostWork::Restore)), None]
+        );
     }
     let mut cluster = cluster(&json!({}));
-    assert_eq!(next_task(&cluster, &Me { cluster_id: "other".into(), applied: 0, ..me("a") }), None);
+    assert_eq!(
+        next_task(&cluster, &with_host("a", |host| (host.cluster_id, host.applied) = ("other".into(), 0))),
+        None
+    );
     assert_eq!(next_task(&cluster, &me("d")), None);
     Arc::make_mut(cluster.membership.as_mut().unwrap()).revoked.insert("key of d".into(), Wall::MAX);
-    assert_eq!(next_task(&cluster, &me("d")), Some(Task::Leave));
+    assert_eq!(next_task(&cluster, &me("d")), Some(Task::Run(HostWork::Leave)));
+}
+
+#[test]
+fn a_host_with_a_newer_copy_corrects_a_restored_key() {
+    for name in ["b", "d"] {
+        let ahead = with_host(name, |host| (host.saved, host.applied) = (2, 2));
+        assert_eq!(next_task(&cluster(&json!({})), &ahead), Some(Task::Run(HostWork::Restore)));
+    }
 }

@@ -144,6 +144,21 @@ pub(super) fn walk(view: &View) -> Round {
     cycle.into_finish(rule, member_key)
 }
 
+pub(super) fn walk_as_witness(view: &View) -> Round {
+    let mut cycle = Cycle::new(view);
+    if super::membership::operation(&cycle.cluster).is_none() {
+        cycle.memory.operation.step = None;
+    }
+    match operation::members::advance(&mut cycle) {
+        Ok(()) => cycle.into_finish(Rule::Operation("witness".to_owned()), None),
+        Err(Stop::Need(commands)) => cycle.into_need(commands),
+        Err(other) => {
+            cycle.log(Level::Error, format!("{other:?}"));
+            cycle.into_finish(Rule::Bug, None)
+        }
+    }
+}
+
 /// The election that a finished cycle has won.
 pub(super) fn victory(view: &View) -> Option<super::election::Victory> {
     let mut cycle = Cycle::new(view);
@@ -160,6 +175,7 @@ fn stages(cycle: &mut Cycle<'_>) -> Step {
     slots::synchronize(cycle)?;
     let rule = slots::copy(cycle, rule)?;
     jobs::announce_first_start(cycle);
+    operation::members::advance(cycle)?;
     Ok(rule)
 }
 

@@ -65,6 +65,7 @@ pub(crate) fn view() -> View {
         requests: Vec::new(),
         stopping: false,
         caller: None,
+        host: None,
         memory: Memory { joined: true, members_awaited: Some(Mono(secs(99_000))), ..Memory::default() },
         done: Vec::new(),
     };

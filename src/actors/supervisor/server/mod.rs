@@ -6,8 +6,9 @@ mod process;
 use crate::actors::citus::AnnounceChange;
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::messages::{RoleSettingsChanged, ServerMoved, Wake};
+use crate::actors::tasks::Tasks;
 use crate::clock::Clock;
-use crate::cluster::operation::{TaskState, UpgradeTask};
+use crate::cluster::operation::{TaskReport, UpgradeTask};
 use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts, WorkerChange};
 use crate::config::{PgRole, Settings};
 use crate::ha::{JobKind, ServerReport};
@@ -33,13 +34,8 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one short query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The task of an upgrade that is running, or the last one.
-pub(super) struct CurrentTask {
-    pub task: UpgradeTask,
-    pub state: TaskState,
-    pub since: Mono,
-    pub cancel: tokio::sync::watch::Sender<bool>,
-}
+/// The delay before a failed task of an upgrade runs again.
+const TASK_RETRY: Duration = Duration::from_secs(10);
 
 pub(super) struct Server {
     pub control: Rc<dyn PostgresControl>,
@@ -52,7 +48,7 @@ pub(super) struct Server {
     announcer: RefCell<Option<Recipient<AnnounceChange>>>,
     /// Pauses the pools before a planned stop.
     pub pools: RefCell<Option<Recipient<PauseAllPools>>>,
-    pub task: RefCell<Option<CurrentTask>>,
+    pub tasks: Tasks<UpgradeTask, TaskReport>,
     /// When the last leader lease ends.
     pub lease_until: Cell<Option<Mono>>,
     inner: RefCell<Inner>,
@@ -149,13 +145,13 @@ impl Server {
         };
         Rc::new(Self {
             control,
+            tasks: Tasks::new(clock.clone(), TASK_RETRY),
             clock,
             wake,
             watcher: RefCell::new(None),
             applier: RefCell::new(None),
             announcer: RefCell::new(None),
             pools: RefCell::new(None),
-            task: RefCell::new(None),
             lease_until: Cell::default(),
             inner: RefCell::new(inner),
             looking: Cell::new(false),

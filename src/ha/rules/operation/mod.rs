@@ -2,6 +2,7 @@
 //! server. It changes the record by compare-and-swap, and each of its steps can be repeated.
 
 mod generation;
+pub(super) mod members;
 mod restart;
 mod slow_stop;
 mod switch;
@@ -12,6 +13,7 @@ use crate::cluster::operation::{OperationKind, abridged};
 use crate::config::{patch, permanent_slots_key};
 use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::memory::OperationMemory;
+use crate::ha::rules::candidates;
 use crate::ha::{Command, Outcome};
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -41,16 +43,26 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         OperationKind::Restart(state) => restart::advance(cycle, &operation, state),
         OperationKind::Upgrade(state) => upgrade::advance(cycle, &operation, state),
         OperationKind::Switch(state) => switch::advance(cycle, &operation, state),
-        // See `ha::membership`.
+        // These need no server: see `members`.
         OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => Ok(None),
     }
 }
 
 /// For how long this member has seen the operation at this step.
-fn time_in(cycle: &mut Cycle<'_>, operation: &Operation, step: &str) -> Duration {
-    let (name, now) = (format!("{} {step}", operation.id), cycle.view.now);
+fn time_in(cycle: &mut Cycle<'_>, id: &str, step: &str) -> Duration {
+    let (name, now) = (format!("{id} {step}"), cycle.view.now);
     let known = cycle.memory.operation.step.take().filter(|(known, _)| *known == name);
     now.since(cycle.memory.operation.step.insert(known.unwrap_or((name, now))).1)
+}
+
+/// Requests a switchover as soon as any other member can take over.
+fn hand_over(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    let key = cycle.cluster.failover.clone();
+    if key.as_ref().is_none_or(|key| key.is_empty()) && candidates::exists(cycle, None)? {
+        let (leader, expect) = (Some(cycle.me().to_owned()), key.map(|key| key.revision));
+        cycle.tail(Command::WriteFailover { leader, candidate: None, site: None, scheduled_at: None, expect });
+    }
+    Ok(())
 }
 
 /// Compare-and-swaps the record, and returns whether that succeeded. Another cycle follows in any case.

@@ -1,14 +1,14 @@
 //! A rolling restart. The member whose turn it is restarts, and passes the turn on when it is back in service. A leader
 //! switches over instead, which restarts it as a standby. So a failover in between needs no special handling.
 
-use super::{POLL, time_in, write};
+use super::{POLL, hand_over, time_in, write};
 use crate::cluster::operation::{OperationKind, OperationState, RollingRestart, Turn};
 use crate::cluster::{Operation, PendingRestart, PgState};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::{is_in_service, turns};
 use crate::ha::request::RestartFilter;
-use crate::ha::rules::{candidates, restart};
+use crate::ha::rules::restart;
 use crate::ha::{Command, Outcome, Rule};
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +88,7 @@ fn failure(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart,
         // A synchronous standby first waits for its release, and a leader for a successor.
         Some(_) => ("starting", Duration::from_secs(state.timeout).saturating_add(cycle.view.global.loop_wait * 3)),
     };
-    if time_in(cycle, operation, &format!("{} {phase}", state.done)) < limit {
+    if time_in(cycle, &operation.id, &format!("{} {phase}", state.done)) < limit {
         return None;
     }
     let seconds = limit.as_secs();
@@ -134,11 +134,7 @@ fn restart(cycle: &mut Cycle<'_>, state: &RollingRestart, turn: &Turn) -> Maybe 
     }
     let has_successor = cycle.cluster.members.iter().any(|m| m.name != cycle.me() && !m.data.tags.nofailover());
     if cycle.facts.has_lock && has_successor && !turn.in_place {
-        let key = cycle.cluster.failover.clone();
-        if key.as_ref().is_none_or(|key| key.is_empty()) && candidates::exists(cycle, None)? {
-            let (leader, expect) = (Some(cycle.me().to_owned()), key.map(|key| key.revision));
-            cycle.tail(Command::WriteFailover { leader, candidate: None, site: None, scheduled_at: None, expect });
-        }
+        hand_over(cycle)?;
         return Ok(None);
     }
     cycle.memory.operation.claim = Some(ServerClaim::Restart);

@@ -19,7 +19,7 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         return Ok(());
     };
     cycle.wake_within(RETRY);
-    let waited = time_in(cycle, &operation, "archiving");
+    let waited = time_in(cycle, &operation.id, "archiving");
     match reverted(&operation) {
         Some(next) if waited >= TIMEOUT => drop(write(cycle, next)?),
         None if waited >= RETRY => {

@@ -54,7 +54,7 @@ impl Record<'_> {
 
     /// For how long this member has seen this step in this situation.
     fn elapsed(&self, cycle: &mut Cycle<'_>, situation: &str) -> Duration {
-        time_in(cycle, self.operation, &format!("{:?} {situation}", self.switch.step))
+        time_in(cycle, &self.operation.id, &format!("{:?} {situation}", self.switch.step))
     }
 
     fn read_other(&self, cycle: &mut Cycle<'_>) -> Result<Result<Other, String>, Stop> {

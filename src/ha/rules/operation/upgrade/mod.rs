@@ -40,7 +40,7 @@ struct Record<'r> {
 
 pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Upgrade) -> Maybe {
     let own = upgrade.progress_of(cycle.me());
-    let elapsed = time_in(cycle, operation, &format!("{:?}", upgrade.step));
+    let elapsed = time_in(cycle, &operation.id, &format!("{:?}", upgrade.step));
     let record = Record { operation, upgrade, own: own.unwrap_or_default(), elapsed };
     let suspends_failover = upgrade.step.has_no_primary() && upgrade.step != UpgradeStep::Stop;
     if own.is_none() && !cycle.facts.paused && join::enrol(cycle, record)? {

@@ -1,0 +1,60 @@
+//! A host of a cluster that `patroni init` created: what its membership directory holds, and the work on it.
+
+use super::membership::{Certificate, Membership, Ports, Rotated};
+use serde::{Deserialize, Serialize};
+
+/// The membership actor's report.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct HostReport {
+    pub name: String,
+    /// [`Membership::id`] of its cluster.
+    pub cluster_id: String,
+    /// The digest of its public key.
+    pub key: String,
+    /// The version of its copy of the key.
+    pub saved: u64,
+    /// The ID of the rotation in that copy.
+    pub rotation: Option<String>,
+    /// The version that is known to be in effect here; 0 after a start.
+    pub applied: u64,
+    /// The public key that it has created for the current rotation.
+    pub next_key: Option<String>,
+    /// The operator's certificate as it is on disk.
+    pub own_certificate: Option<Certificate>,
+    /// The ports in its configuration; `None` on a witness.
+    pub ports: Option<Ports>,
+}
+
+/// Work that runs beside the cycles, and can be repeated. Its result is the next value of the key, if it has one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HostTask {
+    /// The key as the cycle has read it.
+    pub membership: Membership,
+    pub work: HostWork,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum HostWork {
+    /// Read the local copy, because the DCS has no key, an invalid one or an older one.
+    Restore,
+    /// Write the local files for the current version, and reload.
+    Apply,
+    /// This member was removed: stop the agent permanently.
+    Leave,
+    /// Issue these certificates for the next version.
+    Issue(Vec<Order>),
+    /// Create the new secrets for the first phase.
+    BeginRotation(Rotated),
+    /// Give the superuser the new password.
+    SetPassword,
+    /// Remove this node from the embedded store if the others are a working majority.
+    RemoveVote(String),
+}
+
+/// A certificate to issue.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Order {
+    pub member: String,
+    /// It is for the member's new key.
+    pub is_next: bool,
+}

@@ -1,0 +1,69 @@
+//! Carries out what [`crate::ha::membership`] decides: the upkeep of the `membership` key, rotations and removals. This
+//! needs no server, so it runs after the other stages and never delays them. A witness runs it alone.
+
+use super::{RETRY, hand_over, time_in, write};
+use crate::cluster::host::{HostTask, HostWork};
+use crate::cluster::membership::Membership;
+use crate::cluster::operation::TaskState;
+use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::membership::{self, Me, Task};
+use crate::ha::{Command, MAX_ROUNDS, Outcome};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A task and a write.
+const ROUNDS: usize = 2;
+
+pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    let view = cycle.view;
+    let Some(host) = view.host.as_deref() else { return Ok(()) };
+    let is_ending = view.stopping || cycle.memory.process_end.is_some() || cycle.exit.is_some();
+    if view.cluster.is_err() || is_ending || cycle.rounds() + ROUNDS >= MAX_ROUNDS {
+        return Ok(());
+    }
+    let cluster = Arc::clone(&cycle.cluster);
+    let mut waited = Duration::ZERO;
+    if let Some(operation) = membership::operation(&cluster) {
+        waited = time_in(cycle, &operation.id, &operation.progress());
+        // A change of a member key starts no cycle.
+        cycle.wake_within(RETRY);
+    }
+    let me = Me { host: host.clone(), leads: cycle.facts.has_lock && cycle.facts.is_leader, waited, now: view.wall };
+    membership::next_task(&cluster, &me).map_or(Ok(()), |task| perform(cycle, task))
+}
+
+fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), Stop> {
+    match task {
+        Task::Run(work) => run(cycle, work, None),
+        Task::After(work, next) => run(cycle, work, Some(*next)),
+        Task::Write(next) => write_membership(cycle, next),
+        Task::Record(next) => write(cycle, *next).map(drop),
+        Task::Switchover if cycle.job.is_some() || cycle.memory.demotion.is_some() => Ok(()),
+        Task::Switchover => hand_over(cycle),
+    }
+}
+
+fn run(cycle: &mut Cycle<'_>, work: HostWork, then: Option<Task>) -> Result<(), Stop> {
+    let membership = cycle.cluster.membership.as_deref().cloned().unwrap_or_default();
+    match cycle.ask(Command::RunHostTask(Box::new(HostTask { membership, work })))? {
+        Outcome::HostTask(TaskState::Done(result)) => {
+            let next = result.map(|next| Task::Write(Box::new(next))).or(then);
+            return next.map_or(Ok(()), |next| perform(cycle, next));
+        }
+        Outcome::HostTask(TaskState::Running) => {}
+        // The actor logs the error once.
+        _ => cycle.wake_within(RETRY),
+    }
+    Ok(())
+}
+
+fn write_membership(cycle: &mut Cycle<'_>, next: Box<Membership>) -> Result<(), Stop> {
+    match cycle.ask(Command::WriteMembership(next))? {
+        Outcome::Written(_) | Outcome::Conflict => cycle.wake_within(Duration::ZERO),
+        other => {
+            cycle.warn(format!("Could not write the membership key: {}", describe(&other)));
+            cycle.wake_within(RETRY);
+        }
+    }
+    Ok(())
+}
