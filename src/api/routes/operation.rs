@@ -111,7 +111,8 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         .map_or(address.clone(), |name| format!("{} from {address}", abridged(name)));
     let of_switch = if let Wish::Switch(wish) = &wish { Some(wish) } else { None };
     let id = of_switch.and_then(|wish| wish.id.clone()).unwrap_or_else(|| format!("{:016x}", fastrand::u64(..)));
-    let operation = operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason))?;
+    let operation =
+        operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason.to_string()))?;
     // A removal must work while members are unreachable.
     let must_ask = |member: &&Member| member.name != settings.name.as_str() && operation.removal().is_none();
     let others = cluster.members.iter().filter(must_ask);
@@ -164,7 +165,8 @@ async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -
 
 async fn act(call: &Call<'_>, action: Action) -> Result<Reply, Refusal> {
     for _ in 0..TRIES {
-        let next = operation::act(&*info::load(call).await?, action).map_err(|reason| refusal(412, reason))?;
+        let next =
+            operation::act(&*info::load(call).await?, action).map_err(|reason| refusal(412, reason.to_string()))?;
         if let Some(reply) = write(call, &next).await? {
             return Ok(reply);
         }

@@ -9,7 +9,7 @@ use crate::cluster::operation::{OtherCluster, Side, abridged};
 use crate::cluster::{Cluster, ServerProbe};
 use crate::config::StandbyCluster;
 use crate::config::loose::parse_int;
-use crate::ha::switch::{Evidence, SwitchWish, lost_slots, obstacles};
+use crate::ha::operation::switch::{Evidence, SwitchWish, lost_slots, obstacles};
 use crate::types::address::is_one_host;
 use actix_web::web::Payload;
 use serde::Deserialize;

@@ -8,6 +8,7 @@ use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalS
 use crate::cluster::{Cluster, Operation, PgState, slot_name};
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
+use crate::ha::refusal::MembershipRefusal;
 use std::time::Duration;
 
 /// The first state, or the reason for a refusal.
@@ -16,12 +17,12 @@ pub(in crate::ha) fn plan(
     global: &Global,
     membership: &Membership,
     name: &str,
-) -> Result<Removal, String> {
+) -> Result<Removal, MembershipRefusal> {
     let Some(member) = membership.members.get(name) else {
         // An unfinished removal continues, although the entry is gone.
         return match cluster.operation.as_ref().map(|last| (last.state, &last.kind)) {
             Some((OperationState::Failed, OperationKind::Remove(last))) if last.member == name => Ok(last.clone()),
-            _ => Err(format!("{name} is not a member of this cluster; see patronictl member list")),
+            _ => Err(MembershipRefusal::NotMember(name.to_owned())),
         };
     };
     let running =
@@ -29,14 +30,11 @@ pub(in crate::ha) fn plan(
     let running: Vec<_> = running.filter(|other| other.is_running()).collect();
     let leads = cluster.leader_name().is_some_and(|leader| *leader == name);
     if leads && running.iter().all(|other| other.data.tags.nofailover()) {
-        return Err(format!("{name} is the leader, and no other member can take over; add or repair one first"));
+        return Err(MembershipRefusal::NoSuccessor(name.to_owned()));
     }
     let is_strict = global.synchronous_mode_strict && global.synchronous_mode != SynchronousMode::Off;
     if is_strict && cluster.member(name).is_some() && running.len() <= global.synchronous_node_count as usize {
-        return Err(format!(
-            "without {name}, commits would wait for a synchronous standby that does not exist; add a member first, or \
-             turn synchronous_mode_strict off"
-        ));
+        return Err(MembershipRefusal::NeededForCommits(name.to_owned()));
     }
     let step = if leads { RemovalStep::Switchover } else { RemovalStep::Vote };
     Ok(Removal { member: name.to_owned(), raft_address: member.raft_address(), step })

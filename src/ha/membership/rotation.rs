@@ -7,6 +7,7 @@ use crate::cluster::membership::{Enrolled, Membership, Phase, Rotated, Rotation}
 use crate::cluster::operation::{OperationKind, OperationState, Rotate};
 use crate::cluster::{Cluster, Operation};
 use crate::config::Global;
+use crate::ha::refusal::MembershipRefusal;
 use crate::types::Wall;
 
 /// The first state, or the reason for a refusal.
@@ -15,18 +16,18 @@ pub(in crate::ha) fn plan(
     global: &Global,
     membership: &Membership,
     what: Rotated,
-) -> Result<Rotate, String> {
+) -> Result<Rotate, MembershipRefusal> {
     if what != Rotated::Passwords && membership.authority.is_none() {
-        return Err("this cluster uses your own certificates; replace the files, and the agents load them".to_owned());
+        return Err(MembershipRefusal::OwnCertificates);
     }
     if what == Rotated::Passwords && global.standby_cluster.is_some() {
-        return Err("a standby cluster cannot change the superuser's password; promote it first".to_owned());
+        return Err(MembershipRefusal::StandbyCluster);
     }
     if let Some(other) = membership.rotation.as_ref().filter(|other| other.what != what) {
-        return Err(format!("a rotation is unfinished; run patronictl rotate {} first", other.what.arguments()));
+        return Err(MembershipRefusal::Unfinished(other.what));
     }
     if let Some((name, _)) = membership.servers().find(|(name, _)| cluster.member(name).is_none()) {
-        return Err(format!("the agent of {name} is not running; start it, or run patronictl member remove {name}"));
+        return Err(MembershipRefusal::Absent(name.clone()));
     }
     Ok(Rotate { what, phase: membership.rotation.as_ref().map_or(Phase::Distribute, |rotation| rotation.phase) })
 }

@@ -55,6 +55,7 @@ fn request(cluster: &Cluster, member: &str) -> Result<Operation, String> {
         now: Wall::UNIX_EPOCH,
     };
     begin(&situation, &Wish::Remove { member: member.to_owned() }, "1".to_owned(), String::new())
+        .map_err(|refusal| refusal.to_string())
 }
 
 fn removing(member: &str, step: RemovalStep, keys: &Value) -> Cluster {

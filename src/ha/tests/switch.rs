@@ -3,8 +3,8 @@
 
 use crate::cluster::operation::*;
 use crate::cluster::{ControlState, NodeStatus, PgState, Revision, Role, ServerIdentity, ServerProbe, ServerState};
+use crate::ha::operation::switch::{Evidence, obstacles};
 use crate::ha::operation::{Action, act};
-use crate::ha::switch::{Evidence, obstacles};
 use crate::ha::testing::*;
 use crate::ha::{Command, JobKind, Outcome, View};
 use crate::types::{Lsn, SystemId, Timeline};

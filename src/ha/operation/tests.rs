@@ -1,5 +1,6 @@
 use super::*;
 use crate::cluster::PendingRestartValue;
+use crate::cluster::operation::{Turn, UpgradeStep};
 use crate::ha::View;
 use crate::ha::testing::{tags, view};
 use serde_json::json;
@@ -23,7 +24,7 @@ fn begun(view: &View, wish: &Wish) -> Result<Operation, String> {
     let standby_names = view.status.as_ref().map_or("", |status| &status.synchronous_standby_names);
     let (global, now) = (&view.global, view.wall);
     let situation = Situation { cluster, global, major: Some(15), is_citus: false, standby_names, now };
-    begin(&situation, wish, "1".to_owned(), "ann".to_owned())
+    begin(&situation, wish, "1".to_owned(), "ann".to_owned()).map_err(|refusal| refusal.to_string())
 }
 
 #[test]

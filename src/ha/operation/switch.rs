@@ -1,10 +1,11 @@
 //! The checks before a switch between two clusters, and its first record. The steps are in `rules::operation::switch`.
 
-use super::permanent_slots::{fits_cluster, is_valid_name, kind};
-use crate::cluster::operation::{OtherCluster, Side, Switch, SwitchStep};
+use crate::cluster::operation::{OperationState, OtherCluster, Side, Switch, SwitchStep};
 use crate::cluster::{Cluster, NodeStatus, ServerProbe, SlotKind, slot_name};
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
+use crate::ha::permanent_slots::{fits_cluster, is_valid_name, kind};
+use crate::ha::refusal::SwitchRefusal;
 
 /// The most WAL that the target may have left to replay. Writes stop for as long as that takes.
 const MAX_LAG: u64 = 16 << 20;
@@ -24,21 +25,26 @@ pub struct SwitchWish {
 ///
 /// # Errors
 /// This cluster cannot take that side.
-pub(super) fn plan(cluster: &Cluster, global: &Global, leader: &str, wish: &SwitchWish) -> Result<Switch, String> {
+pub(super) fn plan(
+    cluster: &Cluster,
+    global: &Global,
+    leader: &str,
+    wish: &SwitchWish,
+) -> Result<Switch, SwitchRefusal> {
     let remote = global.standby_cluster.as_ref();
     match (wish.side, remote) {
         (Side::Source, Some(_)) => {
-            return Err("it is a standby cluster; name the cluster with the primary first".into());
+            return Err(SwitchRefusal::SourceIsStandby);
         }
-        (Side::Target, None) => return Err("it is not a standby cluster".to_owned()),
+        (Side::Target, None) => return Err(SwitchRefusal::TargetIsPrimary),
         (_, Some(section)) if section.recovery_min_apply_delay.is_some() => {
-            return Err("its replay is delayed; remove standby_cluster.recovery_min_apply_delay".to_owned());
+            return Err(SwitchRefusal::Delayed);
         }
         _ => {}
     }
     let is_strict = global.synchronous_mode != SynchronousMode::Off && global.synchronous_mode_strict;
     if remote.is_some() && is_strict && cluster.members.len() < 2 {
-        return Err("it has no standby, so synchronous_mode_strict would block commits; add one".to_owned());
+        return Err(SwitchRefusal::NoStandby);
     }
     if let Some(slot) = &wish.slot {
         check_slot(cluster, global, wish.side, slot)?;
@@ -56,15 +62,29 @@ pub(super) fn plan(cluster: &Cluster, global: &Global, leader: &str, wish: &Swit
     })
 }
 
-fn check_slot(cluster: &Cluster, global: &Global, side: Side, slot: &str) -> Result<(), String> {
+/// Once the source has stopped, only the target can decide to go back. The source then stays a standby cluster.
+pub(super) fn abort(cluster: &Cluster, switch: &mut Switch) -> Result<OperationState, SwitchRefusal> {
+    use SwitchStep::{Follow, Promote, Stopped};
+    let is_standby_cluster = cluster.config.as_ref().is_some_and(|config| config.data.contains_key("standby_cluster"));
+    match switch.step {
+        Stopped | Follow if !is_standby_cluster => Err(SwitchRefusal::SectionMissing),
+        Stopped | Follow | Promote => Ok(OperationState::Aborted),
+        _ => {
+            switch.step = SwitchStep::Revert;
+            Ok(OperationState::Running)
+        }
+    }
+}
+
+fn check_slot(cluster: &Cluster, global: &Global, side: Side, slot: &str) -> Result<(), SwitchRefusal> {
     let is_of_member = cluster.members.iter().any(|member| slot_name(member.name.as_str()) == slot);
     let is_unfit = |value| kind(value) != Some(SlotKind::Physical) || !fits_cluster(value, false);
     if !global.use_slots {
-        Err("it has use_slots off, so no slot can be used".to_owned())
+        Err(SwitchRefusal::SlotsOff)
     } else if !is_valid_name(slot) {
-        Err("a slot name has up to 63 lower case letters, digits and underscores".to_owned())
+        Err(SwitchRefusal::InvalidSlot)
     } else if side == Side::Target && (is_of_member || global.slots.get(slot).is_some_and(is_unfit)) {
-        Err(format!("the slot {slot} has another use; choose a name with --slot"))
+        Err(SwitchRefusal::SlotInUse(slot.to_owned()))
     } else {
         Ok(())
     }

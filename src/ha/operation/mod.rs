@@ -1,0 +1,149 @@
+//! An operator's requests to begin, abort or continue an operation. Each gives the next record, or the reason why it is
+//! refused. The members advance the record in `rules::operation`.
+
+mod restart;
+pub mod switch;
+#[cfg(test)]
+mod tests;
+mod upgrade;
+
+pub use restart::turns;
+
+use super::membership::{plan_removal, plan_rotation};
+use super::refusal::{MembershipRefusal, Refusal, SwitchRefusal};
+use crate::cluster::membership::Rotated;
+use crate::cluster::operation::{OperationKind, OperationState, RemovalStep, Upgrade};
+use crate::cluster::{Cluster, Member, Operation};
+use crate::config::Global;
+use crate::types::Wall;
+use std::time::Duration;
+use switch::SwitchWish;
+
+/// How many earlier upgrades the record names.
+const KEPT_UPGRADES: usize = 8;
+
+/// What the operator asks for.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Wish {
+    Restart { pending_only: bool, timeout: Option<Duration> },
+    Upgrade { to: u32, check_only: bool, keep: Option<String> },
+    Rotate(Rotated),
+    Remove { member: String },
+    Switch(SwitchWish),
+}
+
+impl Wish {
+    /// The value of `kind` in the record.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Restart { .. } => "restart",
+            Self::Upgrade { .. } => "upgrade",
+            Self::Rotate(_) => "rotate",
+            Self::Remove { .. } => "remove",
+            Self::Switch(_) => "switch",
+        }
+    }
+}
+
+/// What the member that receives a request knows.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation<'a> {
+    pub cluster: &'a Cluster,
+    pub global: &'a Global,
+    /// The major version of its data directory.
+    pub major: Option<u32>,
+    pub is_citus: bool,
+    /// `synchronous_standby_names` in its configuration.
+    pub standby_names: &'a str,
+    pub now: Wall,
+}
+
+/// The first record of an operation.
+///
+/// # Errors
+/// The reason for a refusal, with its remedy.
+pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: String) -> Result<Operation, Refusal> {
+    let Situation { cluster, global, .. } = *situation;
+    if let Some(other) = cluster.running_operation() {
+        return Err(Refusal::Busy(other.summary()));
+    }
+    if global.pause {
+        return Err(Refusal::Paused);
+    }
+    if cluster.failover.as_ref().is_some_and(|key| !key.is_empty()) {
+        return Err(Refusal::SwitchoverPending);
+    }
+    let leader = cluster.leader_member().ok_or(Refusal::NoLeader)?;
+    // A rotation and a removal restart no server, and are needed when a member is broken.
+    let restarts = matches!(wish, Wish::Restart { .. } | Wish::Upgrade { .. } | Wish::Switch(_));
+    for member in cluster.members.iter().filter(|_| restarts) {
+        let name = &member.name;
+        if member.data.scheduled_restart.is_some() {
+            return Err(Refusal::RestartScheduled(name.to_string()));
+        }
+        if !is_in_service(cluster, member) {
+            return Err(Refusal::OutOfService(name.to_string()));
+        }
+    }
+    let enrolled = cluster.enrolled().ok_or(MembershipRefusal::NotEnrolled);
+    let kind = match wish {
+        Wish::Restart { pending_only, timeout } => {
+            OperationKind::Restart(restart::plan(situation, leader, *pending_only, *timeout))
+        }
+        Wish::Upgrade { to, check_only, keep } => {
+            let plan = upgrade::plan(situation, leader, *to, keep.as_deref())?;
+            OperationKind::Upgrade(Box::new(Upgrade { check_only: *check_only, ..plan }))
+        }
+        Wish::Rotate(what) => OperationKind::Rotate(plan_rotation(cluster, global, enrolled?, *what)?),
+        Wish::Remove { member } => OperationKind::Remove(plan_removal(cluster, global, enrolled?, member)?),
+        Wish::Switch(_) if situation.is_citus => {
+            return Err(SwitchRefusal::Citus.into());
+        }
+        Wish::Switch(wish) => {
+            OperationKind::Switch(Box::new(switch::plan(cluster, global, &leader.name.to_string(), wish)?))
+        }
+    };
+    let revision = cluster.operation.as_ref().and_then(|last| last.revision);
+    let (started_at, state) = (situation.now, OperationState::Running);
+    let mut earlier_upgrades: Vec<_> = cluster.operation.iter().flat_map(|last| last.upgrades()).collect();
+    earlier_upgrades.drain(..earlier_upgrades.len().saturating_sub(KEPT_UPGRADES));
+    Ok(Operation { revision, id, requested_by, started_at, state, error: None, earlier_upgrades, kind })
+}
+
+/// Whether a member's key shows that it leads, streams, or runs without streaming on purpose.
+#[must_use]
+pub fn is_in_service(cluster: &Cluster, member: &Member) -> bool {
+    let streams = member.data.replication_state.as_deref() == Some("streaming");
+    member.is_running() && (streams || member.data.tags.nostream() || cluster.leader_name() == Some(&member.name))
+}
+
+/// A request about the operation that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Abort,
+    Finish,
+    Rollback,
+}
+
+/// The record after a request.
+///
+/// # Errors
+/// The reason for a refusal, with its remedy.
+pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
+    let mut next = cluster.running_operation().ok_or(Refusal::Idle)?.clone();
+    let summary = next.summary();
+    match (&mut next.kind, action) {
+        (OperationKind::Remove(removal), Action::Abort) if removal.step != RemovalStep::Switchover => {
+            return Err(MembershipRefusal::Irreversible.into());
+        }
+        (OperationKind::Restart(_) | OperationKind::Rotate(_) | OperationKind::Remove(_), Action::Abort) => {
+            next.state = OperationState::Aborted
+        }
+        (OperationKind::Upgrade(upgrade), _) => next.state = upgrade::act(cluster, upgrade, action)?,
+        (OperationKind::Switch(switch), Action::Abort) => next.state = switch::abort(cluster, switch)?,
+        (OperationKind::Unknown, _) => return Err(Refusal::UnknownKind),
+        _ => return Err(Refusal::OtherKind(summary)),
+    }
+    Ok(next)
+}

@@ -1,0 +1,130 @@
+//! The requests of a major upgrade. Its steps are in `rules::operation::upgrade`.
+
+use super::{Action, Situation};
+use crate::cluster::operation::{Direction, OperationState, Participant, Upgrade, UpgradeStep};
+use crate::cluster::{Cluster, Member, sync_list};
+use crate::config::settings::SynchronousMode;
+use crate::ha::refusal::UpgradeRefusal;
+
+/// The oldest versions to upgrade from and to. From 15 on, `pg_upgrade` keeps the OIDs of tablespaces.
+const OLDEST_SOURCE: u32 = 13;
+const OLDEST_TARGET: u32 = 15;
+
+pub(super) fn plan(
+    situation: &Situation<'_>,
+    leader: &Member,
+    to: u32,
+    keep: Option<&str>,
+) -> Result<Upgrade, UpgradeRefusal> {
+    let Situation { cluster, global, .. } = *situation;
+    if situation.is_citus {
+        return Err(UpgradeRefusal::Citus);
+    }
+    if global.standby_cluster.is_some() {
+        return Err(UpgradeRefusal::StandbyCluster);
+    }
+    let from = situation.major.ok_or(UpgradeRefusal::NoDataDirectory)?;
+    if to <= from {
+        return Err(UpgradeRefusal::NotNewer { from });
+    }
+    if from < OLDEST_SOURCE || to < OLDEST_TARGET {
+        return Err(UpgradeRefusal::TooOld { from: OLDEST_SOURCE, to: OLDEST_TARGET });
+    }
+    if let Some(member) = standbys(cluster, leader).find(|member| member.data.tags.nostream()) {
+        return Err(UpgradeRefusal::Nostream(member.name.to_string()));
+    }
+    let kept = kept(situation, leader, keep)?;
+    let participant = |member: &Member| {
+        let name = member.name.to_string();
+        let warning = (Some(&name) == kept.as_ref()).then(|| cost_of_keeping(cluster, leader, &name)).flatten();
+        (name, Participant { warnings: warning.into_iter().collect(), ..Participant::default() })
+    };
+    let members = cluster.members.iter().map(participant).collect();
+    Ok(Upgrade {
+        from,
+        to,
+        check_only: false,
+        step: UpgradeStep::Check,
+        direction: Direction::Forward,
+        leader: leader.name.to_string(),
+        kept,
+        old_system_id: cluster.system_id().ok_or(UpgradeRefusal::NotInitialized)?.to_string(),
+        estimate: None,
+        checkpoint: None,
+        new: None,
+        stopped_at: None,
+        members,
+    })
+}
+
+/// The standby that stays on the old version. By default it is one that neither commits nor other standbys depend on.
+fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Result<Option<String>, UpgradeRefusal> {
+    let cluster = situation.cluster;
+    let all: Vec<&Member> = standbys(cluster, leader).collect();
+    if let Some(name) = wanted {
+        return match all.iter().any(|member| member.name == name) {
+            false => Err(UpgradeRefusal::NotStandby(name.to_owned())),
+            true if !can_commit_without(situation, &all, name) => {
+                Err(UpgradeRefusal::NeededForCommits(name.to_owned()))
+            }
+            true => Ok(Some(name.to_owned())),
+        };
+    }
+    let is_needed = |member: &Member| {
+        let name = member.name.as_str();
+        let is_upstream = all.iter().any(|other| other.data.tags.replicatefrom() == Some(name));
+        (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover())
+    };
+    let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
+    let best = possible.min_by_key(|member| is_needed(member)).filter(|_| all.len() >= 2);
+    Ok(best.map(|member| member.name.to_string()))
+}
+
+fn can_commit_without(situation: &Situation<'_>, standbys: &[&Member], name: &str) -> bool {
+    let others = standbys.iter().filter(|other| other.name != name);
+    if situation.global.synchronous_mode != SynchronousMode::Off {
+        return others.filter(|other| !other.data.tags.nosync()).count() > 0;
+    }
+    let Ok(list) = sync_list::parse(situation.standby_names) else { return true };
+    let is_listed = |name: &str| list.star || list.names.contains(name);
+    !is_listed(name) || others.filter(|other| is_listed(other.name.as_str())).count() >= list.num
+}
+
+fn cost_of_keeping(cluster: &Cluster, leader: &Member, name: &str) -> Option<String> {
+    let has_successor = standbys(cluster, leader).any(|other| other.name != name && !other.data.tags.nofailover());
+    (!has_successor).then(|| "it stays on the old version, so no failover is possible until --finish".to_owned())
+}
+
+fn standbys<'c>(cluster: &'c Cluster, leader: &'c Member) -> impl Iterator<Item = &'c Member> {
+    cluster.members.iter().filter(move |member| member.name != leader.name)
+}
+
+pub(super) fn act(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> Result<OperationState, UpgradeRefusal> {
+    use UpgradeStep::{Finalize, Finish, Follow, Revert, Rollback, Start, Wait};
+    let is_new = upgrade.direction == Direction::Forward;
+    match (action, upgrade.step) {
+        (Action::Abort | Action::Rollback, step) if step.can_be_undone() => {
+            (upgrade.step, upgrade.direction) = (Revert, Direction::Aborted);
+        }
+        // The members complete these steps even if the record has ended.
+        (Action::Abort, Finish | Revert) => return Ok(OperationState::Aborted),
+        // The primary is stopped only after the kept standby has started, and nothing is lost until that has the lock.
+        (Action::Abort, Rollback) => upgrade.step = Follow,
+        (Action::Abort, _) if is_new => {
+            return Err(UpgradeRefusal::Started);
+        }
+        (Action::Finish, Wait) => upgrade.step = Finish,
+        (Action::Finish, Finalize) => {
+            let text = "post_upgrade, the updates of extensions or vacuumdb had not finished; repeat them manually";
+            upgrade.members.get_mut(&upgrade.leader).into_iter().for_each(|it| it.warnings.push(text.to_owned()));
+            upgrade.step = Finish;
+        }
+        (Action::Rollback, Start | Follow | Finalize | Wait) if is_new => {
+            let kept = upgrade.kept.as_deref().ok_or(UpgradeRefusal::NoneKept)?;
+            cluster.member(kept).ok_or(UpgradeRefusal::KeptIsAbsent(kept.to_owned()))?;
+            upgrade.step = Rollback;
+        }
+        _ => return Err(UpgradeRefusal::OtherStep),
+    }
+    Ok(OperationState::Running)
+}
