@@ -347,6 +347,7 @@ paths:
                   wal_bytes: {type: integer, nullable: true}
                   max_wal_size: {type: integer, nullable: true, description: Bytes}
                   archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}
+                  archive_backlog: {type: integer, description: The number of WAL files that wait for the archiver}
                   settings: {type: object, additionalProperties: {type: string}}
                   missing: {type: array, items: {type: string}, description: 'The checks that could not run, and why'}
   /failsafe:
@@ -586,7 +587,7 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: 'The check of a switch has found no obstacle. `lost_slots` lists the logical slots that would not move'}
+        '200': {description: 'The check of a switch has found no obstacle. `lost_slots` lists the logical slots that would not move, and `archive_backlog` counts the WAL files that wait for the archiver'}
         '202': {$ref: '#/components/responses/Operation'}
         '409': {description: The record was changed concurrently}
         '412': {description: 'Refused; the body gives the reason'}

@@ -38,6 +38,9 @@ pub struct ServerCheckup {
     pub max_wal_size: Option<u64>,
     /// The segment on which the archiver's last attempt failed.
     pub archiver_fails_at: Option<String>,
+    /// The number of WAL files that wait for the archiver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_backlog: Option<u64>,
     /// Parameters that checks read, by name, and `data_checksums`.
     pub settings: IndexMap<String, String>,
     /// The configured parameters that the agent has left out or limited, in the words of its log.

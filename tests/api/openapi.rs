@@ -148,7 +148,8 @@ fn agents() -> Vec<Arc<Fake>> {
             "disks": [{"holds": "data", "path": "/d", "total": 9, "free": 4}],
             "certificates": [{"setting": "restapi.certfile", "path": "/c", "expires": null, "error": "no"}],
             "slots": [{"name": "b", "kind": "physical", "active": true, "held": 1, "wal_status": "reserved"}],
-            "wal_bytes": 1, "max_wal_size": 2, "archiver_fails_at": null, "settings": {"fsync": "on"}, "missing": ["x"]});
+            "wal_bytes": 1, "max_wal_size": 2, "archiver_fails_at": null, "archive_backlog": 3,
+            "settings": {"fsync": "on"}, "missing": ["x"]});
         s.checkup.server = serde_json::from_value(found).unwrap();
     }));
     for changed in [false, true] {

@@ -127,7 +127,8 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
     if let Some(wish) = of_switch {
         let lost_slots = switch::check(call, &cluster, wish).await?;
         if wish.check_only {
-            return Ok(Reply::json(200, &json!({"lost_slots": lost_slots})));
+            let backlog = call.app.gateway.checkup().await.server.archive_backlog;
+            return Ok(Reply::json(200, &json!({"lost_slots": lost_slots, "archive_backlog": backlog.unwrap_or(0)})));
         }
     }
     match write(call, &operation).await? {

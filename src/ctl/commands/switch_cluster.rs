@@ -12,6 +12,9 @@ use crate::ctl::{CtlError, setup};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
+/// This many WAL files can wait for an archiver that keeps up.
+const USUAL_BACKLOG: u64 = 2;
+
 pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), CtlError> {
     let SwitchCluster { source, target, .. } = args;
     if source == target && args.target_config_file.is_none() {
@@ -41,9 +44,16 @@ pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), 
         None => request(context, target, method, body).await,
     };
 
-    request(context, source, Method::POST, Some(with(&of_source, "check", json!(true)))).await?;
+    let on_source = request(context, source, Method::POST, Some(with(&of_source, "check", json!(true)))).await?;
     let checked = on_target(context, Method::POST, Some(with(&of_target, "check", json!(true)))).await?;
     context.console.write(&plan(args, [&from, &to], slot.as_deref(), &checked));
+    if let Some(files) = on_source.get("archive_backlog").and_then(Value::as_u64).filter(|files| *files > USUAL_BACKLOG)
+    {
+        context.console.line(&format!(
+            "WARNING {files} WAL files of {source} are not archived yet. Writes stop until they are, and the switch is \
+             reverted if that takes a minute. Let the archiver catch up first."
+        ));
+    }
     if args.check {
         return Ok(());
     }

@@ -48,6 +48,8 @@ const LOOK_10: &str = "SELECT pg_catalog.json_build_object(\
         ELSE pg_catalog.pg_current_wal_lsn() END, s.restart_lsn))) FROM pg_catalog.pg_replication_slots s), \
     'wal_bytes', (SELECT pg_catalog.sum(size)::bigint FROM pg_catalog.pg_ls_waldir()), \
     'max_wal_size', pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')), \
+    'archive_backlog', (SELECT NULLIF(pg_catalog.count(*), 0) FROM pg_catalog.pg_ls_dir('pg_wal/archive_status') f \
+        WHERE f LIKE '%.ready'), \
     'archiver_fails_at', (SELECT last_failed_wal FROM pg_catalog.pg_stat_archiver \
         WHERE last_failed_time > COALESCE(last_archived_time, '-infinity')))::text";
 
@@ -57,6 +59,7 @@ struct Look {
     wal_bytes: Option<u64>,
     max_wal_size: Option<u64>,
     archiver_fails_at: Option<String>,
+    archive_backlog: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -135,7 +138,7 @@ async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlEr
     let look: Look = serde_json::from_str(text).map_err(|e| garbled(format!("invalid result: {e}")))?;
     found.slots = look.slots.unwrap_or_default().into_iter().map(slot).collect();
     (found.wal_bytes, found.max_wal_size) = (look.wal_bytes, look.max_wal_size);
-    found.archiver_fails_at = look.archiver_fails_at;
+    (found.archiver_fails_at, found.archive_backlog) = (look.archiver_fails_at, look.archive_backlog);
     Ok(())
 }
 
