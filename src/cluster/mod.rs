@@ -73,7 +73,7 @@ pub use slot_name::slot_name;
 pub use status::{Confirmed, Status};
 pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState};
-pub use upgrade_files::{Milestone, SavedUpgrade, UpgradeFiles};
+pub use upgrade_files::{Milestone, SavedSwitch, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};

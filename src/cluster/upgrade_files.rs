@@ -1,15 +1,24 @@
-//! What major upgrades have left in a data directory.
+//! What major upgrades and switches between clusters have left in a data directory.
 
+use super::operation::Switch;
 use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
-/// The points of an upgrade that cannot be undone, in their order.
+/// The points of an upgrade that a restored DCS must not undo, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Milestone {
+    /// The primary has stopped, and the members move their files.
+    Stopped,
+    /// The new version may have run on the leader.
+    Starting,
+    /// The old files are put back, and the new ones removed.
+    Reverted,
     /// The new version has run, and has changed the data files that it shares with the old one.
     Started,
     /// It is being finished or was rolled back, so the other version's files are removed.
     Decided,
+    /// The rollback was given up, because the kept standby was lost.
+    Revised,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -17,6 +26,8 @@ pub struct UpgradeFiles {
     /// The ID of the operation whose work directory exists.
     pub work: Option<String>,
     pub saved: Option<SavedUpgrade>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switch: Option<SavedSwitch>,
 }
 
 /// A summary of the record that a member has saved at a milestone.
@@ -25,5 +36,17 @@ pub struct SavedUpgrade {
     pub id: String,
     pub started_at: Wall,
     pub milestone: Milestone,
+    #[serde(default)]
+    pub failed_rollbacks: u32,
+    /// Empty before `pg_upgrade` has ended.
     pub target_system_id: String,
+}
+
+/// The record of the last switch that has stopped a primary.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SavedSwitch {
+    pub id: String,
+    pub requested_by: String,
+    pub started_at: Wall,
+    pub switch: Switch,
 }

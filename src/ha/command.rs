@@ -131,9 +131,9 @@ pub enum Command {
     },
     /// Apply the settings, wait until the server has read them, and return [`Outcome::PendingRestart`].
     QueryPendingRestart,
-    /// Write the record of an upgrade durably to the data directory.
+    /// Write the record of an upgrade or a switch durably to the data directory.
     SaveUpgrade(Box<Operation>),
-    /// [`Outcome::Operation`] with that record.
+    /// [`Outcome::Operation`] with the saved record of an upgrade.
     ReadSavedUpgrade,
     /// Read the identity of the local timeline from the data directory. [`Outcome::Identity`].
     ReadIdentity,

@@ -189,7 +189,7 @@ pub trait PostgresControl {
         self.reload().await
     }
 
-    /// Writes the record of an upgrade durably to the data directory.
+    /// Writes the record of an upgrade or a switch durably to the data directory.
     async fn save_upgrade(&self, _record: &Operation) -> Result<(), PgError> {
         Err(PgError::File("this kind of server is not upgraded".to_owned()))
     }

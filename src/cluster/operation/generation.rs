@@ -9,19 +9,36 @@ impl Upgrade {
     /// Derived from the step, so that it survives a write by an agent that does not know it.
     #[must_use]
     pub fn milestone(&self) -> Option<Milestone> {
-        use UpgradeStep::{Finalize, Finish, Follow, Rollback, Wait};
-        match (self.direction, self.step) {
-            (Direction::RolledBack, _) | (Direction::Forward, Finish) => Some(Milestone::Decided),
-            (Direction::Forward, Follow | Finalize | Wait | Rollback) => Some(Milestone::Started),
-            _ => None,
+        use UpgradeStep::{Check, Finalize, Finish, Follow, PgUpgrade, Relink, Revert, Rollback, Start, Stop, Wait};
+        let has_left_out_kept = self.kept.as_ref().is_some_and(|kept| !self.members.contains_key(kept));
+        match self.step {
+            _ if self.direction == Direction::RolledBack => Some(Milestone::Decided),
+            Check | Stop => None,
+            PgUpgrade | Relink => Some(Milestone::Stopped),
+            Start => Some(Milestone::Starting),
+            Revert => self.stopped_at.map(|_| Milestone::Reverted),
+            Follow | Finalize | Wait | Rollback => Some(Milestone::Started),
+            Finish if has_left_out_kept => Some(Milestone::Revised),
+            Finish => Some(Milestone::Decided),
         }
+    }
+
+    /// Whether the new version has run.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.milestone() >= Some(Milestone::Started)
+    }
+
+    /// Returns to the new version before the kept standby has taken over.
+    pub fn cancel_rollback(&mut self) {
+        (self.step, self.failed_rollbacks) = (UpgradeStep::Follow, self.failed_rollbacks.saturating_add(1));
     }
 
     /// The system identifier of the version on which the cluster does not end.
     #[must_use]
     pub fn replaced_system_id(&self) -> Option<&str> {
         match self.direction {
-            Direction::Forward => self.milestone().map(|_| self.old_system_id.as_str()),
+            Direction::Forward => self.has_started().then_some(self.old_system_id.as_str()),
             _ => self.new.as_ref().map(|new| new.system_id.as_str()),
         }
     }

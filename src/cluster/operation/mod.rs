@@ -15,7 +15,7 @@ pub use switch::{OtherCluster, RemoteServer, Side, StopPoint, Switch, SwitchStep
 pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
 pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest};
 
-use super::Revision;
+use super::{Revision, SavedSwitch, SavedUpgrade};
 use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -135,6 +135,25 @@ impl Operation {
     pub fn upgrades(&self) -> impl Iterator<Item = EarlierUpgrade> {
         let own = self.upgrade().and_then(|upgrade| EarlierUpgrade::of(&self.id, upgrade));
         self.earlier_upgrades.iter().cloned().chain(own)
+    }
+
+    /// What the rules need of the copy in a data directory.
+    #[must_use]
+    pub fn as_saved_upgrade(&self) -> Option<SavedUpgrade> {
+        let upgrade = self.upgrade()?;
+        Some(SavedUpgrade {
+            id: self.id.clone(),
+            started_at: self.started_at,
+            milestone: upgrade.milestone()?,
+            failed_rollbacks: upgrade.failed_rollbacks,
+            target_system_id: upgrade.target_system_id().unwrap_or_default().to_owned(),
+        })
+    }
+
+    #[must_use]
+    pub fn as_saved_switch(&self) -> Option<SavedSwitch> {
+        let (id, requested_by) = (self.id.clone(), self.requested_by.clone());
+        Some(SavedSwitch { id, requested_by, started_at: self.started_at, switch: self.switch()?.clone() })
     }
 
     /// Whether the primary is stopped on purpose, so that clients should wait for it.

@@ -27,6 +27,16 @@ pub struct Upgrade {
     /// When the old primary had stopped. A rollback loses all later commits.
     pub stopped_at: Option<Wall>,
     pub members: IndexMap<String, Participant>,
+    /// How often a rollback has failed or was aborted. A restored DCS must not begin it again.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failed_rollbacks: u32,
+    /// The operator has aborted a rollback that has left the cluster without a leader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub gives_up_rollback: bool,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -54,6 +54,8 @@ pub(super) fn plan(
         new: None,
         stopped_at: None,
         members,
+        failed_rollbacks: 0,
+        gives_up_rollback: false,
     })
 }
 
@@ -102,14 +104,16 @@ fn standbys<'c>(cluster: &'c Cluster, leader: &'c Member) -> impl Iterator<Item 
 pub(super) fn act(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> Result<OperationState, UpgradeRefusal> {
     use UpgradeStep::{Finalize, Finish, Follow, Revert, Rollback, Start, Wait};
     let is_new = upgrade.direction == Direction::Forward;
+    let is_stranded = upgrade.direction == Direction::RolledBack && cluster.is_unlocked();
     match (action, upgrade.step) {
         (Action::Abort | Action::Rollback, step) if step.can_be_undone() => {
             (upgrade.step, upgrade.direction) = (Revert, Direction::Aborted);
         }
+        (Action::Abort, _) if is_stranded && !upgrade.gives_up_rollback => upgrade.gives_up_rollback = true,
         // The members complete these steps even if the record has ended.
         (Action::Abort, Finish | Revert) => return Ok(OperationState::Aborted),
         // The primary is stopped only after the kept standby has started, and nothing is lost until that has the lock.
-        (Action::Abort, Rollback) => upgrade.step = Follow,
+        (Action::Abort, Rollback) => upgrade.cancel_rollback(),
         (Action::Abort, _) if is_new => {
             return Err(UpgradeRefusal::Started);
         }

@@ -32,6 +32,8 @@ fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
         new: Some(NewCluster { system_id, checkpoint: Lsn(900), seconds: 2.0, parcel_size: 1, parcel_digest }),
         stopped_at: Some(view().wall),
         members: ["a", "b", "c"].into_iter().zip(progress).map(participant).collect(),
+        failed_rollbacks: 0,
+        gives_up_rollback: false,
     };
     let operation = Operation {
         revision: Some(Revision(9)),
@@ -195,8 +197,14 @@ fn a_member_whose_disk_is_ahead_of_the_dcs_restores_the_record_and_changes_nothi
     assert!(run(&at(Follow, "a", progress), &world()).asked.iter().any(|it| matches!(it, Command::SaveUpgrade(_))));
     let upgraded = |view: View| {
         let (id, target_system_id) = ("1".to_owned(), NEW_ID.to_owned());
-        let saved = SavedUpgrade { id, started_at: view.wall, milestone: Milestone::Started, target_system_id };
-        let files = UpgradeFiles { work: Some("1".to_owned()), saved: Some(saved) };
+        let saved = SavedUpgrade {
+            id,
+            started_at: view.wall,
+            milestone: Milestone::Started,
+            failed_rollbacks: 0,
+            target_system_id,
+        };
+        let files = UpgradeFiles { work: Some("1".to_owned()), saved: Some(saved), switch: None };
         with_system_id(on_version(view, Some(18)), NEW_ID).change(|v| v.server.facts.upgrade_files = Some(files.into()))
     };
     let world = world().change(|w| w.other_record = Some(record_of(&at(Follow, "a", progress))));
@@ -251,4 +259,27 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
     assert_eq!(result(&archiving(UpgradeStep::Stop, 59), &world()), (None, None));
     assert_eq!(result(&archiving(UpgradeStep::Stop, 60), &world()), (Some(Revert), None));
     assert_eq!(result(&archiving(Revert, 1), &world()), (None, Some(JobKind::Stop)));
+}
+
+/// The first agents wrote no other fields, and saved no copy in the data directory.
+#[test]
+fn a_waiting_upgrade_in_the_first_format_can_be_finished_or_rolled_back() {
+    use crate::ha::operation::{Action, act};
+    let text = format!(
+        r#"{{"id":"1","requested_by":"ann","started_at":"2026-12-01T00:00:00Z","state":"running","kind":"upgrade","from":15,
+        "to":18,"check_only":false,"step":"wait","direction":"forward","leader":"b","kept":"c","old_system_id":"{SYSTEM_ID}",
+        "estimate":2.0,"checkpoint":800,"new":{{"system_id":"{NEW_ID}","checkpoint":900,"seconds":2.0,"parcel_size":1,
+        "parcel_digest":"00"}},"stopped_at":"2026-12-01T00:00:09Z","members":{{"a":{{"progress":"serving"}},
+        "b":{{"progress":"serving"}},"c":{{"progress":"parked","token_digest":"00"}}}}}}"#
+    );
+    let record = Operation::parse(Revision(9), text.as_bytes());
+    assert_eq!(record.to_json(), text.split_whitespace().collect::<String>());
+    for (action, work) in [(Action::Finish, UpgradeWork::CleanUp), (Action::Rollback, UpgradeWork::Unpark)] {
+        let kept = on_version(at(Wait, "c", [Parked; 3]), None).cluster_with(|cluster| {
+            (cluster.initialize, cluster.operation) = (Some(NEW_ID.to_owned()), Some(record.clone().into()));
+            cluster.operation = Some(act(cluster, action).unwrap().into());
+        });
+        let course = run(&kept, &world());
+        assert!(course.all().any(|it| matches!(it, Command::RunTask(task) if task.work == work)), "{course:?}");
+    }
 }

@@ -136,14 +136,22 @@ fn benchmark() {
 #[apply(system_test)]
 fn obstacles_are_named_before_anything_changes() {
     let mut cluster = Cluster::new("switch-check");
-    fill(&mut cluster, |_, _| json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"wal_level": "logical"}}}}}));
+    let parameters = json!({"wal_level": "logical", "archive_mode": "on", "archive_command": "false"});
+    fill(&mut cluster, |_, _| json!({"bootstrap": {"dcs": {"postgresql": {"parameters": parameters}}}}));
     let state = |cluster: &Cluster| [0, 1].map(|side| ["config", "operation"].map(|name| key(cluster, side, name)));
     let (before, switch) = (state(&cluster), ["switch-cluster", "batman", "far", "--force"]);
 
     cluster.nodes[0].sql("SELECT pg_create_logical_replication_slot('reader', 'pgoutput')").unwrap();
+    for _ in 0..3 {
+        cluster.nodes[0].sql("SELECT pg_create_restore_point('x'), pg_switch_wal()").unwrap();
+    }
+    let end = cluster.nodes[0].sql("SELECT pg_current_wal_flush_lsn()").unwrap();
+    let has_replayed = format!("SELECT pg_last_wal_replay_lsn() >= '{end}'");
+    cluster.wait("the replay", 60, || cluster.nodes[2].sql(&has_replayed).unwrap() == "t");
     let file = cluster.nodes[2].config_file.to_str().unwrap();
     let (code, text) = cluster.ctl(&["switch-cluster", "batman", "far", "--check", "--target-config-file", file]);
     assert!(code == 0 && text.contains("WARNING the logical slot reader does not move to far"), "{text}");
+    assert!(text.contains("WAL files of batman are not archived yet"), "{text}");
     fails_with(&cluster, &["switch-cluster", "far", "batman", "--force"], &["far: it is a standby cluster"]);
     fails_with(&cluster, &["switch-cluster", "batman", "near", "--force"], &["near has no members"]);
     fails_with(
@@ -169,4 +177,29 @@ fn obstacles_are_named_before_anything_changes() {
         cluster.ctl(&["switch-cluster", "batman", "far", "--check"]).1.contains("the replication user cannot log in")
     });
     assert_eq!(state(&cluster), before);
+}
+
+#[apply(system_test)]
+#[needs(Etcd3)]
+fn a_restored_dcs_does_not_promote_the_source_again() {
+    let mut cluster = Cluster::new("switch-restored");
+    fill(&mut cluster, |_, _| json!({}));
+    let mut backup = cluster.store.read("/service/batman/").unwrap();
+    backup.retain(|key, _| !key.contains("/members/") && !key.ends_with("/leader"));
+    let (code, text) = cluster.ctl(&["switch-cluster", "batman", "far", "--force"]);
+    assert_eq!((code, wait_whole(&cluster)), (0, 1), "{text}");
+
+    for node in [1, 0] {
+        cluster.nodes[node].stop();
+    }
+    cluster.store.delete("/service/batman/");
+    assert!(backup.iter().all(|(key, value)| cluster.store.put(key, value)));
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    cluster.wait("the corrected configuration", 60, || key(&cluster, 0, "config")["standby_cluster"].is_object());
+    assert_eq!(wait_whole(&cluster), 1);
+    assert!(
+        cluster.nodes[..2].iter().all(|node| !node.log().contains("promoted self to leader")),
+        "{}",
+        cluster.logs()
+    );
 }

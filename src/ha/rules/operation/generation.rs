@@ -3,20 +3,23 @@
 //! A member saves the record on its disk before it acts on a milestone. If its disk is ahead of the DCS, it changes
 //! nothing and corrects the DCS. If its disk is behind, it sets its data aside and is copied.
 
-use super::{RETRY, write};
-use crate::cluster::operation::{EarlierUpgrade, TaskState, UpgradeTask, UpgradeWork};
+use super::{RETRY, hold, time_in, write};
+use crate::cluster::operation::{EarlierUpgrade, TaskState, UpgradeStep, UpgradeTask, UpgradeWork};
 use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop, describe};
-use crate::ha::memory::{DemoteMode, ServerClaim};
-use crate::ha::rules::{demote, diverged};
+use crate::ha::rules::diverged;
 use crate::ha::{Command, Job, JobKind, Outcome, Rule};
 
 /// `Some`: nothing else may be done in this cycle.
 pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
     let files = cycle.view.server.facts.upgrade_files.as_deref();
     let (saved, work) = (files.and_then(|it| it.saved.as_ref()), files.and_then(|it| it.work.as_deref()));
-    if saved.is_some_and(|saved| is_ahead_of_dcs(cycle, saved, work)) {
-        return correct_dcs(cycle).map(Some);
+    match saved.map_or(Stored::Current, |saved| compare(cycle, saved, work)) {
+        Stored::Behind => return correct_dcs(cycle).map(Some),
+        Stored::Disputed if time_in(cycle, "", "disputed") < cycle.view.global.usual_ttl() * 2 => {
+            return hold(cycle, "waiting for the leader to restore the record of an upgrade").map(Some);
+        }
+        Stored::Disputed | Stored::Current => {}
     }
     let Some(operation) = cycle.cluster.operation.clone() else { return Ok(None) };
     save(cycle, &operation, saved)?;
@@ -37,17 +40,50 @@ fn own_system_id(cycle: &Cycle<'_>) -> Option<String> {
     cycle.facts.system_id.map(|id| id.to_string())
 }
 
-fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedUpgrade, work: Option<&str>) -> bool {
+/// The DCS, compared with the record on this member's disk.
+enum Stored {
+    Current,
+    Behind,
+    /// It seems to be behind, but another member has the lock. That may be a restored key, or a server that the operator
+    /// has restored from a backup of the other version.
+    Disputed,
+}
+
+fn compare(cycle: &Cycle<'_>, saved: &SavedUpgrade, work: Option<&str>) -> Stored {
     let stored = cycle.cluster.operation.as_deref();
     if let Some(upgrade) = stored.filter(|stored| stored.id == saved.id).and_then(Operation::upgrade) {
-        return upgrade.milestone() < Some(saved.milestone);
+        let repeats_rollback =
+            upgrade.step == UpgradeStep::Rollback && upgrade.failed_rollbacks < saved.failed_rollbacks;
+        let is_behind = upgrade.milestone() < Some(saved.milestone) || repeats_rollback;
+        return if is_behind { Stored::Behind } else { Stored::Current };
     }
-    // An operator may have removed the cluster to restore a backup of the old version, which then has the lock.
-    let is_unfinished = work == Some(&saved.id) && own_system_id(cycle).as_ref() == Some(&saved.target_system_id);
-    let is_older =
-        stored.is_none_or(|it| it.started_at < saved.started_at && it.upgrades().all(|it| it.id != saved.id));
-    let has_other_data = cycle.cluster.system_id().is_some_and(|id| Some(id) != cycle.facts.system_id);
-    is_unfinished && is_older && has_other_data && (cycle.facts.unlocked || cycle.facts.has_lock)
+    if stored.is_some_and(|stored| !precedes(stored, saved)) {
+        return Stored::Current;
+    }
+    // The steps of an earlier upgrade must not run on these files.
+    if stored.is_some_and(|stored| stored.upgrade().is_some() && stored.concerns(cycle.me())) {
+        return Stored::Behind;
+    }
+    let dcs_has_target = cycle.cluster.initialize.as_ref() == Some(&saved.target_system_id);
+    let has_target = own_system_id(cycle).as_ref() == Some(&saved.target_system_id);
+    let has_newer_data = has_target && cycle.cluster.system_id().is_some() && !dcs_has_target;
+    // Otherwise the operator may have stopped the agents and removed the cluster, to restore a backup.
+    let was_restored = stored.is_some() || cycle.memory.joined && !cycle.facts.paused;
+    let is_unfinished = work == Some(&saved.id);
+    if !(is_unfinished || has_newer_data && was_restored) {
+        Stored::Current
+    } else if cycle.facts.unlocked || cycle.facts.has_lock || dcs_has_target {
+        Stored::Behind
+    } else if has_newer_data && !cycle.facts.paused {
+        Stored::Disputed
+    } else {
+        Stored::Current
+    }
+}
+
+/// Whether this is the record of an operation before the saved upgrade.
+fn precedes(stored: &Operation, saved: &SavedUpgrade) -> bool {
+    stored.started_at < saved.started_at && stored.upgrades().all(|upgrade| upgrade.id != saved.id)
 }
 
 fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
@@ -67,8 +103,11 @@ fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
 
 /// A failure does not block the upgrade: the control file still keeps the old files from being put back.
 fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrade>) -> Result<(), Stop> {
-    let milestone = operation.upgrade().and_then(|upgrade| upgrade.milestone());
-    let is_new = milestone > saved.filter(|saved| saved.id == operation.id).map(|saved| saved.milestone);
+    let Some(next) = operation.as_saved_upgrade() else { return Ok(()) };
+    let is_new = saved.is_none_or(|saved| match saved.id == next.id {
+        true => (next.milestone, next.failed_rollbacks) > (saved.milestone, saved.failed_rollbacks),
+        false => !precedes(operation, saved),
+    });
     if is_new && matches!(cycle.view.server.facts.data_dir, DataDir::Present(_)) {
         let outcome = cycle.ask(Command::SaveUpgrade(Box::new(operation.clone())))?;
         if outcome != Outcome::Ok {
@@ -81,7 +120,10 @@ fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrad
 fn is_outdated(cycle: &Cycle<'_>, operation: &Operation) -> bool {
     let (own, current) = (own_system_id(cycle), cycle.cluster.system_id());
     let is_replaced = own.is_some() && operation.upgrades().any(|upgrade| upgrade.replaced_system_id == own);
-    is_replaced && current.is_some() && current != cycle.facts.system_id
+    // `initialize` changes after the record, and this member must not take the lock in between.
+    let running = operation.upgrade().filter(|upgrade| operation.is_running() && upgrade.has_started());
+    let is_being_replaced = running.is_some_and(|upgrade| upgrade.replaced_system_id() == own.as_deref());
+    is_replaced && (is_being_replaced || current.is_some() && current != cycle.facts.system_id)
 }
 
 /// The data is moved only when a primary with the current data runs.
@@ -89,7 +131,9 @@ fn set_aside(cycle: &mut Cycle<'_>) -> Step {
     const ACTION: &str = "moving data directory aside";
     cycle.warn("This member has missed an upgrade or its rollback: its data directory is moved aside and copied again");
     cycle.wake_within(RETRY);
-    let has_source = cycle.cluster.leader_member().is_some_and(|leader| leader.is_primary() && leader.is_running());
+    let has_other_id = cycle.cluster.system_id().is_some_and(|id| Some(id) != cycle.facts.system_id);
+    let has_source =
+        has_other_id && cycle.cluster.leader_member().is_some_and(|leader| leader.is_primary() && leader.is_running());
     let has_tried = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
     if cycle.facts.running {
         let timeout = Some(cycle.view.global.retry_timeout);
@@ -117,16 +161,4 @@ fn finish_missed(cycle: &mut Cycle<'_>, operation: &Operation, missed: &EarlierU
         cycle.warn(format!("Could not finish an earlier upgrade: {error}"));
     }
     if is_parked { hold(cycle, "finishing an earlier upgrade").map(Some) } else { Ok(None) }
-}
-
-/// Ends the cycle. A primary keeps running only while it can renew the lock.
-fn hold(cycle: &mut Cycle<'_>, action: &str) -> Step {
-    cycle.wake_within(RETRY);
-    let leads = cycle.facts.has_lock && cycle.renew()?.is_some();
-    if cycle.facts.is_primary && !leads && !cycle.facts.paused {
-        demote::begin(cycle, DemoteMode::ImmediateNolock)?;
-        return Ok(Rule::LostLockDemoted);
-    }
-    cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
-    Ok(Rule::Operation(action.to_owned()))
 }

@@ -11,10 +11,10 @@ mod upgrade;
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, abridged};
 use crate::config::{patch, permanent_slots_key};
-use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
-use crate::ha::memory::OperationMemory;
-use crate::ha::rules::candidates;
-use crate::ha::{Command, Outcome};
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop, describe};
+use crate::ha::memory::{DemoteMode, OperationMemory, ServerClaim};
+use crate::ha::rules::{candidates, demote};
+use crate::ha::{Command, Outcome, Rule};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,10 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.memory.operation.claim = None;
-    if let Some(rule) = generation::reconcile(cycle)? {
-        return Ok(Some(rule));
+    for reconcile in [generation::reconcile, switch::reconcile] {
+        if let Some(rule) = reconcile(cycle)? {
+            return Ok(Some(rule));
+        }
     }
     let operation = cycle.cluster.operation.clone().filter(|operation| operation.concerns(cycle.me()));
     if cycle.facts.paused || operation.is_none() {
@@ -110,4 +112,28 @@ fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
         None if slot.values().all(Value::is_null) => {}
         None => drop(config.insert(key.to_owned(), slot.into())),
     }
+}
+
+/// Renews the lock in a cycle that skips the usual rules. `Some`: the primary has lost it, and is demoted.
+fn keep_lock(cycle: &mut Cycle<'_>) -> Maybe {
+    let leads = cycle.facts.has_lock && cycle.renew()?.is_some();
+    if leads { Ok(None) } else { demote_primary(cycle) }
+}
+
+fn demote_primary(cycle: &mut Cycle<'_>) -> Maybe {
+    if !cycle.facts.is_primary || cycle.facts.paused {
+        return Ok(None);
+    }
+    demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+    Ok(Some(Rule::LostLockDemoted))
+}
+
+/// Ends the cycle without the usual rules, outside the steps of an operation.
+fn hold(cycle: &mut Cycle<'_>, action: &str) -> Step {
+    cycle.wake_within(RETRY);
+    if let Some(rule) = keep_lock(cycle)? {
+        return Ok(rule);
+    }
+    cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
+    Ok(Rule::Operation(action.to_owned()))
 }

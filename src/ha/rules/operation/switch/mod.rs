@@ -4,15 +4,17 @@
 //! after it has read `Stopped` from the source, and the source leaves `Stopped` for `Revert` only after it has read
 //! `Revert` from the target. So at most one of the two has a primary.
 
+mod saved;
 mod source;
 mod target;
 
-use super::{POLL, RETRY, set_slot, time_in, write_config};
+pub(super) use saved::reconcile;
+
+use super::{POLL, RETRY, demote_primary, keep_lock, set_slot, time_in, write_config};
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, OperationState, Side, Switch, SwitchStep};
 use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
-use crate::ha::memory::{DemoteMode, ServerClaim};
-use crate::ha::rules::demote;
+use crate::ha::memory::ServerClaim;
 use crate::ha::{Command, Outcome, Rule};
 use std::time::Duration;
 
@@ -103,13 +105,11 @@ impl Record<'_> {
 
     /// Ends the cycle without the usual rules, so no server is started or promoted and no election is held.
     fn hold(&self, cycle: &mut Cycle<'_>) -> Maybe {
-        let leads = cycle.facts.has_lock && cycle.renew()?.is_some();
-        let may_write = leads && !matches!(self.switch.step, SwitchStep::Stopped | SwitchStep::Follow);
-        if cycle.facts.is_primary && !may_write && !cycle.facts.paused {
-            demote::begin(cycle, DemoteMode::ImmediateNolock)?;
-            return Ok(Some(Rule::LostLockDemoted));
+        let mut demoted = keep_lock(cycle)?;
+        if demoted.is_none() && matches!(self.switch.step, SwitchStep::Stopped | SwitchStep::Follow) {
+            demoted = demote_primary(cycle)?;
         }
-        Ok(Some(self.held(cycle)))
+        Ok(demoted.or_else(|| Some(self.held(cycle))))
     }
 
     fn held(&self, cycle: &mut Cycle<'_>) -> Rule {

@@ -139,6 +139,7 @@ fn await_result(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) ->
             cycle,
             format!(
                 "{name} has not reported a result. The switch is completed or reverted when {name} can be reached. \
+                 If {name} has a primary but has lost its record, run patronictl operation --abort. \
                  If {name} is lost for good, run patronictl operation --abort and then patronictl promote-cluster"
             ),
         )?,

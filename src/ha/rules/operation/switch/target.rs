@@ -110,18 +110,28 @@ fn decide(cycle: &mut Cycle<'_>, record: Record<'_>, stop: StopPoint) -> Maybe {
         return Ok(None);
     }
     if record.write(cycle, |next| (next.step, next.stop) = (SwitchStep::Promote, Some(stop)))? {
-        remove_section(cycle)?;
+        remove_section(cycle, record)?;
     }
     Ok(Some(record.held(cycle)))
 }
 
-fn remove_section(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    write_config(cycle, |config| drop(config.shift_remove("standby_cluster")))
+/// A restored DCS may lack the slot too.
+fn remove_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+    let missing = record.switch.slot.as_ref().filter(|slot| !cycle.view.global.slots.contains_key(*slot));
+    write_config(cycle, |config| {
+        config.shift_remove("standby_cluster");
+        missing.into_iter().for_each(|slot| set_slot(config, slot, json!({"type": "physical"})));
+    })
 }
 
 /// The usual rules promote. A member that lacks the shutdown checkpoint must not lead, however long that takes.
 fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let checkpoint = record.switch.stop.map(|stop| stop.checkpoint);
+    if cycle.facts.is_primary && cycle.in_standby_cluster() {
+        // A restored DCS has the section again.
+        remove_section(cycle, record)?;
+        return record.hold(cycle);
+    }
     let facts = &cycle.facts;
     if facts.has_lock && facts.is_primary && cycle.view.status.is_some() {
         return record.end(cycle, None).map(|_| None);
@@ -142,7 +152,7 @@ fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return Ok(Some(record.held(cycle)));
     }
     if has_lock && cycle.in_standby_cluster() {
-        remove_section(cycle)?;
+        remove_section(cycle, record)?;
         return record.hold(cycle);
     }
     Ok(None)

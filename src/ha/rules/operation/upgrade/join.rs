@@ -3,7 +3,7 @@
 
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
-use crate::cluster::{Confirmed, DataDir, History, Status, StopMode, SyncState};
+use crate::cluster::{Confirmed, DataDir, History, Milestone, Status, StopMode, SyncState};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, set_slot, write_config};
@@ -66,7 +66,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 
 /// Adds a member that has joined since the upgrade began, so that it takes part in a rollback and may lead the rest.
 pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
-    if record.upgrade.milestone().is_none() || !has_identity(cycle, record) || !has_target_data(cycle, record) {
+    let is_due = record.upgrade.has_started() && !record.is_kept(cycle.me());
+    if !is_due || !has_identity(cycle, record) || !has_target_data(cycle, record) {
         return Ok(false);
     }
     let (me, progress) = (cycle.me().to_owned(), MemberProgress::Upgraded);
@@ -125,7 +126,8 @@ fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     let is_restored =
         cycle.cluster.initialize.as_deref().is_some_and(|id| Some(id) == record.upgrade.replaced_system_id());
     let is_due = record.upgrade.step == UpgradeStep::Follow || is_restored && has_target_data(cycle, record);
-    is_due && !has_identity(cycle, record)
+    // The usual rules decide who leads in an empty DCS.
+    is_due && cycle.cluster.initialize.is_some() && !has_identity(cycle, record)
 }
 
 /// Resets the keys that describe the other version's WAL. `initialize` comes last, because it releases the members.
@@ -141,7 +143,9 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
     };
     let mut resets = vec![Command::WriteHistory(History::default()), Command::WriteStatus(status.clone())];
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.
-    let sync = cycle.cluster.sync.revision.filter(|_| record.upgrade.direction == Direction::RolledBack);
+    let follows_rollback =
+        record.upgrade.direction == Direction::RolledBack || record.upgrade.milestone() == Some(Milestone::Revised);
+    let sync = cycle.cluster.sync.revision.filter(|_| follows_rollback);
     resets.extend(sync.map(Command::DeleteSync));
     for reset in resets {
         if cycle.ask(reset)? != Outcome::Ok {

@@ -8,7 +8,7 @@ mod downtime;
 mod join;
 mod revert;
 
-use super::{RETRY, time_in};
+use super::{RETRY, keep_lock, time_in};
 use crate::cluster::Operation;
 use crate::cluster::operation::{
     Direction, MemberProgress, OperationKind, OperationState, TaskReport, TaskState, Upgrade, UpgradeStep, UpgradeTask,
@@ -16,9 +16,9 @@ use crate::cluster::operation::{
 };
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
-use crate::ha::memory::{DemoteMode, ServerClaim, StartEvent};
+use crate::ha::memory::{ServerClaim, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::rules::{demote, sync};
+use crate::ha::rules::sync;
 use crate::ha::{Command, Job, Outcome, Rule};
 use std::time::Duration;
 
@@ -50,6 +50,9 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Up
         let is_left_out = own.is_none() && cycle.facts.has_lock;
         let waits = suspends_failover && !is_left_out || own.is_some() && join::is_unsettled(cycle, record);
         return if waits { hold(cycle, record) } else { Ok(None) };
+    }
+    if upgrade.gives_up_rollback && revert::give_up_late(cycle, record)? {
+        return hold(cycle, record);
     }
     match upgrade.step {
         UpgradeStep::Check => check::rule(cycle, record).map(|()| None),
@@ -154,12 +157,7 @@ fn note(upgrade: &mut Upgrade, name: &str, progress: MemberProgress, warnings: &
 
 /// Ends the cycle without the usual rules. The lock is renewed, and a primary without it is demoted as usual.
 fn hold(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
-    let leads = cycle.facts.has_lock && cycle.renew()?.is_some();
-    if cycle.facts.is_primary && !leads && !cycle.facts.paused {
-        demote::begin(cycle, DemoteMode::ImmediateNolock)?;
-        return Ok(Some(Rule::LostLockDemoted));
-    }
-    Ok(Some(held(cycle, record)))
+    Ok(keep_lock(cycle)?.or_else(|| Some(held(cycle, record))))
 }
 
 /// The result of a cycle in which the operation controls the server.

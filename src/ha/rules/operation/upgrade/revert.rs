@@ -2,7 +2,7 @@
 //! the kept standby after it.
 
 use super::{FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous, note, start_primary, stop_server};
-use crate::cluster::operation::{Direction, MemberProgress, UpgradeStep, UpgradeWork};
+use crate::cluster::operation::{Direction, MemberProgress, Participant, Upgrade, UpgradeStep, UpgradeWork};
 use crate::cluster::{PgState, Role, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
@@ -83,9 +83,32 @@ pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 fn give_up(cycle: &mut Cycle<'_>, record: Record<'_>, reason: String) -> Result<(), Stop> {
-    record
-        .write_with(cycle, Some(format!("the rollback has failed: {reason}")), |next| next.step = UpgradeStep::Follow)
-        .map(drop)
+    record.write_with(cycle, Some(format!("the rollback has failed: {reason}")), Upgrade::cancel_rollback).map(drop)
+}
+
+/// After `--abort`, a member that still has the new version's data brings the cluster back to it. The kept standby is
+/// left out of the record, so it sets its data aside when it returns. Returns whether this member has tried a write.
+pub(super) fn give_up_late(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+    if cycle.facts.has_lock {
+        record.write(cycle, |next| next.gives_up_rollback = false)?;
+        return Ok(true);
+    }
+    let own = cycle.facts.system_id.map(|id| id.to_string());
+    let has_new_data = own.is_some() && own.as_deref() == record.upgrade.replaced_system_id();
+    let is_copied =
+        |(name, it): (&String, &Participant)| !record.is_kept(name) && it.progress != MemberProgress::NeedsCopy;
+    if !cycle.facts.unlocked || !has_new_data || record.upgrade.members.iter().any(is_copied) {
+        return Ok(false);
+    }
+    record.write_with(
+        cycle,
+        Some("the rollback was given up, because the cluster had no leader".to_owned()),
+        |next| {
+            (next.step, next.direction, next.gives_up_rollback) = (UpgradeStep::Finish, Direction::Forward, false);
+            next.members.retain(|name, _| !record.is_kept(name));
+        },
+    )?;
+    Ok(true)
 }
 
 /// Reports that the primary may be stopped, once the old version runs here with all of its WAL.
