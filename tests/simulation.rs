@@ -27,6 +27,7 @@ mod simulation {
     pub mod model_process;
     pub mod model_status;
     pub mod node;
+    pub mod operations;
     pub mod operator;
     pub mod outage;
     pub mod prediction;
@@ -98,6 +99,7 @@ fn options(seed: u64, length: Duration) -> Options {
         wipes: seed % 5 == 4,
         archive: seed % 3 == 2,
         story: None,
+        operations: None,
     }
 }
 
@@ -129,7 +131,11 @@ impl Totals {
 
 /// Runs a cluster on its own thread, because a runtime and an actix system are bound to one.
 fn life(options: Options) -> Outcome {
-    std::thread::spawn(move || run(options, memory_store)).join().unwrap()
+    let run = move || match options.operations {
+        Some(layout) => simulation::operations::run(options, layout),
+        None => run(options, memory_store),
+    };
+    std::thread::spawn(run).join().unwrap()
 }
 
 fn number(variable: &str) -> Option<u64> {

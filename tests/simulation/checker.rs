@@ -32,9 +32,9 @@ pub fn check(world: &World) {
 
 /// The DCS gives the key to one session at a time.
 pub fn check_leases(inner: &mut Inner, now: Mono) {
-    let holders: Vec<String> =
-        (0..inner.nodes.len()).filter(|n| inner.has_lease(*n, now)).map(|n| inner.name(n)).collect();
-    if holders.len() > 1 {
+    let holders: Vec<usize> = (0..inner.nodes.len()).filter(|n| inner.has_lease(*n, now)).collect();
+    if holders.windows(2).any(|pair| inner.cluster_of(pair[0]) == inner.cluster_of(pair[1])) {
+        let holders: Vec<String> = holders.into_iter().map(|n| inner.name(n)).collect();
         inner.violate_once(now, format!("the leader key is held by {}", holders.join(" and ")));
     }
 }
@@ -93,7 +93,7 @@ fn check_split(inner: &mut Inner, now: Mono) {
 
 /// A writable primary whose lease has expired stops within the bound, unless the cluster is or just was paused or its
 /// agent is down. The first primary of a new cluster has no lease until its bootstrap is complete.
-fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
+pub fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     // Without a guard, an agent that starts on a disk that hangs cannot find the server. It counts as starting when the disk works.
     let it = &mut inner.nodes[node];
     if !inner.guards && it.server.dead_disk && it.server.writable(now) && it.fence.postmaster.is_none() {
@@ -120,7 +120,7 @@ fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
 }
 
 /// Every running agent keeps starting cycles.
-fn check_cycles(inner: &mut Inner, node: usize, now: Mono) {
+pub fn check_cycles(inner: &mut Inner, node: usize, now: Mono) {
     let it = &inner.nodes[node];
     let started =
         it.snapshot.as_ref().filter(|_| it.agent).map(|s| s.borrow().cycle_started.max(it.availability.stalled));

@@ -130,7 +130,7 @@ impl Fault {
             Self::NodeLost(node) => cluster.power_off(node),
             Self::DiskReplaced(node) => {
                 cluster.power_off(node);
-                world.lock().nodes[node].server.data = None;
+                world.lock().nodes[node].server.erase();
             }
             Self::Restored(node) => {
                 cluster.power_off(node);

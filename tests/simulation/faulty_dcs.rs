@@ -222,7 +222,8 @@ impl Dcs for FaultyDcs {
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
-        self.send(budget, self.inner.write_operation(operation, budget), on_success(|_, _, _| ())).await
+        let written = on_success(|world, node, now| world.note_operation(node, operation, now));
+        self.send(budget, self.inner.write_operation(operation, budget), written).await
     }
 
     async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {

@@ -61,6 +61,8 @@ pub struct Options {
     pub archive: bool,
     /// A fixed sequence of events instead of random episodes.
     pub story: Option<Story>,
+    /// The episodes are stored operations.
+    pub operations: Option<super::operations::Layout>,
 }
 
 /// Whether members have guards.
@@ -119,11 +121,7 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
     let synchronous = options.synchronous && options.standby == StandbyLife::Never && !options.failsafe;
     let wipes = options.wipes && options.standby == StandbyLife::Never && !options.failsafe;
     let options = Options { synchronous, wipes, ..options };
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let _printing =
-        std::env::var_os("PATRONI_SIM_LOG").map(|_| tracing::subscriber::set_default(super::trace::Printer));
-    actix::System::with_tokio_rt(runtime).block_on(async move {
-        let clock = Clock::tokio("2026-01-01T00:00:00Z".parse::<Wall>().unwrap());
+    on_paused_clock(async move |clock| {
         let clients = clients(&clock);
         let names = ["a", "b", "c", REMOTE];
         let count = if options.standby == StandbyLife::Never { 3 } else { 4 };
@@ -135,8 +133,22 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
             let layout = world.lock().rng.choice(super::sites::LAYOUTS).unwrap();
             world.lock().sites = layout;
         }
-        let agents = (0..3).map(|_| None).collect();
-        let cluster = Rc::new(Cluster {
+        Cluster::new(world, clients, options).live().await
+    })
+}
+
+pub fn on_paused_clock(run: impl AsyncFnOnce(Clock) -> Outcome) -> Outcome {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _printing =
+        std::env::var_os("PATRONI_SIM_LOG").map(|_| tracing::subscriber::set_default(super::trace::Printer));
+    let start = "2026-01-01T00:00:00Z".parse::<Wall>().unwrap();
+    actix::System::with_tokio_rt(runtime).block_on(async move { run(Clock::tokio(start)).await })
+}
+
+impl Cluster {
+    pub fn new(world: Arc<World>, clients: StoreClients, options: Options) -> Rc<Self> {
+        let agents = (0..world.lock().members()).map(|_| None).collect();
+        Rc::new(Self {
             agents: RefCell::new(agents),
             world,
             operator: clients(None),
@@ -145,12 +157,26 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
             sync: Cell::new(NO_SYNC),
             short_ttl: Cell::new(None),
             slowest_heal: RefCell::default(),
-        });
-        cluster.live().await
-    })
-}
+        })
+    }
 
-impl Cluster {
+    pub fn outcome(&self) -> Outcome {
+        let world = self.world.lock();
+        Outcome {
+            violations: [world.violations.clone(), take_violations()].concat(),
+            fingerprint: world.fingerprint(),
+            commits: world.commits,
+            promotions: world.promotions,
+            switchovers: world.switchovers,
+            turns: world.standby.turns,
+            fenced: world.fenced,
+            guarded: world.guarded,
+            promises: world.promise.given,
+            slowest_heal: *self.slowest_heal.borrow(),
+            last_lines: world.last_lines(),
+        }
+    }
+
     async fn live(self: Rc<Self>) -> Outcome {
         let mover = Rc::clone(&self);
         let steps = actix::spawn(async move {
@@ -194,24 +220,11 @@ impl Cluster {
             incidents::check_completeness(&self.world);
         }
         steps.abort();
-        let world = self.world.lock();
-        Outcome {
-            violations: [world.violations.clone(), take_violations()].concat(),
-            fingerprint: world.fingerprint(),
-            commits: world.commits,
-            promotions: world.promotions,
-            switchovers: world.switchovers,
-            turns: world.standby.turns,
-            fenced: world.fenced,
-            guarded: world.guarded,
-            promises: world.promise.given,
-            slowest_heal: *self.slowest_heal.borrow(),
-            last_lines: world.last_lines(),
-        }
+        self.outcome()
     }
 
     /// Executes the releases of leader keys that guards have started.
-    fn release(&self) {
+    pub(super) fn release(&self) {
         let released = std::mem::take(&mut self.world.lock().released);
         for (node, version) in released {
             let name = self.world.lock().name(node);
@@ -297,10 +310,12 @@ impl Cluster {
     }
 
     pub fn start_agent(&self, node: usize) {
-        if self.agents.borrow()[node].is_some() || self.world.lock().nodes[node].off {
+        let is_removed = self.world.lock().is_removed(node);
+        if self.agents.borrow()[node].is_some() || is_removed || self.world.lock().nodes[node].off {
             return;
         }
         let name = self.world.lock().name(node);
+        let cluster = self.world.lock().cluster_of(node);
         let build = Build {
             world: Arc::clone(&self.world),
             node,
@@ -309,7 +324,7 @@ impl Cluster {
             grants_twice: self.options.grants_twice,
             fence: self.options.fence,
             guard: self.options.guard == GuardLife::There,
-            standby: self.options.standby == StandbyLife::FromBirth,
+            standby: self.options.standby == StandbyLife::FromBirth || cluster > 0,
         };
         self.agents.borrow_mut()[node] = Some(Agent::start(build));
     }

@@ -103,8 +103,9 @@ impl SyncWish {
 
 fn global(data: &Map<String, Value>) -> Global {
     let sync = SyncWish::of(data);
-    let Global { ttl, loop_wait, retry_timeout, short_leases, synchronous_cross_site, strict_placeholder, .. } =
-        Global::of_dynamic(data).0;
+    let Global {
+        ttl, loop_wait, retry_timeout, short_leases, synchronous_cross_site, strict_placeholder, slots, ..
+    } = Global::of_dynamic(data).0;
     Global {
         ttl,
         loop_wait,
@@ -112,13 +113,16 @@ fn global(data: &Map<String, Value>) -> Global {
         short_leases,
         synchronous_cross_site,
         strict_placeholder,
+        slots,
         failsafe_mode: data.get("failsafe_mode").and_then(Value::as_bool).unwrap_or(false),
         pause: data.get("pause").and_then(Value::as_bool).unwrap_or(false),
         use_pg_rewind: data["postgresql"]["use_pg_rewind"] == true,
         remove_data_directory_on_diverged_timelines: data["postgresql"][REMOVE_DIVERGED] == true,
-        standby_cluster: data
-            .get("standby_cluster")
-            .map(|section| StandbyCluster { host: Some(section["host"].to_string()), ..StandbyCluster::default() }),
+        standby_cluster: data.get("standby_cluster").map(|section| StandbyCluster {
+            host: Some(section["host"].to_string()),
+            primary_slot_name: section["primary_slot_name"].as_str().map(str::to_owned),
+            ..StandbyCluster::default()
+        }),
         maximum_lag_on_failover: data.get("maximum_lag_on_failover").and_then(Value::as_u64).unwrap_or(MAXIMUM_LAG),
         synchronous_mode: sync.mode,
         synchronous_mode_strict: sync.strict,
@@ -179,7 +183,7 @@ pub fn settings(world: &Inner, node: usize, dynamic: Map<String, Value>) -> Arc<
             s.postgresql.recovery_conf.insert("restore_command".to_owned(), "fetch %f %p".to_owned());
         }
         s.scope = "sim".to_owned();
-        s.site = world.sites[node].map(str::to_owned);
+        s.site = world.sites.get(node).copied().flatten().map(str::to_owned);
         s.global = global(&dynamic);
         s.restapi.connect_address = api_address(node);
         s.bootstrap = Some(Bootstrap { dcs: dynamic.clone(), ..Bootstrap::default() });

@@ -3,7 +3,7 @@
 use super::model_postgres::{CHECKPOINT_RECORD, FIRST_LSN, ModelPostgres, refused};
 use super::server::Data;
 use super::wal::Position;
-use patroni::cluster::{ControlState, Upstream};
+use patroni::cluster::{ControlState, DataDir, Upstream};
 use patroni::postgres::{Cancel, PgError, PostgresControl, RewindEnd};
 use patroni::types::{Lsn, SystemId, Timeline};
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ impl ModelPostgres {
         self.disk().await;
         let Some(upstream) = source else { return Err(PgError::Program("no method without a leader".to_owned())) };
         // `pg_basebackup` requires an empty directory.
-        if self.server(|s| s.data.is_some()) {
+        if self.world.lock().data_dir(self.node) != DataDir::Empty {
             self.remove_data().await?;
         }
         if self.reachable(upstream).is_none() {
@@ -54,6 +54,7 @@ impl ModelPostgres {
         };
         let mut inner = self.world.lock();
         let Some(copied) = inner.nodes[from].server.data.clone() else { return Err(refused()) };
+        inner.nodes[self.node].server.extras = inner.nodes[from].server.extras.copied();
         inner.nodes[self.node].server.data = Some(Data {
             replayed: copied.end.lsn,
             control: ControlState::InArchiveRecovery,
@@ -114,6 +115,7 @@ impl ModelPostgres {
             inner.log(now, format!("{name} not rewound: pg_rewind cannot distinguish the twin timelines"));
             return RewindEnd::Done;
         }
+        inner.nodes[self.node].server.extras = inner.nodes[from].server.extras.copied();
         inner.nodes[self.node].server.data = Some(Data {
             replayed: theirs.end.lsn,
             control: ControlState::InArchiveRecovery,

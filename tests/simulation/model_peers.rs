@@ -55,6 +55,11 @@ impl PeerTransport for ModelPeers {
             // The API queries its server until the timeout and then responds from memory.
             sleep(Duration::from_millis(1500)).await;
         }
+        if url.ends_with("/operation") {
+            let facts = facts(&self.world.lock(), other, self.world.now());
+            let cluster = facts.and_then(|facts| facts.cluster).ok_or("the DCS is unreachable")?;
+            return Ok(serde_json::json!({"operation": cluster.operation}).to_string().into_bytes());
+        }
         answer(&self.world, other)
     }
 

@@ -4,13 +4,16 @@ use super::server::{Server, Source};
 use super::wal::Position;
 use super::world::World;
 use async_trait::async_trait;
+use patroni::cluster::operation::{TaskReport, UpgradeTask};
 use patroni::cluster::{
-    ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
-    Readiness, Role, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    ArchiveAccess, CallbackEvent, ControlData, ControlState, History, NodeStatus, Operation, PendingRestart,
+    Postmaster, Readiness, Role, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
+    WantedSlot,
 };
 use patroni::config::Settings;
+use patroni::net::HttpOptions;
 use patroni::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
-use patroni::types::{Lsn, PgVersion, Timeline};
+use patroni::types::{Lsn, Timeline};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +89,7 @@ impl ModelPostgres {
     /// A member that serves connections over a link that works.
     pub(super) fn reachable(&self, upstream: &Upstream) -> Option<usize> {
         let inner = self.world.lock();
-        let other = inner.find(&upstream.name).filter(|o| inner.linked(self.node, *o))?;
+        let other = inner.upstream(self.node, &upstream.name).filter(|o| inner.linked(self.node, *o))?;
         inner.nodes[other].server.ready(self.world.now()).then_some(other)
     }
 }
@@ -118,17 +121,18 @@ impl PostgresControl for ModelPostgres {
         });
         ServerFacts {
             at: self.world.now(),
-            data_dir: server.data.as_ref().map_or(DataDir::Empty, |_| DataDir::Present(Some(PgVersion(150_000)))),
+            data_dir: inner.data_dir(self.node),
             postmaster: server.process.as_ref().map(|p| p.postmaster),
             control,
-            recovery_files: server.data.as_ref().is_some_and(|d| d.standby_signal),
+            recovery_files: server.data.as_ref().map(|d| d.standby_signal).or(server.extras.standby_signal)
+                == Some(true),
             backup_label: false,
             disk_full: false,
             newest_timeline: Some(server.data.as_ref().map_or(Timeline(0), |d| d.newest_timeline)),
             start_failure: None,
             unfinished: None,
             recovery_target: None,
-            upgrade_files: None,
+            upgrade_files: server.extras.files(),
         }
     }
 
@@ -362,14 +366,14 @@ impl PostgresControl for ModelPostgres {
     async fn remove_data(&self) -> Result<(), PgError> {
         self.disk().await;
         self.log("data directory removed".to_owned());
-        self.server(|s| s.data = None);
+        self.server(Server::erase);
         Ok(())
     }
 
     async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
         self.disk().await;
         self.log("data directory moved aside".to_owned());
-        self.server(|s| s.data = None);
+        self.server(Server::erase);
         Ok(PathBuf::from("/data.failed"))
     }
 
@@ -463,6 +467,24 @@ impl PostgresControl for ModelPostgres {
 
     async fn produce_wal(&self) -> Result<(), PgError> {
         self.connect().await
+    }
+
+    async fn upgrade(&self, task: &UpgradeTask, _: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
+        self.run_task(task, cancel).await
+    }
+
+    async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
+        self.disk().await;
+        self.server(|s| {
+            let file = if record.switch().is_some() { &mut s.extras.switch } else { &mut s.extras.upgrade };
+            *file = Some(record.clone());
+        });
+        Ok(())
+    }
+
+    async fn saved_upgrade(&self) -> Result<Operation, PgError> {
+        self.disk().await;
+        self.server(|s| s.extras.upgrade.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
     }
 
     // The model's clusters have no logical slots.

@@ -82,6 +82,9 @@ impl ModelPostgres {
         let name = inner.name(self.node);
         let work = inner.span(100, 3000);
         let archiving = if inner.rng.u32(0..10) == 0 { inner.span(1000, 20_000) } else { inner.span(10, 300) };
+        let is_primary = inner.process(self.node).is_some_and(|p| !p.in_recovery);
+        let archiving =
+            archiving + if is_primary { std::mem::take(&mut inner.operations.archive_backlog) } else { Duration::ZERO };
         let at_once = inner.span(50, 500);
         let paused = inner.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40));
         let Some(process) = inner.process(self.node).filter(|p| p.postmaster == postmaster) else {

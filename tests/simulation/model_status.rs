@@ -87,7 +87,7 @@ impl ModelPostgres {
         let server = &inner.nodes[self.node].server;
         let mut end = Some(server.end().ok_or_else(refused)?);
         if end.is_some_and(|end| timeline > inner.wal.timeline(end.branch)) {
-            let source = server.process.as_ref().and_then(|p| inner.find(&p.upstream.as_ref()?.name));
+            let source = server.process.as_ref().and_then(|p| inner.upstream(self.node, &p.upstream.as_ref()?.name));
             let source = source.filter(|s| inner.linked(self.node, *s)).map(|s| &inner.nodes[s].server);
             end = source.filter(|s| s.ready(self.world.now())).and_then(|s| s.end());
         }

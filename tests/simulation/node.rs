@@ -6,12 +6,14 @@ use super::model_fence::{FenceState, ModelFence};
 use super::model_guard::ModelGuard;
 use super::model_peers::ModelPeers;
 use super::model_postgres::ModelPostgres;
+use super::operations::hosts::ModelHost;
 use super::world::World;
 use actix::{Actor, Addr, AsyncContext, Context, Handler};
 use patroni::actors::config_store::{ConfigStore, DataDirSeen, Subscribers};
 use patroni::actors::coordinator::{AgentDone, CheckActors, Coordinator, Partners, Parts, StopAgent};
 use patroni::actors::dcs_session::{DcsSession, WatchStore};
 use patroni::actors::journal::Journal;
+use patroni::actors::membership::MembershipActor;
 use patroni::actors::messages::Ask;
 use patroni::actors::peers::Peers;
 use patroni::actors::rest::snapshot_publisher::SnapshotPublisher;
@@ -193,6 +195,11 @@ fn wire(build: &Build) -> Addr<Coordinator> {
         });
         session.do_send(WatchStore(me.clone().recipient()));
         let watchdog = Watchdog::new(line, clock.clone(), &settings, me.clone().recipient()).start();
+        let is_enrolled = world.lock().operations.hosts.contains_key(&node);
+        let host =
+            ModelHost { machine: ModelPostgres { world: Arc::clone(&world), node }, agent: me.clone().recipient() };
+        let membership =
+            is_enrolled.then(|| MembershipActor::new(host, clock.clone(), me.recipient()).start().recipient());
         let partners = Partners {
             load: session.clone().recipient(),
             store: session.recipient(),
@@ -204,7 +211,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
             peers: peers.recipient(),
             callbacks: CallbackRunner::new(control).start().recipient(),
             watchdog: watchdog.clone().recipient(),
-            membership: None,
+            membership,
             renewals: vec![watchdog.recipient(), supervisor.recipient()],
             config: config.clone().recipient(),
             data_dir_seen: lifecycle.clone().recipient(),

@@ -54,7 +54,7 @@ pub struct Promise {
     /// The branch that the newest promotion began.
     pub newest: Option<BranchId>,
     /// For each member that has been healthy since it was a sync standby: the leader, and when that took the leader key.
-    protects: [Option<(usize, Mono)>; 3],
+    protects: [Option<(usize, Mono)>; 4],
 }
 
 impl Promise {
@@ -94,7 +94,7 @@ impl Promise {
 
 impl Inner {
     /// The standby list that commits actually wait for, which may lag behind the displayed one.
-    fn list(&self, node: usize, now: Mono) -> (Listed, bool) {
+    pub(super) fn list(&self, node: usize, now: Mono) -> (Listed, bool) {
         let server = &self.nodes[node].server;
         let waits = server.process.as_ref().is_some_and(|p| now >= p.waits_at);
         let text = server.data.as_ref().filter(|_| waits).map_or("", |d| d.sync_names.as_str());
@@ -119,7 +119,12 @@ impl Inner {
     }
 
     /// Up to where these connections have confirmed the primary's WAL.
-    fn confirmed(&self, (listed, any): &(Listed, bool), connections: &[Connection], end: Lsn) -> Option<Lsn> {
+    pub(super) fn confirmed(
+        &self,
+        (listed, any): &(Listed, bool),
+        connections: &[Connection],
+        end: Lsn,
+    ) -> Option<Lsn> {
         let mut positions: Vec<Lsn> =
             connections.iter().filter(|c| self.is_listed(listed, c.name)).map(|c| c.flushed).collect();
         if *any {

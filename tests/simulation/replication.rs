@@ -89,7 +89,7 @@ impl Inner {
             return None;
         }
         let Source { name, slot } = me.process.as_ref()?.upstream.as_ref()?;
-        let source = self.find(name).filter(|s| *s != node && self.linked(node, *s))?;
+        let source = self.upstream(node, name).filter(|s| *s != node && self.linked(node, *s))?;
         let server = &self.nodes[source].server;
         // A server that shuts down cleanly serves its standbys to the end.
         let stopping = server.process.as_ref().and_then(|p| p.stopping);
@@ -101,18 +101,19 @@ impl Inner {
         }
         let mine = me.end()?;
         let twin = self.wal.are_twins(mine.branch, data.end.branch) && mine.lsn <= data.end.lsn;
-        (twin || self.wal.contains(data.end, mine)).then_some(source)
+        let is_same_system = me.data.as_ref()?.system_id == data.system_id;
+        (is_same_system && (twin || self.wal.contains(data.end, mine))).then_some(source)
     }
 
     /// A connecting standby fetches all history files of its upstream, even if its own WAL turns out to have diverged.
     fn fetch_history(&mut self, node: usize, now: Mono) {
         let server = &self.nodes[node].server;
         let process = server.process.as_ref().filter(|_| !server.lagging && self.is_receiving(node, now));
-        let source = process.and_then(|p| p.upstream.as_ref()).and_then(|source| self.find(&source.name));
+        let source = process.and_then(|p| p.upstream.as_ref()).and_then(|source| self.upstream(node, &source.name));
         let other = source.filter(|s| *s != node && self.linked(node, *s)).map(|s| &self.nodes[s].server);
         let Some(theirs) = other.filter(|s| s.ready(now)).and_then(|s| s.data.as_ref()) else { return };
-        let timeline = self.wal.timeline(theirs.end.branch);
-        if let Some(data) = &mut self.nodes[node].server.data {
+        let (timeline, system_id) = (self.wal.timeline(theirs.end.branch), theirs.system_id);
+        if let Some(data) = self.nodes[node].server.data.as_mut().filter(|data| data.system_id == system_id) {
             data.newest_timeline = data.newest_timeline.max(timeline);
         }
     }

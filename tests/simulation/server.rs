@@ -76,6 +76,7 @@ pub struct Process {
 #[derive(Default)]
 pub struct Server {
     pub data: Option<Data>,
+    pub extras: super::operations::disk::Extras,
     pub process: Option<Process>,
     /// SIGSTOP: the server makes no progress and reacts only to SIGKILL.
     pub frozen: bool,

@@ -75,6 +75,7 @@ pub struct Inner {
     /// The branches that no holder of the leader key began.
     pub foreign_branches: Vec<BranchId>,
     pub archive: Archive,
+    pub operations: super::operations::Model,
     pub excuses: Excuses,
     /// The dynamic configuration has no setting that repairs a diverged member.
     pub lacks_repairs: bool,
@@ -155,6 +156,7 @@ impl World {
             wal: WalTree::default(),
             foreign_branches: Vec::new(),
             archive: Archive::default(),
+            operations: super::operations::Model::default(),
             excuses: Excuses::default(),
             lacks_repairs: false,
             nodes: names.iter().map(node).collect(),

@@ -1,0 +1,164 @@
+//! Runs of stored operations: rolling restarts, upgrades, rotations, removals, and switches between two clusters.
+
+mod checker;
+pub mod disk;
+mod episodes;
+pub mod hosts;
+mod operator;
+mod runs;
+
+use super::life::{Cluster, Options, Outcome, STEP, on_paused_clock};
+use super::model_config::SyncWish;
+use super::published::Published;
+use super::standby::REMOTE;
+use super::wal::Position;
+use super::world::{Inner, World};
+use patroni::cluster::{Keys, Operation};
+use patroni::dcs::Dcs;
+use patroni::dcs::memory::MemoryStore;
+use patroni::membership::State;
+use patroni::types::Mono;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+const SCOPES: [&str; 2] = ["sim", "other"];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Layout {
+    #[default]
+    Three,
+    Four,
+    /// Three members from `patroni init`.
+    Enrolled,
+    /// `a` and `b`, and their standby cluster `c` and `d`.
+    Pair,
+}
+
+/// The part of the world that only operations use.
+#[derive(Default)]
+pub struct Model {
+    layout: Layout,
+    versions: Vec<disk::Version>,
+    pub hosts: BTreeMap<usize, State>,
+    /// Every second run of `pg_upgrade` and the like fails.
+    programs_fail: bool,
+    /// The time for which the stop of a primary waits for its archiver.
+    pub archive_backlog: Duration,
+    /// The newest commit that a client was told to be safe, and the last primary.
+    acknowledged: Option<(Position, usize)>,
+    accepted: checker::Accepted,
+    /// How often a member has written a record.
+    writes: u64,
+}
+
+impl Inner {
+    pub fn cluster_of(&self, node: usize) -> usize {
+        if self.operations.layout == Layout::Pair { node / 2 } else { 0 }
+    }
+
+    /// The server that this node reaches under an upstream's name. With several hosts, libpq chooses the primary.
+    pub fn upstream(&self, node: usize, name: &str) -> Option<usize> {
+        if self.operations.layout != Layout::Pair || name != REMOTE {
+            return self.find(name);
+        }
+        let is_primary = |other: usize| self.nodes[other].server.process.as_ref().is_some_and(|p| !p.in_recovery);
+        (0..self.nodes.len()).find(|other| self.cluster_of(*other) != self.cluster_of(node) && is_primary(*other))
+    }
+
+    pub fn note_operation(&mut self, node: usize, operation: &Operation, now: Mono) {
+        self.operations.writes += 1;
+        let members = operation.upgrade().map(|it| it.members.values().map(|it| it.progress).collect::<Vec<_>>());
+        let (name, error) = (self.name(node), operation.error.as_deref().unwrap_or_default());
+        self.log(now, format!("{name} records {} {:?} {error}", operation.summary(), members.unwrap_or_default()));
+    }
+}
+
+/// One or two clusters with their operator.
+struct Run {
+    agents: Rc<Cluster>,
+    layout: Layout,
+    store: MemoryStore,
+    /// The operator's client for each cluster.
+    clients: Vec<Arc<dyn Dcs>>,
+    /// A snapshot of the DCS from the previous episode.
+    old_snapshot: RefCell<Option<operator::Snapshot>>,
+}
+
+impl std::ops::Deref for Run {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.agents
+    }
+}
+
+fn keys(cluster: usize) -> Keys {
+    Keys::new("service", SCOPES[cluster])
+}
+
+/// Runs on its own paused clock, and blocks the thread.
+pub fn run(options: Options, layout: Layout) -> Outcome {
+    on_paused_clock(async |clock| {
+        let names = if matches!(layout, Layout::Four | Layout::Pair) { &NAMES[..] } else { &NAMES[..3] };
+        let (store, world) = (MemoryStore::new(clock.clone()), World::new(clock, options.seed, names));
+        world.lock().operations.layout = layout;
+        world.lock().guards = true;
+        let shared = store.clone();
+        let sessions = Rc::new(move |member: Option<&str>| -> Arc<dyn Dcs> {
+            let keys = keys(usize::from(layout == Layout::Pair && member >= Some("c")));
+            match member {
+                Some(name) => Arc::new(shared.session(&keys, name, Duration::from_secs(30))),
+                None => Arc::new(shared.without_session(&keys)),
+            }
+        });
+        let clusters = 0..=usize::from(layout == Layout::Pair);
+        let clients = clusters.map(|cluster| Arc::new(store.without_session(&keys(cluster))) as Arc<dyn Dcs>).collect();
+        let agents = Cluster::new(world, sessions, options);
+        let run = Run { agents, layout, store, clients, old_snapshot: RefCell::default() };
+        tokio::select! {
+            biased;
+            () = run.step_until_violation() => {}
+            () = run.live() => {}
+        }
+        run.outcome()
+    })
+}
+
+impl Run {
+    async fn step_until_violation(&self) {
+        while self.world.lock().violations.is_empty() {
+            sleep(STEP).await;
+            {
+                // These describe one history of one cluster. `checker` follows the commits across both.
+                let mut world = self.world.lock();
+                (world.published, world.promise.newest) = (Published::default(), None);
+            }
+            self.world.tick();
+            self.world.lock().check_operations(self.world.now());
+            self.release();
+        }
+    }
+
+    async fn live(&self) {
+        let end = self.world.now() + self.options.length;
+        let wish = SyncWish::draw(&mut self.world.lock().rng);
+        if self.options.synchronous {
+            self.sync.set(SyncWish { count: 1, ..wish });
+        }
+        self.world.log(format!("{:?} with {:?}", self.layout, self.sync.get()));
+        self.set_up().await;
+        while self.world.now() < end {
+            self.wait(20_000, 60_000).await;
+            self.operation_episode().await;
+        }
+    }
+
+    fn draw_below(&self, count: usize) -> usize {
+        self.world.lock().rng.usize(0..count)
+    }
+}

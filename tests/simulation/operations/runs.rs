@@ -1,0 +1,74 @@
+//! The tests of operations, and rules with deliberate defects that they must detect.
+
+use super::Layout;
+use crate::simulation::checked_rules::check;
+use crate::simulation::life::{GuardLife, Options};
+use crate::{LIFE, caught, life, options, survive};
+use patroni::cluster::operation::{MemberProgress, OperationKind, UpgradeStep};
+use patroni::ha::{Command, Round, View, decide};
+use std::time::Duration;
+
+fn operating(seed: u64, length: Duration) -> Options {
+    let layouts = [Layout::Three, Layout::Pair, Layout::Enrolled, Layout::Three, Layout::Four];
+    let operations = Some(layouts[usize::try_from(seed % 5).unwrap()]);
+    let decide = |view: &View| check(decide, view);
+    Options {
+        operations,
+        decide,
+        guard: GuardLife::There,
+        synchronous: !seed.is_multiple_of(3),
+        ..options(seed, length)
+    }
+}
+
+#[test]
+fn clusters_survive_operations() {
+    assert!(survive(8, operating).promotions > 0, "hardly anything happened");
+}
+
+#[test]
+fn a_seed_with_operations_is_reproducible() {
+    let run = || life(operating(0, LIFE / 8));
+    assert_eq!(run(), run());
+}
+
+fn broken(layout: Layout, decide: fn(&View) -> Round) -> impl Fn(u64) -> Options {
+    move |seed| Options { decide, operations: Some(layout), ..operating(seed, LIFE) }
+}
+
+/// Rules that trust the DCS more than the disk.
+fn trusts_the_dcs(view: &View) -> Round {
+    let mut view = view.clone();
+    view.server.facts.upgrade_files = None;
+    decide(&view)
+}
+
+/// Rules in which the kept standby takes over whether or not it has data.
+fn trusts_the_kept_standby(view: &View) -> Round {
+    let mut round = decide(view);
+    let stored = view.cluster.as_ref().ok().and_then(|cluster| cluster.running_operation()?.upgrade());
+    if let Round::Need { commands, .. } = &mut round
+        && let [Command::WriteOperation(next)] = commands.as_mut_slice()
+        && let OperationKind::Upgrade(upgrade) = &mut next.kind
+        && let Some(stored) = stored.filter(|it| it.step == UpgradeStep::Rollback && it.keeps(&view.me.name))
+    {
+        **upgrade = stored.clone();
+        upgrade.members[&view.me.name].progress = MemberProgress::Restored;
+    }
+    round
+}
+
+#[test]
+fn the_checker_sees_an_old_catalog_over_changed_files() {
+    caught("puts the old catalog over changed files", broken(Layout::Three, trusts_the_dcs));
+}
+
+#[test]
+fn the_checker_sees_a_rollback_to_an_empty_standby() {
+    caught("the cluster is stranded", broken(Layout::Three, trusts_the_kept_standby));
+}
+
+#[test]
+fn the_checker_sees_a_restored_source_beside_the_target() {
+    caught("two servers accept writes", broken(Layout::Pair, trusts_the_dcs));
+}
