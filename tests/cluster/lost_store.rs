@@ -141,3 +141,24 @@ fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
         cluster.nodes.iter().map(|n| n.get("/patroni").json()["timeline"].clone()).eq([3, 3])
     });
 }
+
+#[apply(system_test)]
+#[needs(Etcd)]
+fn a_stale_standby_that_wins_in_an_empty_store_costs_no_member_its_commits() {
+    let mut cluster = Cluster::with_members("stale", 2);
+    assert_eq!(cluster.nodes[1].stop(), 0);
+    cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    cluster.store.delete("/");
+    cluster.nodes[1].start();
+    assert_eq!(cluster.wait_leader(60), 1);
+
+    cluster.nodes[0].start();
+    let kept = &cluster.nodes[0];
+    cluster.wait("the advice", 60, || kept.log().contains("`patronictl failover --candidate postgres-0` continues"));
+    cluster.wait("the row", 60, || kept.sql("SELECT x FROM t").as_deref() == Ok("1"));
+    cluster.wait_running();
+    cluster.ctl(&["failover", "--candidate", "postgres-0", "--force"]);
+    assert_eq!(cluster.wait_other_leader(1, 60), 0);
+    cluster.wait("the row on the other member", 90, || cluster.nodes[1].sql("SELECT x FROM t").as_deref() == Ok("1"));
+}

@@ -244,8 +244,12 @@ impl<'a> Election<'a> {
         {
             return wait(&other.peer.name, WaitReason::Starting { left });
         }
-        let demoted = entries.iter().find(|other| winners.iter().any(|it| self.may_have_led_unrecorded(other, it)));
-        if let Some((other, left)) = demoted.zip(self.left_of(self.global.usual_ttl()))
+        let is_awaited = |other: &&Entry<'_>| {
+            winners
+                .iter()
+                .any(|it| self.may_have_led_unrecorded(other, it) || self.may_be_ahead_in_empty_dcs(other, it))
+        };
+        if let Some((other, left)) = entries.iter().find(is_awaited).zip(self.left_of(self.global.usual_ttl()))
             && best > Some(Rank::Requested)
         {
             return wait(&other.peer.name, WaitReason::Starting { left });
@@ -314,6 +318,16 @@ impl<'a> Election<'a> {
         let was_followed = winner.is_on_unproven_timeline() && winner.peer.wal_end().timeline() == theirs;
         let is_starting = !peer.reachable || peer.replays_own_wal && peer.name != winner.peer.name;
         is_starting && is_unrecorded && (was_followed || peer.role == Some(Role::Demoted))
+    }
+
+    /// Whether `other` is starting on the winner's timeline, while the DCS has no position that the winner must reach.
+    fn may_be_ahead_in_empty_dcs(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
+        let peer = other.peer;
+        if !self.cluster.is_without_past() || self.global.standby_cluster.is_some() || peer.name == winner.peer.name {
+            return false;
+        }
+        let has_same_timeline = peer.evidence().is_some() && peer.evidence() == winner.peer.evidence();
+        has_same_timeline && (!peer.reachable || peer.replays_own_wal)
     }
 
     /// Whether `other` cannot report its position yet, and has the cluster's or the reserved timeline on its disk while

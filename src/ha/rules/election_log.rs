@@ -36,7 +36,8 @@ pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &Elec
         (Choice::Wait { member, reason: WaitReason::Starting { left } }, _) => {
             let left = left.as_secs();
             cycle.info(format!(
-                "{member} is on a newer timeline and is starting, waiting up to {left} s for it to take over"
+                "{member} may have more WAL and is starting, waiting up to {left} s for it to take over. \
+                 `patronictl failover --candidate {me}` ends the wait, which may lose data"
             ));
         }
         (Choice::Nobody, _) if !election.global.pause => cycle.warn(

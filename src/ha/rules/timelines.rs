@@ -104,7 +104,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
     let (state, timeline) = (stored(cycle), status.timeline);
     let on_disk = cycle.view.server.facts.newest_timeline.unwrap_or_default();
     let highest = state.reserved.max(timeline).max(on_disk).max(newest_of_members(cycle, timeline));
-    let unverified_until = state.unverified_until.or(is_unverified(cycle).then_some((timeline, status.write_lsn)));
+    let unverified_until = state.unverified_until.or(unverified_in_empty_dcs(cycle, status));
     if highest.0 == 1 && state.reserved.0 == 0 && unverified_until.is_none() {
         return;
     }
@@ -145,10 +145,17 @@ fn newest_of_members(cycle: &Cycle<'_>, own: Timeline) -> Timeline {
     others.filter_map(|member| member.data.timeline).filter(|it| is_plausible(*it, own)).fold(own, Timeline::max)
 }
 
-/// Whether this primary has just taken the lock in an empty DCS, and cannot know of a leader in between.
-fn is_unverified(cycle: &Cycle<'_>) -> bool {
-    let has_led_until_now = cycle.view.memory.leads_until() > Some(cycle.view.now);
-    cycle.facts.unlocked && cycle.cluster.is_without_past() && !has_led_until_now && !cycle.facts.paused
+/// For a primary that has just taken the lock in an empty DCS: up to where it cannot know of another leader.
+fn unverified_in_empty_dcs(cycle: &Cycle<'_>, status: &NodeStatus) -> Option<(Timeline, Lsn)> {
+    if !cycle.facts.unlocked || !cycle.cluster.is_without_past() || cycle.facts.paused {
+        return None;
+    }
+    let before = &cycle.view.memory;
+    if before.leads_until() > Some(cycle.view.now) {
+        // It has led until now. Members can still be keeping their data from an earlier loss of the keys.
+        return before.last_led.as_ref()?.timeline_key()?.unverified_until;
+    }
+    Some((status.timeline, status.write_lsn))
 }
 
 /// A primary that cannot read its history file publishes at least its switch point. Otherwise the position in `status`

@@ -374,3 +374,28 @@ fn a_member_whose_short_lease_has_ended_is_still_asked() {
         assert_eq!(sentence, expected, "ttl {ttl}, {later} s with a leader in the role {role:?}");
     }
 }
+
+#[test]
+fn in_an_empty_dcs_a_standby_waits_for_members_that_are_starting() {
+    let replaying = PeerStatus { replays_own_wal: true, ..peer("b", 900) };
+    for other in [down("b", Some(1)), replaying] {
+        let world = || world().peer(other.clone());
+        assert!(says(wiped(), world(), NOT_FIRST).logged("`patronictl failover --candidate a` ends the wait"));
+        for view in [waited(wiped(), 30), wiped().failover(None, Some("a")), cluster()] {
+            does(view, world(), WON, Some(JobKind::Promote));
+        }
+    }
+    does(wiped(), world().peer(down("b", Some(0))), WON, Some(JobKind::Promote));
+}
+
+#[test]
+fn a_second_loss_of_the_keys_does_not_end_the_protection_of_diverged_members() {
+    let limit = Some((Timeline(1), crate::types::Lsn(700)));
+    let before = reserved(cluster().leader("a"), 1, None).cluster_with(|c| c.timeline_state.unverified_until = limit);
+    let view = wiped().primary().lease(20).change(|v| v.memory.last_led = before.cluster.ok());
+    let written = leads(view, world()).all().find_map(|command| match command {
+        crate::ha::Command::WriteTimeline(state) => state.unverified_until,
+        _ => None,
+    });
+    assert_eq!(written, limit);
+}
