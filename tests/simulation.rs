@@ -55,7 +55,8 @@ use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
 use simulation::broken_rules::{
-    credulous, deaf, disorderly, forgetful, frugal, hasty, newborn, obstinate, timid, unheeding, unprepared, usurping,
+    credulous, deaf, disorderly, forgetful, frugal, hasty, newborn, obstinate, possessive, timid, unheeding,
+    unprepared, usurping,
 };
 use simulation::checked_rules::{check, checked};
 use simulation::life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
@@ -337,6 +338,12 @@ fn caught(text: &str, broken: impl Fn(u64) -> Options) {
         seen.extend(violations);
     }
     panic!("the checker missed '{text}', it saw {seen:#?}");
+}
+
+#[test]
+fn the_checker_sees_a_leader_that_keeps_its_key_without_serving() {
+    caught("without serving clients", |seed| Options { decide: possessive, ..in_story(Story::ControlFileLost, seed) });
+    play(Story::ControlFileLost);
 }
 
 #[test]

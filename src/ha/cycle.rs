@@ -71,6 +71,8 @@ pub(super) struct Cycle<'a> {
     pub victory: Option<Victory>,
     /// The answers in that election, for the check under the lock in the same cycle.
     pub election_answers: Option<Vec<PeerStatus>>,
+    /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
+    pub is_lock_attended: bool,
     log: Vec<LogLine>,
     tail: Vec<Command>,
     answers: Vec<(RequestId, Answer)>,
@@ -99,6 +101,7 @@ impl<'a> Cycle<'a> {
             slots_to_copy: Vec::new(),
             victory: None,
             election_answers: None,
+            is_lock_attended: false,
             log: Vec::new(),
             tail: Vec::new(),
             answers: Vec::new(),
@@ -202,6 +205,7 @@ impl<'a> Cycle<'a> {
     }
 
     fn leased(&mut self, outcome: &Outcome) -> Result<Option<Lease>, Stop> {
+        self.is_lock_attended = true;
         match outcome {
             Outcome::Leased { took, .. } => {
                 self.lease = Some(Lease { took: *took });
@@ -239,6 +243,7 @@ impl<'a> Cycle<'a> {
     /// Releases the leader lock. If the DCS does not confirm that, the lock is no longer renewed and expires.
     pub fn release(&mut self, optime: Option<Lsn>) -> Result<(), Stop> {
         let outcome = self.ask(Command::ReleaseLeader { optime })?;
+        self.is_lock_attended = true;
         self.forget_lease();
         match outcome {
             Outcome::Ok | Outcome::Conflict => self.info("Leader key released"),

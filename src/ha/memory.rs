@@ -16,6 +16,8 @@ use std::time::Duration;
 pub struct Memory {
     /// When this member's leader lease expires.
     pub lease_until: Option<Mono>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lock: LockMemory,
     /// The last cluster state that had a leader.
     pub last_led: Option<Arc<Cluster>>,
     /// Members that have dropped out of `last_led` under a short lease, and when.
@@ -167,6 +169,25 @@ impl OperationMemory {
     #[must_use]
     pub fn owns_server(&self) -> bool {
         matches!(self.claim, Some(ServerClaim::Exclusive | ServerClaim::Parked))
+    }
+}
+
+/// For how long this member has held the leader lock without serving clients.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LockMemory {
+    /// The sum of its waits before `waiting_since`. A job does not reset it, because it may fail again and again.
+    pub waited: Duration,
+    pub waiting_since: Option<Mono>,
+    /// The furthest replay position.
+    pub replayed: Option<Lsn>,
+    /// Since when the rules have neither renewed nor released the lock.
+    pub unattended_since: Option<Mono>,
+}
+
+impl LockMemory {
+    #[must_use]
+    pub fn waited_at(&self, now: Mono) -> Duration {
+        self.waited.saturating_add(now.since(self.waiting_since.unwrap_or(now)))
     }
 }
 

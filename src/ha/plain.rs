@@ -44,6 +44,7 @@ fn doing(rule: &Rule) -> &'static str {
         Rule::DemotedOffline | Rule::DemotedWithoutWatchdog | Rule::NotAllowedDemoted | Rule::NotHealthiestDemoted => {
             "is being demoted"
         }
+        Rule::ResignedWithoutProgress => "is giving up the leader lock",
         Rule::WalStalled => "holds the leader lock but cannot commit",
         Rule::DemotedMute | Rule::DemotedDiskFull | Rule::DemotedWalStalled | Rule::PromotionTimedOut => {
             "is stopping PostgreSQL for a failover"
@@ -202,6 +203,7 @@ fn why_stalled(rule: &Rule) -> &'static str {
         Rule::CatchingUp(_) => "it first streams the WAL that it lacks from another standby",
         Rule::PromotionUnfinished => "PostgreSQL accepts no writes until it has replayed the rest of its WAL",
         Rule::PromotionTimedOut => "WAL replay has stalled during the promotion, and another member can take over",
+        Rule::ResignedWithoutProgress => "PostgreSQL cannot run as the leader; the preceding log lines give the cause",
         Rule::DemotedMute => "PostgreSQL has not responded for longer than ttl",
         // `plain` gives the reason of rules with parameters.
         _ => "",

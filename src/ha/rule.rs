@@ -29,6 +29,8 @@ pub enum Rule {
     PromotionTimedOut,
     /// The primary's disk is full, and another member has free space.
     DemotedDiskFull,
+    /// The holder of the lock neither serves clients nor makes progress: lock released, after a stop if needed.
+    ResignedWithoutProgress,
     /// An internal error: outcomes that do not match their commands, or too many rounds.
     Bug,
 

@@ -60,6 +60,7 @@ fn of_unfit_primary(rule: &Rule) -> Option<&'static str> {
         Rule::DemotedWalStalled => "demoting self because PostgreSQL flushes no WAL",
         Rule::PromotionTimedOut => "demoting self because WAL replay has stalled during the promotion",
         Rule::DemotedMute => "demoting self because PostgreSQL has not answered for longer than ttl",
+        Rule::ResignedWithoutProgress => "giving up the leader lock because PostgreSQL cannot run as the leader",
         Rule::DemotedDiskFull => "demoting self because the disk is full",
         _ => return None,
     })

@@ -138,3 +138,14 @@ fn a_busy_backend_does_not_outlive_its_postmaster() {
     assert!(node.log().contains("outlived their postmaster"), "{}", cluster.logs());
     assert_eq!(cluster.leader(), Some(0));
 }
+
+#[apply(system_test)]
+fn a_primary_that_loses_its_control_file_is_replaced_and_can_be_reinitialized() {
+    let cluster = Cluster::with_members("control", 2);
+    let old = &cluster.nodes[0];
+    std::fs::remove_file(old.data_dir.join("global/pg_control")).unwrap();
+    assert!(old.sql("CHECKPOINT").is_err());
+    assert_eq!(cluster.wait_other_leader(0, 60), 1);
+    cluster.wait("the reinitialization", 30, || old.send("POST", "/reinitialize", &json!({})).code == 200);
+    cluster.wait_streaming(1, 60);
+}

@@ -31,6 +31,10 @@ pub struct Availability {
     name_in_use: Mono,
     /// The link to each other node was cut or slow.
     unlinked: [Mono; 4],
+    /// It did not hold the leader key, served clients, or had an excuse.
+    pub lock_justified: Mono,
+    /// Its server had a process.
+    pub running: Mono,
     /// Since when it has answered 200 on /replica with diverged data.
     pub serves_diverged: Option<Mono>,
 }
@@ -53,6 +57,7 @@ impl Inner {
             let conditions = [
                 (&mut last.impaired, !operational),
                 (&mut last.stalled, it.stalled),
+                (&mut last.running, server.process.is_some()),
                 (&mut last.no_standby, !server.is_standby(now) || !replayed),
                 (&mut last.not_receiving, server.lagging || server.stream_stalled),
                 (&mut last.name_in_use, name_in_use),

@@ -58,6 +58,13 @@ pub fn newborn(view: &View) -> Round {
     decide(&view)
 }
 
+/// Rules that have no deadline for the lock.
+pub fn possessive(view: &View) -> Round {
+    let mut view = view.clone();
+    view.memory.lock = patroni::ha::memory::LockMemory::default();
+    decide(&view)
+}
+
 /// Rules that never call the other members.
 pub fn timid(view: &View) -> Round {
     let mut view = view.clone();

@@ -23,6 +23,7 @@ pub fn check(world: &World) {
     check_split(&mut inner, now);
     inner.check_standby(now);
     inner.check_takeover(now);
+    inner.check_holder(now);
     inner.check_readers(now);
     for node in 0..inner.nodes.len() {
         check_unleased(&mut inner, node, now);

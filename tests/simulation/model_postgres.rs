@@ -103,7 +103,7 @@ impl PostgresControl for ModelPostgres {
         sleep(Duration::from_millis(2)).await;
         let inner = self.world.lock();
         let server = &inner.nodes[self.node].server;
-        let control = server.data.as_ref().map(|d| {
+        let control = server.data.as_ref().filter(|d| d.control != ControlState::Unrecognized).map(|d| {
             let recovering = matches!(d.control, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
             let timeline = inner.wal.timeline(d.end.branch);
             ControlData {

@@ -12,6 +12,10 @@ use std::time::Duration;
 
 /// From the end of the lease to a writable primary: a `ttl` of waiting for absent members, some cycles, and catching up.
 pub const TAKEOVER_BOUND: Duration = Duration::from_secs(90);
+/// How long a leader may serve no client: `primary_start_timeout`, three `ttl`, and the jobs between these waits.
+const IDLE_LEADER_BOUND: Duration = Duration::from_secs(300 + 90 + 60);
+/// How long it may have no server process. Crash recovery and pg_rewind take seconds in the model.
+const STOPPED_LEADER_BOUND: Duration = Duration::from_secs(90);
 /// A member that can reach the DCS learns of a new timeline within two cycles.
 const LEARN_BOUND: Duration = Duration::from_secs(20);
 
@@ -27,6 +31,41 @@ impl Inner {
             let (name, bound) = (self.name(fit), TAKEOVER_BOUND.as_secs());
             self.violate_once(now, format!("no primary for {bound} s although {name} is fit to lead"));
         }
+    }
+
+    /// A member that serves no client gives up the leader key within the bounds, if another one is fit to lead.
+    pub(super) fn check_holder(&mut self, now: Mono) {
+        for node in 0..self.members() {
+            if !self.blocks_successor(node, now) {
+                self.nodes[node].availability.lock_justified = now;
+                continue;
+            }
+            let last = &self.nodes[node].availability;
+            let (idle, stopped) = (now.since(last.lock_justified), now.since(last.lock_justified.max(last.running)));
+            if idle > IDLE_LEADER_BOUND || stopped > STOPPED_LEADER_BOUND {
+                self.violate_once(now, format!("{} keeps the leader key without serving clients", self.name(node)));
+            }
+        }
+    }
+
+    fn blocks_successor(&self, node: usize, now: Mono) -> bool {
+        let it = &self.nodes[node];
+        let serves = it.server.writable(now) || self.standby.section && it.server.ready(now);
+        if serves || self.paused {
+            return false;
+        }
+        let may_succeed = |other: usize| other != node && self.was_linked(node, other, now) && self.is_fit(other, now);
+        (0..self.members()).any(|other| self.sees_as_leader(other, node) && may_succeed(other))
+    }
+
+    /// The key can outlast its last renewal, so only a read of the DCS shows the holder. A stored operation is exempt,
+    /// because it has its own deadlines.
+    fn sees_as_leader(&self, reader: usize, node: usize) -> bool {
+        let Some(snapshot) = &self.nodes[reader].snapshot else { return false };
+        let snapshot = snapshot.borrow();
+        let Some((cluster, _)) = &snapshot.cluster else { return false };
+        cluster.running_operation().is_none()
+            && cluster.leader_name().and_then(|name| self.find(name.as_str())) == Some(node)
     }
 
     /// No server runs as a primary, and the leader key is free or held by a standby that nothing keeps from promoting.

@@ -4,6 +4,7 @@ use super::events::TOMORROW;
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND};
 use super::model_config::SyncWish;
+use patroni::cluster::ControlState;
 use patroni::config::settings::SynchronousMode;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -37,6 +38,8 @@ pub enum Story {
     RestoredDcs,
     /// The primary is lost while the archive does not respond.
     ArchiveDown,
+    /// The primary crashes, and its control file is gone.
+    ControlFileLost,
 }
 
 impl Cluster {
@@ -60,6 +63,7 @@ impl Cluster {
                 self.lose_agent_and_guard().await
             }
             Story::RestoredDcs => self.restore_dcs().await,
+            Story::ControlFileLost => self.lose_control_file().await,
             Story::ArchiveDown => self.failover_without_archive().await,
         };
         if played.is_none() {
@@ -139,6 +143,15 @@ impl Cluster {
         Fault::NodeLost(primary).begin(self);
         Fault::Lagging(candidate).end(self);
         self.expect_primary("the third member is current").await.map(drop)
+    }
+
+    async fn lose_control_file(&self) -> Option<()> {
+        let primary = self.primary()?;
+        Fault::PostgresKilled(primary).begin(self);
+        self.world.lock().nodes[primary].server.data.as_mut()?.control = ControlState::Unrecognized;
+        self.expect_primary("both standbys are healthy").await;
+        Fault::DiskReplaced(primary).begin(self);
+        Some(())
     }
 
     async fn primary_restart(&self) -> Option<()> {

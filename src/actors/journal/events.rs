@@ -31,7 +31,7 @@ fn kind(rule: &Rule) -> Kind {
         R::Promoted | R::PromotedWithLock | R::AcquiredLock | R::AcquiredStandbyLock | R::Initialized => Kind::Role,
         R::BecameStandbyLeader | R::DemotingFor(_) | R::DemotingCluster | R::DemotedInStandbyCluster => Kind::Role,
         R::DemotedMute | R::DemotedDiskFull | R::DemotedWithoutWatchdog | R::DemotedWithoutLock => Kind::Role,
-        R::DemotedWalStalled | R::PromotionTimedOut => Kind::Role,
+        R::DemotedWalStalled | R::ResignedWithoutProgress | R::PromotionTimedOut => Kind::Role,
         R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::FailedOverAfterCrash => Kind::Role,
         R::StoreSilent | R::FailsafeLeader | R::LeaseOutlastsStore(_) | R::DemotedOffline => Kind::Lease,
         R::LostLeaderBeforePromote | R::LostLeaderDuringJob(_) | R::LostLeaderWhileStarting => Kind::Lease,

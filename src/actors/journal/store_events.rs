@@ -83,6 +83,7 @@ fn class(rule: &Rule) -> Option<(&'static str, bool)> {
         R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::LostLockDemoted => ("Demoting", true),
         R::DemotedWithoutWatchdog | R::DemotedWithoutLock | R::FailedOverAfterCrash => ("Demoting", true),
         R::LostLeaderDuringJob(_) | R::LostLeaderWhileStarting | R::ReleasedWithoutData(_) => ("Demoting", true),
+        R::ResignedWithoutProgress => ("Demoting", true),
         R::PromotionTimedOut | R::PromotionCancelled | R::LostLeaderBeforePromote => ("PromotionFailed", true),
         R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull => ("PromotionFailed", true),
         R::NotPromotedAfterFailures | R::LostLockNotPromoting => ("PromotionFailed", true),

@@ -334,6 +334,7 @@ fn intent(view: &View, finish: &Finish) -> Option<(Cause, Option<String>)> {
         Rule::DemotingFor(_) => Cause::ManualFailover,
         Rule::DemotingCluster | Rule::DemotedInStandbyCluster => Cause::Demotion,
         Rule::DemotedMute => Cause::Unresponsive,
+        Rule::ResignedWithoutProgress if started.is_some() => Cause::Unresponsive,
         Rule::DemotedWalStalled => Cause::WalStall,
         Rule::DemotedDiskFull => Cause::DiskFull,
         Rule::DemotedWithoutWatchdog => Cause::Watchdog,

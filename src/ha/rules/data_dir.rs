@@ -1,6 +1,6 @@
 //! Checks that the data directory exists and belongs to this cluster.
 
-use super::{bootstrap, requests, stop};
+use super::{bootstrap, recover, requests, stop};
 use crate::cluster::{DataDir, History, Role, StopMode, Unfinished};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::{Command, Exit, Job, JobKind, Level, Outcome, Rule};
@@ -54,6 +54,9 @@ fn discard(cycle: &mut Cycle<'_>, unfinished: Unfinished) -> Step {
 }
 
 fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
+    if !cycle.facts.running && !cycle.facts.paused {
+        recover::announce_demotion(cycle);
+    }
     cycle.set_role(Role::Uninitialized);
     if cycle.facts.running && !cycle.facts.paused {
         let timeout = Some(cycle.view.global.retry_timeout);
@@ -80,6 +83,9 @@ fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
 
 fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
     let Some(mine) = cycle.facts.system_id.filter(|id| SystemId::parse(&id.to_string()).is_some()) else {
+        if !cycle.facts.running && !cycle.facts.paused && !cycle.facts.has_lock {
+            recover::announce_demotion(cycle);
+        }
         return Ok(Some(Rule::InvalidSystemId));
     };
     if let Some(theirs) = cycle.cluster.system_id() {

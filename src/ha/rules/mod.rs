@@ -16,6 +16,7 @@ mod full_disk;
 mod history;
 mod jobs;
 mod leader;
+mod lock;
 mod long_action;
 mod member_key;
 mod missing_wal;
@@ -57,7 +58,7 @@ struct Stage {
 }
 
 /// The order of precedence. The diagram in `docs/rules.md` is generated from this list.
-const STAGES: [Stage; 19] = [
+const STAGES: [Stage; 20] = [
     Stage {
         name: "ended jobs",
         says: "process finished jobs and requests that do not need the DCS",
@@ -80,6 +81,11 @@ const STAGES: [Stage; 19] = [
         run: race::await_members,
     },
     Stage { name: "archive", says: "set which files restore_command may fetch", run: archive::limit },
+    Stage {
+        name: "lock deadline",
+        says: "give up a lock whose holder neither serves clients nor makes progress",
+        run: lock::enforce,
+    },
     Stage { name: "operation", says: "do this member's part of a stored operation", run: operation::rule },
     Stage { name: "demotion", says: "continue a demotion (stop, release the lock, wait, follow)", run: demote::rule },
     Stage {
@@ -138,6 +144,7 @@ pub(super) fn walk(view: &View) -> Round {
             Rule::Bug
         }
     };
+    lock::record(&mut cycle, &rule);
     requests::refuse_rest(&mut cycle);
     diverged::note_fault(&mut cycle);
     let member_key = member_key::command(&mut cycle, &rule);

@@ -1,6 +1,6 @@
 //! The promotion of the standby that holds the lock: its steps in order, and the limits that keep it from blocking.
 
-use super::{candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines};
+use super::{candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines, unresponsive};
 use crate::cluster::NodeStatus;
 use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
@@ -21,7 +21,7 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
     let publishes_status = std::mem::take(&mut cycle.publish_status);
     let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else {
         // A server that does not respond cannot be promoted.
-        return Ok(Rule::ServerSilent);
+        return unresponsive::rule(cycle);
     };
     if full_disk::gives_way(cycle)? {
         cycle.release(None)?;

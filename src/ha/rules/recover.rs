@@ -25,10 +25,7 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
         if !cycle.facts.has_lock {
             return Ok(Some(Rule::FailedStart));
         }
-        if matches!(cycle.role, Role::Primary | Role::StandbyLeader) {
-            cycle.set_role(Role::Demoted);
-            cycle.callback(CallbackEvent::OnRoleChange, Role::Demoted);
-        }
+        announce_demotion(cycle);
         cycle.release(None)?;
         return Ok(Some(Rule::ReleasedAfterFailedStart));
     }
@@ -37,6 +34,14 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.memory.rewind = RewindState::Initial;
     }
     Ok(None)
+}
+
+/// For a leader whose server has exited and will not be started. Its callbacks may have to remove an address.
+pub(super) fn announce_demotion(cycle: &mut Cycle<'_>) {
+    if matches!(cycle.role, Role::Primary | Role::StandbyLeader) {
+        cycle.set_role(Role::Demoted);
+        cycle.callback(CallbackEvent::OnRoleChange, Role::Demoted);
+    }
 }
 
 /// Starts a stopped server: as a primary if it was one and still holds the lock, otherwise as a standby.

@@ -1,4 +1,4 @@
-//! Fails over when the primary does not respond at all, because the server or its host is frozen.
+//! Fails over when the leader does not respond at all, because the server or its host is frozen.
 
 use super::{candidates, demote};
 use crate::cluster::Readiness;
@@ -11,7 +11,8 @@ use crate::types::lease;
 /// password, no free connection) may still serve other clients.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let (server, now) = (&cycle.view.server, cycle.view.now);
-    let idle = server.job.is_none() && cycle.facts.is_primary && !cycle.facts.starting && !cycle.facts.paused;
+    let leads = cycle.facts.is_primary || cycle.facts.has_lock && cycle.facts.running;
+    let idle = server.job.is_none() && leads && !cycle.facts.starting && !cycle.facts.paused;
     let answered = match server.readiness {
         _ if !idle || cycle.view.status.is_some() => Some(now),
         Readiness::NoResponse | Readiness::Unknown => None,
@@ -21,7 +22,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     cycle.memory.last_sign = cycle.memory.last_sign.max(answered).or(Some(now));
 }
 
-/// Demotes an unresponsive primary after `ttl` if another member can take over. An agent that hung together with the
+/// Demotes an unresponsive leader after `ttl` if another member can take over. An agent that hung together with the
 /// server would have lost the lock by then.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     let since = cycle.memory.last_sign.unwrap_or(cycle.view.now);

@@ -10,6 +10,7 @@ mod failsafe;
 mod foreign_standby;
 mod histories;
 mod jobs;
+mod lock;
 mod missing_wal;
 mod properties;
 mod publish;
