@@ -86,7 +86,16 @@ pub(super) fn checkpointer_writes(postmaster: Postmaster) -> Option<u64> {
 
 /// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
 pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
-    let is_startup = |title: String| title.contains(": startup ") || title.trim_end().ends_with(": startup");
+    activity::io_of_tree(child(postmaster, is_startup)?.pid)
+}
+
+fn child(postmaster: Postmaster, has_title: fn(&str) -> bool) -> Option<sys::ProcessStat> {
     let children = sys::children_of(postmaster.pid);
-    activity::io_of_tree(children.iter().find(|child| sys::command_line(child.pid).is_some_and(is_startup))?.pid)
+    children.into_iter().find(|child| sys::command_line(child.pid).is_some_and(|title| has_title(&title)))
+}
+
+/// The session of a user named `startup` has a similar title.
+fn is_startup(title: &str) -> bool {
+    let mut words = title.rsplit(": ").next().unwrap_or_default().split_whitespace();
+    words.next() == Some("startup") && matches!(words.next(), None | Some("process" | "recovering" | "waiting"))
 }

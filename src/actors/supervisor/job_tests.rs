@@ -3,7 +3,7 @@
 use crate::actors::messages::{Execute, Wake};
 use crate::actors::testing::scripted_postgres::{ScriptedPostgres, settings};
 use crate::actors::testing::stage::{SECOND, Stage, TICKET, ear, follow, ms, paused, stop, upstream};
-use crate::cluster::{DataDir, PgState, Role, SlotKind, StopMode, WantedSlot};
+use crate::cluster::{ControlState, DataDir, PgState, Role, SlotKind, StopMode, WantedSlot};
 use crate::ha::{Command, Job, JobPhase, JobResult, Outcome};
 use crate::postgres::PgError;
 use crate::types::Lsn;
@@ -152,6 +152,38 @@ fn a_fast_stop_waits_only_while_the_checkpointer_writes() {
         }
         sleep(120 * SECOND).await;
         assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+    });
+}
+
+#[test]
+fn a_primary_in_crash_recovery_is_stopped_immediately() {
+    for (state, startup_io) in [(ControlState::InCrashRecovery, None), (ControlState::InProduction, Some(1))] {
+        paused(async move {
+            let stage = Stage::primary().await;
+            stage.postgres.fast_stop_takes.set(None);
+            stage.postgres.control.set(state);
+            stage.postgres.io.set(startup_io);
+            stage.start(stop(StopMode::Fast, None)).await;
+            sleep(2 * SECOND).await;
+            assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+        });
+    }
+}
+
+#[test]
+fn the_fast_stop_of_a_standby_that_is_not_ready_times_out_early() {
+    paused(async {
+        let stage = Stage::stopped().await;
+        stage.postgres.ready_after.set(100_000 * SECOND);
+        stage.run(follow(Some(5 * SECOND))).await;
+        stage.postgres.fast_stop_takes.set(None);
+        stage.postgres.checkpointer_writes.set(Some(0));
+        stage.postgres.io.set(Some(0));
+        stage.start(stop(StopMode::Fast, None)).await;
+        sleep(20 * SECOND).await;
+        assert!(stage.postgres.is_alive());
+        sleep(20 * SECOND).await;
+        assert!(!stage.postgres.is_alive());
     });
 }
 

@@ -3,7 +3,7 @@
 use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT};
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
-use crate::cluster::{PgState, Postmaster, StopMode, WorkerChange};
+use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::{LogicalSender, PgError, ShutdownPoint};
@@ -26,6 +26,12 @@ const SENDER_GRACE: Duration = Duration::from_secs(5);
 const MAX_SENDER_GRACE: Duration = Duration::from_secs(240);
 /// A fast stop that makes no progress for this long becomes an immediate one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// The same for a standby that accepted no connection. It may be restarting after the crash of one of its processes.
+const UNREADY_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a stopping primary is checked for crash recovery.
+const CRASH_LOOK: Duration = Duration::from_secs(1);
+
+const TIMED_OUT: &str = "Timeout during postmaster stop, aborting Postgres.";
 
 #[derive(Clone, Copy)]
 pub(super) struct Shutdown {
@@ -137,7 +143,9 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
     let is_clean = plan.mode == StopMode::Fast && was_running;
-    let senders = if is_clean { logical_senders(context).await } else { Vec::new() };
+    let senders = if is_clean { logical_senders(context).await } else { None };
+    let is_unready_standby = senders.is_none() && context.server.facts().recovery_files;
+    let stall_timeout = if is_unready_standby { UNREADY_STALL_TIMEOUT } else { STALL_TIMEOUT };
     context.phase(JobPhase::Stopping);
     context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
@@ -146,7 +154,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
             biased;
             () = context.control().exited(postmaster) => {}
             () = watch(context, postmaster, is_clean) => {}
-            () = end_senders(context, senders) => {}
+            () = end_senders(context, senders.unwrap_or_default()) => {}
         }
     };
     let limit = match plan.mode {
@@ -163,10 +171,12 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         biased;
         () = watched => return Ok(()),
         () = context.cancelled() => return Err(PgError::Cancelled),
-        () = over => {}
-        () = stalls(context, postmaster) => {}
+        () = over => warn!("{TIMED_OUT}"),
+        () = stalls(context, postmaster, stall_timeout) => warn!("{TIMED_OUT}"),
+        () = crash_recovery(context, postmaster), if plan.mode == StopMode::Fast => {
+            warn!("PostgreSQL is in crash recovery and cannot shut down cleanly: stopping it immediately");
+        }
     }
-    warn!("Timeout during postmaster stop, aborting Postgres.");
     if plan.mode == StopMode::Fast {
         if let Err(error) = signal(context, postmaster, StopMode::Immediate).await {
             warn!("could not signal the postmaster: {error}");
@@ -180,11 +190,32 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
     bounded(STEP_TIMEOUT, "SIGKILL", context.control().kill_all(postmaster, IMMEDIATE_TIMEOUT)).await
 }
 
-async fn logical_senders(context: &JobContext) -> Vec<LogicalSender> {
-    bounded(SENDERS_TIMEOUT, "the query", context.control().logical_senders()).await.unwrap_or_else(|error| {
-        warn!("Could not list the logical replication clients, which can delay the shutdown: {error}");
-        Vec::new()
-    })
+/// `None`: the server does not respond.
+async fn logical_senders(context: &JobContext) -> Option<Vec<LogicalSender>> {
+    match bounded(SENDERS_TIMEOUT, "the query", context.control().logical_senders()).await {
+        Ok(senders) => Some(senders),
+        Err(error) => {
+            warn!("Could not list the logical replication clients, which can delay the shutdown: {error}");
+            None
+        }
+    }
+}
+
+/// Returns when a stopping primary is found in crash recovery. It will write no shutdown checkpoint, and PostgreSQL
+/// never finishes a fast stop that arrives between the crash of a process and the start of redo.
+async fn crash_recovery(context: &JobContext, postmaster: Postmaster) {
+    loop {
+        tokio::time::sleep(CRASH_LOOK).await;
+        let facts = context.control().look().await;
+        let state = facts.control.map(|control| control.state);
+        if facts.recovery_files || state == Some(ControlState::ShutDown) {
+            return std::future::pending().await;
+        }
+        // The control file changes only after the startup process has synced the data directory.
+        if state == Some(ControlState::InCrashRecovery) || context.control().startup_io(postmaster).is_some() {
+            return;
+        }
+    }
 }
 
 /// Ignores the error if the postmaster has just exited.
@@ -238,13 +269,13 @@ async fn end_senders(context: &JobContext, senders: Vec<LogicalSender>) {
 
 /// Returns when the stop has made no progress for too long: first the checkpointer, and after the shutdown checkpoint the
 /// archiver and the WAL senders.
-async fn stalls(context: &JobContext, postmaster: Postmaster) {
+async fn stalls(context: &JobContext, postmaster: Postmaster, limit: Duration) {
     let progress = async || match point(context).await {
         None => context.control().checkpointer_writes(postmaster),
         Some(_) => context.control().server_io(postmaster),
     };
-    unchanged_for(STALL_TIMEOUT, progress).await;
-    warn!("The shutdown of PostgreSQL has made no progress for {} s", STALL_TIMEOUT.as_secs());
+    unchanged_for(limit, progress).await;
+    warn!("The shutdown of PostgreSQL has made no progress for {} s", limit.as_secs());
 }
 
 async fn point(context: &JobContext) -> Option<ShutdownPoint> {
