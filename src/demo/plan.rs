@@ -120,7 +120,6 @@ impl Plan {
             "parameters": {
                 "unix_socket_directories": "",
                 "shared_buffers": "16MB",
-                "wal_retrieve_retry_interval": "500ms",
             },
             "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
         });

@@ -1,4 +1,4 @@
-//! Sessions and processes that block a start, a promotion or a shutdown.
+//! Sessions and processes that block a start, replication, a promotion or a shutdown.
 
 use super::connection::local::LocalConnection;
 use super::process::activity;
@@ -87,6 +87,25 @@ pub(super) fn checkpointer_writes(postmaster: Postmaster) -> Option<u64> {
 /// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
 pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
     activity::io_of_tree(child(postmaster, is_startup)?.pid)
+}
+
+/// Waits until the WAL receiver has exited. Returns `false` at once if there is none.
+pub(super) async fn receiver_exited(postmaster: Postmaster) -> bool {
+    let is_receiver = |title: &str| title.contains(": walreceiver") || title.contains(": wal receiver process");
+    let Some(receiver) = child(postmaster, is_receiver) else { return false };
+    if let Ok(Some(process)) = Process::open(receiver.pid, receiver.start_ticks) {
+        process.exited().await;
+    }
+    true
+}
+
+/// SIGHUP ends the sleep of the startup process. Unlike a reload, this concerns no other process.
+pub(super) fn wake_recovery(postmaster: Postmaster) {
+    let Some(startup) = child(postmaster, is_startup) else { return };
+    let Ok(Some(process)) = Process::open(startup.pid, startup.start_ticks) else { return };
+    if let Err(error) = process.signal(Signal::HUP) {
+        warn!("Could not signal the startup process: {error}");
+    }
 }
 
 fn child(postmaster: Postmaster, has_title: fn(&str) -> bool) -> Option<sys::ProcessStat> {

@@ -239,6 +239,14 @@ pub trait PostgresControl {
         None
     }
 
+    /// Waits until the WAL receiver has exited. Returns `false` at once if there is none.
+    async fn receiver_exited(&self, _postmaster: Postmaster) -> bool {
+        false
+    }
+
+    /// Ends a standby's sleep between two attempts to get WAL.
+    fn wake_recovery(&self, _postmaster: Postmaster) {}
+
     /// Terminates the sessions that block WAL replay.
     async fn end_recovery_conflicts(&self) -> Result<(), PgError> {
         Ok(())
@@ -412,4 +420,12 @@ pub trait PostgresControl {
 
     /// Starts a callback and returns immediately. Callbacks run one at a time, and a new one kills the running one.
     fn callback(&self, event: CallbackEvent, role: Role);
+}
+
+/// Runs a step with a cancel flag that is never set.
+async fn uncancelled<T, F: Future<Output = T>>(step: impl FnOnce(Cancel) -> F) -> T {
+    let (sender, cancel) = tokio::sync::watch::channel(false);
+    let result = step(cancel).await;
+    drop(sender);
+    result
 }

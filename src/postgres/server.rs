@@ -28,7 +28,7 @@ use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
     Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers, detach,
-    programs, promotion, upgrade,
+    programs, promotion, uncancelled, upgrade,
 };
 use crate::clock::Clock;
 use crate::cluster::operation::{Operation, TaskReport, UpgradeTask};
@@ -40,7 +40,6 @@ use crate::config::Settings;
 use crate::net::HttpOptions;
 use crate::types::{Lsn, PgVersion, Timeline};
 use async_trait::async_trait;
-use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -275,6 +274,14 @@ impl PostgresControl for Server {
         blockers::startup_io(postmaster)
     }
 
+    async fn receiver_exited(&self, postmaster: Postmaster) -> bool {
+        blockers::receiver_exited(postmaster).await
+    }
+
+    fn wake_recovery(&self, postmaster: Postmaster) {
+        blockers::wake_recovery(postmaster);
+    }
+
     async fn end_recovery_conflicts(&self) -> Result<(), PgError> {
         blockers::end_recovery_conflicts(&self.connection).await
     }
@@ -487,12 +494,4 @@ impl PostgresControl for Server {
     fn callback(&self, event: CallbackEvent, role: Role) {
         callbacks::call(&self.instance, &self.callbacks, event, role);
     }
-}
-
-/// Runs a step with a cancel flag that is never set.
-async fn uncancelled<T, F: Future<Output = T>>(step: impl FnOnce(Cancel) -> F) -> T {
-    let (sender, cancel) = tokio::sync::watch::channel(false);
-    let result = step(cancel).await;
-    drop(sender);
-    result
 }

@@ -149,3 +149,24 @@ fn a_primary_that_loses_its_control_file_is_replaced_and_can_be_reinitialized() 
     cluster.wait("the reinitialization", 30, || old.send("POST", "/reinitialize", &json!({})).code == 200);
     cluster.wait_streaming(1, 60);
 }
+
+#[apply(system_test)]
+#[also_on(Postgres18)]
+fn a_standby_connects_to_a_restarted_primary_without_waiting_for_its_retry_interval() {
+    let cluster = Cluster::with_members("reconnect", 2);
+    let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let config = json!({"postgresql": {"parameters": {"wal_retrieve_retry_interval": "1h"}}});
+    assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
+    cluster.wait("the setting", 30, || standby.sql("SHOW wal_retrieve_retry_interval").as_deref() == Ok("1h"));
+    cluster.wait_cycles(1, 3);
+
+    assert_eq!(primary.send("POST", "/restart", &json!({})).code, 200);
+    cluster.wait("a write", 30, || primary.sql("CREATE TABLE restarted ()").is_ok());
+    cluster.wait("replication after the restart", 60, || standby.sql("TABLE restarted").is_ok());
+
+    cluster.wait_cycles(1, 2);
+    let before = primary.postmaster();
+    primary.kill_postmaster();
+    cluster.wait("a write", 60, || primary.postmaster() != before && primary.sql("CREATE TABLE crashed ()").is_ok());
+    cluster.wait("replication after the crash", 60, || standby.sql("TABLE crashed").is_ok());
+}

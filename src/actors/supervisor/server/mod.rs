@@ -2,6 +2,7 @@
 
 mod job;
 mod process;
+mod reconnect;
 
 use crate::actors::citus::AnnounceChange;
 use crate::actors::client_manager::PauseAllPools;
@@ -60,6 +61,7 @@ pub(super) struct Server {
     refreshes: Cell<u64>,
     checkpointing: Cell<bool>,
     watching_start: Cell<bool>,
+    watching_receiver: Cell<bool>,
 }
 
 struct Inner {
@@ -161,6 +163,7 @@ impl Server {
             refreshes: Cell::new(0),
             checkpointing: Cell::new(false),
             watching_start: Cell::new(false),
+            watching_receiver: Cell::new(false),
         })
     }
 
@@ -379,6 +382,7 @@ impl Server {
         }
         if answered {
             self.archive_placeholders();
+            self.watch_receiver();
         }
         let changed = {
             let mut inner = self.inner_mut();
