@@ -51,7 +51,9 @@ fn diverge(cluster: &mut Cluster) -> usize {
 #[apply(system_test)]
 fn a_member_that_cannot_be_rewound_is_copied_again() {
     let settings = json!({"use_pg_rewind": false, "remove_data_directory_on_diverged_timelines": true});
-    let mut cluster = two("diverged", |_| json!({}), settings);
+    // The rewind user, with which a member queries the leader, is not admitted.
+    let rules = ["local all all trust", "host replication replicator all md5", "host all postgres all md5"];
+    let mut cluster = two("diverged", |_| json!({"postgresql": {"pg_hba": rules}}), settings);
     let old = diverge(&mut cluster);
     assert!(cluster.nodes[old].log().contains("reinitializing due to diverged timelines"), "{}", cluster.logs());
 }

@@ -1,6 +1,8 @@
 //! Runs the divergence check of `rewind.rs` and repairs a diverged data directory.
 
-use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, Upstream, WalEnd};
+use crate::cluster::{
+    ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream, WalEnd,
+};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::{
@@ -45,11 +47,10 @@ pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
 /// before pg_rewind, it would stream for a moment and confirm WAL that it does not have.
 pub(super) fn is_superseded(cycle: &Cycle<'_>) -> bool {
     let (server, facts) = (&cycle.view.server, &cycle.facts);
-    let may_rewind = cycle.view.global.use_pg_rewind && facts.rewindable && server.pg_rewind_works != Some(false);
     let is_behind = |control: &ControlData| {
         control.state == ControlState::InProduction && control.timeline < facts.cluster_timeline
     };
-    may_rewind && !facts.paused && !facts.has_lock && server.facts.control.as_ref().is_some_and(is_behind)
+    may_rewind(cycle) && !facts.paused && !facts.has_lock && server.facts.control.as_ref().is_some_and(is_behind)
 }
 
 /// The end of this standby's WAL, with its last known timeline if it does not stream.
@@ -125,11 +126,17 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         (local, Some(cycle.ask(ask_leader)?))
     };
     cycle.info(format!("Local timeline={} lsn={}", local.timeline, local.lsn));
-    let Some(Outcome::LeaderPoint { read_write, timeline, history, .. }) = point else { return Ok(()) };
-    if !read_write {
-        cycle.info("Leader is still in_recovery and therefore can't be used for rewind");
-        return Ok(());
-    }
+    let (timeline, history) = match point {
+        Some(Outcome::LeaderPoint { read_write: true, timeline, history, .. }) => (timeline, history),
+        Some(Outcome::LeaderPoint { .. }) => {
+            cycle.info("Leader is still in_recovery and therefore can't be used for rewind");
+            return Ok(());
+        }
+        _ => match ask_by_replication(cycle, leader, to_leader)? {
+            Some(sender) => (sender.timeline, sender.history),
+            None => return Ok(()),
+        },
+    };
     cycle.info(format!("primary_timeline={timeline}"));
     conclude(cycle, local, timeline, &history)?;
     let has_diverged = matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin);
@@ -144,6 +151,29 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         cycle.memory.rewind = RewindState::Kept;
     }
     Ok(())
+}
+
+/// The history of a leader that admits no SQL connection. A copy needs none, unlike pg_rewind. A replication connection
+/// does not show whether the server is a primary, so it must be on the timeline that the leader has published as one.
+fn ask_by_replication(
+    cycle: &mut Cycle<'_>,
+    leader: Option<&Member>,
+    to_leader: &Upstream,
+) -> Result<Option<SenderWal>, Stop> {
+    let Some(leader) = leader else { return Ok(None) };
+    let has_left_recovery = leader.is_running() && leader.data.replay_lsn.is_none();
+    if may_rewind(cycle) || !has_left_recovery {
+        return Ok(None);
+    }
+    Ok(match cycle.ask(Command::QuerySender(Box::new(to_leader.clone())))? {
+        Outcome::SenderWal(sender) if leader.data.timeline == Some(sender.timeline) => Some(sender),
+        _ => None,
+    })
+}
+
+/// Whether pg_rewind is enabled and not known to be unusable.
+fn may_rewind(cycle: &Cycle<'_>) -> bool {
+    cycle.view.global.use_pg_rewind && cycle.facts.rewindable && cycle.view.server.pg_rewind_works != Some(false)
 }
 
 /// The local timeline, if this member may turn out to have the last copy of commits. It must then get no history file of

@@ -113,3 +113,23 @@ fn a_member_that_may_have_the_last_copy_gets_no_history_file_of_the_leader() {
     assert!(run(&view, &world()).asked.contains(&Command::LimitArchive(ArchiveAccess::UpTo(Timeline(1)))));
     assert!(!connects(view, holder(900, true)));
 }
+
+#[test]
+fn a_diverged_member_is_copied_from_a_leader_that_admits_only_replication() {
+    for (case, published_timeline, switch_point, use_pg_rewind, is_unverified, is_copied) in [
+        ("diverged", 2, 500, false, false, true),
+        ("not diverged", 2, 1000, false, false, false),
+        ("the server is not on the published timeline", 3, 500, false, false, false),
+        ("pg_rewind can repair it once it is admitted", 2, 500, true, false, false),
+        ("the leader was elected in an empty DCS", 2, 500, false, true, false),
+    ] {
+        let view = published(view().leader("b"), switch_point)
+            .member_with("b", |m| m.data.timeline = Some(Timeline(published_timeline)))
+            .cluster_with(|c| c.timeline_state.unverified_until = is_unverified.then_some((Timeline(2), Lsn(0))))
+            .change(|v| v.global.remove_data_directory_on_diverged_timelines = true)
+            .change(|v| v.global.use_pg_rewind = use_pg_rewind);
+        let world =
+            holder(switch_point, true).change(|w| (w.own_timeline, w.history) = (Some(1), Some(History::default())));
+        assert_eq!(matches!(run(&view, &world).job(), Some(Job::Reinitialize { .. })), is_copied, "{case}");
+    }
+}
