@@ -139,7 +139,9 @@ impl Cluster {
     /// The `timeline` key, unless it belongs to another system identifier.
     #[must_use]
     pub fn timeline_key(&self) -> Option<&TimelineState> {
-        Some(&self.timeline_state).filter(|state| self.initialize.as_deref() == Some(state.system_id.as_str()))
+        // During a bootstrap `initialize` is empty, like the identifier of a key that does not exist.
+        let system_id = self.initialize.as_deref().filter(|text| !text.is_empty())?;
+        Some(&self.timeline_state).filter(|state| state.system_id == system_id)
     }
 
     /// The LSN at which the last primary left the published timeline, if it could not publish its own.

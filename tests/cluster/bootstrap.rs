@@ -125,3 +125,20 @@ fn a_clonefrom_member_is_copied_and_replicatefrom_cascades() {
         cluster.nodes[2].log().contains("bootstrapped from replica 'postgres-1'")
     });
 }
+
+#[apply(system_test)]
+fn the_configuration_can_be_changed_as_soon_as_the_primary_runs() {
+    let mut cluster = Cluster::new("early");
+    cluster.uses_template = false;
+    let (begun, sent) = (cluster.dir.join("begun"), cluster.dir.join("sent"));
+    let script =
+        format!("sh -c 'touch {}; until test -e {}; do sleep 0.1; done; sleep 0.5'", begun.display(), sent.display());
+    cluster.add(NodeOptions::new(0).with(json!({"bootstrap": {"post_bootstrap": script}})));
+    cluster.wait("the script", 90, || begun.exists());
+    let node = &cluster.nodes[0];
+    std::fs::write(sent, "").unwrap();
+    let reply = node.send("PATCH", "/config", &json!({"postgresql": {"parameters": {"work_mem": "7MB"}}}));
+    assert_eq!(reply.code, 200, "{}", cluster.logs());
+    assert_eq!(reply.json()["ttl"], 20);
+    cluster.wait("the setting", 30, || node.sql("SHOW work_mem").as_deref() == Ok("7MB"));
+}

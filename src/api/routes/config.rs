@@ -4,13 +4,20 @@ use super::{Call, Refusal, info};
 use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
+use crate::cluster::{Cluster, PgState};
 use crate::config;
 use crate::dcs::DcsError;
 use actix_web::web::Payload;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request waits for the first configuration of a new cluster, and how often it checks.
+const INITIALIZATION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(100);
 
 /// GET: returns the configuration, or 502 if the DCS has none.
 pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
-    let cluster = info::latest(call).await?;
+    let cluster = initialized(call, info::latest(call).await?).await?;
     Ok(cluster.config.as_ref().map_or_else(|| Reply::error(502), |config| Reply::json(200, &config.data)))
 }
 
@@ -18,7 +25,7 @@ pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
 pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let request = call.json(payload, Body::Required).await?;
-    let cluster = info::load(call).await?;
+    let cluster = initialized(call, info::load(call).await?).await?;
     let Some(config) = &cluster.config else { return Ok(Reply::error(503)) };
     let mut data = (*config.data).clone();
     if config::patch(&mut data, &request) {
@@ -35,7 +42,7 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
 pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let request = call.json(payload, Body::Required).await?;
-    let cluster = info::load(call).await?;
+    let cluster = initialized(call, info::load(call).await?).await?;
     let same = cluster.config.as_ref().is_some_and(|config| config::same(&request, &config.data));
     if !same {
         if let Err(error) = call.app.gateway.write_config(request.clone(), None).await {
@@ -44,6 +51,30 @@ pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
         call.wake();
     }
     Ok(Reply::json(200, &request))
+}
+
+/// A bootstrapped or adopted server is reported as running shortly before its agent writes the cluster's keys. Waits for
+/// them, so that a client can configure the cluster as soon as it sees that state.
+async fn initialized(call: &Call<'_>, cluster: Arc<Cluster>) -> Result<Arc<Cluster>, Refusal> {
+    let is_pending = |cluster: &Cluster| cluster.config.is_none() || cluster.initialize.as_deref() == Some("");
+    if call.snapshot.server.state != PgState::Running || !cluster.is_without_past() || !is_pending(&cluster) {
+        return Ok(cluster);
+    }
+    // An agent that adopts a server writes the configuration in the cycle after it has taken the lock.
+    call.wake();
+    let written = async {
+        loop {
+            tokio::time::sleep(POLL).await;
+            let cluster = info::load(call).await?;
+            if !is_pending(&cluster) {
+                return Ok(cluster);
+            }
+        }
+    };
+    match tokio::time::timeout(INITIALIZATION_TIMEOUT, written).await {
+        Ok(result) => result,
+        Err(_) => Ok(cluster),
+    }
 }
 
 fn not_written(error: &DcsError, code: u16) -> Reply {
