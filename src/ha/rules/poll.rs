@@ -100,10 +100,25 @@ pub(super) fn all_answers(
     status: &NodeStatus,
 ) -> Result<Vec<PeerStatus>, Stop> {
     let mut answers = ask(cycle, members)?;
-    let own = own_answer(cycle, status, &answers)?;
+    let current = status_on_earlier_timeline(cycle, status)?;
+    let own = own_answer(cycle, current.as_deref().unwrap_or(status), &answers)?;
     answers.push(own);
     cycle.memory.race.newest_seen = answers.iter().filter_map(PeerStatus::evidence).max();
     Ok(answers)
+}
+
+/// Reads the status of a standby on an earlier timeline again. The cycle can have taken seconds, in which a former
+/// primary has returned and sent it WAL beyond the switch point.
+fn status_on_earlier_timeline(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<Option<Box<NodeStatus>>, Stop> {
+    let own = status.wal_end().timeline().or(checkpoint_timeline(cycle));
+    let is_earlier = own.is_some_and(|own| own < cycle.facts.cluster_timeline);
+    if !status.in_recovery || !is_earlier || cycle.in_standby_cluster() {
+        return Ok(None);
+    }
+    Ok(match cycle.ask(Command::QueryOwnStatus)? {
+        Outcome::Status(current) if current.in_recovery => Some(current),
+        _ => None,
+    })
 }
 
 /// The timeline of the standby's last restartpoint. From PostgreSQL 10 on, `timeline_start` reports any later one.

@@ -408,3 +408,10 @@ fn wal_beyond_an_unpublished_switch_point_does_not_hide_a_lag() {
     // A later leader has changed `history` and has left the entry in the key.
     does(standby(Some((Timeline(1), Lsn(400)))), world(), WON, Some(JobKind::Promote));
 }
+
+#[test]
+fn a_standby_that_passes_the_switch_point_during_the_cycle_is_not_elected() {
+    let at_switch_point = || published(cluster(), 1000);
+    does(at_switch_point(), world(), WON, Some(JobKind::Promote));
+    says(at_switch_point(), world().change(|w| w.own_status = view().replica(1200).status), NOT_FIRST);
+}
