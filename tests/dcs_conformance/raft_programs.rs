@@ -142,6 +142,9 @@ async fn voters_without_postgresql_keep_the_store() {
     // Stop it cleanly and permanently.
     terminate(&all.children[2]);
     assert_eq!(all.children[2].wait().unwrap().code(), Some(0));
+    let refused = all.ctl(&["raft", "remove", &all.addresses[1], "--force"]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("would have no majority"), "{refused:?}");
     let gone = all.addresses[2].clone();
     let removed = all.ctl(&["raft", "remove", &gone, "--force"]);
     assert!(removed.status.success(), "{removed:?}");

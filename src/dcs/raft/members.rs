@@ -6,11 +6,17 @@ use super::settings::RaftSettings;
 use super::{Client, Security, Transport, Wire};
 use crate::clock::Clock;
 use crate::dcs::failover::Retries;
-use crate::dcs::{ConnectError, DcsError};
+use crate::dcs::{ConnectError, DcsError, countdown};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The timeout of a status request before a removal.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the check of a removal waits for the end of an election, and how often it polls.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
+const ELECTION_POLL: Duration = Duration::from_millis(200);
 
 /// A node that is listed in the configuration or the membership.
 #[derive(Clone, Debug)]
@@ -29,6 +35,12 @@ impl Found {
     pub fn leads(&self) -> bool {
         self.status.as_ref().is_ok_and(|status| status.leader == Some(status.node))
     }
+
+    /// Whether it is a running voter that has no leader.
+    fn awaits_leader(&self) -> bool {
+        let (Some(member), Ok(status)) = (&self.member, &self.status) else { return false };
+        member.voter && status.leader.is_none()
+    }
 }
 
 /// A client for the individual nodes.
@@ -36,6 +48,7 @@ pub struct Nodes {
     wire: Arc<Wire>,
     client: Client,
     configured: Vec<String>,
+    clock: Clock,
 }
 
 impl Nodes {
@@ -48,7 +61,7 @@ impl Nodes {
         let wire = Arc::new(Wire::new(Arc::new(security), clock.clone()));
         let configured: Vec<String> = raft.self_addr.iter().chain(&raft.partner_addrs).cloned().collect();
         let client = Client::new(None, Arc::clone(&wire) as Arc<dyn Transport>, configured.clone(), 0, clock.clone());
-        Ok(Self { wire, client, configured })
+        Ok(Self { wire, client, configured, clock: clock.clone() })
     }
 
     /// Requests the status of all nodes, with this timeout for each. Sorted by address.
@@ -79,17 +92,16 @@ impl Nodes {
     /// # Errors
     /// The reason why they are not, with its remedy.
     pub async fn check_removal(&self, address: &str, timeout: Duration) -> Result<(), String> {
-        let found = self.list(timeout).await;
-        let others = found.iter().filter(|found| found.address != address);
-        let rest = Quorum::of(others.filter_map(|found| Some((found.member.as_ref()?, &found.status))));
-        let down: Vec<&str> = rest.down.iter().map(|(address, _)| address.as_str()).collect();
-        match rest.voters {
-            0 => Err(format!("no voter of the embedded store would be left without {address}; add a member first")),
-            voters if rest.working() > voters / 2 => Ok(()),
-            _ => Err(format!(
-                "without {address} the embedded store would have no majority; first start or remove {}",
-                down.join(", ")
-            )),
+        let left = countdown(&self.clock, ELECTION_TIMEOUT);
+        loop {
+            let found = self.list(timeout).await;
+            let result = majority_without(&found, address);
+            // A node is usually stopped just before its removal, and may have been the leader.
+            let is_election = found.iter().any(Found::awaits_leader);
+            if result.is_ok() || !is_election || left().is_zero() {
+                return result;
+            }
+            tokio::time::sleep(ELECTION_POLL).await;
         }
     }
 
@@ -113,12 +125,27 @@ impl Nodes {
     /// Removes a node from the membership. It no longer gets the log or counts toward the majority.
     ///
     /// # Errors
-    /// See [`DcsError`].
+    /// `Refused` if [`Nodes::check_removal`] fails. `budget` counts from the end of that check.
     pub async fn remove(&self, address: &str, budget: Duration) -> Result<(), DcsError> {
+        self.check_removal(address, STATUS_TIMEOUT).await.map_err(DcsError::Refused)?;
         let request = Request::Remove { address: address.to_owned() };
         match self.client.ask(request, Retries::Budget, budget).await? {
             Answer::Done => Ok(()),
             _ => Err(DcsError::Unknown("unexpected response from Raft".to_owned())),
         }
+    }
+}
+
+fn majority_without(found: &[Found], address: &str) -> Result<(), String> {
+    let others = found.iter().filter(|found| found.address != address);
+    let rest = Quorum::of(others.filter_map(|found| Some((found.member.as_ref()?, &found.status))));
+    let down: Vec<&str> = rest.down.iter().map(|(address, _)| address.as_str()).collect();
+    match rest.voters {
+        0 => Err(format!("no voter of the embedded store would be left without {address}; add a member first")),
+        voters if rest.working() > voters / 2 => Ok(()),
+        _ => Err(format!(
+            "without {address} the embedded store would have no majority; first start or remove {}",
+            down.join(", ")
+        )),
     }
 }
