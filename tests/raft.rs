@@ -11,6 +11,7 @@ mod heartbeats;
 mod life;
 mod log;
 mod membership;
+mod removal;
 mod sessions;
 mod storage;
 mod thread;

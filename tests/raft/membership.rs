@@ -18,16 +18,16 @@ fn addresses(count: usize) -> Vec<String> {
     (1..=count).map(address).collect()
 }
 
-async fn write(client: &Client, key: &str) {
+pub async fn write(client: &Client, key: &str) {
     let put = Action::Put { key: key.to_owned(), value: "x".to_owned(), expect: Expect::Anything, bound: false };
     client.act(None, put, BUDGET).await.unwrap().unwrap();
 }
 
-async fn keys(client: &Client) -> Vec<String> {
+pub async fn keys(client: &Client) -> Vec<String> {
     client.read(BUDGET).await.unwrap().1.into_iter().map(|item| item.key).collect()
 }
 
-async fn formed(world: &World, count: usize) -> Vec<String> {
+pub async fn formed(world: &World, count: usize) -> Vec<String> {
     let all = addresses(count);
     for address in &all {
         world.start(address, &all).await;

@@ -44,6 +44,8 @@ struct Parts {
     weather: Weather,
     snapshot_every: u64,
     raft_calls: u64,
+    /// The number of openraft calls that are still delivered.
+    raft_calls_left: u64,
 }
 
 pub fn address(number: usize) -> String {
@@ -63,6 +65,7 @@ impl World {
             weather: Weather { loss: 0.0, delay: Duration::from_millis(5) },
             snapshot_every: 40,
             raft_calls: 0,
+            raft_calls_left: u64::MAX,
         };
         let parts = Arc::new(Mutex::new(parts));
         Self { clock: Clock::tokio(Wall::UNIX_EPOCH), parts, ends: watch::Sender::new(()) }
@@ -152,7 +155,12 @@ impl World {
         self.parts().cut.insert((from.to_owned(), to.to_owned()));
     }
 
+    pub fn lose_raft_calls_after(&self, calls: u64) {
+        self.parts().raft_calls_left = calls;
+    }
+
     pub fn mend(&self) {
+        self.parts().raft_calls_left = u64::MAX;
         self.parts().cut.clear();
     }
 
@@ -183,7 +191,12 @@ impl World {
 
     /// Sends a request to a node. Messages are serialized as on a real connection.
     pub async fn ask(&self, from: &str, to: &str, question: &Question) -> Result<Answer, TransportError> {
-        self.parts().raft_calls += u64::from(matches!(question.request, Request::Raft { .. }));
+        if matches!(question.request, Request::Raft { .. }) {
+            let mut parts = self.parts();
+            parts.raft_calls += 1;
+            let lost = || TransportError::Lost(format!("{to}: no answer"));
+            parts.raft_calls_left = parts.raft_calls_left.checked_sub(1).ok_or_else(lost)?;
+        }
         let budget = question.budget();
         let question: Question = serde_json::from_str(&serde_json::to_string(question).unwrap()).unwrap();
         let begun = self.parts().lives.get(to).copied();

@@ -9,7 +9,7 @@ use super::touch::Touch;
 use super::types::Types;
 use super::{Transport, protocol::Answer};
 use crate::clock::Clock;
-use openraft::{BasicNode, Config, Raft, ServerState, SnapshotPolicy, StoredMembership};
+use openraft::{BasicNode, Config, LogId, Raft, ServerState, SnapshotPolicy, StoredMembership};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -138,9 +138,30 @@ impl Core {
         }
     }
 
+    pub fn last_entry(&self) -> Option<LogId<NodeId>> {
+        self.raft.data_metrics().borrow().last_log
+    }
+
+    /// The entry that a candidate must have to get the vote of this node, whose log ends with `last`.
+    ///
+    /// A leader that removes itself may be the only node with the final entry of that change. It can then no longer be
+    /// a candidate, while the others still need its vote. Its copies of that entry and of its later ones never counted
+    /// toward a commit, so it votes as if it had not stored them.
+    pub fn required_entry(&self, last: Option<LogId<NodeId>>) -> Option<LogId<NodeId>> {
+        let membership = self.membership();
+        let (Some(end), Some(change)) = (last, *membership.log_id()) else { return last };
+        let is_removed = membership.voter_ids().all(|id| id != self.node);
+        let wrote_both = change.leader_id.node_id == self.node && end.leader_id == change.leader_id;
+        if !is_removed || !wrote_both {
+            return last;
+        }
+        // A leader begins with a blank entry, so the one before the change is also its own.
+        Some(LogId::new(change.leader_id, change.index.saturating_sub(1)))
+    }
+
+    /// The end of the log, as it counts in an election.
     pub fn log_end(&self) -> LogEnd {
-        let last = self.raft.data_metrics().borrow().last_log;
-        last.map_or_else(LogEnd::default, |id| LogEnd {
+        self.required_entry(self.last_entry()).map_or_else(LogEnd::default, |id| LogEnd {
             term: id.leader_id.term,
             leader: id.leader_id.node_id,
             index: id.index,

@@ -6,7 +6,7 @@ use super::network::{APPEND, SNAPSHOT, SentSnapshot, VOTE};
 use super::protocol::{Answer, Failure, NodeId, Question, Request};
 use super::types::Types;
 use crate::types::Mono;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -55,7 +55,15 @@ impl Core {
                 }
                 told(answer)
             }
-            VOTE => told(self.raft.vote(serde_json::from_str(content).map_err(unfit)?).await),
+            VOTE => {
+                let mut request: VoteRequest<NodeId> = serde_json::from_str(content).map_err(unfit)?;
+                // openraft would compare the candidate's log with all of ours.
+                let last = self.last_entry();
+                if request.last_log_id >= self.required_entry(last) {
+                    request.last_log_id = request.last_log_id.max(last);
+                }
+                told(self.raft.vote(request).await)
+            }
             SNAPSHOT => {
                 let SentSnapshot { vote, snapshot } = serde_json::from_str(content).map_err(unfit)?;
                 self.storage.expect_snapshot(&snapshot).map_err(|error| Failure::NotDone(error.to_string()))?;
