@@ -9,6 +9,7 @@ mod consul;
 mod etcd;
 mod etcd2;
 mod etcd_cache;
+mod etcd_clusters;
 mod etcd_faults;
 mod etcd_health;
 mod etcd_renewal;

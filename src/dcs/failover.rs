@@ -139,6 +139,12 @@ impl Rotation {
         self.configured.iter().chain(&self.named).any(|e| e == endpoint)
     }
 
+    /// The endpoints from DNS and from the configuration.
+    #[must_use]
+    pub fn configured(&self) -> Vec<String> {
+        self.known_besides(Vec::new())
+    }
+
     /// Sets the endpoints from DNS SRV records, in order of priority. The configured endpoints remain as a last resort.
     pub fn named(&mut self, endpoints: Vec<String>) {
         self.current = 0;

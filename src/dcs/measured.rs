@@ -1,6 +1,6 @@
 //! Counts and times DCS operations: `patroni_dcs_requests_total` and `patroni_dcs_request_duration_seconds`.
 
-use super::{Dcs, DcsError, FailoverRequest, Lease, StoreEvent, StoreServer};
+use super::{Dcs, DcsError, FailoverRequest, Lease, ServerClusters, StoreEvent, StoreServer};
 use crate::clock::Clock;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
@@ -214,6 +214,10 @@ impl Dcs for Measured {
 
     async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
         self.inner.check_write(budget).await
+    }
+
+    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
+        self.inner.server_clusters(budget).await
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

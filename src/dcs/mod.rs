@@ -13,10 +13,12 @@ pub mod kubernetes;
 pub mod measured;
 pub mod memory;
 pub mod raft;
+mod split;
 mod wake;
 pub mod zookeeper;
 
 pub use groups::AllGroups;
+pub use split::{ServerCluster, ServerClusters};
 pub(crate) use wake::is_news;
 
 use crate::clock::Clock;
@@ -207,6 +209,11 @@ pub trait Dcs: Send + Sync {
     /// `None` for the embedded store, and if the server does not report its version.
     async fn server(&self, _budget: Duration) -> Option<StoreServer> {
         None
+    }
+
+    /// Queries all configured servers. Empty if the DCS has no cluster IDs.
+    async fn server_clusters(&self, _budget: Duration) -> ServerClusters {
+        ServerClusters::default()
     }
 
     /// Records an event in the background, if the DCS has an event log (Kubernetes). It may be lost.

@@ -28,6 +28,8 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     let clusters = context.load_all(&name).await?;
     let store = context.clock.mono().since(started);
     if clusters.members().next().is_none() {
+        // The members may be using another server, or refusing to start.
+        context.store(&name)?.server_clusters(TIMEOUT).await.require_one().map_err(CtlError::message)?;
         return Err(CtlError::message(format!("{name} cluster doesn't have any members")));
     }
     let dcs = check_dcs(context, &name).await?;
@@ -67,8 +69,9 @@ async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport
     // Only the embedded store has nodes.
     let (dcs, nodes) = (context.store(cluster)?, context.nodes().ok());
     let quorum = async { nodes?.quorum(TIMEOUT).await };
-    let (server, write, quorum) = tokio::join!(dcs.server(TIMEOUT), dcs.check_write(context.budget()), quorum);
-    Ok(DcsReport { server, write, quorum })
+    let (server, clusters, write, quorum) =
+        tokio::join!(dcs.server(TIMEOUT), dcs.server_clusters(TIMEOUT), dcs.check_write(context.budget()), quorum);
+    Ok(DcsReport { server, clusters, write, quorum })
 }
 
 async fn gather<'c>(

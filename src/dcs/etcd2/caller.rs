@@ -6,10 +6,11 @@ use crate::clock::Clock;
 use crate::dcs::etcd3::Discovery;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
-use crate::dcs::{DcsError, StoreServer, locked};
+use crate::dcs::{DcsError, ServerCluster, ServerClusters, StoreServer, locked};
 use crate::net::pool::{HttpPool, NoAnswer};
 use crate::net::{ClientTls, KeyPair, Names, TlsError};
 use crate::types::Mono;
+use futures_util::future::join_all;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap};
@@ -260,7 +261,7 @@ impl Caller {
 
     /// Rejects reads from a stale server. Writes are accepted, because they needed a majority.
     fn check_term(&self, headers: &HeaderMap, effect: Effect) -> Result<(), Failure> {
-        let cluster = headers.get("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
+        let cluster = cluster_id(headers);
         let term = number(headers, "x-raft-term");
         let Some(cluster) = cluster.filter(|_| term > 0) else { return Ok(()) };
         if locked(&self.guard).accept(cluster, term, self.clock.mono()) || effect == Effect::Write {
@@ -318,6 +319,17 @@ impl Caller {
         let version: Value = serde_json::from_str(&self.text(&endpoint, "/version", budget).await?).ok()?;
         let name = format!("etcd {}", version.get("etcdserver")?.as_str()?);
         Some(StoreServer { name, fault: None })
+    }
+
+    /// Sends `request` to all configured servers, and returns their cluster IDs.
+    pub(super) async fn server_clusters(&self, request: &Request, budget: Duration) -> ServerClusters {
+        let access = &Arc::clone(&locked(&self.access));
+        let endpoints = self.rotation().configured();
+        let identify = |endpoint: String| async move {
+            let response = timeout(budget, self.open(access, &endpoint, request)).await.ok()?.ok()?;
+            Some(ServerCluster { endpoint, id: cluster_id(response.headers())?, is_duplicate: false })
+        };
+        ServerClusters(join_all(endpoints.into_iter().map(identify)).await.into_iter().flatten().collect())
     }
 
     /// Switches to the credentials and certificate files of these settings as soon as `trial` succeeds with them.
@@ -380,6 +392,10 @@ fn read(body: &[u8]) -> Result<Result<Node, Refusal>, Failure> {
 /// etcd's index at the time of the response.
 pub(super) fn index(headers: &HeaderMap) -> u64 {
     number(headers, "x-etcd-index")
+}
+
+fn cluster_id(headers: &HeaderMap) -> Option<u64> {
+    headers.get("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok())
 }
 
 fn number(headers: &HeaderMap, name: &str) -> u64 {

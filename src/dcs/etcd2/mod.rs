@@ -13,7 +13,7 @@ use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{
     Entry, Expect, IsNews, KeyValueStore, Release, Seen, changed_by_other, held_by, not_acquired, refused_write,
 };
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreServer, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::{Store, StoreKind};
@@ -375,6 +375,19 @@ impl KeyValueStore for Etcd2Store {
         let (caller, etcd) = (Arc::clone(&self.caller), EtcdSettings::of(store));
         let trial = Request::get(self.keys.key("leader"));
         tokio::spawn(async move { caller.adopt(etcd, &trial).await });
+    }
+
+    fn can_compare_servers(&self) -> bool {
+        self.caller.rotation().configured().len() > 1
+    }
+
+    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
+        self.caller.server_clusters(&Request::get(self.keys.key("initialize")), budget).await
+    }
+
+    fn use_next_server(&self) {
+        let Some(endpoint) = self.caller.rotation().current().map(str::to_owned) else { return };
+        self.caller.leave(&endpoint);
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

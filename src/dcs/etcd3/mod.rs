@@ -4,6 +4,7 @@ mod accesses;
 mod cache;
 mod caller;
 mod channel;
+mod clusters;
 mod discovery;
 mod endpoint;
 mod error;
@@ -17,7 +18,7 @@ mod write;
 
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, Seen};
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreServer, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -241,6 +242,20 @@ impl KeyValueStore for Etcd3Store {
     fn adopt(&self, store: &Store) {
         let (caller, etcd) = (Arc::clone(&self.caller), EtcdSettings::of(store));
         tokio::spawn(async move { caller.renew_access(etcd).await });
+    }
+
+    fn can_compare_servers(&self) -> bool {
+        self.caller.rotation().configured().len() > 1
+    }
+
+    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
+        self.caller.server_clusters(&self.keys.key("initialize"), budget).await
+    }
+
+    fn use_next_server(&self) {
+        let Some(endpoint) = self.caller.rotation().current().map(str::to_owned) else { return };
+        self.caller.cache().clear();
+        self.caller.leave(&endpoint);
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

@@ -1,5 +1,6 @@
 //! The interface of a key-value back end. [`KeyValueDcs`] implements [`super::Dcs`] on top of it.
 
+mod one_cluster;
 mod parsed;
 mod seen;
 mod verbs;
@@ -10,7 +11,7 @@ pub use verbs::KeyValueDcs;
 
 use super::failover::Retries;
 use super::wake::Change;
-use super::{DcsError, Lease, StoreEvent, StoreServer};
+use super::{DcsError, Lease, ServerClusters, StoreEvent, StoreServer};
 use crate::cluster::{RawKey, Revision};
 use crate::config::Store;
 use async_trait::async_trait;
@@ -141,6 +142,19 @@ pub trait KeyValueStore: Send + Sync {
     async fn server(&self, _budget: Duration) -> Option<StoreServer> {
         None
     }
+
+    /// Whether several servers are configured, and each reports the ID of its cluster.
+    fn can_compare_servers(&self) -> bool {
+        false
+    }
+
+    /// See [`super::Dcs::server_clusters`].
+    async fn server_clusters(&self, _budget: Duration) -> ServerClusters {
+        ServerClusters::default()
+    }
+
+    /// Sends further requests to another server.
+    fn use_next_server(&self) {}
 
     /// See [`super::Dcs::report`].
     fn report(&self, _event: &StoreEvent) {}

@@ -1,5 +1,6 @@
 //! Implements [`Dcs`] on top of a [`KeyValueStore`].
 
+use super::one_cluster::OneCluster;
 use super::parsed::Parsed;
 use super::written::Written;
 use super::{Entry, Expect, KeyValueStore, Release, WRITE_CHECK, held_by};
@@ -11,7 +12,7 @@ use crate::cluster::{
 use crate::config::Store;
 use crate::dcs::failover::Retries;
 use crate::dcs::wake::Wakes;
-use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, StoreEvent, StoreServer, countdown, locked};
+use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, ServerClusters, StoreEvent, StoreServer, countdown, locked};
 use crate::types::{SystemId, Wall};
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -23,7 +24,8 @@ use std::time::Duration;
 const TURNS: usize = 3;
 
 pub struct KeyValueDcs {
-    store: Box<dyn KeyValueStore>,
+    store: Arc<dyn KeyValueStore>,
+    one_cluster: OneCluster,
     keys: Keys,
     /// `None` for a client without a session (patronictl).
     name: Option<String>,
@@ -41,7 +43,8 @@ impl KeyValueDcs {
     #[must_use]
     pub fn new(store: Box<dyn KeyValueStore>, keys: Keys, name: Option<&str>, clock: Clock) -> Self {
         Self {
-            store,
+            store: store.into(),
+            one_cluster: OneCluster::default(),
             wakes: Wakes::new(&keys, name.unwrap_or_default()),
             keys,
             name: name.map(str::to_owned),
@@ -55,6 +58,18 @@ impl KeyValueDcs {
 
     fn name(&self) -> Result<&str, DcsError> {
         self.name.as_deref().ok_or_else(|| DcsError::Refused("this client has no session".to_owned()))
+    }
+
+    async fn check_servers(&self, entries: &[Entry], budget: Duration) -> Result<(), DcsError> {
+        if self.name.is_none() || !self.store.can_compare_servers() {
+            return Ok(());
+        }
+        let initialize = self.keys.key("initialize");
+        if entries.iter().any(|entry| entry.key == initialize) {
+            self.one_cluster.report(&self.store);
+            return Ok(());
+        }
+        self.one_cluster.require(self.store.as_ref(), self.clock.mono(), budget).await
     }
 
     fn view(&self, entries: Vec<Entry>) -> Arc<Cluster> {
@@ -85,12 +100,16 @@ impl KeyValueDcs {
 #[async_trait]
 impl Dcs for KeyValueDcs {
     async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
+        let left = countdown(&self.clock, budget);
         let entries = self.store.read_all(budget).await?;
+        self.check_servers(&entries, left()).await?;
         Ok(self.view(entries))
     }
 
     async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
+        let left = countdown(&self.clock, budget);
         let entries = self.store.read_now(budget).await?;
+        self.check_servers(&entries, left()).await?;
         Ok(self.view(entries))
     }
 
@@ -290,6 +309,10 @@ impl Dcs for KeyValueDcs {
             Err(DcsError::Conflict(_)) => Ok(()),
             Err(error) => Err(error),
         })
+    }
+
+    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
+        self.store.server_clusters(budget).await
     }
 
     async fn server(&self, budget: Duration) -> Option<StoreServer> {

@@ -1,14 +1,15 @@
-//! The DCS itself: its version, whether it accepts writes, and the voters of the embedded store.
+//! The DCS itself: its version, whether it is one cluster and accepts writes, and the voters of the embedded store.
 
 use super::{Findings, Grade};
 use crate::dcs::raft::quorum::Quorum;
-use crate::dcs::{DcsError, StoreServer};
+use crate::dcs::{DcsError, ServerClusters, StoreServer};
 
 /// What `patronictl` has found out about the DCS. `None`: not checked.
 #[derive(Clone, Debug, Default)]
 pub struct DcsReport {
     /// The DCS product and version.
     pub server: Option<StoreServer>,
+    pub clusters: ServerClusters,
     /// The result of a test write.
     pub write: Option<Result<(), DcsError>>,
     /// The voters of the embedded store.
@@ -19,6 +20,11 @@ pub(super) fn examine(report: &DcsReport, out: &mut Findings) {
     if let Some(StoreServer { name, fault }) = &report.server {
         // This agent is not affected by the fault, so it is not a reason for an alert.
         out.ok("store version", None, fault.map_or_else(|| name.clone(), |fault| format!("{name}: {fault}")));
+    }
+    if report.clusters.is_split() {
+        out.add(Grade::Critical, "store servers", None, report.clusters.to_string(), ServerClusters::REMEDY);
+    } else if report.clusters.0.len() > 1 {
+        out.ok("store servers", None, report.clusters.to_string());
     }
     if let Some(write) = &report.write {
         writes(write, out);
