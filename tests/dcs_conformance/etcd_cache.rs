@@ -81,3 +81,27 @@ async fn a_standby_sees_the_end_of_the_lock_without_an_event() {
     leader.release_leader(BUDGET).await.unwrap();
     assert!(standby.load(BUDGET).await.unwrap().is_unlocked());
 }
+
+#[apply(system_test)]
+async fn an_idle_standby_reads_no_values_and_misses_no_change() {
+    let server = Server::start(&[]).await;
+    let proxy = Proxy::start(server.host()).await;
+    let (leader, standby) = (member(server.host(), "a", 60), member(proxy.host(), "b", 60));
+    leader.touch_member(&data("first"), BUDGET).await.unwrap();
+    standby.load(BUDGET).await.unwrap();
+    leader.acquire_leader(BUDGET).await.unwrap();
+    // The watch stays open, but its events are no longer applied.
+    soon(standby.changed()).await;
+    let url = async || standby.load(BUDGET).await.unwrap().member("a").unwrap().data.api_url.clone().unwrap();
+    assert_eq!(url().await, "first");
+    let before = proxy.times_carried("first");
+    for _ in 0..3 {
+        server.client().await.put("/service/other/leader", "x", None).await.unwrap();
+        assert_eq!(url().await, "first");
+    }
+    assert_eq!(proxy.times_carried("first"), before);
+    leader.touch_member(&data("second"), BUDGET).await.unwrap();
+    assert_eq!(url().await, "second");
+    leader.release_leader(BUDGET).await.unwrap();
+    assert!(standby.load(BUDGET).await.unwrap().is_unlocked());
+}

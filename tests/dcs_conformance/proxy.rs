@@ -55,7 +55,11 @@ impl Proxy {
 
     /// Whether a response contained `text`.
     pub fn has_carried(&self, text: &str) -> bool {
-        self.shared.answers.lock().unwrap().windows(text.len()).any(|part| part == text.as_bytes())
+        self.times_carried(text) > 0
+    }
+
+    pub fn times_carried(&self, text: &str) -> usize {
+        self.shared.answers.lock().unwrap().windows(text.len()).filter(|part| *part == text.as_bytes()).count()
     }
 }
 

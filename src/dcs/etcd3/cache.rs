@@ -4,7 +4,7 @@
 //! clears the cache. Every decision about leadership is therefore based on a quorum read.
 //!
 //! A watch can lose events on a working connection. The leader still checks its lock with each renewal. A standby has
-//! no such check and would miss the expiry of the lock, so it always reads.
+//! no such check and would miss the expiry of the lock, so it has etcd confirm the last read in each cycle.
 
 use crate::cluster::Keys;
 use crate::dcs::wake::Change;
@@ -24,6 +24,30 @@ struct Contents {
     /// The items are complete up to this revision.
     revision: u64,
     read_at: Mono,
+    /// The watch has changed an item since the read.
+    is_updated: bool,
+}
+
+/// The result of a read, without any update from the watch.
+pub(super) struct LastRead {
+    pub items: Vec<Item>,
+    revision: u64,
+}
+
+impl LastRead {
+    /// The revision of the key that was written last.
+    pub(super) fn newest(&self) -> u64 {
+        self.items.iter().map(|item| item.revision).max().unwrap_or(0)
+    }
+
+    /// Whether nothing has changed, if at `revision` etcd has `count` keys, and `recent` are those from
+    /// [`Self::newest`] on. A write or a restore changes `recent`, and a deletion without a write changes `count`.
+    pub(super) fn is_current(&self, revision: u64, count: i64, recent: &[Item]) -> bool {
+        let newest = self.newest();
+        let expected = self.items.iter().filter(|item| item.revision == newest).map(|item| (&item.key, newest));
+        let has_no_write = expected.eq(recent.iter().map(|item| (&item.key, item.revision)));
+        has_no_write && revision >= self.revision && usize::try_from(count) == Ok(self.items.len())
+    }
 }
 
 pub(super) struct Cache {
@@ -49,6 +73,14 @@ impl Cache {
         (leads && contents.revision >= self.needed && now.since(contents.read_at) < ttl).then_some(&contents.items)
     }
 
+    /// The last read, if no change since then is known. An election always reads all keys.
+    pub(super) fn last_read(&self) -> Option<LastRead> {
+        let (contents, leader) = (self.contents.as_ref()?, self.keys.key("leader"));
+        let is_locked = contents.items.iter().any(|item| item.key == leader);
+        let is_changed = contents.is_updated || contents.revision < self.needed;
+        (is_locked && !is_changed).then(|| LastRead { items: contents.items.clone(), revision: contents.revision })
+    }
+
     pub(super) fn generation(&self) -> u64 {
         self.generation
     }
@@ -57,7 +89,7 @@ impl Cache {
     pub(super) fn fill(&mut self, generation: u64, items: Vec<Item>, revision: u64, read_at: Mono) {
         let is_current = self.is_watched && generation == self.generation && revision >= self.last_event;
         self.needed = self.needed.max(revision);
-        self.contents = is_current.then_some(Contents { items, revision, read_at });
+        self.contents = is_current.then_some(Contents { items, revision, read_at, is_updated: false });
     }
 
     pub(super) fn clear(&mut self) {
@@ -89,7 +121,7 @@ impl Cache {
             let is_position = item.key == self.keys.key("status") || item.key.starts_with(&self.keys.key("members/"));
             match contents.items.iter_mut().find(|old| old.key == item.key) {
                 Some(old) if is_position && change == Change::Modified => {
-                    contents.revision = item.revision;
+                    (contents.revision, contents.is_updated) = (item.revision, true);
                     *old = item;
                 }
                 _ => self.contents = None,
@@ -145,6 +177,23 @@ mod tests {
         assert_eq!(after(&[|c| c.note_write(6)]), None);
         assert_eq!(after(&[|c| c.fill(1, vec![item("status", 1)], 6, Mono::default())]), None);
         assert_eq!(after(&[|c| c.set_watched(false), |c| read(c, 2, 6)]), None);
+    }
+
+    #[test]
+    fn only_an_unchanged_read_is_confirmed() {
+        let last = LastRead { items: vec![item("leader", 2), item("status", 4)], revision: 5 };
+        assert!(last.is_current(9, 2, &[item("status", 4)]));
+        assert!(!last.is_current(9, 1, &[item("status", 4)]), "a deletion");
+        assert!(!last.is_current(9, 2, &[item("leader", 8), item("status", 4)]), "a write");
+        assert!(!last.is_current(4, 2, &[item("status", 4)]), "a restore");
+        assert!(!last.is_current(9, 2, &[]), "a restore with a raised revision");
+
+        let mut cache = Cache::new(Keys::new("s", "c"));
+        cache.set_watched(true);
+        read(&mut cache, 1, 5);
+        assert!(cache.last_read().is_some());
+        event(&mut cache, Modified, "status", 7);
+        assert!(cache.last_read().is_none(), "the event of revision 6 may be lost");
     }
 
     #[test]

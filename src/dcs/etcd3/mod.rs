@@ -18,7 +18,7 @@ mod write;
 
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, Seen};
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -27,10 +27,10 @@ use crate::types::Mono;
 use accesses::Accesses;
 use async_trait::async_trait;
 use cache::{Cache, Item};
-use caller::Caller;
+use caller::{Caller, Reply};
 pub(super) use discovery::Discovery;
 use endpoint::Access;
-use etcd_client::{Client, GetOptions};
+use etcd_client::{Client, GetOptions, GetResponse};
 use lock::plain;
 use session::Session;
 pub use settings::{EtcdSettings, KIND};
@@ -111,6 +111,43 @@ impl Etcd3Store {
         items.iter().map(|item| self.entry(item.clone())).collect()
     }
 
+    /// A quorum read of the cluster's keys.
+    async fn range(&self, options: GetOptions, budget: Duration) -> Result<Reply<GetResponse>, DcsError> {
+        let request = |mut client: Client| {
+            let (prefix, options) = (self.keys.prefix(), options.clone().with_prefix());
+            async move { client.get(prefix, Some(options)).await }
+        };
+        self.caller.call(Effect::Read, Retries::Budget, budget, request).await.map_err(plain)
+    }
+
+    /// The keys of the last read, if a small read shows that they have not changed. This does not rely on the watch.
+    async fn confirm_last_read(&self, budget: Duration) -> Result<Option<Vec<Entry>>, DcsError> {
+        let generation = self.caller.cache().generation();
+        let before = locked(&self.seen).revision();
+        let Some(last) = self.caller.cache().last_read() else { return Ok(None) };
+        // etcd counts the keys before it applies this filter.
+        let options =
+            GetOptions::new().with_keys_only().with_min_mod_revision(i64::try_from(last.newest()).unwrap_or(0));
+        let reply = self.range(options, budget).await?;
+        let recent: Vec<Item> = reply.response.kvs().iter().map(item).collect();
+        let is_current = last.is_current(revision_of(reply.response.header()), reply.response.count(), &recent);
+        // After a failed attempt, the response may come from another etcd.
+        if !is_current || generation != self.caller.cache().generation() {
+            return Ok(None);
+        }
+        Ok(Some(self.accept_read(generation, before, last.items, &reply)))
+    }
+
+    /// Records a read. `generation` and `before` are the cache's generation and the known revision when it was sent.
+    fn accept_read(&self, generation: u64, before: u64, items: Vec<Item>, reply: &Reply<GetResponse>) -> Vec<Entry> {
+        let revision = revision_of(reply.response.header());
+        locked(&self.seen).note_read(before, revision);
+        self.refresh_endpoints();
+        let entries = self.entries(&items);
+        self.caller.cache().fill(generation, items, revision, reply.sent);
+        entries
+    }
+
     /// Refreshes etcd's member list and version in the background when that is due.
     fn refresh_endpoints(&self) {
         let now = self.caller.clock().mono();
@@ -156,25 +193,19 @@ impl KeyValueStore for Etcd3Store {
         {
             return Ok(self.entries(items));
         }
-        self.read_now(budget).await
+        let left = countdown(self.caller.clock(), budget);
+        match self.confirm_last_read(budget).await? {
+            Some(entries) => Ok(entries),
+            None => self.read_now(left()).await,
+        }
     }
 
     async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        let prefix = self.keys.prefix();
         let generation = self.caller.cache().generation();
         let before = locked(&self.seen).revision();
-        let request = |mut client: Client| {
-            let prefix = prefix.clone();
-            async move { client.get(prefix, Some(GetOptions::new().with_prefix())).await }
-        };
-        let reply = self.caller.call(Effect::Read, Retries::Budget, budget, request).await.map_err(plain)?;
-        let revision = revision_of(reply.response.header());
-        locked(&self.seen).note_read(before, revision);
-        self.refresh_endpoints();
-        let items: Vec<Item> = reply.response.kvs().iter().map(item).collect();
-        let entries = self.entries(&items);
-        self.caller.cache().fill(generation, items, revision, reply.sent);
-        Ok(entries)
+        let reply = self.range(GetOptions::new(), budget).await?;
+        let items = reply.response.kvs().iter().map(item).collect();
+        Ok(self.accept_read(generation, before, items, &reply))
     }
 
     async fn put(
