@@ -6,11 +6,18 @@ use crate::cluster::{CallbackEvent, Role};
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
 use crate::sys::start_with_umask;
-use std::cell::RefCell;
+use std::cell::OnceCell;
+use std::collections::VecDeque;
 use std::process::Stdio;
+use std::time::Duration;
 use tokio::process::{Child, Command};
-use tokio::sync::watch;
+use tokio::sync::mpsc;
 use tracing::{debug, error, warn};
+
+/// How long a callback may run before a newer one kills it. Scripts rely on the pauses between Patroni's events, which
+/// are longer than ours: after a demotion's `on_stop` it sleeps for 2 s, and then polls the start once a second.
+const ON_STOP_GRACE: Duration = Duration::from_secs(5);
+const GRACE: Duration = Duration::from_secs(2);
 
 /// `on_reload` has its own queue, so it can run concurrently with another callback.
 #[derive(Default)]
@@ -19,16 +26,17 @@ pub struct Callbacks {
     on_reload: CallQueue,
 }
 
-/// Runs one command at a time. A newer command replaces any that is still waiting.
+/// Runs one command at a time.
 #[derive(Default)]
 struct CallQueue {
-    newest: RefCell<Option<watch::Sender<Call>>>,
+    runner: OnceCell<mpsc::UnboundedSender<Call>>,
 }
 
-#[derive(Clone)]
 struct Call {
+    event: CallbackEvent,
     words: Vec<String>,
     umask: u32,
+    grace: Duration,
 }
 
 /// The event name that is passed to scripts.
@@ -43,7 +51,7 @@ pub fn event_name(event: CallbackEvent) -> &'static str {
     }
 }
 
-/// Starts the callback for this event, if any, and returns immediately. Must be called within a runtime.
+/// Starts the callback for this event, if any, and returns immediately. Must be called within a `LocalSet`.
 pub fn call(instance: &Instance, callbacks: &Callbacks, event: CallbackEvent, role: Role) {
     let settings = instance.settings();
     let name = event_name(event);
@@ -54,7 +62,8 @@ pub fn call(instance: &Instance, callbacks: &Callbacks, event: CallbackEvent, ro
             words.extend([name.to_owned(), role.to_string(), settings.scope.clone()]);
             debug!("CallbackExecutor.call({words:?})");
             let place = if event == CallbackEvent::OnReload { &callbacks.on_reload } else { &callbacks.others };
-            place.run(Call { words, umask: files::program_umask(&instance.data_dir()) });
+            let grace = if event == CallbackEvent::OnStop { ON_STOP_GRACE } else { GRACE };
+            place.run(Call { event, words, grace, umask: files::program_umask(&instance.data_dir()) });
         }
         Ok(_) => error!("callback {command} {name} {role} {} failed: the command is empty", settings.scope),
         Err(reason) => error!("callback {command} {name} {role} {} failed: {reason}", settings.scope),
@@ -63,95 +72,123 @@ pub fn call(instance: &Instance, callbacks: &Callbacks, event: CallbackEvent, ro
 
 impl CallQueue {
     fn run(&self, call: Call) {
-        let mut newest = self.newest.borrow_mut();
-        let call = match &*newest {
-            Some(sender) => match sender.send(call) {
-                Ok(()) => return,
-                // The runner's runtime has shut down, so start another runner.
-                Err(watch::error::SendError(call)) => call,
-            },
-            None => call,
-        };
-        let (sender, receiver) = watch::channel(call);
-        tokio::spawn(run_newest(receiver));
-        *newest = Some(sender);
-    }
-}
-
-/// Runs each new command, killing the previous one. When the sender is dropped at agent exit, the last command is left
-/// running.
-async fn run_newest(mut calls: watch::Receiver<Call>) {
-    loop {
-        let call = calls.borrow_and_update().clone();
-        if let Some(child) = start(&call) {
-            match wait_or_replace(child, &mut calls, &call.words).await {
-                Next::Newer => continue,
-                Next::Ended => {}
-            }
-        }
-        if calls.changed().await.is_err() {
-            return;
+        let runner = self.runner.get_or_init(|| {
+            let (sender, calls) = mpsc::unbounded_channel();
+            // Unlike other tasks, a local one is dropped when the agent exits.
+            tokio::task::spawn_local(Runner { calls, waiting: VecDeque::new(), running: None }.run());
+            sender
+        });
+        if let Err(mpsc::error::SendError(call)) = runner.send(call) {
+            error!("Failed to execute {:?}: the agent is exiting", call.words);
         }
     }
 }
 
-enum Next {
-    /// A newer command is waiting.
-    Newer,
-    /// The command exited, or the sender was dropped.
-    Ended,
+struct Runner {
+    calls: mpsc::UnboundedReceiver<Call>,
+    /// At most an `on_stop` and the newest call after it.
+    waiting: VecDeque<Call>,
+    running: Option<(Call, Child)>,
 }
 
-async fn wait_or_replace(mut child: Child, calls: &mut watch::Receiver<Call>, words: &[String]) -> Next {
-    tokio::select! {
-        status = child.wait() => {
-            match status {
-                Ok(status) if !status.success() => debug!("callback {words:?} exited with {status}"),
-                Ok(_) => {}
-                Err(reason) => warn!("cannot wait for callback {words:?}: {reason}"),
+impl Runner {
+    /// Returns when the sender is dropped.
+    async fn run(mut self) {
+        while let Some(call) = self.calls.recv().await {
+            self.enqueue(call);
+            while let Some(call) = self.waiting.pop_front() {
+                let grace = call.grace;
+                self.running = start(&call, Command::spawn).map(|child| (call, child));
+                self.supervise(grace).await;
             }
-            return Next::Ended;
         }
-        newer = calls.changed() => if newer.is_err() {
-            return Next::Ended;
-        },
+    }
+
+    /// A call replaces those that wait, but only another `on_stop` replaces an `on_stop`.
+    fn enqueue(&mut self, call: Call) {
+        self.waiting.retain(|older| older.is_stop() && !call.is_stop());
+        self.waiting.push_back(call);
+    }
+
+    /// Waits until the running command exits, even if it cannot be killed.
+    async fn supervise(&mut self, grace: Duration) {
+        let mut grace = std::pin::pin!(tokio::time::sleep(grace));
+        let (mut is_protected, mut is_killed) = (true, false);
+        while let Some((call, child)) = &mut self.running {
+            // `on_stop` never waits: it may have to remove an address that the next primary takes.
+            let is_replaced = self.waiting.front().is_some_and(|next| next.is_stop() || !is_protected);
+            if is_replaced && !is_killed {
+                kill(call, child);
+                is_killed = true;
+            }
+            tokio::select! {
+                biased;
+                Some(newer) = self.calls.recv() => self.enqueue(newer),
+                status = child.wait() => {
+                    match status {
+                        Ok(status) if !status.success() => debug!("callback {:?} exited with {status}", call.words),
+                        Ok(_) => {}
+                        Err(reason) => warn!("cannot wait for callback {:?}: {reason}", call.words),
+                    }
+                    self.running = None;
+                }
+                () = &mut grace, if is_protected => is_protected = false,
+            }
+        }
+    }
+}
+
+/// When the agent exits, the newest callback is started at once and left running.
+impl Drop for Runner {
+    fn drop(&mut self) {
+        while let Ok(call) = self.calls.try_recv() {
+            self.enqueue(call);
+        }
+        let Some(newest) = self.waiting.back() else { return };
+        if let Some((call, child)) = &mut self.running {
+            kill(call, child);
+        }
+        start(newest, |command| command.as_std_mut().spawn());
+    }
+}
+
+impl Call {
+    fn is_stop(&self) -> bool {
+        self.event == CallbackEvent::OnStop
+    }
+}
+
+fn kill(call: &Call, child: &mut Child) {
+    if matches!(child.try_wait(), Ok(Some(_))) {
+        return;
     }
     if let Some(pid) = child.id().and_then(|id| i32::try_from(id).ok()) {
         kill_tree(pid);
-        warn!("Killed {words:?} because it was still running");
+        warn!("Killed {:?} because it was still running", call.words);
     }
-    // Only one may run at a time, so wait even if it cannot be killed.
-    if let Err(reason) = child.wait().await {
-        warn!("cannot wait for callback {words:?}: {reason}");
-    }
-    Next::Newer
 }
 
-fn start(call: &Call) -> Option<Child> {
+fn start<C>(call: &Call, spawn: fn(&mut Command) -> std::io::Result<C>) -> Option<C> {
     let (program, arguments) = call.words.split_first()?;
     let mut command = Command::new(program);
     // Inherit the agent's output, because a script may leave a process behind that keeps writing.
     command.args(arguments).stdin(Stdio::null()).process_group(0);
     clean_environment(&mut command);
     start_with_umask(command.as_std_mut(), call.umask);
-    match command.spawn() {
-        Ok(child) => Some(child),
-        Err(reason) => {
-            error!("Failed to execute {:?}: {reason}", call.words);
-            None
-        }
-    }
+    spawn(&mut command).inspect_err(|reason| error!("Failed to execute {:?}: {reason}", call.words)).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::path::Path;
-    use std::time::Duration;
+
+    const FOREVER: Duration = Duration::from_secs(1000);
 
     fn script(dir: &Path, words: &str) -> Call {
         let line = words.replace("DIR", &dir.display().to_string());
-        Call { words: ["/bin/sh", "-c", &line].map(str::to_owned).to_vec(), umask: 0o077 }
+        let words = ["/bin/sh", "-c", &line].map(str::to_owned).to_vec();
+        Call { event: CallbackEvent::OnRoleChange, words, umask: 0o077, grace: Duration::from_millis(50) }
     }
 
     async fn appears(path: &Path) {
@@ -164,7 +201,7 @@ mod tests {
         panic!("{} does not appear", path.display());
     }
 
-    #[tokio::test]
+    #[actix::test]
     async fn a_new_callback_kills_the_running_one_and_runs_itself() {
         let dir = tempfile::tempdir().unwrap();
         let place = CallQueue::default();
@@ -184,7 +221,34 @@ mod tests {
         assert!(!dir.path().join("wrong").exists());
     }
 
-    #[tokio::test]
+    #[actix::test]
+    async fn on_stop_does_not_wait_and_is_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = CallQueue::default();
+        let run = |event, line| place.run(Call { event, grace: FOREVER, ..script(dir.path(), line) });
+        run(CallbackEvent::OnStart, "touch DIR/first; sleep 60");
+        appears(&dir.path().join("first")).await;
+        run(CallbackEvent::OnStop, "sleep 0.2; echo stop >> DIR/new");
+        run(CallbackEvent::OnRoleChange, "echo outdated >> DIR/new");
+        run(CallbackEvent::OnRoleChange, "echo newest >> DIR/new; mv DIR/new DIR/calls");
+        appears(&dir.path().join("calls")).await;
+        assert_eq!(std::fs::read_to_string(dir.path().join("calls")).unwrap(), "stop\nnewest\n");
+    }
+
+    #[actix::test]
+    async fn a_waiting_callback_runs_when_the_agent_exits() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = CallQueue::default();
+        let agent = async {
+            place.run(Call { grace: FOREVER, ..script(dir.path(), "touch DIR/first; sleep 60") });
+            appears(&dir.path().join("first")).await;
+            place.run(script(dir.path(), "touch DIR/second"));
+        };
+        tokio::task::LocalSet::new().run_until(agent).await;
+        appears(&dir.path().join("second")).await;
+    }
+
+    #[actix::test]
     async fn on_reload_runs_beside_the_others() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = crate::postgres::test_settings::settings(&dir.path().join("data"));
@@ -207,17 +271,17 @@ mod tests {
         appears(&dir.path().join("reload-done")).await;
     }
 
-    #[tokio::test]
+    #[actix::test]
     async fn one_that_cannot_be_executed_does_not_stop_the_next() {
         let dir = tempfile::tempdir().unwrap();
         let place = CallQueue::default();
-        place.run(Call { words: vec!["/nowhere/script".to_owned()], umask: 0o077 });
+        place.run(Call { words: vec!["/nowhere/script".to_owned()], ..script(dir.path(), "") });
         tokio::task::yield_now().await;
         place.run(script(dir.path(), "touch DIR/second"));
         appears(&dir.path().join("second")).await;
     }
 
-    #[tokio::test]
+    #[actix::test]
     async fn what_a_callback_writes_is_closed_to_others() {
         let dir = tempfile::tempdir().unwrap();
         let place = CallQueue::default();
@@ -226,7 +290,7 @@ mod tests {
         assert_eq!(std::fs::read_to_string(dir.path().join("mask")).unwrap().trim(), "0077");
     }
 
-    #[tokio::test]
+    #[actix::test]
     async fn scripts_get_event_role_and_scope() {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = crate::postgres::test_settings::settings(&dir.path().join("data"));
