@@ -27,6 +27,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 /// After a query has been pending this long, the server counts as unresponsive: the last status is no longer reused,
 /// and a REST request waits only if its own time limit is longer than the query has taken so far.
 const SILENCE: Duration = Duration::from_secs(1);
+/// A lasting error is logged again after this time, because the cycle's own line does not name it.
+const REPEAT_AFTER: Duration = Duration::from_secs(20);
 
 pub struct PostgresMonitor {
     control: Rc<dyn PostgresControl>,
@@ -37,8 +39,8 @@ pub struct PostgresMonitor {
     /// The requests that wait for the running query; `None` if no query runs.
     running: Option<Waiting>,
     next_ask: u64,
-    /// The last error logged, to avoid repeating it.
-    complaint: Option<String>,
+    /// The last error logged, and when.
+    complaint: Option<(String, Mono)>,
     waiters: Waiters,
     stalls: Stalls,
     waits: Waits,
@@ -119,10 +121,12 @@ impl PostgresMonitor {
     /// starting or stopping.
     fn complain(&mut self, reason: &str) {
         debug!("no status: {reason}");
-        let expected = ["refused", "No such file", "the database system is"];
-        if !expected.iter().any(|text| reason.contains(text)) && self.complaint.as_deref() != Some(reason) {
+        let now = self.clock.mono();
+        let is_repeated =
+            matches!(&self.complaint, Some((last, at)) if last == reason && now.since(*at) < REPEAT_AFTER);
+        if !is_server_down(reason) && !is_repeated {
             warn!("The status query to PostgreSQL failed: {reason}");
-            self.complaint = Some(reason.to_owned());
+            self.complaint = Some((reason.to_owned(), now));
         }
     }
 
@@ -233,6 +237,11 @@ impl Handler<Queried> for PostgresMonitor {
             }
         }
     }
+}
+
+/// A missing file counts only if it is the socket, and not a certificate.
+fn is_server_down(reason: &str) -> bool {
+    ["refused", "connecting to server: No such file", "the database system is"].iter().any(|text| reason.contains(text))
 }
 
 fn give(answer: oneshot::Sender<Option<Told>>, status: Option<Told>) {

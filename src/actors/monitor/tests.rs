@@ -167,3 +167,14 @@ fn callbacks_know_a_promoted_server_as_primary() {
         assert_eq!(postgres.called(), ["callback OnRoleChange primary"]);
     });
 }
+
+#[tokio::test]
+async fn a_missing_certificate_is_not_taken_for_a_stopped_server() {
+    use crate::postgres::connection::{options::SessionOptions, session::Session, tls::Tls};
+    let pairs = [("host", "/nowhere"), ("user", "u"), ("sslmode", "verify-ca"), ("sslrootcert", "/nowhere/root.crt")];
+    let conn = pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let socket = Session::open(&conn, &SessionOptions::short("")).await.err().unwrap();
+    assert!(super::is_server_down(&socket.message), "{socket}");
+    let certificate = Tls::of(&conn, false).unwrap().session("host").unwrap_err();
+    assert!(!super::is_server_down(&certificate.message), "{certificate}");
+}

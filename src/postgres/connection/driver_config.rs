@@ -2,7 +2,7 @@
 
 use super::conninfo::Conninfo;
 use super::options::SessionOptions;
-use super::passfile;
+use super::passfile::{self, Purpose};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
 use super::wire::Endpoint;
@@ -53,7 +53,7 @@ pub(crate) fn build(
         };
     }
     add_addresses(&mut config, conn, places)?;
-    if let Some(password) = passfile::password(conn) {
+    if let Some(password) = places.iter().find_map(|place| passfile::password(conn, place, Purpose::Sql)) {
         config.password(password);
     }
     for (keyword, value) in conn {

@@ -1,5 +1,6 @@
 //! Connections to servers: connection strings, sessions, TLS, and the parts of the protocol that the driver lacks.
 
+mod certificate_name;
 pub mod conninfo;
 pub(super) mod driver_config;
 pub mod listening;

@@ -3,6 +3,7 @@
 use super::conninfo::{Conninfo, set_user};
 use super::local;
 use super::options::{CONNECT_TIMEOUT, SessionOptions};
+use super::passfile::{self, Purpose};
 use super::session::{IN_RECOVERY, Session};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
@@ -47,6 +48,7 @@ impl ReplicationSession {
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
         let mut failures = Failures::default();
         for place in &places {
+            let mut earlier = None;
             for attempt in tls.attempts() {
                 let error = match timeout(CONNECT_TIMEOUT, log_in(place, *attempt, &tls, conn)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
@@ -54,7 +56,7 @@ impl ReplicationSession {
                     Err(_) => SqlError::new(Stage::Connect, "timeout expired"),
                 };
                 let again = Tls::worth_another(&error);
-                failures.add(error);
+                failures.add(error.clone().after(earlier.replace(error)));
                 if !again {
                     break;
                 }
@@ -163,7 +165,7 @@ async fn log_in(place: &Endpoint, attempt: Attempt, tls: &Tls, conn: &Conninfo) 
         ("options", "-c statement_timeout=2000"),
     ];
     wire.send(|out| frontend::startup_message(parameters, out)).await?;
-    authenticate(&mut wire, user, conn).await?;
+    authenticate(&mut wire, user, conn, place, Purpose::Replication).await?;
     loop {
         match wire.receive().await? {
             Message::ReadyForQuery(_) => return Ok(wire),
@@ -174,9 +176,15 @@ async fn log_in(place: &Endpoint, attempt: Attempt, tls: &Tls, conn: &Conninfo) 
 }
 
 /// Performs the authentication exchange.
-pub(crate) async fn authenticate(wire: &mut Wire, user: &str, conn: &Conninfo) -> Result<(), SqlError> {
+pub(crate) async fn authenticate(
+    wire: &mut Wire,
+    user: &str,
+    conn: &Conninfo,
+    place: &Endpoint,
+    purpose: Purpose,
+) -> Result<(), SqlError> {
     let password = || {
-        let password = super::passfile::password(conn);
+        let password = passfile::password(conn, place, purpose);
         password.ok_or_else(|| SqlError::new(Stage::Connect, "no password supplied"))
     };
     let binding = conn.get("channel_binding").map_or("prefer", String::as_str);
@@ -192,10 +200,10 @@ pub(crate) async fn authenticate(wire: &mut Wire, user: &str, conn: &Conninfo) -
             }
             Message::AuthenticationCleartextPassword => {
                 let password = password()?;
-                wire.send(|out| frontend::password_message(password.as_bytes(), out)).await?;
+                wire.send(|out| frontend::password_message(&password, out)).await?;
             }
             Message::AuthenticationMd5Password(body) => {
-                let hash = md5_hash(user.as_bytes(), password()?.as_bytes(), body.salt());
+                let hash = md5_hash(user.as_bytes(), &password()?, body.salt());
                 wire.send(|out| frontend::password_message(hash.as_bytes(), out)).await?;
             }
             Message::AuthenticationSasl(body) => {
@@ -219,7 +227,12 @@ fn unexpected(message: &Message) -> SqlError {
     }
 }
 
-async fn scram(wire: &mut Wire, offer: &AuthenticationSaslBody, password: &str, binding: &str) -> Result<(), SqlError> {
+async fn scram(
+    wire: &mut Wire,
+    offer: &AuthenticationSaslBody,
+    password: &[u8],
+    binding: &str,
+) -> Result<(), SqlError> {
     let broken = |e: std::io::Error| SqlError::new(Stage::Connect, e.to_string());
     let offered: Vec<String> = offer.mechanisms().map(|m| Ok(m.to_owned())).collect().map_err(broken)?;
     let plus_offered = offered.iter().any(|m| m == sasl::SCRAM_SHA_256_PLUS);
@@ -236,7 +249,7 @@ async fn scram(wire: &mut Wire, offer: &AuthenticationSaslBody, password: &str, 
     if !offered.iter().any(|m| m == mechanism) {
         return Err(SqlError::new(Stage::Connect, "none of the server's SASL authentication mechanisms are supported"));
     }
-    let mut scram = sasl::ScramSha256::new(password.as_bytes(), channel);
+    let mut scram = sasl::ScramSha256::new(password, channel);
     wire.send(|out| frontend::sasl_initial_response(mechanism, scram.message(), out)).await?;
     match wire.receive().await? {
         Message::AuthenticationSaslContinue(body) => scram.update(body.data()).map_err(broken)?,

@@ -190,15 +190,15 @@ async fn addresses(conn: &Conninfo, place: &Endpoint) -> Result<Vec<Endpoint>, S
 
 /// Connects to one address, with and without TLS according to `sslmode`.
 async fn open_at(conn: &Conninfo, place: Endpoint, options: &SessionOptions, tls: &Tls) -> Result<Opened, SqlError> {
-    let mut last = SqlError::new(Stage::Connect, "no address to connect to");
+    let mut last = None;
     for attempt in tls.attempts() {
         let config = driver_config::build(conn, std::slice::from_ref(&place), options, *attempt, tls)?;
         match open_once(&config, tls).await {
-            Err(error) if Tls::worth_another(&error) => last = error,
-            other => return other,
+            Err(error) if Tls::worth_another(&error) => last = Some(error.after(last)),
+            other => return other.map_err(|error| error.after(last)),
         }
     }
-    Err(last)
+    Err(last.unwrap_or_else(|| SqlError::new(Stage::Connect, "no address to connect to")))
 }
 
 async fn open_once(config: &tokio_postgres::Config, tls: &Tls) -> Result<Opened, SqlError> {

@@ -41,6 +41,15 @@ impl SqlError {
         self.code.as_deref() == Some(code)
     }
 
+    /// Adds the error of the attempt in the other TLS mode, which may be the real cause.
+    #[must_use]
+    pub fn after(self, earlier: Option<Self>) -> Self {
+        match earlier {
+            Some(earlier) if earlier != self => Self { message: format!("{earlier}; then {self}"), ..self },
+            _ => self,
+        }
+    }
+
     /// Converts a driver error, formatted as libpq would.
     #[must_use]
     pub fn from_driver(stage: Stage, error: &tokio_postgres::Error) -> Self {

@@ -2,6 +2,7 @@
 //! simple protocol does not report types, and its extended protocol takes only one statement.
 
 use super::conninfo::Conninfo;
+use super::passfile::Purpose;
 use super::replication::{authenticate, texts};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
@@ -57,6 +58,7 @@ impl TextSession {
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
         let mut failures = Failures::default();
         for place in &places {
+            let mut earlier = None;
             for attempt in tls.attempts() {
                 let error = match timeout(time_limit, log_in(place, *attempt, &tls, conn, parameters)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
@@ -64,7 +66,7 @@ impl TextSession {
                     Err(_) => SqlError::new(Stage::Connect, "connection timeout expired"),
                 };
                 let again = Tls::worth_another(&error);
-                failures.add(error);
+                failures.add(error.clone().after(earlier.replace(error)));
                 if !again {
                     break;
                 }
@@ -147,7 +149,7 @@ async fn log_in(
     let login = [("user", user), ("database", get("dbname").unwrap_or(user)), ("client_encoding", "UTF8")];
     let parameters = login.into_iter().chain(parameters.iter().copied());
     wire.send(|out| frontend::startup_message(parameters, out)).await?;
-    authenticate(&mut wire, user, conn).await?;
+    authenticate(&mut wire, user, conn, place, Purpose::Sql).await?;
     loop {
         match wire.receive().await? {
             Message::ReadyForQuery(_) => return Ok(wire),

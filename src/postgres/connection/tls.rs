@@ -1,12 +1,13 @@
 //! libpq's TLS options (`sslmode`, `sslrootcert`, `sslcert`, ...) as an OpenSSL connector.
 
+use super::certificate_name;
 use super::sql_error::{SqlError, Stage};
 use indexmap::IndexMap;
 use openssl::pkey::PKey;
 use openssl::ssl::{ConnectConfiguration, SslConnector, SslConnectorBuilder, SslFiletype, SslMethod, SslVerifyMode};
-use openssl::x509::X509;
 use openssl::x509::store::{X509Lookup, X509StoreBuilder};
 use openssl::x509::verify::X509VerifyFlags;
+use openssl::x509::{X509, X509StoreContextRef, X509VerifyResult};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -15,6 +16,9 @@ use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
 /// The ALPN protocol name, which servers require for direct TLS (17+).
 const ALPN: &[u8] = b"\x0apostgresql";
+
+/// The options that default to an environment variable, such as PGSSLCERT.
+const FILE_OPTIONS: [&str; 5] = ["sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir"];
 
 /// libpq's `sslmode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +54,8 @@ impl Tls {
     /// Reads a connection's options. As in libpq, TLS is never used over Unix sockets.
     pub fn of(conn: &IndexMap<String, String>, only_sockets: bool) -> Result<Self, SqlError> {
         let get = |name: &str| conn.get(name).map(String::as_str).filter(|v| !v.is_empty());
-        let mut mode = ssl_mode(get("sslmode"))?;
+        let default_mode = (get("sslrootcert") == Some("system")).then_some("verify-full");
+        let mut mode = ssl_mode(get("sslmode").or(default_mode))?;
         let direct = match get("sslnegotiation") {
             None | Some("postgres") => false,
             Some("direct") => true,
@@ -71,7 +76,12 @@ impl Tls {
             return Err(SqlError::new(Stage::Options, message));
         }
         let options = conn.iter().filter(|(name, _)| name.starts_with("ssl"));
-        let options = options.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let mut options: IndexMap<_, _> = options.map(|(name, value)| (name.clone(), value.clone())).collect();
+        for name in FILE_OPTIONS {
+            if let Ok(value) = std::env::var(format!("PG{}", name.to_uppercase())) {
+                options.entry(name.to_owned()).or_insert(value);
+            }
+        }
         Ok(Self(Arc::new(Inner { mode, direct, options, connector: OnceLock::new() })))
     }
 
@@ -100,10 +110,10 @@ impl Tls {
 
     /// Creates a TLS session for this host.
     pub fn session(&self, host: &str) -> Result<openssl::ssl::Ssl, SqlError> {
-        self.configuration()?.into_ssl(host).map_err(|e| tls_error("TLS", &e))
+        self.configuration(host)?.into_ssl(host).map_err(|e| tls_error("TLS", &e))
     }
 
-    fn configuration(&self) -> Result<ConnectConfiguration, SqlError> {
+    fn configuration(&self, host: &str) -> Result<ConnectConfiguration, SqlError> {
         let inner = &self.0;
         if inner.mode == SslMode::Disable {
             return Err(SqlError::new(Stage::Tls, "TLS is disabled"));
@@ -116,7 +126,13 @@ impl Tls {
             inner.connector.get_or_init(|| made)
         };
         let configured = connector.configure().and_then(|mut ssl| {
-            ssl.set_verify_hostname(inner.mode == SslMode::VerifyFull);
+            ssl.set_verify_hostname(false);
+            if inner.mode == SslMode::VerifyFull {
+                let host = host.to_owned();
+                ssl.set_verify_callback(SslVerifyMode::PEER, move |is_valid, chain| {
+                    is_valid && check_name(chain, &host)
+                });
+            }
             if inner.direct {
                 ssl.set_alpn_protos(ALPN)?;
             }
@@ -153,11 +169,29 @@ where
     type Future = Pin<Box<dyn Future<Output = Result<Self::Stream, Self::Error>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
-        match self.tls.configuration() {
-            Ok(configuration) => postgres_openssl::TlsConnector::new(configuration, &self.host).connect(stream),
-            Err(error) => Box::pin(std::future::ready(Err(error.into()))),
-        }
+        Box::pin(async move {
+            let connector = postgres_openssl::TlsConnector::new(self.tls.configuration(&self.host)?, &self.host);
+            connector.connect(stream).await.map_err(|error| handshake_failure(&error.to_string(), &self.host).into())
+        })
     }
+}
+
+fn check_name(context: &mut X509StoreContextRef, host: &str) -> bool {
+    let Some(server) = context.chain().and_then(|chain| chain.get(0)) else { return false };
+    if certificate_name::matches(server, host) {
+        return true;
+    }
+    context.set_error(X509VerifyResult::APPLICATION_VERIFICATION);
+    false
+}
+
+/// Explains a handshake's `error`, which ends with the result of the verification if that failed.
+#[must_use]
+pub fn handshake_failure(error: &str, host: &str) -> String {
+    if error.ends_with(X509VerifyResult::APPLICATION_VERIFICATION.error_string()) {
+        return format!("server certificate does not match host name \"{host}\"");
+    }
+    error.to_owned()
 }
 
 fn bad(name: &str, value: &str) -> SqlError {
@@ -240,8 +274,8 @@ fn trust_store<'a>(root: Option<&Path>, get: &dyn Fn(&str) -> Option<&'a str>) -
     for certificate in certificates {
         store.add_cert(certificate).map_err(|e| tls_error(&name, &e))?;
     }
-    let crl = file(get("sslcrl"), "root.crl");
     let crl_dir = get("sslcrldir");
+    let crl = if crl_dir.is_some() && get("sslcrl").is_none() { None } else { file(get("sslcrl"), "root.crl") };
     if let Some(crl) = &crl {
         let lookup = store.add_lookup(X509Lookup::file()).map_err(|e| tls_error("sslcrl", &e))?;
         lookup.load_crl_file(crl, SslFiletype::PEM).map_err(|e| tls_error("sslcrl", &e))?;
@@ -269,10 +303,10 @@ fn client_certificate<'a>(
     builder
         .set_certificate_chain_file(&certificate)
         .map_err(|e| tls_error(&format!("sslcert \"{}\"", certificate.display()), &e))?;
-    let pem = read(&key)?;
+    let content = read(&key)?;
     // The callback prevents OpenSSL from prompting on the terminal if the key is encrypted and no password is given.
     let password = get("sslpassword").unwrap_or_default();
-    let parsed = PKey::private_key_from_pem_callback(&pem, |buffer| {
+    let parsed = PKey::private_key_from_pem_callback(&content, |buffer| {
         let length = password.len().min(buffer.len());
         for (to, from) in buffer.iter_mut().zip(password.bytes()) {
             *to = from;
@@ -280,7 +314,7 @@ fn client_certificate<'a>(
         Ok(length)
     });
     let name = format!("sslkey \"{}\"", key.display());
-    let parsed = parsed.map_err(|e| tls_error(&name, &e))?;
+    let parsed = parsed.or_else(|e| PKey::private_key_from_der(&content).map_err(|_| tls_error(&name, &e)))?;
     builder.set_private_key(&parsed).map_err(|e| tls_error(&name, &e))?;
     builder.check_private_key().map_err(|e| tls_error(&name, &e))
 }

@@ -2,12 +2,13 @@
 //! probes.
 
 use super::sql_error::{SqlError, Stage};
-use super::tls::{Attempt, Tls};
+use super::tls::{Attempt, Tls, handshake_failure};
 use bytes::{Buf, BytesMut};
 use fallible_iterator::FallibleIterator;
 use indexmap::IndexMap;
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
+use openssl::x509::X509VerifyResult;
 use postgres_protocol::message::backend::{ErrorResponseBody, Message};
 use postgres_protocol::message::frontend;
 use rustix::net::sockopt;
@@ -143,7 +144,12 @@ impl Wire {
         }
         let broken = |e: &dyn std::fmt::Display| SqlError::new(Stage::Tls, format!("SSL error: {e}"));
         let mut stream = tokio_openssl::SslStream::new(tls.session(name)?, stream).map_err(|e| broken(&e))?;
-        Pin::new(&mut stream).connect().await.map_err(|e| broken(&e))?;
+        if let Err(error) = Pin::new(&mut stream).connect().await {
+            return Err(match stream.ssl().verify_result() {
+                X509VerifyResult::OK => broken(&error),
+                result => broken(&handshake_failure(&format!("{error}: {result}"), name)),
+            });
+        }
         let binding = server_end_point(stream.ssl());
         Ok(Self { binding, encrypted: true, ..Self::plain(stream) })
     }
