@@ -266,7 +266,7 @@ pub trait PostgresControl {
         false
     }
 
-    /// One attempt to archive the empty history files of skipped timeline numbers. Failures are logged.
+    /// One attempt to archive the placeholder history files of skipped timeline numbers. Failures are logged.
     async fn archive_placeholders(&self) {}
 
     /// Runs `pre_promote`. An error vetoes the promotion.

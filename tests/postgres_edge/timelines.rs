@@ -2,15 +2,19 @@
 
 use super::node::as_postgres;
 use super::{Member, eventually, primary};
+use crate::common::installed::pg_bin;
 use patroni::cluster::{Postmaster, StopMode, TimelineStart};
 use patroni::config::Settings;
 use patroni::config::settings::CustomMethod;
+use patroni::postgres::configuration::guc;
+use patroni::postgres::data_dir::history::PLACEHOLDER;
 use patroni::postgres::{PostgresControl, RewindEnd, StartAs};
 use patroni::types::Timeline;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 
 const IDENTITY: &str = "patroni.timeline";
+const PLACEHOLDER_SIZE: Option<u64> = Some(PLACEHOLDER.len() as u64);
 const ALONE: StartAs = StartAs::Standby { upstream: None };
 
 fn set(settings: &mut Settings, name: &str, value: &str) {
@@ -143,7 +147,7 @@ fn a_reserved_number_is_reached_and_pg_rewind_repairs_the_others() {
         follower.has_table("kept").await;
         follower.stop(follower_postmaster, StopMode::Fast).await;
         follower.start(&following(&winner)).await;
-        assert_eq!(size(follower.wal("00000003.history")), Some(0), "its own standbys need it");
+        assert_eq!(size(follower.wal("00000003.history")), PLACEHOLDER_SIZE, "its own standbys need it");
 
         twin.rewind(twin_postmaster, &winner).await;
         old.rewind(old_postmaster, &winner).await;
@@ -201,7 +205,8 @@ async fn recovery_passes_a_skipped_number(real_file: RealFile) {
     winner.identity().await;
     eventually("the next attempt", async || winner.server.placeholders_due(), |due| *due).await;
     winner.archive_placeholders().await;
-    let expected = if real_file == RealFile::ArrivesFirst { size(twin.wal("00000002.history")) } else { Some(0) };
+    let expected =
+        if real_file == RealFile::ArrivesFirst { size(twin.wal("00000002.history")) } else { PLACEHOLDER_SIZE };
     assert_eq!(size(archive.join("00000002.history")), expected);
     if real_file == RealFile::ArrivesFirst {
         // PostgreSQL keeps timeline 2 as its target. An agent restarts it once it has the leader's history file.
@@ -270,9 +275,86 @@ fn a_placeholder_does_not_block_the_archiver_of_a_standby() {
             tokio::join!(attempt, winner.sql(wake_archiver));
             size(archive.path().join("00000003.history"))
         };
-        eventually("the placeholder", archived, |size| *size == Some(0)).await;
-        assert!(size(archive.path().join("00000002.history")) > Some(0));
+        eventually("the placeholder", archived, |size| *size == PLACEHOLDER_SIZE).await;
+        assert!(size(archive.path().join("00000002.history")) > PLACEHOLDER_SIZE);
         follower.archiver_is_idle().await;
+    });
+}
+
+/// Configures both programs in `dir`, with `source` as their server.
+fn configure_backups(dir: &Path, source: &Member) {
+    let (home, port, bin) = (dir.display(), source.settings.postgresql.port, pg_bin());
+    let sockets = source.dir.path().join("run");
+    let barman = format!(
+        "[barman]\nbarman_user={}\nbarman_home={home}\nlog_file={home}/barman.log\n[main]\narchiver=on\n\
+         backup_method=postgres\nimmediate_checkpoint=true\npath_prefix={}\nconninfo=host={} port={port} user=postgres\n\
+         streaming_conninfo=host=127.0.0.1 port={port} user=replicator password=rep-pass\n",
+        patroni::sys::user_name().unwrap(),
+        bin.display(),
+        sockets.display()
+    );
+    let pgbackrest = format!(
+        "[global]\nrepo1-path={home}/repo\nlock-path={home}/lock\nspool-path={home}/spool\nlog-level-file=off\n\
+         compress-type=none\nstart-fast=y\n[main]\npg1-user=postgres\npg1-port={port}\npg1-socket-path={}\n",
+        sockets.display()
+    );
+    std::fs::write(dir.join("barman.conf"), barman).unwrap();
+    std::fs::write(dir.join("pgbackrest.conf"), pgbackrest).unwrap();
+    std::fs::create_dir_all(dir.join("main/incoming")).unwrap();
+}
+
+fn shell(command: &str) -> String {
+    let output = std::process::Command::new("sh").args(["-c", command]).output().unwrap();
+    assert!(output.status.success(), "{command}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[apply(system_test)]
+#[needs(PackagedPostgres)]
+fn barman_and_pgbackrest_recover_past_skipped_numbers() {
+    as_postgres(async {
+        let dir = tempfile::tempdir().unwrap();
+        let home = dir.path().display();
+        let barman = format!("barman -c {home}/barman.conf");
+        let pgbackrest = |member: &Member| {
+            format!("pgbackrest --config={home}/pgbackrest.conf --stanza=main --pg1-path={}", member.data().display())
+        };
+        let push = |member: &Member| {
+            format!("{} archive-push %p && cp %p {home}/%f && mv {home}/%f {home}/main/incoming", pgbackrest(member))
+        };
+        let archiving = |settings: &mut Settings| {
+            keep_wal(settings);
+            set(settings, "archive_mode", "on");
+        };
+        let (mut old, old_postmaster) = primary(archiving).await;
+        configure_backups(dir.path(), &old);
+        shell(&format!("{} stanza-create", pgbackrest(&old)));
+        old.change("archive_command", &push(&old)).await;
+        let (mut winner, _, _) = standby(&old, archiving).await;
+        winner.change("archive_command", &push(&winner)).await;
+        shell(&format!("{} backup && {barman} archive-wal main && {barman} backup main", pgbackrest(&old)));
+        old.stop(old_postmaster, StopMode::Fast).await;
+
+        // The placeholder of an earlier version.
+        std::fs::write(winner.wal("00000002.history"), "").unwrap();
+        assert_eq!(winner.promote(Some(4)).await, 4);
+        winner.sql("CREATE TABLE public.kept AS SELECT 1").await;
+        winner.sql("SELECT pg_switch_wal()").await;
+        winner.archiver_is_idle().await;
+        winner.archive_placeholders().await;
+        let shown = shell(&format!("{barman} archive-wal main && {barman} show-backup main latest"));
+        assert!(shown.contains("Reachable timelines  : 4\n"), "{shown}");
+
+        let (first, second) = (Member::new("first", keep_wal), Member::new("second", keep_wal));
+        shell(&format!("{barman} recover --target-tli latest main latest {}", first.data().display()));
+        shell(&format!("{} restore --archive-mode=off", pgbackrest(&second)));
+        for restored in [&first, &second] {
+            // Both programs have written their `restore_command` to postgresql.auto.conf.
+            let command = guc::offline(&restored.server.instance, "restore_command").await.unwrap().unwrap();
+            let recovery = [("restore_command".to_owned(), command)].into_iter().collect();
+            restored.start(&StartAs::CustomRecovery { recovery }).await;
+            restored.has_table("kept").await;
+        }
     });
 }
 

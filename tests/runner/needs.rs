@@ -24,6 +24,8 @@ pub enum Need {
     /// The test's version of PostgreSQL is at least 17.
     FailoverSlots,
     Postgres18,
+    /// The packages of backup programs may not know other versions.
+    PackagedPostgres,
     TwoMajors,
     Citus,
     Python,
@@ -64,6 +66,7 @@ impl Need {
             Self::KubernetesMock => "the mock API server (unset KUBECONFIG)",
             Self::FailoverSlots => "PostgreSQL 17 or later as the default version",
             Self::Postgres18 => "PostgreSQL 18 (set PATRONI_TEST_PG18_BIN)",
+            Self::PackagedPostgres => "the distribution's version of PostgreSQL (unset PATRONI_TEST_PG_BIN)",
             Self::TwoMajors => "PostgreSQL 17 and 18 (or set PATRONI_TEST_UPGRADE_FROM and PATRONI_TEST_UPGRADE_TO)",
             Self::Citus => "Citus, or a relocatable build of PostgreSQL such as Debian's",
             Self::Python => "Python Patroni (scripts/python-patroni)",
@@ -108,6 +111,7 @@ impl Need {
             Self::KubernetesMock => crate::dcs_conformance::kubernetes::uses_mock(),
             Self::FailoverSlots => major.unwrap_or_else(|| installed::major_of(&installed::default_postgres())) >= 17,
             Self::Postgres18 => installed::postgres(18).is_some(),
+            Self::PackagedPostgres => major.is_none() && std::env::var_os("PATRONI_TEST_PG_BIN").is_none(),
             Self::TwoMajors => installed::upgrade_versions().is_some(),
             Self::Citus => crate::cluster::citus::is_available(&installed::default_postgres()),
             Self::Python => installed::python().is_some(),

@@ -49,8 +49,13 @@ fn script(access: ArchiveAccess) -> Option<String> {
         ArchiveAccess::Open => return None,
         ArchiveAccess::Closed => "exit 1".to_owned(),
         // The archive can have another timeline of the same number, whose file would replace the local one.
+        // It may replace a placeholder, which is empty or names the parent 0.
         ArchiveAccess::UpTo(timeline) => format!(
-            r#"case "$1" in *.history) test "$((0x${{1%.history}}))" -le {timeline} && test ! -s "${{0%/*}}/$1" ;; esac"#
+            r#"case "$1" in *.history) ;; *) exit 0 ;; esac
+test "$((0x${{1%.history}}))" -le {timeline} || exit 1
+test -s "${{0%/*}}/$1" || exit 0
+read -r parent rest <"${{0%/*}}/$1"
+test "$parent" = 0"#
         ),
     };
     Some(format!("# Written by Patroni: the files that restore_command may fetch.\n{test}\n"))
@@ -129,11 +134,18 @@ mod tests {
         let wal_dir = dir.path().join("pg_wal");
         std::fs::create_dir(&wal_dir).unwrap();
         std::fs::write(wal_dir.join("00000002.history"), "1\t0/1\tx\n").unwrap();
-        let files = ["0000000B0000000000000001", "00000002.history", "0000000A.history", "0000000B.history"];
+        std::fs::write(wal_dir.join("00000003.history"), crate::postgres::data_dir::history::PLACEHOLDER).unwrap();
+        let files = [
+            "0000000B0000000000000001",
+            "00000002.history",
+            "00000003.history",
+            "0000000A.history",
+            "0000000B.history",
+        ];
         for (access, expected) in [
-            (ArchiveAccess::Open, [7, 7, 7, 7]),
-            (ArchiveAccess::UpTo(Timeline(10)), [7, 1, 7, 1]),
-            (ArchiveAccess::Closed, [1, 1, 1, 1]),
+            (ArchiveAccess::Open, [7; 5]),
+            (ArchiveAccess::UpTo(Timeline(10)), [7, 1, 7, 7, 1]),
+            (ArchiveAccess::Closed, [1; 5]),
         ] {
             script(access).inspect(|text| std::fs::write(wal_dir.join(SCRIPT), text).unwrap());
             let codes = files.map(|file| shell(dir.path(), "exit 7 # a comment", file).status().unwrap().code());

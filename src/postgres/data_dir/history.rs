@@ -10,6 +10,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tracing::error;
 
+/// The content of a history file that only makes PostgreSQL skip its number. Barman rejects a file without a line.
+/// Timeline 0 does not exist, so no server or backup can follow this one.
+pub const PLACEHOLDER: &str = "0\t0/0\tskipped by Patroni\n";
+
+/// Also recognizes the empty files of earlier versions, and what a power cut leaves of an unfinished write.
+#[must_use]
+pub fn is_placeholder(content: &[u8]) -> bool {
+    let is_intact_or_lost = |(byte, wanted): (&u8, u8)| *byte == wanted || *byte == 0;
+    content.len() <= PLACEHOLDER.len() && content.iter().zip(PLACEHOLDER.bytes()).all(is_intact_or_lost)
+}
+
 /// The history of this timeline; empty if it has no history file. The last line (the parent timeline) gets the file's
 /// modification time and the name of this member, which did the promotion.
 ///
@@ -40,9 +51,9 @@ pub fn file_name(timeline: Timeline) -> String {
 /// The history files of a WAL directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct HistoryFiles {
-    /// The non-empty ones, in ascending order.
+    /// Those that PostgreSQL wrote, in ascending order.
     pub real: Vec<Timeline>,
-    /// The empty ones, in ascending order. They make PostgreSQL skip their numbers.
+    /// See [`PLACEHOLDER`]. In ascending order.
     pub placeholders: Vec<Timeline>,
 }
 
@@ -57,9 +68,9 @@ impl HistoryFiles {
         for entry in entries {
             let entry = entry?;
             let Some(timeline) = entry.file_name().to_str().and_then(timeline_of) else { continue };
-            match entry.metadata() {
-                Ok(meta) if meta.len() == 0 => files.placeholders.push(timeline),
-                Ok(_) => files.real.push(timeline),
+            match holds_placeholder(&entry) {
+                Ok(true) => files.placeholders.push(timeline),
+                Ok(false) => files.real.push(timeline),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -76,13 +87,21 @@ impl HistoryFiles {
     }
 }
 
+fn holds_placeholder(entry: &std::fs::DirEntry) -> io::Result<bool> {
+    match entry.metadata()?.len() {
+        0 => Ok(true),
+        size if size > PLACEHOLDER.len() as u64 => Ok(false),
+        _ => Ok(is_placeholder(&std::fs::read(entry.path())?)),
+    }
+}
+
 /// The timeline that a history file name refers to.
 fn timeline_of(name: &str) -> Option<Timeline> {
     let number = name.strip_suffix(".history").filter(|number| number.len() == 8)?;
     u32::from_str_radix(number, 16).ok().map(Timeline)
 }
 
-/// Parses tab-separated lines of timeline, switch point and reason. Other lines are skipped.
+/// Parses tab-separated lines of timeline, switch point and reason. Other lines and placeholders are skipped.
 #[must_use]
 pub fn parse(text: &str) -> Vec<HistoryLine> {
     let line = |line: &str| {
@@ -92,6 +111,7 @@ pub fn parse(text: &str) -> Vec<HistoryLine> {
             return None;
         }
         match (timeline.parse().map(Timeline), lsn.parse::<Lsn>()) {
+            (Ok(Timeline(0)), _) => None,
             (Ok(timeline), Ok(lsn)) => {
                 Some(HistoryLine { timeline, lsn, reason: reason.to_owned(), timestamp: None, new_leader: None })
             }
@@ -147,6 +167,14 @@ mod tests {
             history.to_json(),
             r#"[[1,50331744,"no recovery target specified"],[2,67109024,"at restore point \"x\""]]"#
         );
+    }
+
+    #[test]
+    fn a_placeholder_has_no_history() {
+        for text in [PLACEHOLDER, "", "0\t0/", "\0\0\0"] {
+            assert!(is_placeholder(text.as_bytes()) && parse(text).is_empty(), "{text:?}");
+        }
+        assert!(!is_placeholder(b"1\t0/1\tx\n"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The server's archiver is not used. If the archive has the real file of that number, a correct `archive_command`
 //! fails every time, which would block all WAL archiving.
 
-use super::placeholders::{marker, remove_if_present};
+use super::placeholders::{complete, marker, remove_if_present};
 use crate::cluster::NodeStatus;
 use crate::postgres::configuration::{guc, restore_gate};
 use crate::postgres::data_dir::history::{HistoryFiles, file_name};
@@ -97,7 +97,7 @@ impl PlaceholderArchiver {
             Attempt::Complete => Progress::Ended,
             Attempt::Postponed => Progress::Retry { failures, at: now + FIRST_DELAY },
             Attempt::Failed(reason) if failures + 1 < MAX_FAILURES => {
-                info!("Could not archive empty history files, will retry: {reason}");
+                info!("Could not archive placeholder history files, will retry: {reason}");
                 Progress::Retry { failures: failures + 1, at: now + MAX_DELAY.min(FIRST_DELAY * (1 << failures)) }
             }
             Attempt::Failed(reason) => {
@@ -111,8 +111,8 @@ impl PlaceholderArchiver {
 
 fn warn_operator(subject: &Subject, reason: &str) {
     warn!(
-        "Could not archive the empty history files of skipped timelines: {reason}. Recovery from the archive with \
-         recovery_target_timeline = latest may not find timeline {}. Copy each empty pg_wal/*.history file to the \
+        "Could not archive the history files of skipped timelines: {reason}. Recovery from the archive with \
+         recovery_target_timeline = latest may not find timeline {}. Copy each pg_wal/*.history file to the \
          archive, unless the archive has a file of that name",
         subject.timeline
     );
@@ -160,7 +160,7 @@ async fn archive_all(instance: &Instance, subject: &Subject, cancel: &Cancel) ->
     for placeholder in missing {
         let name = file_name(placeholder);
         if run(instance, &command, &name, &name, cancel).await? {
-            info!("Archived the empty history file {name}");
+            info!("Archived the placeholder history file {name}");
             on_disk(&wal_dir, move |wal_dir| std::fs::write(marker(wal_dir, placeholder, "done"), "")).await?;
         } else {
             failed.push(placeholder);
@@ -178,6 +178,7 @@ fn take_over(wal_dir: &Path, timeline: Timeline) -> io::Result<Vec<(Timeline, bo
     let below = HistoryFiles::list(wal_dir)?.placeholders.into_iter().filter(|placeholder| *placeholder < timeline);
     let state = |placeholder| {
         remove_if_present(&marker(wal_dir, placeholder, "ready"))?;
+        complete(wal_dir, placeholder)?;
         Ok((placeholder, marker(wal_dir, placeholder, "done").try_exists()?))
     };
     below.map(state).collect()

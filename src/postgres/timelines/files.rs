@@ -68,7 +68,7 @@ impl TimelineFiles {
         }
         let work = move |_: &Path, wal_dir: &Path| placeholders::remove_trailing(wal_dir, |t| created.contains(&t));
         if let Err(reason) = self.run(work).await {
-            error!("Could not remove the empty history files of the failed promotion: {reason}");
+            error!("Could not remove the placeholder history files of the failed promotion: {reason}");
         }
     }
 

@@ -1,13 +1,13 @@
-//! Empty history files. PostgreSQL gives a new timeline the first number without a history file, so it skips theirs.
+//! History files for skipped numbers. PostgreSQL gives a new timeline the first number without a history file.
 //!
 //! A placeholder below a real history file must stay, because standbys fetch the file of every number. A trailing one
 //! keeps a standby from starting and hides the real file of its number. These functions block.
 
-use crate::postgres::data_dir::history::{HistoryFiles, file_name};
+use crate::postgres::data_dir::history::{HistoryFiles, PLACEHOLDER, file_name, is_placeholder};
 use crate::types::Timeline;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tracing::{error, info};
 
@@ -27,7 +27,7 @@ pub fn create(wal_dir: &Path, current: Timeline, wanted: Timeline, mode: u32) ->
         let synced = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path).and_then(|file| {
             created.push(timeline);
             file.set_permissions(Permissions::from_mode(mode))?;
-            file.sync_all()
+            write(&file)
         });
         if let Err(reason) = synced
             && reason.kind() != io::ErrorKind::AlreadyExists
@@ -37,12 +37,26 @@ pub fn create(wal_dir: &Path, current: Timeline, wanted: Timeline, mode: u32) ->
         }
     }
     if !created.is_empty() {
-        info!("Created {} empty history file(s) to promote to timeline {wanted}", created.len());
+        info!("Created {} placeholder history file(s) to promote to timeline {wanted}", created.len());
         if let Err(reason) = sync(wal_dir) {
             error!("Could not fsync {}: {reason}", wal_dir.display());
         }
     }
     created
+}
+
+/// Gives an empty or unfinished placeholder its content.
+pub fn complete(wal_dir: &Path, timeline: Timeline) -> io::Result<()> {
+    // PostgreSQL installs a real file by renaming it, so this handle cannot overwrite one.
+    let mut file = OpenOptions::new().read(true).write(true).open(wal_dir.join(file_name(timeline)))?;
+    let mut content = Vec::new();
+    file.read_to_end(&mut content)?;
+    if is_placeholder(&content) && content != PLACEHOLDER.as_bytes() { write(&file) } else { Ok(()) }
+}
+
+fn write(file: &File) -> io::Result<()> {
+    file.write_all_at(PLACEHOLDER.as_bytes(), 0)?;
+    file.sync_all()
 }
 
 /// Removes the `selected` placeholders that have no real history file above them.
@@ -51,7 +65,7 @@ pub fn remove_trailing(wal_dir: &Path, selected: impl Fn(Timeline) -> bool) -> i
     let trailing: Vec<_> = files.placeholders.iter().filter(|t| **t > files.newest() && selected(**t)).collect();
     for &&timeline in &trailing {
         let path = wal_dir.join(file_name(timeline));
-        info!("Removing the unused empty history file {}", path.display());
+        info!("Removing the unused placeholder history file {}", path.display());
         for file in [marker(wal_dir, timeline, "ready"), marker(wal_dir, timeline, "done"), path] {
             remove_if_present(&file)?;
         }
