@@ -7,6 +7,7 @@ use openraft::{BasicNode, ChangeMembers};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
 
 /// A new node becomes a voter when it lags by at most this many entries.
@@ -24,9 +25,18 @@ fn unclear(error: ChangeError) -> Failure {
 }
 
 impl Core {
+    /// Waits for earlier changes. If one has removed this leader, its successor makes the next.
+    async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Failure> {
+        let turn = self.membership_turn.lock().await;
+        if !self.is_voter() {
+            return Err(Failure::NotDone("the Raft leader is being removed".to_owned()));
+        }
+        Ok(turn)
+    }
+
     /// Adds a node, replacing any others with its address. It is safe to repeat after an interruption.
     pub async fn join(&self, node: NodeId, address: &str) -> Result<Answer, Failure> {
-        let _turn = self.membership_turn.lock().await;
+        let _turn = self.begin_change().await?;
         let known = self.membership().nodes().find(|(id, _)| **id == node).map(|(_, known)| known.addr.clone());
         if known.as_deref() != Some(address) {
             let nodes = [(node, BasicNode::new(address))].into();
@@ -49,7 +59,7 @@ impl Core {
 
     /// Removes the nodes with this address. Succeeds if there are none.
     pub async fn remove(&self, address: &str) -> Result<Answer, Failure> {
-        let _turn = self.membership_turn.lock().await;
+        let _turn = self.begin_change().await?;
         let membership = self.membership();
         let gone: BTreeSet<NodeId> =
             membership.nodes().filter(|(_, known)| known.addr == address).map(|(id, _)| *id).collect();
