@@ -1,9 +1,10 @@
 //! Atomic file writes: a file has either the old or the new content, even on a full disk or after a crash.
 
 use super::PgError;
-use std::fs::{self, File, OpenOptions, Permissions};
+use crate::sys::durable;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Permission bits of the data directory with group access (`initdb --allow-group-access`).
@@ -59,35 +60,12 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), PgError> {
     let failed = |e: io::Error| PgError::File(format!("could not write {}: {e}", path.display()));
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let irreplaceable = [io::ErrorKind::PermissionDenied, io::ErrorKind::ResourceBusy];
-    match replace(&target, content, mode) {
+    match durable::replace(&target, content, mode) {
         Err(error) if irreplaceable.contains(&error.kind()) && target.is_file() => {
             overwrite(&target, content).map_err(failed)
         }
         result => result.map_err(failed),
     }
-}
-
-fn replace(target: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let name = target.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let directory = target.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut temporary_name = name.to_owned();
-    temporary_name.push(format!(".{}.tmp", std::process::id()));
-    let temporary = directory.join(temporary_name);
-    let result = write_new(&temporary, content, mode).and_then(|()| fs::rename(&temporary, target));
-    if result.is_err() && temporary.is_file() {
-        fs::remove_file(&temporary)?;
-    }
-    result?;
-    // Make the rename durable. Some file systems cannot sync a directory, so errors are ignored.
-    File::open(directory).and_then(|d| d.sync_all()).or(Ok(()))
-}
-
-fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    // Overwrite any file left by a crashed process with the same PID.
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(content)?;
-    file.sync_all()
 }
 
 fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
@@ -108,14 +86,9 @@ pub fn write_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, PgE
     Ok(true)
 }
 
-/// Removes a file or symlink if it exists.
+/// Removes a file or symlink durably, if it exists.
 pub fn remove(path: &Path) -> Result<(), PgError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(PgError::File(format!("could not remove {}: {error}", path.display())))
-        }
-        _ => Ok(()),
-    }
+    durable::remove_file(path).map_err(|error| PgError::File(format!("could not remove {}: {error}", path.display())))
 }
 
 /// One change to the file system.
@@ -147,7 +120,7 @@ impl Step {
             Self::Touch { path, .. } if path.exists() => Ok(false),
             Self::Touch { path, mode } => write(&path, b"", mode).map(|()| true),
             Self::Remove(path) => remove(&path).map(|()| false),
-            Self::Rename { from, to } => match fs::rename(&from, &to) {
+            Self::Rename { from, to } => match durable::rename(&from, &to) {
                 Ok(()) => Ok(true),
                 Err(error) => {
                     let (from, to) = (from.display(), to.display());
@@ -194,6 +167,8 @@ pub fn mtime(path: &Path) -> Option<(i64, i64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
 
     fn mode_of(path: &Path) -> u32 {
         fs::metadata(path).unwrap().mode() & 0o777

@@ -1,7 +1,8 @@
-//! The operating system: processes, pidfd, signals. The only module with `unsafe`.
+//! The operating system: processes, pidfd, signals, durable files. The only module with `unsafe`.
 
 mod alarm;
 pub mod detach;
+pub mod durable;
 pub mod file_lock;
 mod file_mask;
 pub mod guarding;

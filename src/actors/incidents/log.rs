@@ -3,8 +3,9 @@
 use crate::api::own_metrics;
 use crate::diagnosis::incident::{Note, Witness, incidents, merge, parse_notes};
 use crate::ha::{Finish, View};
+use crate::sys::durable;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,27 +41,20 @@ struct State {
 }
 
 /// The directory may be shared with other users, so do not follow symbolic links or block on a FIFO.
-fn open(path: &Path, writes: bool) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(!writes).write(writes).create(writes).truncate(writes);
-    options.mode(0o600).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
+fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
 }
 
 fn write(path: &Path, notes: &[Note]) -> io::Result<()> {
-    let temporary = path.with_extension("incidents.new");
-    let mut file = open(&temporary, true)?;
-    file.write_all(&serde_json::to_vec(notes)?)?;
-    file.sync_data()?;
-    std::fs::rename(temporary, path)
+    durable::replace(path, &serde_json::to_vec(notes)?, 0o600)
 }
 
 impl IncidentLog {
     /// Starts with the notes in this file. One that is damaged counts as empty, and the other members refill it.
     #[must_use]
     pub fn open(path: Option<PathBuf>) -> Self {
-        let read = |path: &PathBuf| {
-            serde_json::from_reader(io::BufReader::new(open(path, false).ok()?.take(MAX_FILE_BYTES))).ok()
-        };
+        let read =
+            |path: &PathBuf| serde_json::from_reader(io::BufReader::new(open(path).ok()?.take(MAX_FILE_BYTES))).ok();
         let stored = parse_notes(&path.as_ref().and_then(read).unwrap_or_default());
         let log = Self {
             path,

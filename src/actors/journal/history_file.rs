@@ -1,6 +1,7 @@
 //! The history on disk: JSON lines that are appended, and compacted when the file has grown.
 
 use crate::api::ui::history::{Event, History, Sample};
+use crate::sys::durable;
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -60,14 +61,12 @@ pub fn append(path: &Path, lines: &[Line]) -> io::Result<()> {
     }
     let History { events, samples, .. } = load(path)?;
     let events = events.into_iter().map(|event| Line::Event(Box::new(event)));
-    let temporary = path.with_extension("history.new");
-    let file = options().create(true).write(true).truncate(true).open(&temporary)?;
-    write(&file, &events.chain(samples.into_iter().map(Line::Sample)).collect::<Vec<_>>())?;
-    file.sync_data()?;
-    std::fs::rename(temporary, path)
+    let mut content = Vec::new();
+    write(&mut content, &events.chain(samples.into_iter().map(Line::Sample)).collect::<Vec<_>>())?;
+    durable::replace(path, &content, 0o600)
 }
 
-fn write(file: &File, lines: &[Line]) -> io::Result<()> {
+fn write(file: impl Write, lines: &[Line]) -> io::Result<()> {
     let mut out = BufWriter::new(file);
     for line in lines {
         // The newline comes first, so that it also terminates a line truncated by a crash.

@@ -6,6 +6,7 @@
 use super::protocol::NodeId;
 use super::types::{Snapshot, Types};
 use crate::dcs::locked;
+use crate::sys::durable;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, Entry, ErrorSubject, ErrorVerb, LogId, LogState, RaftLogId, RaftLogReader, StorageError, StorageIOError,
@@ -201,19 +202,11 @@ impl Storage {
 /// incomplete.
 fn make(path: &Path) -> Result<(), Error> {
     let draft = path.with_extension("new");
-    match std::fs::remove_file(&draft) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
-        _ => {}
-    }
+    durable::remove_file(&draft)?;
     builder().create(&draft)?.close()?;
     // The dynamic configuration may contain credentials.
     std::fs::set_permissions(&draft, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-    std::fs::rename(&draft, path)?;
-    if let Some(folder) = path.parent() {
-        // Make the rename durable.
-        std::fs::File::open(folder)?.sync_all()?;
-    }
-    Ok(())
+    Ok(durable::rename(&draft, path)?)
 }
 
 fn builder() -> redb::Builder {

@@ -5,6 +5,7 @@ use crate::postgres::PgError;
 use crate::postgres::files::behind_link;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
+use crate::sys::durable;
 use crate::types::PgVersion;
 use std::fs;
 use std::io;
@@ -200,12 +201,7 @@ fn remove_all(data_dir: &Path) -> io::Result<()> {
 
 /// Removes the control file first, so that no server can start on a partly removed directory.
 fn spoil(data_dir: &Path) -> io::Result<()> {
-    let global = data_dir.join("global");
-    match fs::remove_file(global.join("pg_control")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        result => result?,
-    }
-    fs::File::open(global)?.sync_all()
+    durable::remove_file(&data_dir.join("global/pg_control"))
 }
 
 /// Removes a directory. A mount point is only emptied.
@@ -293,7 +289,7 @@ fn replace(old: &Path, new: &Path) -> io::Result<()> {
     if fs::symlink_metadata(new).is_ok_and(|m| m.is_dir()) {
         fs::remove_dir_all(new)?;
     }
-    fs::rename(old, new)
+    durable::rename(old, new)
 }
 
 fn failed_name(path: &Path) -> PathBuf {

@@ -287,7 +287,7 @@ fn clean_slot_directories(instance: &Instance) {
         for entry in std::fs::read_dir(&dir)? {
             std::fs::remove_dir_all(entry?.path())?;
         }
-        std::fs::File::open(&dir)?.sync_all()
+        crate::sys::durable::sync_directory(&dir)
     };
     if let Err(error) = clean() {
         warn!("Unable to clean {}: {error}", dir.display());

@@ -3,8 +3,8 @@
 
 use crate::postgres::instance::Instance;
 use crate::postgres::{PgError, files};
+use crate::sys::durable;
 use rustix::fs::{CWD, FileType, Mode};
-use std::io::ErrorKind;
 
 const FILE: &str = "patroni.rewinding";
 
@@ -22,20 +22,13 @@ pub fn create(instance: &Instance) -> Result<(), PgError> {
     files::remove(&temporary)?;
     let fifo = || {
         rustix::fs::mknodat(CWD, &temporary, FileType::Fifo, Mode::from_raw_mode(mode), 0)?;
-        std::fs::rename(&temporary, &path)?;
-        std::fs::File::open(&data_dir)?.sync_all()
+        durable::rename(&temporary, &path)
     };
     fifo().or_else(|_| files::write(&path, b"", mode))
 }
 
 pub fn remove(instance: &Instance) -> Result<(), PgError> {
-    let path = instance.data_dir().join(FILE);
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(PgError::File(format!("could not remove {}: {error}", path.display())))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&instance.data_dir().join(FILE))
 }
 
 /// Fails if the data directory is marked.

@@ -8,7 +8,8 @@ use crate::postgres::connection::session::{Row, Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
-use std::fs::{self, File, Permissions};
+use crate::sys::durable;
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tracing::{error, info, warn};
@@ -74,7 +75,7 @@ pub fn write(instance: &Instance, copies: &[SlotCopy]) -> Result<(), PgError> {
         write_slot(&data_dir, &slots, copy)?;
         info!("copied the logical slot {} from the primary", copy.name);
     }
-    sync_directory(&slots)
+    Ok(())
 }
 
 fn write_slot(data_dir: &Path, slots: &Path, copy: &SlotCopy) -> Result<(), PgError> {
@@ -86,10 +87,8 @@ fn write_slot(data_dir: &Path, slots: &Path, copy: &SlotCopy) -> Result<(), PgEr
     let enter = (mode & 0o444) >> 2 | 0o100;
     fs::set_permissions(&temporary, Permissions::from_mode(mode | enter)).map_err(failed("chmod", &temporary))?;
     files::write(&temporary.join("state"), &copy.state, mode)?;
-    sync_directory(&temporary)?;
     remove_directory(&place)?;
-    fs::rename(&temporary, &place).map_err(failed("rename", &temporary))?;
-    sync_directory(&place)
+    durable::rename(&temporary, &place).map_err(failed("rename", &temporary))
 }
 
 fn remove_directory(path: &Path) -> Result<(), PgError> {
@@ -97,10 +96,6 @@ fn remove_directory(path: &Path) -> Result<(), PgError> {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
         _ => Ok(()),
     }
-}
-
-fn sync_directory(path: &Path) -> Result<(), PgError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(failed("sync", path))
 }
 
 fn failed(what: &'static str, path: &Path) -> impl Fn(std::io::Error) -> PgError {

@@ -8,13 +8,14 @@ use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
+use crate::sys::durable;
 use crate::types::Lsn;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tracing::info;
 
 /// 11 and later, on the primary; the rewind user may call these functions.
@@ -161,7 +162,7 @@ async fn write(mut file: File, text: String) -> std::io::Result<Written> {
 
 /// Marks the segment as archived, because the leader has archived it. This server must not do so again after a
 /// promotion.
-fn install(file: &File, temporary: &Path, wal: &Path, place: &PathBuf, mode: u32) -> std::io::Result<()> {
+fn install(file: &File, temporary: &Path, wal: &Path, place: &Path, mode: u32) -> std::io::Result<()> {
     if place.try_exists()? {
         return fs::remove_file(temporary);
     }
@@ -169,8 +170,7 @@ fn install(file: &File, temporary: &Path, wal: &Path, place: &PathBuf, mode: u32
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let mark = wal.join("archive_status").join(format!("{name}.done"));
     OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(mark)?.sync_all()?;
-    fs::rename(temporary, place)?;
-    File::open(wal)?.sync_all()
+    durable::rename(temporary, place)
 }
 
 #[cfg(test)]

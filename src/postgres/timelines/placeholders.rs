@@ -4,6 +4,7 @@
 //! keeps a standby from starting and hides the real file of its number. These functions block.
 
 use crate::postgres::data_dir::history::{HistoryFiles, PLACEHOLDER, file_name, is_placeholder};
+use crate::sys::durable::sync_directory;
 use crate::types::Timeline;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
@@ -38,7 +39,7 @@ pub fn create(wal_dir: &Path, current: Timeline, wanted: Timeline, mode: u32) ->
     }
     if !created.is_empty() {
         info!("Created {} placeholder history file(s) to promote to timeline {wanted}", created.len());
-        if let Err(reason) = sync(wal_dir) {
+        if let Err(reason) = sync_directory(wal_dir) {
             error!("Could not fsync {}: {reason}", wal_dir.display());
         }
     }
@@ -70,7 +71,7 @@ pub fn remove_trailing(wal_dir: &Path, selected: impl Fn(Timeline) -> bool) -> i
             remove_if_present(&file)?;
         }
     }
-    if trailing.is_empty() { Ok(()) } else { sync(wal_dir) }
+    if trailing.is_empty() { Ok(()) } else { sync_directory(wal_dir) }
 }
 
 /// The archive status file of a history file.
@@ -84,10 +85,6 @@ pub fn remove_if_present(path: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         result => result.map(|()| true),
     }
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@
 use crate::cluster::operation::UpgradeTask;
 use crate::postgres::data_dir::directory::UPGRADE_DIRECTORY as OUTER;
 use crate::postgres::files;
-use std::fs::{self, File};
+use crate::sys::durable::{self, sync_directory};
+use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
@@ -153,7 +154,7 @@ impl Layout {
         self.make_directory(&self.old_wal())?;
         [&self.work(), &self.data.join(OUTER), &work_directory(&self.wal()), &self.wal().join(OUTER)]
             .into_iter()
-            .try_for_each(|path| sync(path))?;
+            .try_for_each(|path| sync_directory(path))?;
         move_entries(&self.data, &old, |name| name == VERSION)?;
         move_entries(&self.data, &old, is_of_version)?;
         move_entries(&self.wal(), &self.old_wal(), is_wal)?;
@@ -173,8 +174,7 @@ impl Layout {
     fn rename_old_tablespaces(&self, before: &str, after: &str) -> io::Result<()> {
         for path in tablespace_directories(&self.old(), &format!("{before}{}", tablespace_prefix(self.from)))? {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            fs::rename(&path, path.with_file_name(name.replacen(before, after, 1)))?;
-            path.parent().map_or(Ok(()), sync)?;
+            durable::rename(&path, &path.with_file_name(name.replacen(before, after, 1)))?;
         }
         Ok(())
     }
@@ -197,13 +197,11 @@ impl Layout {
             move_entries(&self.data, &self.next(), |name| name == VERSION)?;
             move_entries(&self.data, &self.next(), is_of_version)?;
             move_entries(&self.wal(), &self.next_wal(), is_wal)?;
-            fs::remove_file(marker)?;
-            sync(&self.work())?;
+            durable::remove_file(&marker)?;
         }
         // pg_upgrade renames the control file before it links.
         if old.join("global/pg_control.old").exists() && !old.join("global/pg_control").exists() {
-            fs::rename(old.join("global/pg_control.old"), old.join("global/pg_control"))?;
-            sync(&old.join("global"))?;
+            durable::rename(&old.join("global/pg_control.old"), &old.join("global/pg_control"))?;
         }
         // A server that pg_upgrade ran may have been killed.
         remove(&old.join("postmaster.pid"))?;
@@ -223,8 +221,7 @@ impl Layout {
             let is_foreign = if is_in_wal { !is_wal(&name) } else { is_of_any_version(&name) && !is_of_version(&name) };
             if is_foreign {
                 let is_taken = target.join(&name).symlink_metadata().is_ok();
-                fs::rename(entry.path(), target.join(if is_taken { name + ".before-upgrade" } else { name }))?;
-                sync(&target)?;
+                durable::rename(&entry.path(), &target.join(if is_taken { name + ".before-upgrade" } else { name }))?;
             }
         }
         Ok(())
@@ -232,7 +229,7 @@ impl Layout {
 
     pub fn remove_old_slots(&self) -> io::Result<()> {
         let slots = self.old().join("pg_replslot");
-        entries(&slots)?.iter().try_for_each(|slot| remove(&slot.path()).and_then(|()| sync(&slots)))
+        entries(&slots)?.iter().try_for_each(|slot| remove(&slot.path()).and_then(|()| sync_directory(&slots)))
     }
 
     /// Removes both work directories, and the tablespace directories of the version that is not in place.
@@ -305,12 +302,8 @@ fn move_entries(source: &Path, target: &Path, is_selected: impl Fn(&str) -> bool
             io::Error::new(error.kind(), format!("{} to {}: {error}", from.display(), to.display()))
         })?;
     }
-    sync(target)?;
-    sync(source)
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    sync_directory(target)?;
+    sync_directory(source)
 }
 
 /// Removes a file or a tree, without following symlinks.

@@ -3,6 +3,7 @@
 
 use super::layout::{Layout, is_of_any_version, tablespace_prefix};
 use crate::postgres::files;
+use crate::sys::durable;
 use crate::types::digest::hex;
 use openssl::sha::Sha256;
 use std::collections::HashMap;
@@ -147,7 +148,7 @@ pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
         unpacked.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     }
     fs::remove_file(parcel)?;
-    disks.iter().try_for_each(|disk| Ok(rustix::fs::syncfs(File::open(disk)?)?))
+    durable::sync_file_systems(&disks)
 }
 
 fn checked(path: &Path, major: u32) -> io::Result<PathBuf> {

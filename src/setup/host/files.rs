@@ -4,8 +4,9 @@ use super::machine::Machine;
 use super::template::Template;
 use super::{say, text};
 use crate::membership::State;
+use crate::sys::durable;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
@@ -41,17 +42,9 @@ pub fn save_state(machine: &Machine<'_>, state: &State) -> Result<(), String> {
 /// Creates a file completely or not at all. Fails if it exists.
 pub fn create(file: &Path, content: &[u8], mode: u32, owner: Option<crate::sys::Account>) -> Result<(), String> {
     let folder = file.parent().unwrap_or(Path::new("/"));
-    let temporary = file.with_added_extension("new.tmp");
     let write = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
-        fs::remove_file(&temporary)
-            .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-        let mut opened = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
-        owner.map_or(Ok(()), |owner| fchown(&opened, Some(owner.uid), Some(owner.gid)))?;
-        let linked =
-            opened.write_all(content).and_then(|()| opened.sync_all()).and_then(|()| fs::hard_link(&temporary, file));
-        fs::remove_file(&temporary).and(linked)?;
-        File::open(folder)?.sync_all()
+        durable::create(file, content, mode, owner)
     };
     write().map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
