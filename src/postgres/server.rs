@@ -129,7 +129,7 @@ impl PostgresControl for Server {
         let newest_timeline = self.newest_timeline.look(instance, &data_dir, control.as_ref()).await;
         let postmaster = postmaster::find(instance);
         let recovery_files = recovery.iter().any(|name| instance.has_file(name));
-        ServerFacts {
+        let facts = ServerFacts {
             at,
             newest_timeline,
             data_dir,
@@ -140,9 +140,10 @@ impl PostgresControl for Server {
             disk_full: self.disk_room.is_full(&directory, recovery_files),
             recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
             upgrade_files: upgrade::saved::look(&directory).map(Box::new),
-            unfinished: unfinished::look(&directory),
+            unfinished: None,
             start_failure: self.start_log.failure(&directory, postmaster.is_some()),
-        }
+        };
+        unfinished::apply(instance, facts)
     }
 
     async fn exited(&self, postmaster: Postmaster) {
@@ -372,12 +373,12 @@ impl PostgresControl for Server {
         basebackup_only: bool,
         cancel: Cancel,
     ) -> Result<(), PgError> {
-        directory::settle(&self.instance).await?;
-        directory::refuse_while_running(&self.instance)?;
+        create_replica::end_earlier_use(&self.instance).await?;
         let former = self.timeline_files.before_copy().await?;
         create_replica::create_replica(&self.instance, &self.progress, source, basebackup_only, &cancel).await?;
         rewind_marker::remove(&self.instance)?;
-        self.timeline_files.after_copy(former).await
+        self.timeline_files.after_copy(former).await?;
+        unfinished::finish(&self.instance).await
     }
 
     fn copy_has_begun(&self) -> bool {
@@ -413,14 +414,11 @@ impl PostgresControl for Server {
     }
 
     async fn remove_data(&self) -> Result<(), PgError> {
-        unfinished::end_writers(&self.instance).await?;
-        directory::settle(&self.instance).await?;
-        directory::remove(&self.instance).await.inspect(|()| unfinished::unmark(&self.instance))
+        unfinished::discard(&self.instance).await
     }
 
     async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
-        directory::settle(&self.instance).await?;
-        directory::move_aside(&self.instance).await.inspect(|_| unfinished::unmark(&self.instance))
+        unfinished::move_aside(&self.instance).await
     }
 
     async fn own_timeline(&self) -> Result<Timeline, PgError> {

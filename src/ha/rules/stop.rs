@@ -200,7 +200,10 @@ fn failed(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
 /// indefinitely. Returns whether that takes longer than this cycle.
 fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let moved = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
-    if !moved && cycle.view.server.facts.data_dir != DataDir::Empty {
+    let facts = &cycle.view.server.facts;
+    // A partial copy is reported as an empty directory.
+    let may_have_files = facts.data_dir != DataDir::Empty || facts.unfinished.is_some();
+    if !moved && may_have_files {
         return Ok(cycle.start("moving data directory aside", Job::MoveDataAside)?.is_ok());
     }
     if !bootstrap::is_taken(cycle) {

@@ -246,7 +246,7 @@ fn places(data_dir: &Path) -> (PathBuf, PathBuf) {
     (place.join(INSIDE), beside)
 }
 
-fn is_mount_point(place: &Path) -> bool {
+pub(super) fn is_mount_point(place: &Path) -> bool {
     let found = rustix::fs::statx(CWD, place, AtFlags::empty(), StatxFlags::BASIC_STATS);
     found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }

@@ -95,6 +95,35 @@ pub(crate) fn file_system(data_dir: &Path) -> Option<u64> {
     data_dir.ancestors().find_map(|place| fs::metadata(place).ok()).map(|meta| meta.dev())
 }
 
+pub(super) fn was_mounted_during_copy(instance: &Instance) -> bool {
+    instance.copying_to.get().is_some_and(|place| file_system(&instance.data_dir()) != Some(place))
+}
+
+/// Flushes the file systems of a data directory, its WAL and its tablespaces. Blocks.
+pub(crate) fn sync_disks(data_dir: &Path) -> io::Result<()> {
+    let mut places = vec![data_dir.to_owned()];
+    // Any directory can be a symlink or a mount point.
+    for parent in [data_dir.to_owned(), data_dir.join("pg_tblspc")].into_iter().filter(|it| it.is_dir()) {
+        for entry in fs::read_dir(parent)? {
+            places.push(entry?.path());
+        }
+    }
+    places.retain(|place| place.is_dir() && rustix::fs::access(place, rustix::fs::Access::WRITE_OK).is_ok());
+    durable::sync_file_systems(&places)
+}
+
+/// Makes durable what other programs have written.
+pub(crate) async fn flush(instance: &Instance) -> Result<(), PgError> {
+    let data_dir = instance.data_dir();
+    let flushed = tokio::task::spawn_blocking(move || sync_disks(&data_dir)).await.map_err(io::Error::other);
+    flushed.flatten().map_err(|e| PgError::File(format!("could not flush {}: {e}", instance.data_dir().display())))
+}
+
+/// initdb and `pg_rewind` flush their own work, unless the user's options turn that off.
+pub(crate) async fn flush_if_skipped(instance: &Instance, options: &[(String, Option<String>)]) -> Result<(), PgError> {
+    if options.iter().any(|(name, _)| name.starts_with("no-sync")) { flush(instance).await } else { Ok(()) }
+}
+
 /// Creates the missing target if the data directory is a dangling symlink. The link determines which disk holds the
 /// data.
 pub(crate) fn restore_target(data_dir: &Path) -> Result<(), PgError> {
@@ -129,7 +158,7 @@ pub(crate) fn repair_mode(instance: &Instance) {
 pub async fn remove(instance: &Instance) -> Result<(), PgError> {
     refuse_while_running(instance)?;
     let data_dir = instance.data_dir();
-    if instance.copying_to.get().is_some_and(|place| file_system(&data_dir) != Some(place)) {
+    if was_mounted_during_copy(instance) {
         let text = "was mounted while a replica was being created. Its contents are not removed";
         return Err(PgError::File(format!("{} {text}", data_dir.display())));
     }
@@ -222,7 +251,7 @@ pub(crate) fn empty(directory: &Path) -> io::Result<()> {
         }
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }
-    Ok(())
+    durable::sync_directory(directory)
 }
 
 /// Whether a directory is missing or contains only `lost+found`.

@@ -6,7 +6,8 @@ use crate::postgres::configuration::backups::{restore_backups, save_backups};
 use crate::postgres::configuration::state::{Configuration, CustomBootstrap};
 use crate::postgres::configuration::{config_files, config_writer, hba};
 use crate::postgres::connection::{conninfo, local, pgpass};
-use crate::postgres::data_dir::{directory, unfinished};
+use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::unfinished::{self, Writer};
 use crate::postgres::instance::Instance;
 use crate::postgres::mpp;
 use crate::postgres::process::postmaster;
@@ -16,7 +17,7 @@ use serde_json::{Map, Value};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// Options that the agent sets itself or that would leave no usable data directory.
 const REFUSED: [&str; 5] = ["pgdata", "nosync", "pwfile", "sync-only", "version"];
@@ -26,7 +27,7 @@ const RESERVED: [&str; 6] =
 
 /// Runs initdb with the configured options, then appends `bootstrap.pg_hba` and backs up the configuration files.
 pub async fn initdb(instance: &Instance, cancel: &Cancel) -> Result<(), PgError> {
-    directory::restore_target(&instance.data_dir())?;
+    prepare_directory(instance).await?;
     let settings = instance.settings();
     let options = settings.bootstrap.as_ref().map(|b| b.initdb.clone()).unwrap_or_default();
     let mut program = Program::of_server(instance, "initdb").args(arguments(&options)?);
@@ -39,12 +40,24 @@ pub async fn initdb(instance: &Instance, cancel: &Cancel) -> Result<(), PgError>
     if let Some(file) = &password_file {
         program = program.arg(format!("--pwfile={}", file.0.display()));
     }
-    let finished = program.arg(instance.data_dir()).input(unfinished::mark(instance)).run(cancel).await?;
+    let finished =
+        program.arg(instance.data_dir()).input(unfinished::mark(instance, Writer::Initdb)?).run(cancel).await?;
     drop(password_file);
     if !finished.success() {
         return Err(PgError::Program(format!("initdb exited with code={}", finished.code)));
     }
+    directory::flush_if_skipped(instance, &options).await?;
     finish_files(instance).await
+}
+
+/// A partial copy is moved aside and not removed, because a script may have moved the only copy of its files here.
+async fn prepare_directory(instance: &Instance) -> Result<(), PgError> {
+    unfinished::end_writers(instance).await?;
+    if unfinished::has_partial_copy(instance) {
+        warn!("The creation of the data directory was interrupted: repeating it");
+        unfinished::move_aside(instance).await?;
+    }
+    directory::restore_target(&instance.data_dir())
 }
 
 fn arguments(options: &[(String, Option<String>)]) -> Result<Vec<String>, PgError> {
@@ -119,11 +132,11 @@ async fn run_method(
     }
     let own = options.iter().filter(|(name, _)| !RESERVED.contains(&name.as_str()));
     arguments.extend(own.map(|(name, value)| format!("--{name}={}", python_text(value))));
-    directory::restore_target(&configuration.instance.data_dir())?;
-    // The script may outlive the agent and complete its restore, so its directory is never discarded.
-    unfinished::unmark(&configuration.instance);
+    prepare_directory(&configuration.instance).await?;
+    let marker = unfinished::mark(&configuration.instance, Writer::Script)?;
     info!("Running custom bootstrap script: {command}");
-    let finished = Program::command(&configuration.instance, command)?.args(arguments).run(cancel).await?;
+    let finished =
+        Program::command(&configuration.instance, command)?.args(arguments).input(marker).run(cancel).await?;
     if !finished.success() {
         return Err(PgError::Program(format!("{command} exited with code={}", finished.code)));
     }
@@ -142,6 +155,7 @@ async fn run_method(
         }
     };
     finish_files(&configuration.instance).await?;
+    unfinished::finish(&configuration.instance).await?;
     Ok(start)
 }
 
@@ -165,7 +179,7 @@ pub async fn post_bootstrap(configuration: &Configuration, cancel: &Cancel) -> R
     }
     // Earlier sessions may have been authenticated without the password.
     configuration.connection.close().await;
-    unfinished::unmark(&configuration.instance);
+    unfinished::unmark(&configuration.instance)?;
     Ok(restart)
 }
 

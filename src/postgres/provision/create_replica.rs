@@ -7,7 +7,8 @@ use crate::postgres::configuration::backups::restore_backups;
 use crate::postgres::connection::replication::ReplicationSession;
 use crate::postgres::connection::replication::member_connection;
 use crate::postgres::connection::{conninfo, pgpass};
-use crate::postgres::data_dir::{directory, unfinished};
+use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::unfinished::{self, Writer};
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::{self, Program, pause};
@@ -30,9 +31,16 @@ struct Source<'a> {
     environment: Vec<(String, String)>,
 }
 
+/// Ends the processes that a server or an interrupted copy has left. Fails if the data directory is still in use.
+pub async fn end_earlier_use(instance: &Instance) -> Result<(), PgError> {
+    directory::settle(instance).await?;
+    unfinished::end_writers(instance).await?;
+    directory::refuse_while_running(instance)
+}
+
 /// Fills the data directory from `source` with the configured methods in order, or with pg_basebackup only. The
 /// leftovers of a failed method are removed, unless it has `keep_data`. The saved configuration files are then
-/// restored.
+/// restored. The directory stays marked as unfinished.
 pub async fn create_replica(
     instance: &Instance,
     progress: &ProgressBoard,
@@ -42,7 +50,11 @@ pub async fn create_replica(
 ) -> Result<(), PgError> {
     directory::refuse_while_running(instance)?;
     directory::restore_target(&instance.data_dir())?;
-    unfinished::unmark(instance);
+    if unfinished::has_partial_copy(instance) {
+        warn!("The creation of the data directory was interrupted: repeating it");
+    }
+    // The removal of the old data can be interrupted too.
+    unfinished::mark(instance, Writer::BaseBackup)?;
     instance.copying_to.set(directory::file_system(&instance.data_dir()));
     let settings = instance.settings();
     let mut methods = settings.postgresql.create_replica_methods.clone();
@@ -123,8 +135,8 @@ async fn basebackup(
             .arg(format!("--dbname={} {}", place.connstring, conninfo::KEEPALIVES))
             .args(&options)
             .envs(place.environment.clone());
-        let end = told(program, instance, progress).input(unfinished::mark(instance)).run(cancel).await;
-        unfinished::unmark(instance);
+        let end =
+            told(program, instance, progress).input(unfinished::mark(instance, Writer::BaseBackup)?).run(cancel).await;
         match end {
             Ok(finished) if finished.success() => return Ok(true),
             Ok(finished) => {
@@ -210,7 +222,7 @@ async fn custom_method(
     );
     let run = async {
         let program = Program::command(instance, command)?.args(arguments).envs(place.environment.clone());
-        program.run(cancel).await
+        program.input(unfinished::mark(instance, Writer::Script)?).run(cancel).await
     };
     let mut was_cancelled = false;
     match run.await {

@@ -14,6 +14,7 @@ use crate::postgres::connection::session_defaults;
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::connection::{conninfo, pgpass};
 use crate::postgres::data_dir::controldata::ControlFile;
+use crate::postgres::data_dir::directory;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
 use crate::postgres::process::program::{self, Finished, Program};
@@ -228,10 +229,11 @@ async fn run_marked(instance: &Instance, program: Program, cancel: &Cancel) -> R
     };
     log(&finished);
     // pg_rewind copies this directory from a source that has it, but without its contents.
-    std::fs::remove_dir(instance.data_dir().join(crate::postgres::data_dir::directory::UPGRADE_DIRECTORY)).ok();
+    std::fs::remove_dir(instance.data_dir().join(directory::UPGRADE_DIRECTORY)).ok();
     // With `--progress` this is printed just before the first change.
     let has_changed = [&finished.stdout, &finished.stderr].iter().any(|output| output.contains("need to copy"));
     if if has_changed { finished.success() } else { !was_marked } {
+        directory::flush_if_skipped(instance, &instance.settings().postgresql.rewind_options).await?;
         rewind_marker::remove(instance)?;
     } else {
         // pg_rewind has removed the marker if that is a regular file.

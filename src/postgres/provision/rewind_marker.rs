@@ -1,6 +1,7 @@
 //! A file that marks a data directory while pg_rewind changes it. pg_rewind truncates files before it copies them, so
 //! no server may start on a directory after an interrupted run.
 
+use crate::postgres::data_dir::unfinished;
 use crate::postgres::instance::Instance;
 use crate::postgres::{PgError, files};
 use crate::sys::durable;
@@ -31,8 +32,9 @@ pub fn remove(instance: &Instance) -> Result<(), PgError> {
     files::remove(&instance.data_dir().join(FILE))
 }
 
-/// Fails if the data directory is marked.
+/// Fails if the data directory is marked, for a rewind or for a copy.
 pub fn refuse_start(instance: &Instance) -> Result<(), PgError> {
+    unfinished::refuse_start(instance)?;
     if !exists(instance) {
         return Ok(());
     }
