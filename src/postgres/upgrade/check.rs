@@ -9,6 +9,7 @@ use super::{Work, layout, transfer};
 use crate::cluster::operation::TaskReport;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::{conninfo, local};
+use crate::postgres::data_dir::directory;
 use crate::postgres::process::program::{Program, raised};
 use crate::postgres::{PgError, debian, files};
 use crate::types::PgVersion;
@@ -71,6 +72,8 @@ pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Res
     work.on_disk("remove the scratch clusters", |layout| layout::remove(&layout.work().join("trial"))).await?;
     if prepares && report.obstacles.is_empty() {
         prepare(work, &facts, is_leader).await?;
+        // Later steps rely on the work directory. This also shortens the flushes during the downtime.
+        directory::flush(work.instance).await?;
     }
     Ok(report)
 }
@@ -128,6 +131,15 @@ fn examine_disks(work: &Work<'_>, facts: &Facts) -> Vec<String> {
     }
     for path in entries(&data.join("pg_tblspc")).filter(|path| path.read_link().is_ok_and(|it| it.is_relative())) {
         obstacles.push(format!("the tablespace link {} is relative; make it absolute", path.display()));
+    }
+    // A revert would remove them.
+    match work.layout.tablespaces_of_new_version() {
+        Ok(found) => obstacles.extend(
+            found
+                .iter()
+                .map(|path| format!("{} exists, and may belong to another cluster; move it away", path.display())),
+        ),
+        Err(error) => obstacles.push(format!("the tablespaces cannot be listed: {error}")),
     }
     let logs =
         ["pg_xact", "pg_multixact/members", "pg_multixact/offsets"].iter().flat_map(|name| entries(&data.join(name)));

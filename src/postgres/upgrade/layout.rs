@@ -20,6 +20,9 @@ const INNER: &str = "pgsql_tmp";
 const HIDDEN: &str = "pgsql_tmp.";
 /// Exists while all old entries are in the work directory. Any entries in the data directory are then new ones.
 const PARKED: &str = "parked";
+/// Empty from the start of `pg_upgrade` until its work is durable; then it describes the new cluster.
+pub(super) const RESULT: &str = "result";
+pub(super) const PARCEL: &str = "parcel";
 const VERSION: &str = "PG_VERSION";
 
 #[derive(Clone, Debug)]
@@ -161,6 +164,7 @@ impl Layout {
         if !old.join("pg_wal").is_symlink() {
             symlink(self.old_wal(), old.join("pg_wal"))?;
         }
+        sync_directory(&old)?;
         self.write(PARKED, "")
     }
 
@@ -205,6 +209,10 @@ impl Layout {
         }
         // A server that pg_upgrade ran may have been killed.
         remove(&old.join("postmaster.pid"))?;
+        // A power cut can keep the new tablespace directories and lose the links by which `clean_up` finds them.
+        if [RESULT, PARCEL].iter().any(|name| self.work().join(name).exists()) {
+            remove_tablespaces(&old, self.to)?;
+        }
         self.rename_old_tablespaces(HIDDEN, "")?;
         self.return_foreign_entries()?;
         self.move_in(&old, &self.old_wal())?;
@@ -229,7 +237,7 @@ impl Layout {
 
     pub fn remove_old_slots(&self) -> io::Result<()> {
         let slots = self.old().join("pg_replslot");
-        entries(&slots)?.iter().try_for_each(|slot| remove(&slot.path()).and_then(|()| sync_directory(&slots)))
+        entries(&slots)?.iter().try_for_each(|slot| remove(&slot.path()))
     }
 
     /// Removes both work directories, and the tablespace directories of the version that is not in place.
@@ -244,6 +252,11 @@ impl Layout {
         self.return_foreign_entries()?;
         remove(&self.wal().join(OUTER))?;
         remove(&self.data.join(OUTER))
+    }
+
+    /// The new version's directories in the tablespaces. Before an upgrade, they can only be another cluster's.
+    pub fn tablespaces_of_new_version(&self) -> io::Result<Vec<PathBuf>> {
+        tablespace_directories(&self.data, &tablespace_prefix(self.to))
     }
 
     /// Removes what an interrupted attempt has unpacked.
@@ -306,14 +319,13 @@ fn move_entries(source: &Path, target: &Path, is_selected: impl Fn(&str) -> bool
     sync_directory(source)
 }
 
-/// Removes a file or a tree, without following symlinks.
+/// Removes a file or a tree durably, without following symlinks.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+    if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        return durable::remove_file(path);
     }
+    fs::remove_dir_all(path)?;
+    durable::sync_parent(path)
 }
 
 #[cfg(test)]

@@ -137,3 +137,23 @@ fn the_operator_s_own_files_are_never_removed() {
         assert_eq!(paths, own);
     }
 }
+
+#[test]
+fn a_revert_removes_the_new_tablespace_directory_even_if_its_link_is_lost() {
+    let root = tempfile::tempdir().unwrap();
+    let layout = old_cluster(root.path());
+    layout.park().and_then(|()| layout.write(RESULT, "")).unwrap();
+    link_new_cluster(&layout);
+    remove(&layout.next().join("pg_tblspc")).unwrap();
+    layout.unpark().and_then(|()| layout.clean_up()).unwrap();
+    assert_eq!(contents(root.path()), OLD);
+}
+
+#[test]
+fn another_cluster_in_a_tablespace_is_reported_and_kept() {
+    let root = tempfile::tempdir().unwrap();
+    let layout = old_cluster(root.path());
+    put(&root.path().join("space/PG_18_2/1/1"), "foreign");
+    layout.park().and_then(|()| layout.unpark()).and_then(|()| layout.clean_up()).unwrap();
+    assert_eq!(layout.tablespaces_of_new_version().unwrap(), [layout.data.join("pg_tblspc/16385/PG_18_2")]);
+}

@@ -11,6 +11,7 @@ mod transfer;
 
 pub use transfer::read_parcel;
 
+use super::data_dir::directory;
 use super::instance::Instance;
 use super::process::postmaster;
 use super::{Cancel, PgError, files};
@@ -18,7 +19,7 @@ use crate::cluster::ControlState;
 use crate::cluster::operation::{NewCluster, TaskReport, UpgradeTask, UpgradeWork};
 use crate::net::HttpOptions;
 use crate::types::{Lsn, PgVersion};
-use layout::Layout;
+use layout::{Layout, RESULT};
 use tools::Tools;
 use tracing::{error, info};
 
@@ -104,7 +105,7 @@ async fn park(work: &Work<'_>, checkpoint: Lsn) -> Result<(), PgError> {
 }
 
 async fn pg_upgrade(work: &Work<'_>) -> Result<NewCluster, PgError> {
-    let (layout, result_file) = (&work.layout, work.layout.work().join("result"));
+    let (layout, result_file) = (&work.layout, work.layout.work().join(RESULT));
     move_aside(work).await?;
     let earlier = std::fs::read(&result_file).ok().map(|text| serde_json::from_slice::<NewCluster>(&text));
     let new = match earlier {
@@ -124,6 +125,8 @@ async fn pg_upgrade(work: &Work<'_>) -> Result<NewCluster, PgError> {
                 work.on_disk("write the parcel", move |layout| parcel::pack(layout, &segment)).await?;
             let system_id = tools::control_line(&control, "Database system identifier")?.to_owned();
             let new = NewCluster { system_id, checkpoint: control.checkpoint_lsn, seconds, parcel_size, parcel_digest };
+            // pg_upgrade can start a server with fsync off after its own flush. This covers the parcel too.
+            work.on_disk("flush the new files", |layout| directory::sync_disks(&layout.next())).await?;
             files::write(&result_file, &serde_json::to_vec(&new).unwrap_or_default(), 0o600)?;
             new
         }
@@ -163,7 +166,7 @@ async fn has_run_new_version(work: &Work<'_>) -> Result<bool, PgError> {
         return Ok(false);
     }
     let control = Tools::of(work, work.task.to).await?.control_data(&work.layout.data).await?;
-    let result = work.layout.read("result").ok().and_then(|text| serde_json::from_str::<NewCluster>(&text).ok());
+    let result = work.layout.read(RESULT).ok().and_then(|text| serde_json::from_str::<NewCluster>(&text).ok());
     let has_checkpointed = result.is_some_and(|new| new.checkpoint != control.checkpoint_lsn);
     Ok(control.state != ControlState::ShutDown || control.timeline.0 > 1 || has_checkpointed)
 }

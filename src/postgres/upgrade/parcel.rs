@@ -1,7 +1,8 @@
 //! The parcel: what a standby needs to become a copy of the upgraded primary. It is a tar archive of the new data
 //! directory in which each data file is a hard link entry that names the file's path in the old data directory.
 
-use super::layout::{Layout, is_of_any_version, tablespace_prefix};
+use super::layout::{Layout, PARCEL, is_of_any_version, tablespace_prefix};
+use crate::postgres::data_dir::directory;
 use crate::postgres::files;
 use crate::sys::durable;
 use crate::types::digest::hex;
@@ -12,8 +13,6 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use tar::{Archive, Builder, EntryType, Header};
-
-pub(super) const PARCEL: &str = "parcel";
 
 /// A file that is hashed as it is written.
 pub(super) struct Hashed {
@@ -117,12 +116,13 @@ pub(super) fn pack(layout: &Layout, segment: &str) -> io::Result<(u64, String)> 
 /// Builds the new data directory from the parcel and this standby's old data files, durably. Removes the parcel.
 pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
     let (new, parcel) = (layout.next(), layout.work().join(PARCEL));
+    // It tells a revert that the tablespaces may have new directories.
+    durable::sync_parent(&parcel)?;
     layout.clear_next()?;
     layout.make_directory(&new)?;
     layout.make_directory(&layout.next_wal().join("archive_status"))?;
     symlink(layout.next_wal(), new.join("pg_wal"))?;
     let mode = files::data_file_mode(&layout.data);
-    let mut disks = vec![new.clone(), layout.next_wal()];
     for entry in Archive::new(BufReader::with_capacity(1 << 18, File::open(&parcel)?)).entries()? {
         let mut entry = entry?;
         let path = checked(&entry.path()?, layout.to)?;
@@ -130,7 +130,6 @@ pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
         let unpacked = match entry.header().entry_type() {
             // The standby keeps its own tablespace locations.
             EntryType::Directory if path.parent() == Some(Path::new("pg_tblspc")) && own.is_symlink() => {
-                disks.push(target.clone());
                 fs::read_link(own).and_then(|location| symlink(location, &target))
             }
             EntryType::Directory => layout.make_directory(&target),
@@ -147,8 +146,8 @@ pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
         };
         unpacked.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     }
-    fs::remove_file(parcel)?;
-    durable::sync_file_systems(&disks)
+    directory::sync_disks(&new)?;
+    fs::remove_file(parcel)
 }
 
 fn checked(path: &Path, major: u32) -> io::Result<PathBuf> {

@@ -4,8 +4,8 @@
 //! SHA-256 of a token that only the standby knows, and that of the parcel.
 
 use super::Work;
-use super::layout::work_directory;
-use super::parcel::{Hashed, PARCEL};
+use super::layout::{PARCEL, work_directory};
+use super::parcel::Hashed;
 use crate::cluster::operation::{NewCluster, token_digest};
 use crate::net::{HttpClient, HttpOptions, HttpRequest};
 use crate::postgres::PgError;
