@@ -24,8 +24,8 @@ pub use interfaces::interfaces;
 pub use pidfd::{Process, readable};
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
-    has_as_input, is_suspended, kernel_name, process_stats, sees_same_directory, server_processes, start_epoch, stat,
-    umask, with_input,
+    has_as_input, is_suspended, kernel_name, process_stats, sees_other_directory, sees_same_directory,
+    server_processes, start_epoch, stat, umask, with_input,
 };
 pub use run::{find_program, find_program_in, output};
 pub use user::{Account, account, home, run_as, user_name};

@@ -132,6 +132,14 @@ pub fn sees_same_directory(pid: i32, directory: &Path) -> bool {
     is_place_of(pid, &Path::new(&format!("/proc/{pid}/root")).join(inside), directory)
 }
 
+/// Whether this absolute path is known to be another directory for that process, as in another container.
+#[must_use]
+pub fn sees_other_directory(pid: i32, directory: &Path) -> bool {
+    let theirs = look(pid, || std::fs::metadata(as_seen_by(pid, directory)));
+    let (Some(theirs), Ok(ours)) = (theirs, std::fs::metadata(directory)) else { return false };
+    (theirs.dev(), theirs.ino()) != (ours.dev(), ours.ino())
+}
+
 /// Whether a path below `/proc/PID` resolves to this directory.
 fn is_place_of(pid: i32, path: &Path, directory: &Path) -> bool {
     let place = |m: std::fs::Metadata| (m.dev(), m.ino());
@@ -304,6 +312,7 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(!is_bound_for(pid, dir.path(), "postgres"));
+        assert!(sees_other_directory(pid, dir.path()) && !sees_other_directory(pid, other.path()));
         server.kill().unwrap();
         server.wait().unwrap();
     }

@@ -41,9 +41,12 @@ struct Order {
 pub async fn replace(former: Option<PathBuf>, next: Option<PgBouncer>) -> io::Result<()> {
     let work = tokio::task::spawn_blocking(move || {
         let words = former.as_deref().map(command_line).transpose()?;
+        let file = former.map(std::path::absolute).transpose()?;
+        let directory = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("/"));
         let is_former = |pid| {
             let given = sys::arguments(pid);
             words.as_ref().is_some_and(|words| given.iter().map(|word| OsStr::from_bytes(word)).eq(words))
+                && !sys::sees_other_directory(pid, directory)
         };
         let running: Vec<_> = sys::process_stats().into_iter().filter(|process| is_former(process.pid)).collect();
         // In this order the pools are never without a resumer.

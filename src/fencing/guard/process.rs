@@ -313,7 +313,8 @@ pub fn stop_others(data_dir: &Path, member: &str, keep: i32) {
 /// The guards of this member, except the one with PID `but`.
 fn guards_of(data_dir: &Path, member: &OsStr, but: i32) -> Vec<i32> {
     let all = sys::process_stats().into_iter().filter(|p| !p.ended && p.pid != but);
-    all.map(|p| p.pid).filter(|pid| is_guard_of(&sys::arguments(*pid), data_dir, member)).collect()
+    let named = all.map(|p| p.pid).filter(|pid| is_guard_of(&sys::arguments(*pid), data_dir, member));
+    named.filter(|pid| !sys::sees_other_directory(*pid, data_dir)).collect()
 }
 
 /// Whether this is the command line of a guard of this member, started by this version or an earlier one.

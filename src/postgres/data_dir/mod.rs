@@ -4,6 +4,7 @@ pub mod controldata;
 pub mod directory;
 pub(super) mod disk_room;
 pub mod history;
+pub(super) mod names;
 pub(super) mod newest_timeline;
 pub(super) mod unfinished;
 pub mod waldump;

@@ -7,6 +7,7 @@ use crate::postgres::connection::replication::member_connection;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::names::{self, is_segment};
 use crate::postgres::instance::Instance;
 use crate::sys::process_stats;
 use std::fs::{self, File};
@@ -19,6 +20,8 @@ use tracing::{error, warn};
 const TABLESPACES: &str = "SELECT pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace";
 /// 9.6 and later.
 const SYSTEM_ID: &str = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()";
+/// As in `PG_VERSION`.
+const MAJOR: &str = "SELECT pg_catalog.substring(pg_catalog.current_setting('server_version'), '^9[.][0-9]|^[0-9]+')";
 /// 9.5 and later; the rewind user may call this function. Counts the server's WAL and tablespace directories that
 /// contain a given file.
 const SEES: &str = "SELECT count(*) FROM (SELECT 'pg_tblspc/' || oid AS place FROM pg_catalog.pg_tablespace \
@@ -49,13 +52,14 @@ async fn look_and_clear(instance: &Instance, source: &Upstream) -> Result<(), Sq
     let tablespaces = tablespace_folders(&options, &locations).into_iter().map(|folder| (folder, false));
     for (folder, is_wal) in wal.chain(tablespaces).filter(|(folder, _)| !directory::is_empty(folder)) {
         let system_id = session.query(SYSTEM_ID).await?.first().and_then(|row| row.parse(0));
+        let major = session.query(MAJOR).await?.first().and_then(|row| row.text(0)).unwrap_or_default().to_owned();
         let cleared = if sees(&session, &folder).await? {
             Err(format!("{} uses it", source.name))
         } else {
             let (own, folder) = (instance.data_dir(), folder.clone());
             let work = move || {
                 let others = other_data_directories(&own);
-                if is_wal { clear_wal(&folder, system_id, &others) } else { clear_tablespace(&folder, &others) }
+                if is_wal { clear_wal(&folder, system_id, &others) } else { clear_tablespace(&folder, &major, &others) }
             };
             tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string()).flatten()
         };
@@ -134,7 +138,7 @@ fn clear_wal(folder: &Path, system_id: Option<u64>, others: &[PathBuf]) -> Resul
     for entry in fs::read_dir(&folder).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !is_of_wal(&name) {
+        if !names::is_wal(&name) && name != directory::LOST_AND_FOUND {
             return Err(format!("{name} is not a WAL file"));
         }
         if is_segment(&name) && segment_owner(&entry.path()).map_err(failed)?.is_some_and(|owner| owner != system_id) {
@@ -153,33 +157,19 @@ fn clear_wal(folder: &Path, system_id: Option<u64>, others: &[PathBuf]) -> Resul
     }
 }
 
-fn clear_tablespace(folder: &Path, others: &[PathBuf]) -> Result<(), String> {
+/// Clusters of different versions can share the directory.
+fn clear_tablespace(folder: &Path, major: &str, others: &[PathBuf]) -> Result<(), String> {
     let failed = |e: std::io::Error| e.to_string();
     let folder = fs::canonicalize(folder).map_err(failed)?;
     refuse_used(&folder, others)?;
     for entry in fs::read_dir(&folder).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("PG_") && name != directory::LOST_AND_FOUND {
-            return Err(format!("{name} does not belong to a tablespace"));
+        if !names::is_tablespace_of(major, &name) && name != directory::LOST_AND_FOUND {
+            return Err(format!("{name} does not belong to a tablespace of PostgreSQL {major}"));
         }
     }
     warn!("Removing a tablespace of a lost data directory from {}", folder.display());
     directory::empty(&folder).map_err(failed)
-}
-
-/// Whether PostgreSQL uses such a name in its WAL directory.
-fn is_of_wal(name: &str) -> bool {
-    let directories = ["archive_status", "summaries", directory::LOST_AND_FOUND];
-    let (stem, ending) = name.split_once('.').unwrap_or((name, ""));
-    match ending {
-        "" | "partial" => is_segment(stem) || directories.contains(&name) || name.starts_with("RECOVERY"),
-        "history" => stem.len() == 8,
-        _ => stem == "xlogtemp" || is_segment(stem) && ending.ends_with("backup"),
-    }
-}
-
-fn is_segment(name: &str) -> bool {
-    name.len() == 24 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// The system identifier in a segment; `None` if nothing has been written to it.
@@ -258,11 +248,13 @@ mod tests {
         fs::create_dir_all(space.join("PG_15_202209061/5")).unwrap();
         fs::create_dir_all(neighbour.join("pg_tblspc")).unwrap();
         symlink(&space, neighbour.join("pg_tblspc/16384")).unwrap();
-        assert!(clear_tablespace(&space, &[neighbour]).unwrap_err().contains("uses it"));
-        fs::write(space.join("photo"), "").unwrap();
-        assert!(clear_tablespace(&space, &[]).unwrap_err().contains("photo"));
-        fs::remove_file(space.join("photo")).unwrap();
-        clear_tablespace(&space, &[]).unwrap();
+        assert!(clear_tablespace(&space, "15", &[neighbour]).unwrap_err().contains("uses it"));
+        for name in ["photo", "PG_15_backup", "PG_14_202107181"] {
+            fs::write(space.join(name), "").unwrap();
+            assert!(clear_tablespace(&space, "15", &[]).unwrap_err().contains(name));
+            fs::remove_file(space.join(name)).unwrap();
+        }
+        clear_tablespace(&space, "15", &[]).unwrap();
         assert!(space.exists() && directory::is_empty(&space));
     }
 }

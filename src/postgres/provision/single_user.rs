@@ -3,6 +3,7 @@
 use super::archive::archive_ready;
 use crate::postgres::configuration::config_writer;
 use crate::postgres::configuration::state::Configuration;
+use crate::postgres::data_dir::names;
 use crate::postgres::process::postmaster;
 use crate::postgres::process::program::Program;
 use crate::postgres::{Cancel, PgError};
@@ -78,7 +79,7 @@ fn clean_archive_status(dir: &Path) {
     };
     for entry in entries.flatten() {
         let path = entry.path();
-        if entry.file_type().is_ok_and(|kind| kind.is_file() || kind.is_symlink())
+        if entry.file_name().to_str().is_some_and(names::is_archive_status)
             && let Err(reason) = std::fs::remove_file(&path)
         {
             warn!("Unable to remove {}: {reason}", path.display());

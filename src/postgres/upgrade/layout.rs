@@ -6,6 +6,7 @@
 
 use crate::cluster::operation::UpgradeTask;
 use crate::postgres::data_dir::directory::UPGRADE_DIRECTORY as OUTER;
+use crate::postgres::data_dir::names::{is_number, is_wal};
 use crate::postgres::files;
 use crate::sys::durable::{self, sync_directory};
 use std::fs;
@@ -69,17 +70,6 @@ pub(super) fn is_of_any_version(name: &str) -> bool {
     let is_directory =
         name.starts_with("pg_") && !name.contains('.') && !["pg_wal", "pg_log", "pg_stat_tmp"].contains(&name);
     is_directory || is_of_version(name)
-}
-
-/// Whether PostgreSQL or the agent has created this entry of `pg_wal`.
-fn is_wal(name: &str) -> bool {
-    let (stem, suffix) = name.split_at(name.find('.').unwrap_or(name.len()));
-    let is_number = |length: usize| stem.len() == length && stem.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_segment = is_number(24) && (["", ".partial"].contains(&suffix) || suffix.ends_with(".backup"));
-    is_segment
-        || is_number(8) && suffix == ".history"
-        || ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY", "xlogtemp"].contains(&stem)
-        || name == "patroni.restore"
 }
 
 impl Layout {
@@ -276,7 +266,6 @@ pub(super) fn tablespace_prefix(major: u32) -> String {
 fn tablespace_directories(data_dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for tablespace in entries(&data_dir.join("pg_tblspc"))? {
-        let is_number = |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit());
         let has_prefix =
             |entry: &fs::DirEntry| entry.file_name().to_string_lossy().strip_prefix(prefix).is_some_and(is_number);
         found.extend(entries(&tablespace.path())?.into_iter().filter(has_prefix).map(|entry| entry.path()));

@@ -9,7 +9,9 @@ use crate::postgres::process::postmaster;
 use crate::postgres::process::program::{Finished, Program};
 use crate::postgres::{PgError, programs};
 use crate::sys::{self, Process, ProcessStat};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::{debug, error};
@@ -46,10 +48,11 @@ impl<'a> Tools<'a> {
         Ok(Self { work, major, directory, sockets })
     }
 
-    /// A binary that runs in the work directory, by which [`end_leftovers`] recognizes it.
+    /// A binary that runs in the work directory. [`end_leftovers`] recognizes it and its children by their input.
     pub fn program(&self, name: &str) -> Program {
         let program = Program::of_version(self.work.instance, self.directory.join(name));
-        program.in_directory(self.work.layout.work()).keep_output()
+        let work = self.work.layout.work();
+        program.input(empty_input(&work).ok()).in_directory(work).keep_output()
     }
 
     /// Runs a binary. Its failure is an error with the end of its output.
@@ -213,22 +216,37 @@ fn details(new_data_dir: &Path) -> Option<String> {
     Some(found.join("; ")).filter(|text| !text.is_empty())
 }
 
-/// Stops the PostgreSQL processes that work in this directory or below it. They outlive an agent that is killed.
+/// A file of this work directory, positioned at its end.
+fn empty_input(work: &Path) -> io::Result<File> {
+    let mut file = File::open(work.join("id"))?;
+    file.seek(io::SeekFrom::End(0))?;
+    Ok(file)
+}
+
+/// The programs that an agent has started for this work directory, and the servers of the data directories in it.
+fn leftovers(work: &Path) -> Vec<ProcessStat> {
+    let runs_here = |process: &ProcessStat| {
+        // pg_ctl gives a server another input, and earlier agents gave pg_upgrade none.
+        let uses_data = |name: String| name == "postgres" || name == "pg_upgrade";
+        let is_below = std::fs::read_link(format!("/proc/{}/cwd", process.pid)).is_ok_and(|cwd| cwd.starts_with(work));
+        // In another container, the same path is another directory.
+        is_below
+            && sys::sees_same_directory(process.pid, work)
+            && sys::executable_name(process.pid).is_some_and(uses_data)
+    };
+    let mut found: Vec<ProcessStat> = sys::process_stats().into_iter().filter(runs_here).collect();
+    if let Ok(input) = empty_input(work).and_then(|file| file.metadata()) {
+        found.extend(sys::with_input(input.dev(), input.ino()));
+    }
+    found.retain(|process| !process.ended);
+    found
+}
+
+/// Stops the processes of earlier tasks. They outlive an agent that is killed.
 pub(super) async fn end_leftovers(work: &Path) -> Result<(), PgError> {
     let Ok(work) = work.canonicalize() else { return Ok(()) };
-    let is_left = |process: &ProcessStat| {
-        let is_tool = |name: String| {
-            name.starts_with("pg_") || ["postgres", "psql", "initdb", "vacuumdb"].contains(&name.as_str())
-        };
-        let is_here = std::fs::read_link(format!("/proc/{}/cwd", process.pid)).is_ok_and(|cwd| cwd.starts_with(&work));
-        // In another container, the same path is another directory.
-        !process.ended
-            && is_here
-            && sys::sees_same_directory(process.pid, &work)
-            && sys::executable_name(process.pid).is_some_and(is_tool)
-    };
     for round in 0..ALL_ROUNDS {
-        let left: Vec<ProcessStat> = sys::process_stats().into_iter().filter(is_left).collect();
+        let left = leftovers(&work);
         if left.is_empty() {
             return Ok(());
         }
@@ -248,4 +266,24 @@ pub(super) async fn end_leftovers(work: &Path) -> Result<(), PgError> {
         tokio::time::sleep(LEFTOVER_POLL).await;
     }
     Err(PgError::Program(format!("processes are still running in {}", work.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[tokio::test]
+    async fn the_operator_s_program_in_the_work_directory_is_not_ended() {
+        let dir = tempfile::tempdir().unwrap();
+        let (work, program) = (dir.path(), dir.path().join("pg_dump"));
+        std::fs::write(work.join("id"), "1").unwrap();
+        assert!(Command::new("cp").arg("/bin/sleep").arg(&program).status().unwrap().success());
+        let mut theirs = Command::new(&program).arg("600").current_dir(work).spawn().unwrap();
+        let mut ours = Command::new(&program).arg("600").stdin(empty_input(work).unwrap()).spawn().unwrap();
+        end_leftovers(work).await.unwrap();
+        assert!(theirs.try_wait().unwrap().is_none());
+        theirs.kill().and_then(|()| theirs.wait()).unwrap();
+        assert!(!ours.wait().unwrap().success());
+    }
 }
