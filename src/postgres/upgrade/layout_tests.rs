@@ -157,3 +157,81 @@ fn another_cluster_in_a_tablespace_is_reported_and_kept() {
     layout.park().and_then(|()| layout.unpark()).and_then(|()| layout.clean_up()).unwrap();
     assert_eq!(layout.tablespaces_of_new_version().unwrap(), [layout.data.join("pg_tblspc/16385/PG_18_2")]);
 }
+
+/// The files of an upgrade that waits for `--finish`, as the first agents with this operation left them. The paths are
+/// spelled out, because they are a stored format. Those agents moved the operator's entries too.
+fn waiting_for_finish(root: &Path, files: &[&str]) -> Layout {
+    let path = |name: &str| root.join(name.replace("WORK", "pgsql_tmp.upgrade/pgsql_tmp"));
+    let common = [
+        "data/pg_hba.conf=hba",
+        "data/WORK/id=1",
+        "data/WORK/token=secret",
+        "data/WORK/hba=trust",
+        "data/WORK/parked=",
+        "data/WORK/old/PG_VERSION=17",
+        "data/WORK/old/base/5/16384=rows",
+        "data/WORK/old/pg_replslot/subscriber/state=slot",
+        "data/WORK/old/pg_logs/audit.log=kept",
+        "wal/WORK/old/0000000200000000000000AA=old",
+        "wal/WORK/old/notes.txt=kept",
+    ];
+    for (name, text) in common.iter().chain(files).map(|file| file.split_once('=').unwrap()) {
+        put(&path(name), text);
+    }
+    for name in ["data/WORK/old/pg_tblspc", "data/WORK/old/pg_stat_tmp", "data/pg_stat_tmp"] {
+        fs::create_dir(path(name)).unwrap();
+    }
+    for (link, target) in [
+        ("data/pg_wal", "wal"),
+        ("data/WORK/old/pg_wal", "data/pg_wal/WORK/old"),
+        ("data/WORK/old/pg_tblspc/16385", "space"),
+    ] {
+        symlink(path(target), path(link)).unwrap();
+    }
+    layout_of(&path("data"), "1")
+}
+
+#[track_caller]
+fn assert_only_the_operator_s_files_and(root: &Path, files: &[&str]) {
+    let mut expected = [files, &["data/pg_logs/audit.log=kept", "wal/notes.txt=kept"]].concat();
+    expected.sort_unstable();
+    assert_eq!(contents(root), expected);
+    assert!(!root.join("data").join(OUTER).exists() && !root.join("wal").join(OUTER).exists());
+}
+
+#[test]
+fn the_upgrade_of_an_earlier_agent_can_be_finished() {
+    let new = [
+        "data/PG_VERSION=18",
+        "data/base/5/16384=rows",
+        "data/global/pg_control=new",
+        "data/pg_hba.conf=hba",
+        "space/PG_18_2/5/16390=more rows",
+        "wal/0000000100000000000000AC=new",
+    ];
+    let leader = [
+        "data/WORK/old/global/pg_control.old=old",
+        "data/WORK/old/postgresql.auto.conf=",
+        "data/WORK/new/postgresql.conf=",
+        "data/WORK/superuser=postgres",
+        "data/WORK/result={}",
+        "data/WORK/parcel=tar",
+    ];
+    let standby = ["data/WORK/old/global/pg_control=old", "data/WORK/unpacked="];
+    for own in [&leader[..], &standby] {
+        let root = tempfile::tempdir().unwrap();
+        let files = [&new[..], own, &["space/pgsql_tmp.PG_17_1/5/16390=more rows"]].concat();
+        waiting_for_finish(root.path(), &files).clean_up().unwrap();
+        assert_only_the_operator_s_files_and(root.path(), &new);
+    }
+}
+
+#[test]
+fn the_standby_that_an_earlier_agent_kept_can_be_put_back() {
+    let root = tempfile::tempdir().unwrap();
+    let files = ["data/WORK/old/global/pg_control=old", "space/PG_17_1/5/16390=more rows"];
+    let layout = waiting_for_finish(root.path(), &files);
+    assert!(layout.has_moved_files());
+    layout.remove_old_slots().and_then(|()| layout.unpark()).and_then(|()| layout.clean_up()).unwrap();
+    assert_only_the_operator_s_files_and(root.path(), &OLD);
+}
