@@ -1,8 +1,20 @@
-//! Finds the data directory among the clusters of Debian's `postgresql-common`. A purge of the package of a version
+//! The registration of a data directory with Debian's `postgresql-common`. A purge of the package of a version
 //! drops all clusters that are registered under that version, with their data, whichever version that has by then.
 
 use super::configuration::conf_file;
+use crate::sys::durable;
+use rustix::fs::{CWD, RenameFlags};
+use std::io;
 use std::path::{Path, PathBuf};
+
+/// Exists only for a process whose working directory is a data directory.
+const ONLY_FOR_SERVER: &str = "/proc/self/cwd/pg_twophase";
+/// The start of the name of a released configuration directory.
+const RELEASED: &str = "patroni-";
+
+fn root() -> PathBuf {
+    std::env::var_os("PG_CLUSTER_CONF_ROOT").map_or_else(|| "/etc/postgresql".into(), PathBuf::from)
+}
 
 pub(super) struct Registration {
     pub major: u32,
@@ -12,8 +24,7 @@ pub(super) struct Registration {
 }
 
 pub(super) fn registration(data_dir: &Path, config_dir: &Path) -> Option<Registration> {
-    let root = std::env::var_os("PG_CLUSTER_CONF_ROOT").map_or_else(|| "/etc/postgresql".into(), PathBuf::from);
-    find(&root, data_dir, config_dir)
+    find(&root(), data_dir, config_dir)
 }
 
 fn find(root: &Path, data_dir: &Path, config_dir: &Path) -> Option<Registration> {
@@ -48,6 +59,104 @@ impl Registration {
     }
 }
 
+/// A running server that Debian's tools have started.
+///
+/// They know a cluster as long as `ROOT/VERSION/NAME/postgresql.conf` exists, but the server reloads that path until it
+/// is restarted. So the directory is replaced with a symlink that resolves for the server and dangles for the tools.
+pub struct Cluster {
+    major: u32,
+    name: String,
+    data_dir: PathBuf,
+    /// The configuration directory before and after the release.
+    pub registered: PathBuf,
+    pub released: PathBuf,
+}
+
+impl Cluster {
+    /// `None` unless the server's configuration directory is one of Debian's.
+    #[must_use]
+    pub fn of(config_dir: &Path, data_dir: &Path) -> Option<Self> {
+        Self::below(&root(), config_dir, data_dir)
+    }
+
+    fn below(root: &Path, config_dir: &Path, data_dir: &Path) -> Option<Self> {
+        let (major, name) = config_dir.strip_prefix(root).ok()?.to_str()?.split_once('/')?;
+        if name.contains('/') {
+            return None;
+        }
+        let (registered, released) = (config_dir.to_owned(), root.join(format!("{RELEASED}{major}-{name}")));
+        Some(Self {
+            major: major.parse().ok()?,
+            name: name.to_owned(),
+            data_dir: data_dir.to_owned(),
+            registered,
+            released,
+        })
+    }
+
+    #[must_use]
+    pub fn unit(&self) -> String {
+        format!("postgresql@{}-{}.service", self.major, self.name)
+    }
+
+    #[must_use]
+    pub fn is_released(&self) -> bool {
+        is_link_for_server(&self.registered)
+    }
+
+    /// Where the configuration files are now.
+    #[must_use]
+    pub fn config_dir(&self) -> &Path {
+        if self.is_released() { &self.released } else { &self.registered }
+    }
+
+    /// The danger while it is not released, and the remedy.
+    #[must_use]
+    pub fn warning(&self) -> String {
+        Registration { major: self.major, directory: self.registered.clone(), is_config_dir: true }.warning()
+    }
+
+    /// Moves the directory and leaves the symlink, in one atomic step.
+    pub fn release(&self) -> io::Result<()> {
+        let up_to_root = "/..".repeat(self.data_dir.join("pg_twophase").canonicalize()?.components().count());
+        let target = format!("{ONLY_FOR_SERVER}{up_to_root}{}", self.released.display());
+        remove_link(&self.released)?;
+        std::os::unix::fs::symlink(target, &self.released)?;
+        self.exchange()
+    }
+
+    /// Undoes [`Self::release`].
+    pub fn register_again(&self) -> io::Result<()> {
+        self.exchange()
+    }
+
+    fn exchange(&self) -> io::Result<()> {
+        let exchanged = rustix::fs::renameat_with(CWD, &self.registered, CWD, &self.released, RenameFlags::EXCHANGE);
+        remove_link(&self.released)?;
+        exchanged?;
+        durable::sync_parent(&self.released)?;
+        durable::sync_parent(&self.registered)
+    }
+}
+
+fn is_link_for_server(path: &Path) -> bool {
+    path.read_link().is_ok_and(|target| target.starts_with(ONLY_FOR_SERVER))
+}
+
+fn remove_link(path: &Path) -> io::Result<()> {
+    if is_link_for_server(path) { durable::remove_file(path) } else { Ok(()) }
+}
+
+/// Removes the symlink of a released cluster, once the server that needed it has stopped.
+pub(super) fn complete_release(config_dir: &Path) {
+    let name = config_dir.file_name().unwrap_or_default().to_string_lossy();
+    let Some((major, name)) = name.strip_prefix(RELEASED).and_then(|rest| rest.split_once('-')) else { return };
+    let link = config_dir.with_file_name(major).join(name);
+    if let Err(error) = remove_link(&link) {
+        tracing::warn!("Could not remove the unused symlink {}: {error}", link.display());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,5 +172,26 @@ mod tests {
         assert!(warning(&other, &main).unwrap().contains(&format!("sudo mv -T {} ", main.display())));
         assert!(warning(&data, &data).unwrap().contains("purging postgresql-15"));
         assert_eq!(warning(&other, &other), None);
+    }
+
+    #[test]
+    fn only_the_server_finds_the_files_of_a_released_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, data) = (dir.path().join("etc"), dir.path().join("data"));
+        let (main, file) = (root.join("15/my-db"), root.join("15/my-db/postgresql.conf"));
+        [&main, &data.join("pg_twophase")].iter().for_each(|path| std::fs::create_dir_all(path).unwrap());
+        std::fs::write(&file, "text").unwrap();
+        assert!(Cluster::below(&root, &data, &data).is_none());
+        let cluster = Cluster::below(&root, &main, &data).unwrap();
+        std::fs::create_dir(&cluster.released).unwrap();
+        assert!(cluster.release().is_err() && file.exists(), "the new name is taken");
+        std::fs::remove_dir(&cluster.released).unwrap();
+        cluster.release().and_then(|()| cluster.register_again()).unwrap();
+        assert!(file.exists() && !cluster.released.is_symlink());
+        cluster.release().unwrap();
+        assert!(file.symlink_metadata().is_err() && find(&root, &data, cluster.config_dir()).is_none());
+        assert_eq!(std::process::Command::new("cat").arg(&file).current_dir(&data).output().unwrap().stdout, b"text");
+        complete_release(&cluster.released);
+        assert!(!main.is_symlink() && cluster.released.join("postgresql.conf").exists());
     }
 }

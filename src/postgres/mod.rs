@@ -7,7 +7,7 @@ pub mod claim;
 pub mod configuration;
 pub mod connection;
 pub mod data_dir;
-mod debian;
+pub mod debian;
 mod detach;
 pub mod files;
 pub mod instance;

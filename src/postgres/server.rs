@@ -98,6 +98,7 @@ impl Server {
     /// Call this before a server or `pg_rewind` runs on the data directory.
     async fn prepare_directory(&self) {
         directory::repair_mode(&self.instance);
+        super::debian::complete_release(&self.instance.config_dir());
         self.timeline_files.before_start().await;
     }
 }

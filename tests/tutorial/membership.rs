@@ -343,7 +343,11 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     lab.ok("db1", &psql("CREATE TABLE t AS SELECT 7; SELECT pg_create_physical_replication_slot('backup')"));
     let before = lab.ok("db1", &psql(kept));
     let token = token_in(&lab.ok("db1", "patroni init --name prod --adopt")).unwrap();
-    lab.ok("db1", &format!("grep -qx manual /etc/postgresql/{major}/main/start.conf"));
+    lab.ok("db1", &format!("grep -qx manual /etc/postgresql/patroni-{major}-main/start.conf"));
+    // A purge drops the clusters that have this file.
+    lab.ok("db1", &format!("! ls /etc/postgresql/{major}/*/postgresql.conf"));
+    lab.ok("db1", &format!("! pg_ctlcluster {major} main stop && ! pg_dropcluster --stop {major} main"));
+    lab.ok("db1", &format!("grep -qx KillMode=none /run/systemd/system/postgresql@{major}-main.service.d/*"));
     lab.ok("db2", &format!("patroni join db1 {token}"));
     lab.ok("db3", &format!("pg_dropcluster --stop {major} main; sed -i /^postgres:/d /etc/passwd /etc/shadow /etc/group /etc/gshadow; chown root: /var/lib/postgresql"));
     assert!(!lab.ok("db3", &format!("patroni join db2 {token} --witness")).contains("Add a third member"));
@@ -371,6 +375,7 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     );
     lab.power_on("db1");
     lab.leader("db2", "", 1);
+    lab.ok("db1", &format!("test ! -L /etc/postgresql/{major}/main"));
     lab.ok("db3", "patronictl list");
     lab.ok("db1", "patronictl rotate certificates --authority --force; patronictl rotate passwords --force");
     lab.is_healthy("db1");

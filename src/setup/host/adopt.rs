@@ -2,13 +2,14 @@
 
 use super::machine::Machine;
 use super::network::POSTGRES_PORT;
-use super::{block_on, files, programs, say, text};
+use super::{block_on, files, programs, release, say, text};
 use crate::config::parameters;
 use crate::config::settings::PgUser;
 use crate::membership::{REPLICATION_USER, REWIND_USER};
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
+use crate::postgres::debian;
 use crate::postgres::provision::users;
 use indexmap::IndexMap;
 use serde_json::{Value, json};
@@ -42,6 +43,7 @@ pub struct Adopted {
     /// For the dynamic configuration.
     pub dynamic: Value,
     config_dir: PathBuf,
+    debian: Option<debian::Cluster>,
     conn: Conninfo,
 }
 
@@ -108,6 +110,29 @@ fn obstacle(server: &Server, config_dir: &Path, has_own_certificate: bool) -> Op
     })
 }
 
+/// Why Debian's configuration directory cannot be moved, with the remedy.
+fn obstacle_to_release(machine: &Machine<'_>, server: &Server, cluster: &debian::Cluster) -> Option<String> {
+    let (directory, args) = (&cluster.registered, machine.args);
+    let (from, to) = (directory.display(), cluster.released.display());
+    let needs_path = |what: &str| Some(format!("{from} is to become {to}, which would break {what}; use another path"));
+    if !cluster.is_released() && cluster.released.exists() {
+        return Some(format!("{from} is to become {to}, which exists; move that away"));
+    }
+    let written = server.written.iter().map(|(name, value, _)| (name, value));
+    for (name, value) in written.chain(&server.shown) {
+        let is_set_by_agent = ["config_file", "hba_file", "ident_file"].contains(&name.as_str());
+        if !is_set_by_agent && release::mentions(value, directory) {
+            return needs_path(name);
+        }
+    }
+    let mut own =
+        [&args.cert_file, &args.key_file, &args.ca_file].into_iter().flatten().chain([&args.config, &machine.dir]);
+    if let Some(path) = own.find(|path| path.starts_with(directory)) {
+        return needs_path(&path.to_string_lossy());
+    }
+    needs_path(&release::fixed_include(&directory.join("postgresql.conf"), directory, 0)?)
+}
+
 /// The rules of pg_hba.conf or pg_ident.conf.
 fn rules(text: &str) -> Result<Vec<String>, String> {
     let joined = text.replace("\\\n", "");
@@ -148,6 +173,14 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     if let Some(reason) = obstacle(&server, &config_dir, machine.args.cert_file.is_some()) {
         return Err(refuse(reason));
     }
+    let debian = debian::Cluster::of(&config_dir, data_dir);
+    if let Some(cluster) = &debian
+        && let Some(reason) = machine.as_user(|| Ok(obstacle_to_release(machine, &server, cluster)))?
+    {
+        return Err(refuse(reason));
+    }
+    // An interrupted run may have moved it.
+    let config_dir = debian.as_ref().map_or(config_dir, |cluster| cluster.config_dir().to_owned());
     let rules_of = |file: &str| {
         let text = machine.as_user(|| crate::membership::read(&config_dir.join(file)).map_err(text))?;
         rules(&text).map_err(|reason| refuse(format!("{file}: {reason}")))
@@ -167,9 +200,9 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     let bin_dir = crate::setup::running::programs_of(data_dir)?;
     say(format!("PostgreSQL {} in {}; address {address}", server.get("server_version"), data_dir.display()));
     let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
-        "config_dir": config_dir, "bin_dir": bin_dir,
+        "config_dir": debian.as_ref().map_or(&config_dir, |cluster| &cluster.released), "bin_dir": bin_dir,
         "parameters": {"unix_socket_directories": server.get("unix_socket_directories")}});
-    Ok(Adopted { port, local, dynamic, config_dir, conn })
+    Ok(Adopted { port, local, dynamic, config_dir, debian, conn })
 }
 
 /// The server's addresses, and this member's if they do not cover it.
@@ -199,11 +232,12 @@ impl Adopted {
             format!("copy pg_hba.conf and pg_ident.conf in {} to *.before-patroni", self.config_dir.display()),
         ];
         steps.extend(self.start_conf().map(|(file, _)| format!("set {} to manual", file.display())));
+        steps.extend(self.debian.iter().flat_map(release::steps));
         steps
     }
 
-    /// Each step can be repeated.
-    pub fn prepare(&self, machine: &Machine<'_>) -> Result<(), String> {
+    /// Each step can be repeated. Returns where the configuration files are afterwards.
+    pub fn prepare(&self, machine: &Machine<'_>) -> Result<&Path, String> {
         machine.as_user(|| {
             block_on(async {
                 let session = Session::open(&self.conn, &SessionOptions::unlimited()).await.map_err(text)?;
@@ -229,7 +263,9 @@ impl Adopted {
             None => "Disable the service that has started this server, but do not stop it: only the agent may start it"
                 .into(),
         });
-        Ok(())
+        let Some(cluster) = &self.debian else { return Ok(&self.config_dir) };
+        release::run(machine, cluster, &self.conn)?;
+        Ok(cluster.config_dir())
     }
 }
 

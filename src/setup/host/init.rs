@@ -75,7 +75,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         }
     };
     let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
-    let template = template.with_server(machine, &address, &ports, &postgresql).with_bootstrap(&bootstrap);
+    let mut template = template.with_server(machine, &address, &ports, &postgresql).with_bootstrap(&bootstrap);
     if args.host.dry_run {
         let new = data_dir.iter().map(|dir| format!("create a database in {}", dir.display()));
         let steps: Vec<String> = new.chain(adopted.iter().flat_map(Adopted::steps)).chain(service.steps()).collect();
@@ -89,7 +89,9 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         first_state(args, machine, entry, own.map(|(files, certificate, _)| (files, certificate))).map_err(text)?;
     files::save_state(machine, &state)?;
     data_dir.map_or(Ok(()), |dir| files::make_dir(machine, &dir))?;
-    adopted.map_or(Ok(()), |server| server.prepare(machine))?;
+    if let Some(server) = &adopted {
+        template.set_config_dir(server.prepare(machine)?);
+    }
     files::save_config(machine, &template)?;
     Ok(Some(state))
 }

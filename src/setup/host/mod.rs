@@ -9,6 +9,7 @@ mod join;
 mod machine;
 mod network;
 mod programs;
+mod release;
 mod service;
 mod template;
 mod wait;

@@ -15,7 +15,7 @@ const UNIT_FILES: [&str; 3] = [
     "/usr/lib/systemd/system/patroni.service",
     "/lib/systemd/system/patroni.service",
 ];
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How the agent is started.
 pub enum Service {
@@ -111,7 +111,7 @@ pub fn create_user(machine: &mut Machine<'_>) -> Result<(), String> {
     machine.require_user()
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let failed = |reason: &str| format!("`{program} {}` failed: {}", arguments.join(" "), reason.trim());
     block_on(async {
         let output = sys::output(tokio::process::Command::new(program).args(arguments), TIMEOUT).await;

@@ -70,6 +70,12 @@ impl Template {
         self
     }
 
+    pub fn set_config_dir(&mut self, directory: &Path) {
+        if let Some(value) = self.0.iter_mut().find_map(|(_, tree)| tree.pointer_mut("/postgresql/config_dir")) {
+            *value = json!(directory);
+        }
+    }
+
     pub fn render(&self) -> String {
         let sections = self.0.iter().map(|(comment, tree)| format!("# {comment}\n{}", yaml::dump(tree, false)));
         sections.collect::<Vec<_>>().join("\n")
