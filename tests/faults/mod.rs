@@ -14,6 +14,7 @@ mod kinds;
 mod links;
 mod mix;
 mod net;
+mod power;
 mod prober;
 mod record;
 mod runs;

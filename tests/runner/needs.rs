@@ -34,6 +34,7 @@ pub enum Need {
     Containers,
     Mounts,
     Fuse,
+    LoopDevices,
     Network,
     Tap,
     /// The hosts of `tests/tutorial`.
@@ -51,6 +52,8 @@ const HOSTS: &str = "test -x /usr/bin/pg_createcluster && ip link add hub type b
     && mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work overlay etc";
 const MOUNT: &str = "mount -t tmpfs tmpfs /mnt";
 const FUSE: &str = "mount -t tmpfs tmpfs /mnt && cd /mnt && mkdir a b && bindfs a b && umount b";
+const LOOP_DEVICES: &str = "mount -t tmpfs tmpfs /mnt && cd /mnt && mkdir disk && truncate -s 8m image \
+    && mkfs.ext4 -q image && mount -t ext4 -o loop image disk";
 
 impl Need {
     /// Completes "this test needs".
@@ -74,6 +77,7 @@ impl Need {
             Self::Containers => "root and PID namespaces",
             Self::Mounts => "root and permission to mount",
             Self::Fuse => "root and FUSE",
+            Self::LoopDevices => "root, loop devices and ext4",
             Self::Network => "root and network namespaces with bridges, veth and nftables",
             Self::Tap => "root and TAP devices",
             Self::Hosts => "root, Debian's PostgreSQL packages, and namespaces with bridges and overlays",
@@ -119,6 +123,7 @@ impl Need {
             Self::Containers => works_in_namespaces("true"),
             Self::Mounts => works_in_namespaces(MOUNT),
             Self::Fuse => works_in_namespaces(FUSE),
+            Self::LoopDevices => works_in_namespaces(LOOP_DEVICES),
             Self::Network => works_in_namespaces(NETWORK) && works_in_namespaces(MOUNT),
             Self::Tap => works_in_namespaces("ip tuntap add mode tap"),
             Self::Hosts => works_in_namespaces(HOSTS),

@@ -3,6 +3,7 @@
 pub mod consul;
 pub mod http;
 mod node;
+pub mod power;
 mod snapshot;
 pub mod sql;
 pub mod store;
@@ -30,6 +31,8 @@ pub struct Cluster {
     pub store: Store,
     /// Whether members that are added from now on get a copy of a data directory instead of running initdb.
     pub uses_template: bool,
+    /// Whether they run in PID namespaces of their own.
+    pub uses_containers: bool,
 }
 
 impl Cluster {
@@ -39,7 +42,14 @@ impl Cluster {
         scratch::link_programs(&dir.join("bin"));
         process::give_to_postgres(&dir);
         let store = Store::start(&dir);
-        let cluster = Self { dir, scope: "batman".to_owned(), nodes: Vec::new(), store, uses_template: true };
+        let cluster = Self {
+            dir,
+            scope: "batman".to_owned(),
+            nodes: Vec::new(),
+            store,
+            uses_template: true,
+            uses_containers: false,
+        };
         wait_for("the store to answer", 15, || cluster.store.read("/").is_some());
         cluster
     }
@@ -67,7 +77,10 @@ impl Cluster {
     /// Adds a member and starts its agent.
     pub fn add(&mut self, options: NodeOptions) -> usize {
         let index = self.prepare(options);
-        self.nodes[index].start();
+        match self.uses_containers {
+            true => self.nodes[index].start_in_container(),
+            false => self.nodes[index].start(),
+        }
         index
     }
 

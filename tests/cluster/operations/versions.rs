@@ -71,7 +71,7 @@ impl Versions {
     pub fn fill(&mut self, cluster: &mut Cluster, count: usize, config: impl Fn(&Cluster, usize) -> Value) {
         for number in 0..count {
             let own = Self::tablespace(cluster, number);
-            std::fs::create_dir(&own).unwrap();
+            std::fs::create_dir_all(&own).unwrap();
             give_to_postgres(&own);
             // All members share one host, so a copy from any other needs a mapping.
             let others = (0..count).filter(|other| *other != number).map(|other| Self::tablespace(cluster, other));
