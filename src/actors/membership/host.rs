@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
-const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 const VOTE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
@@ -77,6 +76,5 @@ pub(super) async fn update(dir: &Path, work: impl StateWork<State>) -> Result<()
 pub(super) async fn remove_vote(store: &Store, clock: &Clock, address: &str) -> Result<(), HostError> {
     let failed = |reason: String| HostError::Vote { address: address.to_owned(), reason };
     let nodes = Nodes::new(&RaftSettings::of(store), clock).map_err(|error| failed(error.to_string()))?;
-    nodes.check_removal(address, NODE_TIMEOUT).await.map_err(failed)?;
     nodes.remove(address, VOTE_TIMEOUT).await.map(drop).map_err(|error| failed(error.to_string()))
 }
