@@ -58,6 +58,10 @@ pub enum UpgradeRefusal {
     NeededForCommits(String),
     #[error("the new version has been started; use patronictl upgrade --finish or --rollback")]
     Started,
+    #[error(
+        "the old version has taken over; if its leader is lost, wait until the leader lock has expired, and try again"
+    )]
+    RolledBack,
     #[error("no standby was kept on the old version; restore a backup")]
     NoneKept,
     #[error("the agent of {0}, which has the old version, is not running")]

@@ -369,6 +369,9 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     lab.until("db2", "patronictl raft | grep -c running | grep -qx 3 && patronictl list | grep 'Quorum Standby'");
     lab.power_off("db1");
     assert_eq!(lab.leader("db2", "db1", 0), "db2");
+    // `list` shows the holder of the lock as the leader before its promotion has ended.
+    let port = "$(sed -n 4p /var/lib/postgresql/prod/data/postmaster.pid)";
+    lab.until("db2", &format!("cd /; runuser -u postgres -- psql -p {port} -c 'SELECT pg_current_wal_lsn()'"));
     assert_eq!(
         lab.sql("db2", "INSERT INTO t VALUES (8); SELECT count(*), current_setting('work_mem') FROM t"),
         "INSERT 0 1\n2|9MB"

@@ -1,7 +1,7 @@
 //! Which data is current after an upgrade or a rollback, according to the DCS and to a member's disk. Either can be
 //! older than the other: a member can have been away, and the DCS can have been restored.
 
-use super::upgrade::{Direction, Upgrade, UpgradeStep};
+use super::upgrade::{Direction, MemberProgress, Upgrade, UpgradeStep};
 use crate::cluster::upgrade_files::Milestone;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,13 @@ impl Upgrade {
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.milestone() >= Some(Milestone::Started)
+    }
+
+    /// Whether it was rolled back, and no member has been copied from the kept standby yet.
+    #[must_use]
+    pub fn depends_on_kept(&self) -> bool {
+        let mut others = self.members.iter().filter(|(name, _)| self.kept.as_ref() != Some(name));
+        self.direction == Direction::RolledBack && others.all(|(_, it)| it.progress == MemberProgress::NeedsCopy)
     }
 
     /// Returns to the new version before the kept standby has taken over.

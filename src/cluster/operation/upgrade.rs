@@ -181,6 +181,9 @@ impl Upgrade {
     pub(super) fn progress(&self) -> String {
         let (leader, target) = (&self.leader, self.target());
         match self.step {
+            _ if self.gives_up_rollback => {
+                format!("returning to PostgreSQL {}, if a member still has its data", self.to)
+            }
             UpgradeStep::Check => "checking all members".to_owned(),
             UpgradeStep::Stop => format!("stopping the primary on {leader}"),
             UpgradeStep::PgUpgrade => format!("running pg_upgrade on {leader}"),

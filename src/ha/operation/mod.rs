@@ -131,7 +131,11 @@ pub enum Action {
 /// # Errors
 /// The reason for a refusal, with its remedy.
 pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
-    let mut next = cluster.running_operation().ok_or(Refusal::Idle)?.clone();
+    let is_open = |last: &&Operation| {
+        last.is_running()
+            || action == Action::Abort && last.upgrade().is_some_and(|it| upgrade::is_stranded(cluster, it))
+    };
+    let mut next = cluster.operation.as_deref().filter(is_open).ok_or(Refusal::Idle)?.clone();
     let summary = next.summary();
     match (&mut next.kind, action) {
         (OperationKind::Remove(removal), Action::Abort) if removal.step != RemovalStep::Switchover => {

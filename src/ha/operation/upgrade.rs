@@ -101,15 +101,19 @@ fn standbys<'c>(cluster: &'c Cluster, leader: &'c Member) -> impl Iterator<Item 
     cluster.members.iter().filter(move |member| member.name != leader.name)
 }
 
+/// Whether the kept standby was lost after a rollback, before any member was copied from it.
+pub(super) fn is_stranded(cluster: &Cluster, upgrade: &Upgrade) -> bool {
+    upgrade.depends_on_kept() && cluster.is_unlocked()
+}
+
 pub(super) fn act(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> Result<OperationState, UpgradeRefusal> {
     use UpgradeStep::{Finalize, Finish, Follow, Revert, Rollback, Start, Wait};
     let is_new = upgrade.direction == Direction::Forward;
-    let is_stranded = upgrade.direction == Direction::RolledBack && cluster.is_unlocked();
     match (action, upgrade.step) {
         (Action::Abort | Action::Rollback, step) if step.can_be_undone() => {
             (upgrade.step, upgrade.direction) = (Revert, Direction::Aborted);
         }
-        (Action::Abort, _) if is_stranded && !upgrade.gives_up_rollback => upgrade.gives_up_rollback = true,
+        (Action::Abort, _) if is_stranded(cluster, upgrade) => upgrade.gives_up_rollback = true,
         // The members complete these steps even if the record has ended.
         (Action::Abort, Finish | Revert) => return Ok(OperationState::Aborted),
         // The primary is stopped only after the kept standby has started, and nothing is lost until that has the lock.
@@ -117,6 +121,7 @@ pub(super) fn act(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> R
         (Action::Abort, _) if is_new => {
             return Err(UpgradeRefusal::Started);
         }
+        (Action::Abort, _) => return Err(UpgradeRefusal::RolledBack),
         (Action::Finish, Wait) => upgrade.step = Finish,
         (Action::Finish, Finalize) => {
             let text = "post_upgrade, the updates of extensions or vacuumdb had not finished; repeat them manually";

@@ -283,3 +283,36 @@ fn a_waiting_upgrade_in_the_first_format_can_be_finished_or_rolled_back() {
         assert!(course.all().any(|it| matches!(it, Command::RunTask(task) if task.work == work)), "{course:?}");
     }
 }
+
+#[test]
+fn after_a_rollback_one_member_keeps_the_new_version_and_an_abort_returns_to_it() {
+    use crate::ha::operation::{Action, act};
+    let rolled_back = |progress_of_a| {
+        let view = at(UpgradeStep::Finish, "b", [progress_of_a, NeedsCopy, MemberProgress::Serving]).leader("c");
+        let mut record = Operation { state: OperationState::Aborted, ..record_of(&view) };
+        let OperationKind::Upgrade(upgrade) = &mut record.kind else { panic!() };
+        upgrade.direction = Direction::RolledBack;
+        with_system_id(on_version(view, Some(18)), NEW_ID).cluster_with(|it| it.operation = Some(record.into()))
+    };
+    let done = world().change(|w| w.task = Some(TaskState::Done(Box::default())));
+    assert_eq!(result(&rolled_back(NeedsCopy).member("a", 0), &done).1, None);
+    assert_eq!(result(&rolled_back(MemberProgress::Serving), &done).1, Some(JobKind::Reinitialize));
+
+    let aborted = unlocked_for(rolled_back(NeedsCopy), 0)
+        .cluster_with(|cluster| cluster.operation = Some(act(cluster, Action::Abort).unwrap().into()));
+    let is_revised = |record: &Operation| record.upgrade().unwrap().milestone() == Some(Milestone::Revised);
+    assert!(run(&aborted, &done).all().any(|it| matches!(it, Command::WriteOperation(next) if is_revised(next))));
+}
+
+#[test]
+fn a_primary_keeps_running_while_it_corrects_a_wiped_dcs() {
+    let waiting = at(Wait, "b", [Upgraded, Upgraded, Parked]);
+    let record = record_of(&waiting);
+    let files = UpgradeFiles { work: Some("1".to_owned()), saved: record.as_saved_upgrade(), switch: None };
+    let primary = with_system_id(waiting.change(|v| v.server = view().server).primary(), NEW_ID)
+        .change(|v| v.server.facts.upgrade_files = Some(files.into()))
+        .cluster_with(|cluster| (cluster.operation, cluster.leader, cluster.initialize) = (None, None, None));
+    let world = world().change(|w| w.other_record = Some(record));
+    assert_eq!(result(&primary.clone().lease(20), &world), (Some(Wait), None));
+    assert_eq!(result(&primary.change(|v| v.memory.lease_until = None), &world), (Some(Wait), Some(JobKind::Stop)));
+}

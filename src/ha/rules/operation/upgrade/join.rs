@@ -3,7 +3,7 @@
 
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
-use crate::cluster::{Confirmed, DataDir, History, Milestone, Status, StopMode, SyncState};
+use crate::cluster::{Confirmed, DataDir, History, Milestone, PgState, Status, StopMode, SyncState};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, set_slot, write_config};
@@ -41,10 +41,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return copy(cycle, record);
     }
     if lacks_identity(cycle, record) {
-        if cycle.facts.unlocked || cycle.facts.has_lock && cycle.renew()?.is_some() {
-            replace_identity(cycle, record)?;
-        }
-        return hold(cycle, record);
+        return await_identity(cycle, record);
     }
     if remove_logical_slots(cycle, record)? {
         return hold(cycle, record);
@@ -121,13 +118,19 @@ fn has_target_data(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     cycle.facts.system_id.is_some_and(|own| Some(own.to_string().as_str()) == record.upgrade.target_system_id())
 }
 
-/// After the step `Follow`, only a restored DCS has the identifier of the other version.
-fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
-    let is_restored =
-        cycle.cluster.initialize.as_deref().is_some_and(|id| Some(id) == record.upgrade.replaced_system_id());
+/// After the step `Follow`, only a restored DCS has the identifier of another version.
+pub(super) fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    let is_restored = record.operation.upgrades().any(|it| it.replaced_system_id == cycle.cluster.initialize);
     let is_due = record.upgrade.step == UpgradeStep::Follow || is_restored && has_target_data(cycle, record);
     // The usual rules decide who leads in an empty DCS.
     is_due && cycle.cluster.initialize.is_some() && !has_identity(cycle, record)
+}
+
+pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    if cycle.facts.unlocked || cycle.facts.has_lock && cycle.renew()?.is_some() {
+        replace_identity(cycle, record)?;
+    }
+    hold(cycle, record)
 }
 
 /// Resets the keys that describe the other version's WAL. `initialize` comes last, because it releases the members.
@@ -192,7 +195,8 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     };
     let leader = leader.filter(|leader| has_identity(cycle, record) && is_serving(leader.name.as_str()));
     let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
-    if source.is_some() && diverged::too_early(cycle).is_none() && record.complete(cycle, UpgradeWork::CleanUp)? {
+    let is_due = source.is_some() && !awaits_first_copy(cycle, record) && diverged::too_early(cycle).is_none();
+    if is_due && record.complete(cycle, UpgradeWork::CleanUp)? {
         let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
         // A backup that another method would restore is of the other version.
         if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only: true })?.is_ok() {
@@ -204,6 +208,18 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return Ok(Some(rule));
     }
     hold(cycle, record)
+}
+
+/// After a rollback, one member keeps the new version's data while the others are copied. Otherwise the kept standby
+/// would have the only data of either version.
+fn awaits_first_copy(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    let upgrade = record.upgrade;
+    if !upgrade.depends_on_kept() || !record.is_leader(cycle) || !has_files(cycle) {
+        return false;
+    }
+    let others = upgrade.members.keys().filter(|name| *name != cycle.me() && !record.is_kept(name));
+    let mut present = others.filter_map(|name| cycle.cluster.member(name));
+    present.any(|other| record.elapsed < super::FOLLOW_TIMEOUT || other.data.state == Some(PgState::CreatingReplica))
 }
 
 /// The part of a member that is in service. The primary moves the operation on.

@@ -61,6 +61,7 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Up
         UpgradeStep::Follow | UpgradeStep::Finalize | UpgradeStep::Wait | UpgradeStep::Finish => {
             join::rule(cycle, record)
         }
+        UpgradeStep::Revert if join::lacks_identity(cycle, record) => join::await_identity(cycle, record),
         UpgradeStep::Revert => revert::rule(cycle, record),
         UpgradeStep::Rollback => revert::rollback(cycle, record),
     }

@@ -2,7 +2,7 @@
 //! the kept standby after it.
 
 use super::{FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous, note, start_primary, stop_server};
-use crate::cluster::operation::{Direction, MemberProgress, Participant, Upgrade, UpgradeStep, UpgradeWork};
+use crate::cluster::operation::{Direction, MemberProgress, Upgrade, UpgradeStep, UpgradeWork};
 use crate::cluster::{PgState, Role, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
@@ -95,9 +95,7 @@ pub(super) fn give_up_late(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<
     }
     let own = cycle.facts.system_id.map(|id| id.to_string());
     let has_new_data = own.is_some() && own.as_deref() == record.upgrade.replaced_system_id();
-    let is_copied =
-        |(name, it): (&String, &Participant)| !record.is_kept(name) && it.progress != MemberProgress::NeedsCopy;
-    if !cycle.facts.unlocked || !has_new_data || record.upgrade.members.iter().any(is_copied) {
+    if !cycle.facts.unlocked || !has_new_data || !record.upgrade.depends_on_kept() {
         return Ok(false);
     }
     record.write_with(
