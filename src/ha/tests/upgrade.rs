@@ -50,6 +50,12 @@ fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
     view.cluster_with(|cluster| cluster.operation = Some(operation.into()))
 }
 
+/// Tasks succeed, and the leader's server responds.
+fn working() -> World {
+    let sender = crate::cluster::SenderWal { timeline: crate::types::Timeline(1), lsn: Lsn(1000), history: Vec::new() };
+    world().change(|w| (w.task, w.sender) = (Some(TaskState::Done(Box::default())), Some(sender)))
+}
+
 fn on_version(view: View, major: Option<u32>) -> View {
     view.change(|v| v.server.facts.data_dir = DataDir::Present(major.map(|major| PgVersion(major * 10_000))))
 }
@@ -142,13 +148,14 @@ fn the_point_of_no_return_needs_the_kept_standby_and_a_synchronous_one() {
 
 #[test]
 fn data_is_replaced_only_from_a_running_primary_of_the_new_cluster() {
-    let done = world().change(|w| w.task = Some(TaskState::Done(Box::default())));
+    let done = working();
     let view = |me, leader| {
         on_version(at(Wait, me, [NeedsCopy, leader, Parked]), None)
             .cluster_with(|c| c.initialize = Some(NEW_ID.to_owned()))
     };
     let serving = |me| view(me, MemberProgress::Serving);
     assert_eq!(result(&serving("a"), &done), (None, Some(JobKind::Reinitialize)));
+    assert_eq!(result(&serving("a"), &working().change(|w| w.sender = None)), (None, None));
     for view in [
         serving("c"),
         serving("a").paused(),
@@ -236,7 +243,7 @@ fn a_member_that_has_missed_an_upgrade_sets_its_data_aside_once_a_primary_runs()
 
 #[test]
 fn the_kept_standby_must_run_before_the_primary_is_given_up() {
-    let done = world().change(|w| w.task = Some(TaskState::Done(Box::default())));
+    let done = working();
     let kept = || at(Rollback, "c", [Upgraded, Upgraded, Parked]);
     assert_eq!(result(&kept().empty(), &done), (Some(Follow), None));
     assert_eq!(result(&kept(), &done), (None, Some(JobKind::Follow)));
@@ -279,7 +286,7 @@ fn a_waiting_upgrade_in_the_first_format_can_be_finished_or_rolled_back() {
             (cluster.initialize, cluster.operation) = (Some(NEW_ID.to_owned()), Some(record.clone().into()));
             cluster.operation = Some(act(cluster, action).unwrap().into());
         });
-        let course = run(&kept, &world());
+        let course = run(&kept, &working());
         assert!(course.all().any(|it| matches!(it, Command::RunTask(task) if task.work == work)), "{course:?}");
     }
 }
@@ -294,7 +301,7 @@ fn after_a_rollback_one_member_keeps_the_new_version_and_an_abort_returns_to_it(
         upgrade.direction = Direction::RolledBack;
         with_system_id(on_version(view, Some(18)), NEW_ID).cluster_with(|it| it.operation = Some(record.into()))
     };
-    let done = world().change(|w| w.task = Some(TaskState::Done(Box::default())));
+    let done = working();
     assert_eq!(result(&rolled_back(NeedsCopy).member("a", 0), &done).1, None);
     assert_eq!(result(&rolled_back(MemberProgress::Serving), &done).1, Some(JobKind::Reinitialize));
 

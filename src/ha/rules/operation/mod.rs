@@ -117,7 +117,8 @@ fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
 /// Renews the lock in a cycle that skips the usual rules. `Some`: the primary has lost it, and is demoted.
 fn keep_lock(cycle: &mut Cycle<'_>) -> Maybe {
     // The key was lost with the DCS's data. A renewal creates it again while the lease lasts.
-    let has_lost_key = cycle.facts.unlocked && cycle.facts.is_primary && cycle.facts.is_leader;
+    let has_lease = cycle.view.memory.lease_until > Some(cycle.view.now);
+    let has_lost_key = cycle.facts.unlocked && cycle.facts.is_primary && has_lease;
     let leads = (cycle.facts.has_lock || has_lost_key) && cycle.renew()?.is_some();
     if leads { Ok(None) } else { demote_primary(cycle) }
 }

@@ -3,8 +3,8 @@
 
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
-use crate::cluster::{Confirmed, DataDir, History, Milestone, PgState, Status, StopMode, SyncState};
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::cluster::{Confirmed, DataDir, History, Milestone, PgState, Status, StopMode, SyncState, Upstream};
+use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, set_slot, write_config};
 use crate::ha::rules::{diverged, slots};
@@ -195,8 +195,8 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     };
     let leader = leader.filter(|leader| has_identity(cycle, record) && is_serving(leader.name.as_str()));
     let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
-    let is_due = source.is_some() && !awaits_first_copy(cycle, record) && diverged::too_early(cycle).is_none();
-    if is_due && record.complete(cycle, UpgradeWork::CleanUp)? {
+    let is_due = !awaits_first_copy(cycle, record) && diverged::too_early(cycle).is_none();
+    if is_due && responds(cycle, source.as_deref())? && record.complete(cycle, UpgradeWork::CleanUp)? {
         let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
         // A backup that another method would restore is of the other version.
         if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only: true })?.is_ok() {
@@ -208,6 +208,17 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return Ok(Some(rule));
     }
     hold(cycle, record)
+}
+
+/// The keys of a lost leader stay for `ttl`, so only a login shows that the data can be replaced.
+fn responds(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Result<bool, Stop> {
+    let Some(source) = source else { return Ok(false) };
+    let outcome = cycle.ask(Command::QuerySender(Box::new(source.clone())))?;
+    let responds = matches!(outcome, Outcome::SenderWal(_));
+    if !responds {
+        cycle.warn(format!("Keeping the data directory until {} can be copied: {}", source.name, describe(&outcome)));
+    }
+    Ok(responds)
 }
 
 /// After a rollback, one member keeps the new version's data while the others are copied. Otherwise the kept standby

@@ -171,11 +171,16 @@ fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Rule {
         (memory.last_timeline, memory.position, memory.restarted_for) = (None, None, None);
         (memory.race.newest_seen, memory.replication_fault, memory.stall) = (None, None, None);
         (memory.rewind, memory.recovering) = (RewindState::Initial, false);
-    } else if cycle.facts.is_primary {
-        // The server was started from a shutdown checkpoint of its timeline.
+    } else if cycle.facts.is_primary && !awaits_checkpoint(cycle) {
         cycle.memory.rewind = RewindState::Checkpoint;
     }
     Rule::Operation(cycle.cluster.operation.as_deref().unwrap_or(record.operation).summary())
+}
+
+/// Whether the primary was promoted, and has no checkpoint on its timeline yet. `pg_rewind` needs one.
+fn awaits_checkpoint(cycle: &Cycle<'_>) -> bool {
+    let (Some(status), Some(control)) = (&cycle.view.status, &cycle.view.server.facts.control) else { return true };
+    control.timeline != status.timeline
 }
 
 /// Starts a job that stops the server.
