@@ -51,8 +51,10 @@ async fn members_use_only_the_etcd_cluster_that_has_their_keys() {
         let report = doctor(api, &hosts);
         assert!(report.lines().any(|line| line.contains("CRITICAL") && line.contains("store servers")), "{report}");
 
-        // A planned move.
+        // An outage of the server with the keys is not a move. After a reload it is.
         old.kill();
+        assert!(second.load_now(BUDGET).await.is_err());
+        second.adopt(&section(api, &store(&hosts)));
         assert!(second.load_now(BUDGET).await.unwrap().initialize.is_none());
         second.acquire_leader(BUDGET).await.unwrap();
     }

@@ -1,7 +1,7 @@
 //! Keeps a member from creating its cluster's keys while the configured servers belong to separate clusters.
 
 use super::KeyValueStore;
-use crate::dcs::{DcsError, locked};
+use crate::dcs::{DcsError, ServerClusters, locked};
 use crate::types::Mono;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,32 +21,53 @@ enum State {
 }
 
 #[derive(Default)]
-pub(super) struct OneCluster(Mutex<State>);
+pub(super) struct OneCluster {
+    state: Mutex<State>,
+    /// The last conclusive comparison.
+    split: Arc<Mutex<ServerClusters>>,
+}
+
+/// A split holds until all of its servers respond and agree. One that is silent may be the one with the keys.
+fn compare(split: &Mutex<ServerClusters>, found: ServerClusters) -> Result<(), String> {
+    let mut known = locked(split);
+    let all_respond = known.0.iter().all(|server| found.0.iter().any(|it| it.endpoint == server.endpoint));
+    if known.is_split() && !found.is_split() && !all_respond {
+        return Err(format!("{known}. If you have stopped one of them for good, reload or restart this agent."));
+    }
+    *known = found;
+    known.require_one()
+}
 
 impl OneCluster {
     /// Call after a read without the `initialize` key, which could lead to a bootstrap or to a first leader.
     pub(super) async fn require(&self, store: &dyn KeyValueStore, now: Mono, budget: Duration) -> Result<(), DcsError> {
-        if matches!(*locked(&self.0), State::Agreed(at) if now.since(at) < VALID_FOR) {
+        if matches!(*locked(&self.state), State::Agreed(at) if now.since(at) < VALID_FOR) {
             return Ok(());
         }
-        if let Err(reason) = store.server_clusters(TIMEOUT.min(budget / 2)).await.require_one() {
+        if let Err(reason) = compare(&self.split, store.server_clusters(TIMEOUT.min(budget / 2)).await) {
             // Another server may have the keys.
             store.use_next_server();
             return Err(DcsError::Refused(format!("Not initializing the cluster, because {reason}")));
         }
-        *locked(&self.0) = State::Agreed(now);
+        *locked(&self.state) = State::Agreed(now);
         Ok(())
+    }
+
+    /// Call after a reload. The next read compares the servers again.
+    pub(super) fn forget(&self) {
+        *locked(&self.state) = State::Unchecked;
+        *locked(&self.split) = ServerClusters::default();
     }
 
     /// Call after a read with that key. An existing cluster keeps running, so the first call only logs the error.
     pub(super) fn report(&self, store: &Arc<dyn KeyValueStore>) {
-        let before = std::mem::replace(&mut *locked(&self.0), State::Initialized);
-        if !matches!(before, State::Unchecked) {
+        let before = std::mem::replace(&mut *locked(&self.state), State::Initialized);
+        if matches!(before, State::Initialized) {
             return;
         }
-        let store = Arc::clone(store);
+        let (store, split) = (Arc::clone(store), Arc::clone(&self.split));
         tokio::spawn(async move {
-            if let Err(reason) = store.server_clusters(TIMEOUT).await.require_one() {
+            if let Err(reason) = compare(&split, store.server_clusters(TIMEOUT).await) {
                 tracing::error!("The DCS is unsafe, because {reason}");
             }
         });

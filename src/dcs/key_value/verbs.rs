@@ -264,6 +264,7 @@ impl Dcs for KeyValueDcs {
     }
 
     fn adopt(&self, store: &Store) {
+        self.one_cluster.forget();
         self.store.adopt(store);
     }
 
