@@ -30,6 +30,7 @@ fn the_install_page_works() {
 
 #[apply(system_test)]
 #[needs(Hosts)]
+#[real_time]
 fn the_tutorial_works() {
     let mut lab = Lab::new();
     follow(&mut lab, "docs/manual/tutorial.md", &["db1", "db2", "db3"]);

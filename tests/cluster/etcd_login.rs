@@ -27,6 +27,7 @@ fn etcdctl(cluster: &Cluster, password: Option<&str>, arguments: &[&str]) {
 
 #[apply(system_test)]
 #[needs(Etcd3)]
+#[real_time]
 fn a_password_is_changed_without_a_restart_or_a_demotion() {
     let mut cluster = Cluster::new("login");
     let login = json!({"etcd3": {"username": "root", "password": "first"}});

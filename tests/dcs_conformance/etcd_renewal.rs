@@ -135,6 +135,7 @@ fn client_certificate(dir: &Path, name: &str) {
 }
 
 #[apply(system_test)]
+#[real_time]
 async fn renewed_certificates_are_taken_up() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());

@@ -119,6 +119,7 @@ impl Drop for Demo {
 
 #[apply(system_test)]
 #[needs(Docker)]
+#[real_time]
 fn a_killed_leader_is_replaced_and_a_new_member_can_lead() {
     let demo = Demo::start();
     let leader = demo.leader();
