@@ -73,6 +73,18 @@ impl Run {
         }
     }
 
+    /// A snapshot from during the checks is restored while the upgrade waits for `--finish`.
+    pub(super) async fn restore_to_checks(&self) {
+        self.begin(0, &Wish::Upgrade { to: 18, check_only: false, keep: None }).await.unwrap();
+        let snapshot = self.store.entries();
+        sleep(Duration::from_secs(90)).await;
+        (0..self.nodes()).for_each(|node| Fault::NodeLost(node).begin(self));
+        self.reset_dcs(0, Some(&snapshot)).await;
+        sleep(Duration::from_secs(40)).await;
+        (0..self.nodes()).for_each(|node| Fault::NodeLost(node).end(self));
+        self.finish_episode(Trouble::Restored, false).await;
+    }
+
     async fn upgrade(&self) -> Option<Upgrade> {
         self.load(0).await.running_operation().and_then(Operation::upgrade).cloned()
     }

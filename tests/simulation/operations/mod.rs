@@ -152,6 +152,9 @@ impl Run {
         }
         self.world.log(format!("{:?} with {:?}", self.layout, self.sync.get()));
         self.set_up().await;
+        if self.options.story.is_some() {
+            return self.restore_to_checks().await;
+        }
         while self.world.now() < end {
             self.wait(20_000, 60_000).await;
             self.operation_episode().await;

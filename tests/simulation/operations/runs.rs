@@ -3,6 +3,7 @@
 use super::Layout;
 use crate::simulation::checked_rules::check;
 use crate::simulation::life::{GuardLife, Options};
+use crate::simulation::stories::Story;
 use crate::{LIFE, caught, life, options, survive};
 use patroni::cluster::operation::{MemberProgress, OperationKind, UpgradeStep};
 use patroni::ha::{Command, Round, View, decide};
@@ -60,7 +61,11 @@ fn trusts_the_kept_standby(view: &View) -> Round {
 
 #[test]
 fn the_checker_sees_an_old_catalog_over_changed_files() {
-    caught("puts the old catalog over changed files", broken(Layout::Three, trusts_the_dcs));
+    let story = |rules| Options { story: Some(Story::RestoredDcs), ..broken(Layout::Three, rules)(0) };
+    let violations = life(story(trusts_the_dcs)).violations;
+    assert!(violations.iter().any(|it| it.contains("puts the old catalog over changed files")), "{violations:?}");
+    let outcome = life(story(decide));
+    assert!(outcome.violations.is_empty(), "{}", crate::report(0, &outcome));
 }
 
 #[test]
