@@ -348,6 +348,7 @@ paths:
                   max_wal_size: {type: integer, nullable: true, description: Bytes}
                   archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}
                   archive_backlog: {type: integer, description: The number of WAL files that wait for the archiver}
+                  archiver_stall_seconds: {type: integer, description: How long WAL has waited while the archiver completed no file}
                   settings: {type: object, additionalProperties: {type: string}}
                   missing: {type: array, items: {type: string}, description: 'The checks that could not run, and why'}
   /failsafe:

@@ -187,7 +187,7 @@ fn rules_are_pure() {
 }
 
 /// The directories of `src/postgres`. Each may use those before it.
-const POSTGRES: [&str; 10] = [
+const POSTGRES: [&str; 11] = [
     "process",
     "data_dir",
     "connection",
@@ -196,6 +196,7 @@ const POSTGRES: [&str; 10] = [
     "mpp",
     "provision",
     "timelines",
+    "archiving",
     "monitoring",
     "upgrade",
 ];

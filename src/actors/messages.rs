@@ -182,6 +182,11 @@ pub struct ApiServed(pub String);
 #[rtype(result = "()")]
 pub struct RoleSettingsChanged;
 
+/// The server has to keep another amount of WAL for the archive.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct WalRetentionChanged;
+
 /// The new effective settings, sent to every actor that uses them.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]

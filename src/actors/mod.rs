@@ -1,6 +1,7 @@
 //! The actors. Each owns one external resource or one piece of state and communicates through typed messages. Actors
 //! hold handles and timers, never rules.
 
+mod archive;
 pub mod callback_runner;
 pub mod citus;
 pub mod client_manager;

@@ -41,6 +41,9 @@ pub struct ServerCheckup {
     /// The number of WAL files that wait for the archiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_backlog: Option<u64>,
+    /// How long WAL has waited while the archiver completed no file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archiver_stall_seconds: Option<u64>,
     /// Parameters that checks read, by name, and `data_checksums`.
     pub settings: IndexMap<String, String>,
     /// The configured parameters that the agent has left out or limited, in the words of its log.

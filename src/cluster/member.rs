@@ -243,6 +243,9 @@ pub struct MemberData {
     /// The holder of the lock asks the voters to detach and to answer with this number. It differs in each takeover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ballot: Option<u64>,
+    /// Present only while the WAL archive has a gap. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Box<super::archive::ArchiveOffer>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -57,6 +57,7 @@ impl MemberData {
             raft_address: text(get("raft_address")),
             reserves_timelines: get("reserves_timelines").is_some_and(truth).then_some(true),
             ballot: typed(get("ballot")),
+            archive: typed(get("archive")),
         }
     }
 

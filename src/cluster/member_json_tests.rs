@@ -42,6 +42,7 @@ fn full() -> MemberData {
         guard: None,
         short_leases: None,
         ballot: None,
+        archive: None,
         replication_fault: None,
         site: None,
         raft_address: None,

@@ -2,6 +2,7 @@
 //!
 //! Parsers are lenient. As in Patroni, an invalid value is treated as absent.
 
+pub mod archive;
 mod checkup;
 mod citus;
 mod client_uri;

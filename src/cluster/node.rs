@@ -72,6 +72,9 @@ pub struct NodeStatus {
     /// When a primary's background processes started (10+).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process_starts: Option<ProcessStarts>,
+    /// What the agent found out about the WAL archive after the previous cycle.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Box<super::archive::ArchiveReport>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

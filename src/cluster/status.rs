@@ -1,5 +1,6 @@
 //! `status`: the leader's position and the positions of slots.
 
+use super::archive::ArchiveRecord;
 use super::json;
 use crate::types::{Lsn, Timeline};
 use indexmap::IndexMap;
@@ -22,6 +23,9 @@ pub struct Status {
     /// The site of the leader, or of the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_site: Option<String>,
+    /// How far the WAL is archived.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Box<ArchiveRecord>>,
 }
 
 /// A position that every member must have reached before it takes over in a synchronous mode.
@@ -54,13 +58,25 @@ impl Status {
         });
         let confirmed = structure(fields.get("confirmed")).and_then(|value| Confirmed::deserialize(&*value).ok());
         let current_site = json::text(fields.get("current_site"));
-        Self { optime: json::position(fields.get("optime")), slots, retain_slots, confirmed, current_site }
+        let optime = json::position(fields.get("optime"));
+        let archive = structure(fields.get("archive")).filter(|value| json::position(value.get("optime")) == optime);
+        let archive = archive.and_then(|value| ArchiveRecord::deserialize(&*value).ok()).map(Box::new);
+        Self { optime, slots, retain_slots, confirmed, current_site, archive }
     }
 
     /// The value of the key. Absent and empty parts are omitted.
     #[must_use]
     pub fn to_json(&self) -> String {
-        json::object(self)
+        let mut value = serde_json::to_value(self).unwrap_or_default();
+        if let Some(archive) = value.get_mut("archive") {
+            if self.archive.as_ref().is_some_and(|record| record.is_withdrawn()) {
+                *archive = Value::Null;
+            } else if let Some(fields) = archive.as_object_mut() {
+                // On Kubernetes, a leader that does not know the record leaves it in place. This shows that it is stale.
+                fields.insert("optime".to_owned(), self.optime.map(|lsn| lsn.0).into());
+            }
+        }
+        json::object(&value)
     }
 
     /// Applies `self` as a partial update to `last`. An absent part keeps its old value; an empty part clears it.
@@ -71,6 +87,7 @@ impl Status {
             slots: self.slots.clone().or_else(|| last.slots.clone()),
             retain_slots: self.retain_slots.clone().or_else(|| last.retain_slots.clone()),
             confirmed: self.confirmed.or(last.confirmed),
+            archive: self.archive.clone().or_else(|| last.archive.clone()).filter(|record| !record.is_withdrawn()),
             current_site: self
                 .current_site
                 .as_ref()

@@ -1,6 +1,7 @@
 //! This member's PostgreSQL instance: its settings, the paths of its files and binaries, and its last observed state.
 
 use crate::clock::Clock;
+use crate::cluster::archive::ArchiveReport;
 use crate::cluster::{NodeStatus, Postmaster};
 use crate::config::Settings;
 use crate::config::settings::PgUser;
@@ -31,6 +32,10 @@ pub struct Instance {
     pub claim: Claim,
     /// The warnings about the parameters that were last written.
     pub dropped_parameters: RefCell<Vec<String>>,
+    /// For the next status.
+    pub archive_report: RefCell<Option<ArchiveReport>>,
+    /// The WAL to keep because it is not archived, in bytes and in segments.
+    pub wal_retention: Cell<(u64, u64)>,
 }
 
 /// Where the binaries of a major version are.
@@ -56,6 +61,8 @@ impl Instance {
             status: RefCell::default(),
             claim: Claim::default(),
             dropped_parameters: RefCell::default(),
+            archive_report: RefCell::default(),
+            wal_retention: Cell::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Each operation is a single step with a timeout. The supervisor (`actors/supervisor/`) combines them into jobs.
 
+pub mod archiving;
 mod blockers;
 pub mod claim;
 pub mod configuration;
@@ -268,6 +269,11 @@ pub trait PostgresControl {
 
     /// One attempt to archive the placeholder history files of skipped timeline numbers. Failures are logged.
     async fn archive_placeholders(&self) {}
+
+    /// The local work on gaps in the WAL archive.
+    fn archive_keeper(&self) -> Option<std::rc::Rc<archiving::ArchiveKeeper>> {
+        None
+    }
 
     /// Runs `pre_promote`. An error vetoes the promotion.
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError>;

@@ -1,5 +1,6 @@
 //! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
 
+use super::archiving::ArchiveKeeper;
 use super::configuration::places::postgresql_conf;
 use super::configuration::restore_gate::RestoreGate;
 use super::configuration::state::Configuration;
@@ -14,12 +15,10 @@ use super::instance::Instance;
 use super::monitoring::checkup;
 use super::monitoring::status::StatusQuery;
 use super::mpp::{self, NodeTable};
-use super::process::activity;
 use super::process::callbacks::{self, Callbacks};
-use super::process::program::Program;
 use super::process::progress::ProgressBoard;
 use super::process::start_log::StartLog;
-use super::process::{launch, postmaster};
+use super::process::{activity, before_stop, launch, postmaster};
 use super::provision::{archive, bootstrap, create_replica, rewind, rewind_marker, single_user};
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
@@ -63,6 +62,7 @@ pub struct Server {
     newest_timeline: NewestTimeline,
     timeline_files: TimelineFiles,
     placeholder_archiver: PlaceholderArchiver,
+    archive_keeper: Rc<ArchiveKeeper>,
     restore_gate: RestoreGate,
     /// A check of disks and certificates is in progress.
     reading_files: Arc<AtomicBool>,
@@ -82,6 +82,7 @@ impl Server {
             status: StatusQuery::new(Rc::clone(&connection), recent_slots),
             timeline_files: TimelineFiles::new(Rc::clone(&instance), Rc::clone(&control)),
             placeholder_archiver: PlaceholderArchiver::default(),
+            archive_keeper: Rc::new(ArchiveKeeper::new(Rc::clone(&connection))),
             restore_gate: RestoreGate::default(),
             instance,
             connection,
@@ -100,6 +101,7 @@ impl Server {
         directory::repair_mode(&self.instance);
         super::debian::complete_release(&self.instance.config_dir());
         self.timeline_files.before_start().await;
+        self.archive_keeper.before_start(&self.control).await;
     }
 }
 
@@ -309,6 +311,10 @@ impl PostgresControl for Server {
         uncancelled(|cancel| async move { self.placeholder_archiver.attempt(&self.instance, &cancel).await }).await;
     }
 
+    fn archive_keeper(&self) -> Option<Rc<ArchiveKeeper>> {
+        Some(Rc::clone(&self.archive_keeper))
+    }
+
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {
         promotion::pre_promote(&self.instance, &cancel).await
     }
@@ -334,14 +340,7 @@ impl PostgresControl for Server {
     }
 
     async fn before_stop(&self) {
-        let Some(command) = self.instance.settings().postgresql.before_stop.clone() else { return };
-        let run = |cancel: Cancel| async move {
-            Program::command(&self.instance, &command)?.run(&cancel).await.map(|f| (f, command))
-        };
-        match uncancelled(run).await {
-            Ok((finished, command)) => info!("before_stop script `{command}` exited with {}", finished.code),
-            Err(reason) => error!("Exception when calling before_stop script: {reason}"),
-        }
+        uncancelled(async |cancel| before_stop::run(&self.instance, &cancel).await).await;
     }
 
     async fn check_recovery(&self, upstream: Option<&Upstream>) -> Result<(bool, bool), PgError> {

@@ -149,6 +149,7 @@ fn agents() -> Vec<Arc<Fake>> {
             "certificates": [{"setting": "restapi.certfile", "path": "/c", "expires": null, "error": "no"}],
             "slots": [{"name": "b", "kind": "physical", "active": true, "held": 1, "wal_status": "reserved"}],
             "wal_bytes": 1, "max_wal_size": 2, "archiver_fails_at": null, "archive_backlog": 3,
+            "archiver_stall_seconds": 4,
             "settings": {"fsync": "on"}, "missing": ["x"]});
         s.checkup.server = serde_json::from_value(found).unwrap();
     }));

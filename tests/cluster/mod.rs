@@ -3,6 +3,7 @@
 //! Each test has its own directory, DCS and ports. If the tests run as root, all processes run as the user `postgres`.
 
 mod adopt;
+mod archive_gaps;
 mod bad_config;
 mod bootstrap;
 mod callbacks;

@@ -9,12 +9,12 @@ use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
 use crate::actors::incidents::Keeper;
 use crate::actors::journal::Journal;
-use crate::actors::membership;
 use crate::actors::peers::PeerTransport;
 use crate::actors::rest::gateway::RestGateway;
 use crate::actors::rest::server::{RestServer, StartRest};
 use crate::actors::rest::snapshot_publisher::{LogQueue, SnapshotPublisher};
 use crate::actors::supervisor::PostgresSupervisor;
+use crate::actors::{archive, membership};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, DataDir, ServerFacts};
 use crate::config::Settings;
@@ -264,6 +264,7 @@ fn assemble(
     let supervisor = PostgresSupervisor::new(control.clone(), clock.clone(), settings.clone(), wake)
         .watched_by(coordinator.clone().recipient())
         .start();
+    archive::start(&control, &clock, &snapshots, supervisor.clone().recipient());
     let peers = transport(&settings);
     let clients = ClientManager::new(clock.clone(), snapshots.clone(), peers.clone()).start();
     let helpers = Helpers::build(

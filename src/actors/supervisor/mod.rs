@@ -15,7 +15,7 @@ use super::citus::AnnounceTo;
 use super::client_manager::PausePoolsBy;
 use super::messages::{
     ConfirmReload, Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved,
-    SettingsChanged, StatusSeen, Wake,
+    SettingsChanged, StatusSeen, Wake, WalRetentionChanged,
 };
 use super::supervisor::commands::{apply_settings, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
@@ -213,6 +213,14 @@ impl Handler<RoleSettingsChanged> for PostgresSupervisor {
     type Result = ();
 
     fn handle(&mut self, _: RoleSettingsChanged, _: &mut Self::Context) {
+        self.apply_soon();
+    }
+}
+
+impl Handler<WalRetentionChanged> for PostgresSupervisor {
+    type Result = ();
+
+    fn handle(&mut self, _: WalRetentionChanged, _: &mut Self::Context) {
         self.apply_soon();
     }
 }

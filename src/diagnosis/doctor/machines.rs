@@ -1,4 +1,4 @@
-//! Checks clocks, DCS latency, disks, WAL archiving, slots, certificates and watchdogs.
+//! Checks clocks, DCS latency, disks, slots, certificates and watchdogs.
 
 use super::{ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::{CertificateFile, Checkup, Disk, SlotUse};
@@ -54,10 +54,6 @@ fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup
     let free = checkup.server.disks.last().map(|disk| disk.free);
     for each in &checkup.server.slots {
         out.about(&each.name, |out| slot(name, each, free, out));
-    }
-    if let Some(segment) = &checkup.server.archiver_fails_at {
-        let advice = "Test archive_command manually. WAL accumulates until it succeeds.";
-        out.add(Grade::Warning, "archiving", name, format!("{segment} cannot be archived"), advice);
     }
     for file in &checkup.server.certificates {
         out.about(&file.setting, |out| certificate(report, name, file, out));

@@ -1,6 +1,7 @@
 //! The checks of `patronictl doctor`, based on the DCS and the members' responses. No I/O.
 
 mod absent;
+mod archive;
 mod dcs;
 mod leases;
 mod machines;
@@ -166,6 +167,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     members::examine(report, &mut findings);
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
+    archive::examine(report, &mut findings);
     dcs::examine(&report.dcs, &mut findings);
     membership::examine(report, &mut findings);
     leases::examine(report, &mut findings);

@@ -62,6 +62,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
 
 fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) {
     data.xlog_location = Some(status.position());
+    data.archive = status.archive.as_ref().and_then(|report| report.offer.clone()).map(Box::new);
     if !status.in_recovery {
         data.timeline = Some(status.timeline).filter(|t| t.0 > 0);
         return;

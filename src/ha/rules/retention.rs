@@ -4,10 +4,10 @@ use super::sync;
 use crate::cluster::operation::RemovalStep;
 use crate::cluster::slot_name;
 use crate::cluster::{Confirmed, MemberTags, Operation, Role, Status};
-use crate::ha::Command;
 use crate::ha::cycle::Cycle;
 use crate::ha::slot_plan::{Node, is_permanent_physical, is_published_permanent, retention};
 use crate::ha::sync::appearance::Changed;
+use crate::ha::{Command, archive_gaps};
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -31,6 +31,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         slots: Some(slots),
         retain_slots: Some(retain_slots),
         confirmed: confirmed(cycle),
+        archive: archive_gaps::to_publish(&cycle.cluster, cycle.view.status.as_ref()),
         current_site: cycle.view.me.site.clone().or(cycle.cluster.status.current_site.as_ref().map(|_| String::new())),
     };
     cycle.tail(Command::WriteStatus(status));

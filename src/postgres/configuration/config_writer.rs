@@ -63,6 +63,7 @@ pub(crate) async fn fitted_parameters(configuration: &Configuration, version: Pg
     if configuration.enforce_feedback.get() {
         parameters::set(&mut parameters, "hot_standby_feedback", "on".to_owned());
     }
+    parameters::raise_wal_keep(&mut parameters, instance.wal_retention.get());
     let complaints = known::fit(instance, &mut parameters, version).await;
     // An upgrade also asks about the next version.
     if instance.major_version() == Some(version.major()) {

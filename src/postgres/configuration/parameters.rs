@@ -105,6 +105,16 @@ fn rename_wal_keep(parameters: &mut Parameters, version: PgVersion) {
     }
 }
 
+/// Raises `wal_keep_size` or `wal_keep_segments`, whichever is present.
+pub fn raise_wal_keep(parameters: &mut Parameters, (bytes, segments): (u64, u64)) {
+    for (name, wanted, unit) in [("wal_keep_size", bytes >> 20, Some("MB")), ("wal_keep_segments", segments, None)] {
+        let configured = get(parameters, name).and_then(|value| parse_int(value, unit));
+        if configured.is_some_and(|configured| configured.unsigned_abs() < wanted) {
+            set(parameters, name, format!("{wanted}{}", unit.unwrap_or_default()));
+        }
+    }
+}
+
 /// The postmaster's options: `--name=value` for the controlled parameters, in a fixed order.
 #[must_use]
 pub fn command_line(parameters: &Parameters) -> Vec<String> {

@@ -51,7 +51,14 @@ const LOOK_10: &str = "SELECT pg_catalog.json_build_object(\
     'archive_backlog', (SELECT NULLIF(pg_catalog.count(*), 0) FROM pg_catalog.pg_ls_dir('pg_wal/archive_status') f \
         WHERE f LIKE '%.ready'), \
     'archiver_fails_at', (SELECT last_failed_wal FROM pg_catalog.pg_stat_archiver \
-        WHERE last_failed_time > COALESCE(last_archived_time, '-infinity')))::text";
+        WHERE archives AND last_failed_time > COALESCE(last_archived_time, '-infinity')), \
+    'archiver_stall_seconds', (SELECT GREATEST(0, pg_catalog.date_part('epoch', \
+            pg_catalog.now() - GREATEST(s.modification, a.last_archived_time)))::bigint \
+        FROM (SELECT pg_catalog.min(f) AS mark FROM pg_catalog.pg_ls_dir('pg_wal/archive_status') f \
+            WHERE f LIKE '%.ready') m, pg_catalog.pg_stat_file('pg_wal/archive_status/' || m.mark, true) s, \
+            pg_catalog.pg_stat_archiver a WHERE archives AND s.modification IS NOT NULL))::text \
+    FROM (SELECT CASE pg_catalog.current_setting('archive_mode') WHEN 'always' THEN true \
+        WHEN 'on' THEN NOT pg_catalog.pg_is_in_recovery() END AS archives) archiver";
 
 #[derive(Debug, Deserialize)]
 struct Look {
@@ -60,6 +67,7 @@ struct Look {
     max_wal_size: Option<u64>,
     archiver_fails_at: Option<String>,
     archive_backlog: Option<u64>,
+    archiver_stall_seconds: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -139,6 +147,7 @@ async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlEr
     found.slots = look.slots.unwrap_or_default().into_iter().map(slot).collect();
     (found.wal_bytes, found.max_wal_size) = (look.wal_bytes, look.max_wal_size);
     (found.archiver_fails_at, found.archive_backlog) = (look.archiver_fails_at, look.archive_backlog);
+    found.archiver_stall_seconds = look.archiver_stall_seconds;
     Ok(())
 }
 

@@ -136,6 +136,7 @@ impl StatusQuery {
             (status.timeline_start, status.switch_points) = (found.start, found.ancestors);
             status.complete_lsn = last_record::end(session, &status).await?;
             self.outages.complete(session, &mut status).await;
+            status.archive = self.connection.instance().archive_report.borrow().clone().map(Box::new);
         }
         Ok(status)
     }
@@ -235,6 +236,7 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         commit_waits: Vec::new(),
         standbys_connected_at: None,
         process_starts: None,
+        archive: None,
     })
 }
 

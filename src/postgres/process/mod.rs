@@ -1,6 +1,7 @@
 //! Processes: the postmaster, PostgreSQL binaries and user scripts.
 
 pub mod activity;
+pub mod before_stop;
 pub mod callbacks;
 pub(super) mod launch;
 pub(super) mod libpq_environment;

@@ -143,6 +143,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
         retain_slots: Some(Vec::new()),
         confirmed: Some(Confirmed { timeline: Timeline(0), lsn: Lsn(0) }),
         current_site: None,
+        archive: None,
     };
     let mut resets = vec![Command::WriteHistory(History::default()), Command::WriteStatus(status.clone())];
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.

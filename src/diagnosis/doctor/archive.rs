@@ -1,0 +1,82 @@
+//! Checks that WAL is archived, and that the archive has no gap.
+
+use super::{ClusterReport, Findings, Grade};
+use crate::cluster::ServerCheckup;
+use crate::cluster::archive::ArchiveGap;
+use crate::diagnosis::units::span;
+use crate::ha::archive_gaps;
+use std::time::Duration;
+
+const STALL_CRITICAL: Duration = Duration::from_secs(300);
+/// The cycles, beyond `ttl`, that the members get to close a gap. Most changes of the primary leave one for a moment.
+const GRACE_CYCLES: u32 = 10;
+
+pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
+    for member in &report.members {
+        if let Some(checkup) = &member.checkup {
+            archiver(member.name(), &checkup.server, out);
+        }
+    }
+    let Some(record) = archive_gaps::published(report.cluster) else { return };
+    for each in &record.gaps {
+        let age = Duration::try_from(report.now.duration_since(each.since)).unwrap_or_default();
+        let is_overdue = age >= report.global.ttl + report.global.loop_wait * GRACE_CYCLES;
+        out.about(&format!("timeline {}", each.files.timeline), |out| gap(each, record.segment_size, is_overdue, out));
+    }
+}
+
+fn archiver(member: &str, server: &ServerCheckup, out: &mut Findings) {
+    let stall = server.archiver_stall_seconds.map(Duration::from_secs).filter(|stall| *stall >= STALL_CRITICAL);
+    let (grade, text) = match (&server.archiver_fails_at, stall) {
+        (None, None) => return,
+        (Some(file), None) => (Grade::Warning, format!("{file} cannot be archived")),
+        (Some(file), Some(stall)) => (Grade::Critical, format!("{file} cannot be archived, for {} now", span(stall))),
+        (None, Some(stall)) => (Grade::Critical, format!("WAL has waited {} for the archiver", span(stall))),
+    };
+    out.add(
+        grade,
+        "archiving",
+        Some(member),
+        text,
+        "Test archive_command manually. WAL accumulates until it succeeds.",
+    );
+}
+
+fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings) {
+    let names = gap.files.names(segment_size);
+    if gap.is_superseded {
+        return out.ok("archive", None, format!("the archive lacks {names}, which the last backup does not need"));
+    }
+    if !is_overdue {
+        return out.ok("archive", None, format!("the members are archiving {names} of a former primary"));
+    }
+    let text =
+        format!("{names} of a former primary cannot be found in the archive: a restore can end there without an error");
+    let advice = "Take a new base backup on the primary. To close the gap, check archive_command and restore_command \
+                  in the agents' logs, or start the former primary.";
+    out.add(Grade::Critical, "archive", None, text, advice);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::archive::WalRange;
+    use crate::types::{Timeline, Wall};
+
+    #[test]
+    fn only_what_lasts_is_critical() {
+        let mut out = Findings::default();
+        for (file, seconds) in [(None, 9), (Some("x"), 299), (Some("x"), 300), (None, 300)] {
+            let (archiver_fails_at, archiver_stall_seconds) = (file.map(str::to_owned), Some(seconds));
+            let server = ServerCheckup { archiver_fails_at, archiver_stall_seconds, ..ServerCheckup::default() };
+            archiver("a", &server, &mut out);
+        }
+        let files = WalRange { timeline: Timeline(1), start: 4, end: 6 };
+        for (is_superseded, is_overdue) in [(false, false), (true, true), (false, true)] {
+            gap(&ArchiveGap { files, since: Wall::UNIX_EPOCH, is_superseded }, 16 << 20, is_overdue, &mut out);
+        }
+        let grades: Vec<Grade> = out.0.iter().map(|finding| finding.grade).collect();
+        assert_eq!(grades, [Grade::Warning, Grade::Critical, Grade::Critical, Grade::Ok, Grade::Ok, Grade::Critical]);
+        assert!(out.0[5].text.starts_with("000000010000000000000004 to 000000010000000000000005 "));
+    }
+}

@@ -1,0 +1,7 @@
+//! The local work that keeps the WAL archive complete. `ha::archive_gaps` has the rules.
+
+mod commands;
+mod directory;
+mod keeper;
+
+pub use keeper::{ArchiveKeeper, Duty};
