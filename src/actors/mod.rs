@@ -9,6 +9,7 @@ pub mod config_store;
 pub mod coordinator;
 pub mod dcs_session;
 pub mod incidents;
+mod initialized;
 pub mod journal;
 pub mod lifecycle;
 pub mod membership;

@@ -60,6 +60,9 @@ pub struct Me {
     pub tags: MemberTags,
     /// There is a `bootstrap` section.
     pub may_bootstrap: bool,
+    /// The ID of a cluster from `patroni init` that has had data, if a bootstrap would run initdb.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_initdb_for: Option<String>,
     /// `bootstrap.dcs` or, later, the dynamic configuration last seen: what a leader writes when `config` is missing.
     pub dynamic_config: Arc<serde_json::Map<String, serde_json::Value>>,
     /// Some replica creation method works without a leader (`no_leader`).

@@ -31,6 +31,7 @@ mod rejoin;
 mod replication_faults;
 mod rest;
 mod rest_sweep;
+mod restore_by_hand;
 mod roles;
 mod scripts;
 mod secrets;

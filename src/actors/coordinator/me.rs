@@ -25,6 +25,7 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         proxy_url: postgresql.proxy_address.as_deref().map(|a| postgres_url(a, &postgresql.database)),
         tags: MemberTags(settings.tags.clone()).published(),
         may_bootstrap: settings.bootstrap.is_some(),
+        no_initdb_for: crate::actors::initialized::no_initdb_for(settings),
         dynamic_config: dynamic.clone().into(),
         replica_method_without_leader: methods.iter().any(|m| m.options.get("no_leader").is_some_and(truth)),
         has_pre_promote: postgresql.pre_promote.is_some(),

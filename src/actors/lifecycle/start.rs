@@ -14,7 +14,7 @@ use crate::actors::rest::gateway::RestGateway;
 use crate::actors::rest::server::{RestServer, StartRest};
 use crate::actors::rest::snapshot_publisher::{LogQueue, SnapshotPublisher};
 use crate::actors::supervisor::PostgresSupervisor;
-use crate::actors::{archive, membership};
+use crate::actors::{archive, initialized, membership};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, DataDir, ServerFacts};
 use crate::config::Settings;
@@ -264,7 +264,6 @@ fn assemble(
     let supervisor = PostgresSupervisor::new(control.clone(), clock.clone(), settings.clone(), wake)
         .watched_by(coordinator.clone().recipient())
         .start();
-    archive::start(&control, &clock, &snapshots, supervisor.clone().recipient());
     let peers = transport(&settings);
     let clients = ClientManager::new(clock.clone(), snapshots.clone(), peers.clone()).start();
     let helpers = Helpers::build(
@@ -319,11 +318,18 @@ fn assemble(
         incidents,
         membership: None,
     };
-    addresses.membership = membership_host(&addresses).map(|agent| (agent.start(), agent));
+    start_background_work(&mut addresses);
     addresses.connect();
     let (end, ended) = oneshot::channel();
     lifecycle_context.run(Lifecycle::new(clock, addresses, local_change, end));
     Ok((lifecycle, ended))
+}
+
+fn start_background_work(addresses: &mut Addresses) {
+    addresses.membership = membership_host(addresses).map(|agent| (agent.start(), agent));
+    let Addresses { control, clock, snapshots, supervisor, .. } = &*addresses;
+    archive::start(control, clock, snapshots, supervisor.clone().recipient());
+    actix::spawn(initialized::record(snapshots.clone()));
 }
 
 /// `None` without `membership.dir`.

@@ -16,7 +16,13 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(super) fn empty_data_dir(cycle: &mut Cycle<'_>) -> Step {
     let untouched = cycle.facts.unlocked && cycle.cluster.initialize.is_none();
     if untouched && !cycle.facts.nofailover && cycle.view.me.may_bootstrap {
-        return initialize(cycle);
+        if !would_repeat_initdb(cycle) {
+            return initialize(cycle);
+        }
+        cycle.warn(
+            "This cluster has had data, so initdb is not run again. Start a member that has the data, or restore a \
+             backup. For an empty database, remove the file `initialized` in membership.dir",
+        );
     }
     if let Some(moment) = diverged::too_early(cycle) {
         cycle.wake_at(moment);
@@ -35,6 +41,12 @@ pub(super) fn empty_data_dir(cycle: &mut Cycle<'_>) -> Step {
         return clone(cycle, "bootstrap (without leader)", job, Rule::CloningWithoutLeader);
     }
     Ok(waiting(cycle))
+}
+
+/// The record can be left over from an earlier cluster on this host. It counts until the host's report shows that.
+fn would_repeat_initdb(cycle: &Cycle<'_>) -> bool {
+    let Some(id) = &cycle.view.me.no_initdb_for else { return false };
+    !cycle.in_standby_cluster() && cycle.view.host.as_ref().is_none_or(|host| host.cluster_id == *id)
 }
 
 fn waiting(cycle: &Cycle<'_>) -> Rule {

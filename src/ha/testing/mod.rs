@@ -33,6 +33,7 @@ pub(crate) fn view() -> View {
         proxy_url: None,
         tags: MemberTags::default(),
         may_bootstrap: true,
+        no_initdb_for: None,
         dynamic_config: Arc::new([("ttl".to_owned(), 30.into())].into_iter().collect()),
         replica_method_without_leader: false,
         has_pre_promote: false,

@@ -35,6 +35,16 @@ fn conditions_for_initializing_a_cluster() {
 }
 
 #[test]
+fn initdb_is_not_repeated_for_a_cluster_that_has_had_data() {
+    for (host, expected) in [(None, None), (Some("old"), None), (Some("new"), Some(JobKind::Bootstrap))] {
+        let mut view = nothing();
+        view.me.no_initdb_for = Some("old".to_owned());
+        view.host = host.map(|id| Box::new(host::HostReport { cluster_id: id.to_owned(), ..Default::default() }));
+        assert_eq!(run(&view, &world()).job().map(|job| job.kind()), expected, "{host:?}");
+    }
+}
+
+#[test]
 fn the_clone_source_of_a_new_member() {
     let course = does(new_member(), world(), "trying to bootstrap from leader 'b'", Some(JobKind::Clone));
     let Some(Job::Clone { source: Some(source), upstream: Some(upstream), .. }) = course.job() else { panic!() };
