@@ -21,6 +21,9 @@ pub struct HostReport {
     pub next_key: Option<String>,
     /// The operator's certificate as it is on disk.
     pub own_certificate: Option<Certificate>,
+    /// The members whose certificates in the applied version are not valid yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub premature: Vec<String>,
     /// The ports in its configuration; `None` on a witness.
     pub ports: Option<Ports>,
 }

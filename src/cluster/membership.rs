@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The port of the REST API that `patroni join` assumes.
 pub const API_PORT: u16 = 8008;
+/// About 100 KB in the key.
+const MAX_REVOKED: usize = 1000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Membership {
@@ -207,9 +209,13 @@ impl Membership {
         names
     }
 
-    /// Revokes this certificate's key, and forgets those whose certificates have expired.
+    /// Revokes this certificate's key. Expired ones are forgotten only to make room, because the clock can be wrong, and
+    /// a removed server renews its own certificate.
     pub fn revoke(&mut self, certificate: &Certificate, now: Wall) {
-        self.revoked.retain(|_, until| *until > now);
+        let oldest = self.revoked.values().min().copied();
+        if self.revoked.len() >= MAX_REVOKED {
+            self.revoked.retain(|_, until| *until > now || Some(*until) != oldest);
+        }
         self.revoked.insert(certificate.key.clone(), certificate.expires_at);
     }
 

@@ -28,8 +28,8 @@ type Result<T> = std::result::Result<T, MembershipError>;
 const DAY: i64 = 86_400;
 const MEMBER_LIFETIME: i64 = 365 * DAY;
 const AUTHORITY_LIFETIME: i64 = 3650 * DAY;
-/// A certificate is valid from this long before its issue, for hosts whose clocks are behind.
-const BACKDATING: i64 = 3600;
+/// Every certificate is valid from 2000-01-01, so that an issuer whose clock is ahead makes none that others reject.
+const VALID_FROM: i64 = 946_684_800;
 
 fn text(pem: Vec<u8>) -> String {
     String::from_utf8_lossy(&pem).into_owned()
@@ -79,6 +79,28 @@ pub fn describe(pem: &str) -> Result<Certificate> {
     })?;
     let (key, expires_at) = (key_digest(&*certificate.public_key()?)?, ends_at(&certificate)?.unwrap_or(Wall::MAX));
     Ok(Certificate { pem: text(certificate.to_pem()?), subject, key, names: BTreeSet::new(), expires_at })
+}
+
+/// Whether a certificate is not valid yet. Earlier agents date it by their own clocks.
+#[must_use]
+pub fn is_premature(pem: &str, now: Wall) -> bool {
+    let Ok(now) = Asn1Time::from_unix(now.as_second().max(VALID_FROM)) else { return false };
+    X509::from_pem(pem.as_bytes()).is_ok_and(|it| it.not_before().compare(&now).is_ok_and(|order| order.is_gt()))
+}
+
+#[must_use]
+pub fn is_valid(certificate: &Certificate, now: Wall) -> bool {
+    certificate.expires_at > now && !is_premature(&certificate.pem, now)
+}
+
+/// The time of issue for a successor of this certificate. It must not expire earlier because the clock is behind.
+#[must_use]
+pub fn renewal_time(previous: &Certificate, now: Wall) -> Wall {
+    issued_at(previous.expires_at, MEMBER_LIFETIME).max(now)
+}
+
+fn issued_at(expires_at: Wall, lifetime: i64) -> Wall {
+    Wall::from_second(expires_at.as_second() - lifetime).unwrap_or(Wall::MIN)
 }
 
 /// Only the certificates of a file.
@@ -167,6 +189,8 @@ impl Signer {
 
 /// A new authority and its private key. `previous` also certifies it.
 pub fn new_authority(cluster: &str, previous: Option<&Signer>, now: Wall) -> Result<(Authority, String)> {
+    let previous_end = previous.map(|previous| ends_at(&previous.certificate)).transpose()?.flatten();
+    let now = previous_end.map_or(now, |end| issued_at(end, AUTHORITY_LIFETIME).max(now));
     let pem = new_key()?;
     let (key, subject) = (private(&pem)?, name(&format!("Patroni {cluster:.40} {}", random_hex::<4>()?))?);
     let certify = |issuer: Option<&Signer>| {
@@ -199,7 +223,7 @@ fn begin<T: HasPublic>(
     builder.set_subject_name(subject)?;
     builder.set_issuer_name(issuer.map_or(subject, |issuer| issuer.subject_name()))?;
     builder.set_pubkey(key)?;
-    builder.set_not_before(&*Asn1Time::from_unix(now.as_second() - BACKDATING)?)?;
+    builder.set_not_before(&*Asn1Time::from_unix(VALID_FROM)?)?;
     builder.set_not_after(&*Asn1Time::from_unix(now.as_second() + lifetime)?)?;
     builder.append_extension(SubjectKeyIdentifier::new().build(&builder.x509v3_context(None, None))?)?;
     if let Some(issuer) = issuer {

@@ -104,13 +104,8 @@ impl State {
     pub fn follow(&self, membership: &Membership, now: Wall) -> Result<Self> {
         let membership = Membership { revision: None, tokens: Vec::new(), ..membership.clone() };
         let mut state = Self { membership, ..self.clone() };
-        let installed = &self.entry()?.certificate;
-        // Keep a certificate from `renew_expired` until the leader has issued a new one.
-        if let Some(entry) = state.membership.members.get_mut(&self.name)
-            && entry.certificate.expires_at <= now
-            && entry.certificate.key == installed.key
-        {
-            entry.certificate = installed.clone();
+        if let Some(offered) = state.membership.members.get_mut(&self.name) {
+            keep_working(self.entry()?, offered, now)?;
         }
         let Some(rotation) = state.membership.rotation.clone() else { return Ok(state) };
         let is_known = self.next.as_ref().is_some_and(|next| next.rotation == rotation.id);
@@ -158,6 +153,7 @@ impl State {
             return Ok(());
         };
         let key = entry.next_key.as_ref().filter(|_| is_next).unwrap_or(&entry.certificate.pem);
+        let now = pki::renewal_time(&entry.certificate, now);
         let certificate = self.signer(authority)?.issue(name, key, membership.names_for(entry), now)?;
         let entry = match is_next {
             true => Enrolled { next_certificate: Some(certificate), ..entry.clone() },
@@ -174,9 +170,9 @@ impl State {
         Ok(next)
     }
 
-    /// Renews a certificate that expired while the host was down, because the embedded store would not accept it.
+    /// Renews a certificate that has expired or is not valid yet, because the embedded store would not accept it.
     pub fn renew_expired(&mut self, now: Wall) -> Result<()> {
-        if self.entry()?.certificate.expires_at <= now && self.secrets.authority_key.is_some() {
+        if !pki::is_valid(&self.entry()?.certificate, now) && self.secrets.authority_key.is_some() {
             let mut membership = self.membership.clone();
             self.issue(&mut membership, &self.name, false, now)?;
             self.membership = membership;
@@ -202,4 +198,22 @@ impl State {
         next.rotation = Some(Rotation { id: random_hex::<8>()?, what, phase: Phase::Distribute, authority });
         Ok(next)
     }
+}
+
+/// Changes a host's entry from the DCS so that no working certificate is replaced by one that does not work here.
+fn keep_working(installed: &Enrolled, offered: &mut Enrolled, now: Wall) -> Result<()> {
+    let works = |certificate: &Certificate| pki::is_valid(certificate, now);
+    for old in installed.certificates().filter(|old| works(old)) {
+        for new in std::iter::once(&mut offered.certificate).chain(&mut offered.next_certificate) {
+            if new.key == old.key && !works(new) {
+                *new = old.clone();
+            }
+        }
+    }
+    // The rotation waits for this host.
+    if offered.next_certificate.as_ref().is_some_and(|next| pki::is_premature(&next.pem, now)) {
+        let reason = "the new certificate is not valid yet; check the clocks of this host and of the leader";
+        return Err(MembershipError::Invalid(reason.to_owned()));
+    }
+    Ok(())
 }

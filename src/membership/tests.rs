@@ -237,6 +237,41 @@ fn certificates_are_renewed_before_they_expire_and_after_a_long_shutdown() {
 }
 
 #[test]
+fn a_wrong_clock_issues_only_working_certificates_and_forgets_no_revocation() {
+    let mut world = World::new(today());
+    for (round, now) in (1..).zip([today() - DAY * 4000, today() + DAY * 400]) {
+        world.now = now;
+        world.begin(&round.to_string(), Rotated::Authority);
+        world.settle();
+        let files = world.files();
+        assert!(files.iter().all(|a| files.iter().all(|b| a.admits(b) == [true; 3])), "{now}");
+        assert_eq!(world.membership().revoked.len(), 3 * round);
+    }
+}
+
+#[test]
+fn a_certificate_that_is_not_valid_yet_is_not_installed_and_is_issued_again() {
+    let (world, mut builder) = (World::new(today()), openssl::x509::X509::builder().unwrap());
+    let state = &world.states[1];
+    let key = openssl::pkey::PKey::private_key_from_pem(state.key.as_ref().unwrap().as_bytes()).unwrap();
+    let future = openssl::asn1::Asn1Time::days_from_now(365).unwrap();
+    builder.set_not_before(&future).and(builder.set_not_after(&future)).and(builder.set_pubkey(&key)).unwrap();
+    builder.sign(&key, openssl::hash::MessageDigest::sha256()).unwrap();
+    let mut offered = world.membership().next_version();
+    offered.members.get_mut("db2").unwrap().certificate.pem =
+        String::from_utf8(builder.build().to_pem().unwrap()).unwrap();
+    assert!(Files::of(&state.follow(&offered, world.now).unwrap()).member == Files::of(state).member);
+
+    let mut installed = State { membership: offered, ..state.clone() };
+    installed.renew_expired(world.now).unwrap();
+    assert_eq!(world.files()[0].admits(&Files::of(&installed)), [true; 3]);
+
+    let host = HostReport { applied: world.applied[1], premature: vec!["db3".into()], ..state.report().unwrap() };
+    let task = next_task(&world.cluster, &Me { host, leads: true, now: world.now, ..Me::default() });
+    assert!(matches!(task, Some(Task::Run(HostWork::Issue(orders))) if orders[0].member == "db3"));
+}
+
+#[test]
 fn a_host_is_refused_with_the_reason() {
     let (mut world, key) = (World::new(today()), pki::new_key().unwrap());
     let host = applicant(4, &key, world.now);
@@ -276,6 +311,7 @@ fn a_token_is_stored_as_a_digest_and_expires() {
         (read.check(&membership, now), read.check(&membership, now + DEFAULT_TTL)),
         (Ok(()), Err("the token has expired"))
     );
+    assert!(read.check(&membership, now - DAY * 365).is_err(), "its creator's clock was ahead");
     let other = JoinToken::parse(&format!("{}.{}{}", token.id, "0".repeat(32), &text[41..])).unwrap();
     assert!(other.check(&membership, now).is_err());
     for bad in ["", &text[1..], &format!("{text}."), &text.replace('.', "-"), &format!("ä{}", &text[2..])] {

@@ -53,7 +53,7 @@ impl JoinToken {
 
     /// Adds the token to the key, and drops the expired ones.
     pub fn enter(&self, membership: &mut Membership, ttl: Duration, created_by: &str, now: Wall) -> Result<(), String> {
-        membership.tokens.retain(|token| token.expires_at > now && token.id != self.id);
+        membership.tokens.retain(|token| is_current(token, now) && token.id != self.id);
         if membership.tokens.len() >= MAX_TOKENS {
             return Err(format!("{MAX_TOKENS} tokens are valid already; revoke some with patronictl token revoke"));
         }
@@ -68,11 +68,16 @@ impl JoinToken {
         let digest = self.digest();
         let is_this = |token: &&Token| token.id == self.id && token.digest.as_bytes().ct_eq(digest.as_bytes()).into();
         match membership.tokens.iter().find(is_this) {
-            Some(token) if token.expires_at > now => Ok(()),
+            Some(token) if is_current(token, now) => Ok(()),
             Some(_) => Err("the token has expired"),
             None => Err("the token is wrong, has expired or was revoked"),
         }
     }
+}
+
+/// A token that outlasts the longest lifetime was dated by a wrong clock.
+fn is_current(token: &Token, now: Wall) -> bool {
+    token.expires_at > now && token.expires_at.duration_since(now).unsigned_abs() <= MAX_TTL + DEFAULT_TTL
 }
 
 /// Applies a change to the `membership` key by compare-and-swap.

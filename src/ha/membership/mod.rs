@@ -91,8 +91,9 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     if let Some(next) = published(membership, own, me) {
         return Some(Task::Write(Box::new(next)));
     }
-    let orders = if me.leads { orders(membership, me.now) } else { Vec::new() };
-    if orders.is_empty() { step?.1.ok() } else { Some(Task::Run(HostWork::Issue(orders))) }
+    let mut orders = orders(membership, me.now);
+    orders.extend(me.host.premature.iter().map(|name| Order { member: name.clone(), is_next: false }));
+    if orders.is_empty() || !me.leads { step?.1.ok() } else { Some(Task::Run(HostWork::Issue(orders))) }
 }
 
 /// Longer than a failover followed by the expiry of the failsafe entries.
