@@ -43,7 +43,7 @@ impl Core {
         let machine = Machine::new(storage.clone(), clock.clone()).map_err(|error| error.to_string())?;
         let replica = machine.replica();
         let config = Arc::new(config(&options)?);
-        let network = Network::new(Arc::clone(&transport), options.heartbeat);
+        let network = Network::new(Arc::clone(&transport), options.heartbeat, clock.clone());
         let node = storage.node();
         let raft =
             Raft::new(node, config, network.clone(), storage.clone(), machine).await.map_err(|e| e.to_string())?;

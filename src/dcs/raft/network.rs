@@ -3,6 +3,7 @@
 use super::protocol::{Answer, NodeId, Question, Request};
 use super::types::{Snapshot, Types};
 use super::{Transport, TransportError};
+use crate::clock::Clock;
 use crate::dcs::locked;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -40,12 +41,24 @@ pub(super) struct Network {
     heartbeat: Duration,
     /// The consecutive failures of each address.
     silent: Arc<Mutex<BTreeMap<String, u32>>>,
+    /// The duration of the last successful append to each address.
+    delays: Arc<Mutex<BTreeMap<String, Duration>>>,
     faults: Arc<Notify>,
+    clock: Clock,
 }
 
 impl Network {
-    pub fn new(transport: Arc<dyn Transport>, heartbeat: Duration) -> Self {
-        Self { transport, heartbeat, silent: Arc::default(), faults: Arc::default() }
+    pub fn new(transport: Arc<dyn Transport>, heartbeat: Duration, clock: Clock) -> Self {
+        Self { transport, heartbeat, silent: Arc::default(), delays: Arc::default(), faults: Arc::default(), clock }
+    }
+
+    /// A lost message must not delay the next heartbeats, but a partner that is always slow needs more time.
+    fn append_timeout(&self, address: &str) -> Duration {
+        let (least, most) = (self.heartbeat * 2 / 3, self.heartbeat * 2);
+        if locked(&self.silent).get(address).is_some_and(|times| *times >= SILENT) {
+            return most;
+        }
+        locked(&self.delays).get(address).map_or(least, |delay| (*delay * 2).clamp(least, most))
     }
 
     /// Returns when a call has failed since the last return.
@@ -134,8 +147,10 @@ impl RaftNetwork<Types> for Line {
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        // A lost message must not delay the next heartbeats.
-        Ok(self.ask(APPEND, &rpc, self.network.heartbeat * 2 / 3).await?)
+        let (network, sent) = (&self.network, self.network.clock.mono());
+        let answer = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
+        locked(&network.delays).insert(self.address.clone(), network.clock.mono().since(sent));
+        Ok(answer)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<NodeId>, option: RPCOption) -> Result<VoteResponse<NodeId>, RpcError> {

@@ -19,10 +19,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// An idle connection is dropped after this time, well before the server would close it.
 const IDLE: Duration = Duration::from_secs(30);
+/// The least time for TCP, TLS and authentication. They take three round trips, more than a heartbeat may wait.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of idle connections per node.
 const KEPT: usize = 4;
 
@@ -42,17 +45,18 @@ struct Kept {
 }
 
 /// Connections to other nodes. They are tied to a runtime, so each runtime needs its own [`Wire`].
+#[derive(Clone)]
 pub struct Wire {
     security: Arc<Security>,
     names: Names,
     clock: Clock,
-    kept: Mutex<BTreeMap<String, Vec<Kept>>>,
+    kept: Arc<Mutex<BTreeMap<String, Vec<Kept>>>>,
 }
 
 impl Wire {
     #[must_use]
     pub fn new(security: Arc<Security>, clock: Clock) -> Self {
-        Self { security, names: Names::system(clock.clone()), clock, kept: Mutex::default() }
+        Self { security, names: Names::system(clock.clone()), clock, kept: Arc::default() }
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Kept>>> {
@@ -82,6 +86,18 @@ impl Wire {
         if connections.len() < KEPT {
             connections.push(Kept { frames, since, generation });
         }
+    }
+
+    /// Connects in a task of its own. If the caller stops waiting, the next request gets the connection.
+    async fn open(&self, address: &str, generation: u64, budget: Duration) -> Result<Frames, String> {
+        let (wire, address, (done, result)) = (self.clone(), address.to_owned(), oneshot::channel());
+        tokio::spawn(async move {
+            let Ok(connected) = timeout(budget.max(CONNECT_TIMEOUT), wire.connect(&address)).await else { return };
+            if let Err(Ok(frames)) = done.send(connected) {
+                wire.keep(&address, frames, generation);
+            }
+        });
+        result.await.unwrap_or_else(|_| Err("connection timed out".to_owned()))
     }
 
     async fn connect(&self, address: &str) -> Result<Frames, String> {
@@ -118,7 +134,7 @@ impl Transport for Wire {
             Some(frames) => frames,
             // The connect timeout is shorter than the budget, so that a node that is down is known not to have received
             // the request.
-            None => match timeout(left().mul_f32(0.9), self.connect(address)).await {
+            None => match timeout(left().mul_f32(0.9), self.open(address, generation, left())).await {
                 Ok(connected) => connected.map_err(not_sent)?,
                 Err(_) => {
                     self.names.doubt();

@@ -155,6 +155,26 @@ async fn errors_show_whether_a_request_may_have_been_received() {
 }
 
 #[tokio::test]
+async fn a_handshake_that_outlasts_its_request_serves_a_later_one() {
+    let settings = raft(Some("x"), None);
+    let ((node, _, _door), slow) = (open(&settings).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let address = slow.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = slow.accept().await {
+            let mut server = TcpStream::connect(&node).await.unwrap();
+            tokio::spawn(async move {
+                // Three round trips of 250 ms.
+                tokio::time::sleep(Duration::from_millis(750)).await;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    });
+    let (wire, heartbeat) = (wire(&settings), Question::new(Duration::from_millis(333), Request::Status));
+    let answered = async { while wire.ask(&address, &heartbeat).await.is_err() {} };
+    tokio::time::timeout(BUDGET, answered).await.expect("no heartbeat arrives");
+}
+
+#[tokio::test]
 async fn invalid_input_does_not_affect_other_clients() {
     let (address, _, _door) = open(&raft(None, None)).await;
     for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 100], &[0, 0, 0, 2, b'{', b'}'], &[0x16, 3, 1, 0, 0], &[0]] {
