@@ -885,7 +885,7 @@ components:
     NotAllowed: {description: 'The client address or the origin is not allowed, or a client certificate is required'}
     SlowBody: {description: 'The body did not arrive in time'}
     NoLength: {description: 'Content-Length is missing'}
-    LargeBody: {description: 'The body is larger than 4 MiB'}
+    LargeBody: {description: 'The body is larger than 4 MiB, or has more than 100,000 values'}
   schemas:
     Incident:
       type: object

@@ -251,6 +251,8 @@ fn bad_requests_are_refused() {
     }
     let huge = send(address, "PUT", "/config", Some(&format!("{{\"a\": \"{}\"}}", "x".repeat(5 << 20))), &[]);
     assert_eq!(huge.code, 413);
+    let wide = send(address, "PUT", "/config", Some(&format!("{{\"a\": [{}1]}}", "1,".repeat(100_000))), &[]);
+    assert_eq!(wide.code, 413);
     assert!(send(address, "POST", "/x", None, &[]).body.contains("Server does not support this operation"));
     let garbage = client::raw(address, "\u{1}\u{2} nonsense\r\n\r\n");
     assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Maximum body size. A cluster's configuration is far smaller.
 const BODY_LIMIT: usize = 4 << 20;
+/// A parsed value takes about a hundred bytes, however short its text is.
+const MAX_VALUES: usize = 100_000;
 /// Timeout for receiving a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -81,6 +83,9 @@ pub async fn read_json(
         Ok(Err(_)) => return Err(Box::new(Reply::error(413))),
         Err(_) => return Err(Box::new(Reply::error(408))),
     };
+    if bytes.iter().filter(|byte| b",[{".contains(byte)).nth(MAX_VALUES).is_some() {
+        return Err(Box::new(Reply::error(413)));
+    }
     parse_object(&bytes, body).map_err(|reason| Box::new(Reply::bad_body(&reason)))
 }
 

@@ -84,6 +84,9 @@ fn alias_bombs_and_deep_nesting_are_refused() {
     assert!(load(&bomb, "bomb").unwrap_err().reason.contains("aliases"));
     assert!(load(&"[".repeat(10_000), "deep").is_err());
     assert!(load(&"- ".repeat(200), "deep").is_err());
+    for token in ["1,", "&a ", "'' ", "a #\n"] {
+        assert!(load(&format!("[{}]", token.repeat(500_000)), "wide").unwrap_err().reason.contains("punctuation"));
+    }
 }
 
 #[test]

@@ -13,6 +13,9 @@ const MAX_DEPTH: usize = 100;
 const MAX_EXPANDED_MIB: usize = 16;
 /// The size charged for each key and value, in addition to its text.
 const NODE_BYTES: usize = 64;
+/// The parser can hold all tokens of a flow collection before its first event. Each token needs one of these characters.
+const MAX_SEPARATORS: usize = 500_000;
+const SEPARATORS: &[u8] = b"\n\r,:[]{}-?&*!'\"";
 /// Limits the total size of all recorded paths. A long key is repeated in the path of everything below it.
 const MAX_PATH_BYTES: usize = 64 << 20;
 /// The maximum number of indentation repairs.
@@ -76,6 +79,11 @@ pub fn load_with_places(text: &str, source_name: &str) -> Result<(Value, Vec<Key
 
 /// `fresh` is an unused loader that serves as the template for each attempt.
 fn load_recording(text: &str, source_name: &str, fresh: &Loader) -> Result<(Value, Vec<KeyLocation>), YamlError> {
+    if text.bytes().filter(|byte| SEPARATORS.contains(byte)).nth(MAX_SEPARATORS).is_some() {
+        let reason =
+            format!("it has more than {MAX_SEPARATORS} lines and punctuation marks, the limit for a configuration");
+        return Err(YamlError { source_name: source_name.to_owned(), line: 1, column: 1, reason });
+    }
     let mut refusal = match read(text, fresh.again()) {
         Ok(read) => return Ok(read),
         Err(refusal) => refusal,
