@@ -11,6 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const API_PORT: u16 = 8008;
 /// About 100 KB in the key.
 const MAX_REVOKED: usize = 1000;
+/// The parameter that limits the WAL which a slot retains.
+pub const WAL_LIMIT: &str = "max_slot_wal_keep_size";
+
+/// Its value in MB for a disk with this many bytes.
+#[must_use]
+pub fn wal_limit(total: u64, free: u64) -> u64 {
+    ((total / 4).min(free / 2) >> 20).clamp(64, 1 << 30)
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Membership {

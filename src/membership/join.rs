@@ -60,6 +60,9 @@ pub struct Description {
     pub superuser: String,
     pub adopted: bool,
     pub own_certificates: bool,
+    /// `max_slot_wal_keep_size` of the dynamic configuration, in MB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal_limit: Option<u64>,
     /// The name and the section of an external DCS.
     pub dcs: Option<(String, Map<String, Value>)>,
     /// The running members, with their addresses and ports.

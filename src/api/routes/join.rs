@@ -5,7 +5,7 @@ use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
 use crate::api::call::Body;
 use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Membership, WAL_LIMIT};
 use crate::dcs::DcsError;
 use crate::membership::join::{self, Applicant, Description, Reception, Request, Step};
 use crate::membership::token::JoinToken;
@@ -112,7 +112,9 @@ fn authorized<'c>(call: &Call<'_>, cluster: &'c Cluster, token: &str) -> Result<
 fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: u32) -> Description {
     let settings = &call.snapshot.settings;
     let running = membership.servers().filter(|(name, _)| cluster.member(name).is_some_and(|it| it.is_running()));
+    let limit = cluster.config.as_ref().and_then(|it| it.data.get("postgresql")?.get("parameters")?.get(WAL_LIMIT));
     Description {
+        wal_limit: limit.and_then(|limit| crate::config::loose::parse_int(limit, Some("MB"))?.try_into().ok()),
         scope: settings.scope.clone(),
         namespace: settings.namespace.clone(),
         major,

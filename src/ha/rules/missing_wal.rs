@@ -109,7 +109,8 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
     }
     let Some((_, source)) = upstream::to_clone(view, &cluster, false) else { return Ok(None) };
     let (source, upstream) = (Some(Box::new(source)), Some(Box::new(asked.clone())));
-    let job = Job::Reinitialize { source, upstream, basebackup_only: false };
+    // A backup can lead to the same missing WAL. In a cluster from `patroni init`, pg_basebackup is always possible.
+    let job = Job::Reinitialize { source, upstream, basebackup_only: cluster.enrolled().is_some() };
     let refused = cycle.start("reinitializing due to missing WAL", job)?.err();
     if refused.is_none() {
         cycle.memory.copied_for_wal_at = Some(view.now);

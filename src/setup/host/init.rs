@@ -74,6 +74,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
             (local, json!({"initdb": initdb, "dcs": dynamic(&shared)}), Some(data_dir))
         }
     };
+    let bootstrap = super::wal_limit::for_cluster(bootstrap, &postgresql);
     let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
     let mut template = template.with_server(machine, &address, &ports, &postgresql).with_bootstrap(&bootstrap);
     if args.host.dry_run {

@@ -183,6 +183,7 @@ fn enroll(
         if let Some(section) = postgresql.as_object_mut().filter(|_| cluster.adopted) {
             section.insert("custom_conf".to_owned(), json!("/dev/null"));
         }
+        super::wal_limit::for_host(&mut postgresql, cluster.wal_limit);
         template = template.with_server(machine, &address, &ports, &postgresql);
     }
     if args.host.dry_run {

@@ -13,6 +13,7 @@ mod release;
 mod service;
 mod template;
 mod wait;
+mod wal_limit;
 
 pub use args::{InitArguments, JoinArguments};
 
