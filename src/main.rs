@@ -45,6 +45,7 @@ const BLOCKING_THREADS: usize = 4;
     `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
     `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
     `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
+    `patroni test-webhook [CONFIGFILE]` sends a test message to the webhook.\n\
     `patroni aws`, `patroni barman` and `patroni wale_restore` are programs for callbacks and replica creation; each has a --help."
 )]
 struct Arguments {
@@ -115,6 +116,9 @@ fn main() -> ExitCode {
     }
     if first == "join" {
         return ExitCode::from(setup::host::join(&setup::host::JoinArguments::parse_from(std::env::args_os().skip(1))));
+    }
+    if first == "test-webhook" {
+        return ExitCode::from(setup::WebhookTest::parse_from(std::env::args_os().skip(1)).run());
     }
     if first == "health" {
         let arguments = HealthArguments::parse_from(std::env::args_os().skip(1));

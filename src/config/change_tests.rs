@@ -146,6 +146,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "bootstrap.dcs" => json!({"ttl": 50}),
         "log.loggers" => json!({"other": "DEBUG"}),
         "webhook.url" => json!("https://other/hook"),
+        "webhook.format" => json!("slack"),
         "proxy.max_lag" => json!("1MB"),
         "log.mode" => json!("0600"),
         "log.dir" => json!("/other"),

@@ -2,10 +2,13 @@
 
 use super::loose::{Bytes, Words};
 use super::reader::Section;
-use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings, Webhook};
+use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings, Webhook, WebhookFormat};
 use crate::types::address::{UrlParts, is_one_host, split_host_port};
+use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
 use std::time::Duration;
+
+const MAX_HEADERS: usize = 100;
 
 pub(super) fn proxy(section: &Section<'_>) -> Proxy {
     let balance = match section.text_or_default("balance").as_str() {
@@ -59,7 +62,35 @@ pub(super) fn webhook(section: &Section<'_>) -> Webhook {
     if url.as_deref().is_some_and(|url| !is_valid(url)) {
         section.problem("url", "expected a URL that starts with http:// or https://");
     }
-    Webhook { url: url.map(Secret::new), cacert: section.text("cacert").map(Into::into) }
+    let format = match section.text_or_default("format").as_str() {
+        "json" => WebhookFormat::Json,
+        "slack" => WebhookFormat::Slack,
+        "alertmanager" => WebhookFormat::Alertmanager,
+        _ => {
+            section.problem("format", "expected json, slack or alertmanager");
+            WebhookFormat::Json
+        }
+    };
+    let headers = headers(&section.section("headers"));
+    Webhook { url: url.map(Secret::new), format, headers, cacert: section.text("cacert").map(Into::into) }
+}
+
+fn headers(section: &Section<'_>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for (key, text) in section.texts() {
+        let (Ok(name), Ok(mut value)) = (key.parse::<HeaderName>(), text.trim().parse::<HeaderValue>()) else {
+            section.problem(&key, "expected the name of an HTTP header, and a value of one line");
+            continue;
+        };
+        value.set_sensitive(true);
+        let is_framing = ["content-length", "transfer-encoding", "connection"].contains(&name.as_str());
+        if is_framing || headers.len() >= MAX_HEADERS {
+            section.problem(&key, "this header cannot be set; remove it");
+            continue;
+        }
+        headers.insert(name, value);
+    }
+    headers
 }
 
 fn number<T: TryFrom<i64> + Default>(section: &Section<'_>, key: &str) -> T {

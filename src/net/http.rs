@@ -171,8 +171,21 @@ impl HttpClient {
     /// # Errors
     /// See [`HttpError`]. An HTTP error status is not an error.
     pub async fn send(&self, request: HttpRequest<'_>) -> Result<HttpResponse, HttpError> {
+        self.send_with(request, hyper::HeaderMap::new()).await
+    }
+
+    /// Like [`Self::send`]. These headers replace the client's own.
+    ///
+    /// # Errors
+    /// See [`HttpError`].
+    pub async fn send_with(
+        &self,
+        request: HttpRequest<'_>,
+        headers: hyper::HeaderMap,
+    ) -> Result<HttpResponse, HttpError> {
         let target = Target::parse(request.url)?;
-        let message = self.message(&target, &request)?;
+        let mut message = self.message(&target, &request)?;
+        message.headers_mut().extend(headers);
         self.deliver(target, message, request.timeout).await
     }
 

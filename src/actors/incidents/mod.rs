@@ -3,7 +3,7 @@
 
 mod log;
 mod reports;
-mod webhook;
+pub mod webhook;
 
 pub use log::IncidentLog;
 

@@ -1,20 +1,26 @@
 //! Counts incidents, and passes them and critical findings to the webhook.
 
 use super::Keeper;
-use super::webhook::post;
+use super::webhook::{post, send};
 use crate::api::own_metrics;
 use crate::api::ui::collect::Collector;
+use crate::config::settings::WebhookFormat;
+use crate::diagnosis::incident::post::Content;
 use crate::diagnosis::incident::{Duty, Fact, FindingReports, Incident, Note, Report, Reporter, incidents, unposted};
 use crate::types::digest::sha256;
 use crate::types::{Mono, Wall};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The duty depends on the members in the DCS, which can change without a new note.
 const RECHECK: Duration = Duration::from_secs(5);
+/// The pause between two series of attempts for an incident, and when they end.
+const REPOST_AFTER: Duration = Duration::from_mins(1);
+const REPOST_FOR: Duration = Duration::from_hours(24);
 
 struct Pending {
     duty: Duty,
@@ -92,10 +98,23 @@ async fn report(keeper: &Keeper, Pending { incident, report, preceding, .. }: Pe
     note(Fact::Posting { resumed_at, until });
     keeper.flush().await;
     let id = format!("incident-{}", resumed_at.as_microsecond());
-    let content = vec![("id", json!(id)), ("incident", json!(incident)), ("preceding", json!(preceding))];
-    if post(&settings, "incident", content).await {
-        note(Fact::Posted { until });
-        keeper.flush().await;
+    let (gateway, content) = (&keeper.gateway, Content::Incident { incident: &incident, preceding: &preceding });
+    let end = gateway.clock().mono() + REPOST_FOR;
+    while !post(&gateway.snapshot().settings, &id, content).await {
+        // The post of a later incident includes this one.
+        let is_superseded = timeout(REPOST_AFTER, later_incident(keeper, resumed_at)).await.is_ok();
+        if is_superseded || gateway.clock().mono() > end || gateway.snapshot().settings.webhook.url.is_none() {
+            return;
+        }
+    }
+    note(Fact::Posted { until });
+    keeper.flush().await;
+}
+
+async fn later_incident(keeper: &Keeper, after: Wall) {
+    let is_later = |it: &Incident| it.began_at > after || it.report.as_ref().is_some_and(|it| it.resumed_at > after);
+    while !incidents(&keeper.log.notes()).iter().any(is_later) {
+        sleep(RECHECK).await;
     }
 }
 
@@ -113,46 +132,73 @@ fn runs_checks(keeper: &Keeper) -> bool {
         .is_some_and(|(cluster, _)| FindingReports::is_assigned(&snapshot.settings.name, cluster, &keeper.log.notes()))
 }
 
-/// Reports each critical finding once until it is gone.
+/// Reports each critical finding once, and again when it is gone.
 pub(super) async fn report_findings(keeper: Keeper) {
-    let (gateway, mut state, mut webhook) = (&keeper.gateway, None, None);
+    let (gateway, mut state) = (&keeper.gateway, None);
     loop {
         let period = gateway.snapshot().settings.global.loop_wait * 3;
         sleep(period.clamp(Duration::from_secs(5), Duration::from_mins(1))).await;
-        let settings = &Arc::clone(&gateway.snapshot().settings);
         if !runs_checks(&keeper) {
             state = None;
             continue;
         }
-        let (collector, reports) =
-            state.get_or_insert_with(|| (Collector::new(Arc::clone(gateway)), FindingReports::default()));
-        if webhook.replace(settings.webhook.clone()).as_ref() != Some(&settings.webhook) {
-            reports.retry_refused();
-        }
+        let (collector, sender) = state.get_or_insert_with(|| (Collector::new(Arc::clone(gateway)), Sender::default()));
         let is_complete = !gateway.latest().store_failed;
         let Some(found) = collector.critical_findings().await else { continue };
-        let now = gateway.clock().wall();
-        let share = |reports: &FindingReports| {
-            if let Some(note) = reports.note(&settings.name, &keeper.log.notes(), now) {
-                keeper.log.add(vec![note]);
-            }
-        };
-        let mut due = reports.run(&found.iter().map(hash).collect(), is_complete, &keeper.log.notes());
+        sender.run(&keeper, found.into_iter().map(|finding| (hash(&finding), finding)).collect(), is_complete).await;
+    }
+}
+
+/// The state of the member that posts the findings.
+#[derive(Default)]
+struct Sender {
+    reports: FindingReports,
+    /// When it first knew of each finding, for the IDs, and its content then.
+    seen: BTreeMap<u32, (Wall, Value)>,
+}
+
+impl Sender {
+    async fn run(&mut self, keeper: &Keeper, found: BTreeMap<u32, Value>, is_complete: bool) {
+        let (settings, now) = (&Arc::clone(&keeper.gateway.snapshot().settings), keeper.gateway.clock().wall());
+        let ended = self.reports.ended();
+        self.reports.retry_refused();
+        let due = self.reports.run(&found.keys().copied().collect(), is_complete, &keeper.log.notes());
+        self.seen.retain(|key, _| self.reports.is_accepted(*key) || found.contains_key(key) && !ended.contains(key));
         if is_complete {
-            share(reports);
+            self.share(keeper);
         }
-        for finding in found.iter().filter(|finding| due.remove(&hash(finding))) {
-            // The leader can have changed during the attempts for an earlier finding.
-            if !runs_checks(&keeper) {
-                reports.retry_refused();
-                break;
-            }
-            let id = format!("finding-{}-{:08x}", now.as_microsecond(), hash(finding));
-            if post(settings, "finding", vec![("id", json!(id)), ("finding", finding.clone())]).await {
-                reports.set_accepted(hash(finding));
-                share(reports);
+        // Alertmanager ends an alert that is not repeated.
+        let mut repeats = settings.webhook.format == WebhookFormat::Alertmanager;
+        // The leader can change during the attempts for an earlier finding.
+        for (&key, finding) in found.iter().take_while(|_| runs_checks(keeper)) {
+            let (since, _) = self.seen.entry(key).or_insert_with(|| (now, finding.clone()));
+            let (id, content) =
+                (format!("finding-{}-{key:08x}", since.as_microsecond()), Content::Finding { key, finding });
+            if due.contains(&key) && post(settings, &id, content).await {
+                self.reports.set_accepted(key);
+                self.share(keeper);
                 keeper.flush().await;
+            } else if repeats && self.reports.is_accepted(key) {
+                repeats = send(settings, &id, content).await.is_ok();
             }
+        }
+        // One attempt in each run, so that a receiver that refuses these does not delay new findings.
+        for key in self.reports.ended().into_iter().take_while(|_| runs_checks(keeper)) {
+            let (since, finding) = self.seen.entry(key).or_insert((now, Value::Null));
+            let id = format!("resolved-{}-{key:08x}", since.as_microsecond());
+            if let Err(reason) = send(settings, &id, Content::Resolved { key, finding, at: now }).await {
+                return tracing::debug!("The webhook did not accept the end of a finding: {reason}");
+            }
+            self.seen.remove(&key);
+            self.reports.set_resolved(key);
+            self.share(keeper);
+        }
+    }
+
+    fn share(&self, keeper: &Keeper) {
+        let (snapshot, now) = (keeper.gateway.snapshot(), keeper.gateway.clock().wall());
+        if let Some(note) = self.reports.note(&snapshot.settings.name, &keeper.log.notes(), now) {
+            keeper.log.add(vec![note]);
         }
     }
 }

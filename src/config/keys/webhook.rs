@@ -1,6 +1,6 @@
 //! `webhook`: where incidents and critical findings are posted.
 
-use super::row::rule::TEXT;
+use super::row::rule::{DICTIONARY, TEXT, one_of};
 use super::row::{Key, key};
 
 pub const KEYS: &[Key] = &[
@@ -8,5 +8,7 @@ pub const KEYS: &[Key] = &[
         .env()
         .checked()
         .values("an http or https URL"),
+    key("format", one_of(&["json", "slack", "alertmanager"]), "the form of the body").default("json").env().checked(),
+    key("headers", DICTIONARY, "headers of each post, such as `Authorization`").env().checked(),
     key("cacert", TEXT, "CA certificates for it; those of the system if unset").env().checked().values("a path"),
 ];

@@ -48,7 +48,18 @@ pub struct Settings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Webhook {
     pub url: Option<Secret>,
+    pub format: WebhookFormat,
+    /// The values are marked as sensitive.
+    pub headers: hyper::HeaderMap,
     pub cacert: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WebhookFormat {
+    #[default]
+    Json,
+    Slack,
+    Alertmanager,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

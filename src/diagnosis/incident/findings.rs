@@ -19,7 +19,9 @@ pub struct FindingReports {
     last_run: Option<BTreeSet<u32>>,
     /// A member that is cut off from the DCS has a finding that the next leader removes from the notes.
     accepted: BTreeSet<u32>,
-    /// This member does not post these again, even if the receiver has refused them.
+    /// The accepted findings that are gone, until the receiver has accepted that too.
+    ended: BTreeSet<u32>,
+    /// These are not due again until [`Self::retry_refused`].
     attempted: BTreeSet<u32>,
 }
 
@@ -36,8 +38,13 @@ impl FindingReports {
     pub fn run(&mut self, found: &BTreeSet<u32>, is_complete: bool, notes: &[Note]) -> BTreeSet<u32> {
         self.accepted.extend(noted_findings(notes).1);
         let Some(before) = self.last_run.replace(found.clone()) else { return BTreeSet::new() };
-        for known in [&mut self.accepted, &mut self.attempted] {
-            known.retain(|id| !is_complete || found.contains(id) || before.contains(id));
+        if is_complete {
+            let holds = |id: &u32| found.contains(id) || before.contains(id);
+            // The receiver may have been told of its end, so a finding that returns is a new one.
+            self.accepted.retain(|id| !(self.ended.contains(id) && found.contains(id) && before.contains(id)));
+            self.ended.retain(|id| self.accepted.contains(id));
+            self.ended.extend(self.accepted.iter().filter(|id| !holds(id)));
+            self.attempted.retain(holds);
         }
         let lasting = found.intersection(&before).copied();
         lasting
@@ -48,6 +55,22 @@ impl FindingReports {
 
     pub fn set_accepted(&mut self, finding: u32) {
         self.accepted.insert(finding);
+    }
+
+    #[must_use]
+    pub fn is_accepted(&self, finding: u32) -> bool {
+        self.accepted.contains(&finding)
+    }
+
+    /// The findings whose end is to be posted.
+    #[must_use]
+    pub fn ended(&self) -> Vec<u32> {
+        self.ended.iter().copied().take(MAX_FINDINGS_PER_RUN).collect()
+    }
+
+    pub fn set_resolved(&mut self, finding: u32) {
+        self.accepted.remove(&finding);
+        self.ended.remove(&finding);
     }
 
     /// Makes the findings due again that the receiver has not accepted.

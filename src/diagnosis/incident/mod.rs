@@ -7,6 +7,7 @@ mod findings;
 mod loss;
 mod note;
 mod outage;
+pub mod post;
 mod report;
 mod restore;
 mod terms;

@@ -34,7 +34,7 @@ fn say(line: impl std::fmt::Display) {
     super::show(&format!("{line}\n")).unwrap_or_default();
 }
 
-fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(text)?;
     let result = runtime.block_on(work);
     // Do not wait for a hung name lookup.

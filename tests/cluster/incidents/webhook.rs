@@ -2,8 +2,11 @@
 
 use super::clients::Receiver;
 use super::{start, wait_incident};
+use crate::cluster::harness::http::request_with_headers;
 use crate::cluster::harness::{Cluster, NodeOptions};
+use crate::common::process::{Program, free_ports, run};
 use serde_json::json;
+use std::process::Command;
 
 #[apply(system_test)]
 fn a_restarted_sender_continues_a_post_until_it_is_accepted() {
@@ -54,6 +57,53 @@ fn a_new_leader_does_not_post_a_finding_again() {
     // The checks run every 6 s.
     std::thread::sleep(std::time::Duration::from_secs(19));
     assert_eq!(posts(), 4, "{:?}", receiver.received("finding"));
+}
+
+#[apply(system_test)]
+fn alertmanager_gets_a_test_an_incident_a_finding_and_its_end() {
+    // The login is a:b.
+    const LOGIN: &str = "Basic YTpi";
+    let port = free_ports(1)[0];
+    let url = format!("http://127.0.0.1:{port}/api/v2/alerts");
+    let webhook = json!({"url": url, "format": "alertmanager", "headers": {"Authorization": LOGIN}});
+    let config = json!({"webhook": webhook, "postgresql": {"parameters": {"full_page_writes": "off"}}});
+    let cluster = start("incidents-alertmanager", 1, &config);
+    let (node, dir) = (&cluster.nodes[0], &cluster.dir);
+    std::fs::write(dir.join("routes.yml"), "{route: {receiver: none}, receivers: [{name: none}]}").unwrap();
+    std::fs::write(
+        dir.join("web.yml"),
+        "basic_auth_users: {a: $2b$04$abcdefghijklmnopqrstuu12f.Pu8ic0A965BfTwGcW6x7Xin9Xgu}",
+    )
+    .unwrap();
+    let alertmanager = || {
+        let mut command = Command::new("prometheus-alertmanager");
+        command.args(["--config.file=routes.yml", "--web.config.file=web.yml", "--storage.path=alerts"]);
+        command.args(["--cluster.listen-address=", &format!("--web.listen-address=127.0.0.1:{port}")]).current_dir(dir);
+        Program::start(command, &dir.join("alertmanager.log"))
+    };
+    let has = |text: &str| {
+        let (address, login) = (([127, 0, 0, 1], port).into(), format!("Authorization: {LOGIN}\r\n"));
+        let reply =
+            request_with_headers(address, "GET", "/api/v2/alerts", &login, None, std::time::Duration::from_secs(10));
+        reply.map(|reply| reply.body.contains(text))
+    };
+    let first = alertmanager();
+    cluster.wait("the finding", 60, || has("full_page_writes is off") == Some(true));
+    drop(first);
+    let _second = alertmanager();
+    cluster.wait("its repetition", 60, || has("full_page_writes is off") == Some(true));
+    for (format, code, text) in [("json", 1, "status 400"), ("x", 1, "expected json"), ("alertmanager", 0, "accepted")]
+    {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_patroni"));
+        command.arg("test-webhook").arg(&node.config_file).env("PATRONI_WEBHOOK_FORMAT", format);
+        let result = run(command);
+        assert!(result.0 == code && result.1.contains(text), "{result:?}");
+    }
+    assert_eq!(has("PatroniTest"), Some(true));
+    node.sql("ALTER SYSTEM SET full_page_writes = on").unwrap();
+    assert_eq!(node.send("POST", "/restart", &json!({})).body, "restarted successfully");
+    cluster.wait("the incident", 60, || has("PatroniIncident") == Some(true));
+    cluster.wait("the end of the finding", 60, || has("full_page_writes is off") == Some(false));
 }
 
 /// Two agents, and Python Patroni as the third member.

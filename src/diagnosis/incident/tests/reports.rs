@@ -154,3 +154,21 @@ fn a_finding_is_posted_once_until_it_is_gone() {
         assert_eq!(posts(runs), expected, "{runs}");
     }
 }
+
+#[test]
+fn the_end_of_a_finding_is_due_until_it_is_accepted_and_passes_to_the_next_leader() {
+    let [mut first, mut second] = <[FindingReports; 2]>::default();
+    let ended = |reports: &mut FindingReports, notes: &[_]| {
+        [(); 3].map(|()| {
+            reports.run(&[].into(), true, notes);
+            reports.ended().len()
+        })
+    };
+    first.set_accepted(7);
+    assert_eq!(ended(&mut first, &[]), [0, 1, 1]);
+    let notes = [first.note("a", &[], time(100)).unwrap()];
+    assert_eq!(ended(&mut second, &notes), [0, 1, 1]);
+    second.set_resolved(7);
+    let notes = [second.note("b", &notes, time(101)).unwrap()];
+    assert_eq!(ended(&mut second, &notes), [0; 3]);
+}
