@@ -51,6 +51,17 @@ fn monotonic() -> u64 {
 }
 
 #[apply(system_test)]
+fn a_silent_dcs_does_not_hold_up_the_boot() {
+    let mut cluster = Cluster::new("notify-boot");
+    let (mut manager, socket) = (Manager::listen(&cluster), cluster.dir.join("notify"));
+    cluster.freeze_store();
+    cluster.add(NodeOptions::new(0).with_env("NOTIFY_SOCKET", socket.to_str().unwrap()));
+    manager.wait(&cluster, 0, "READY=1");
+    assert!(!cluster.nodes[0].data_dir.exists());
+    cluster.thaw_store();
+}
+
+#[apply(system_test)]
 fn the_service_manager_is_notified_of_start_reload_and_stop() {
     let mut cluster = Cluster::new("notify");
     let mut manager = Manager::listen(&cluster);

@@ -108,6 +108,7 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     hangup::release()?;
+    let is_enrolled = blueprint.config.settings().membership.dir.is_some();
     let starting = async {
         find_site(blueprint.config.as_mut(), &blueprint.clock).await?;
         let settings = blueprint.config.settings();
@@ -119,6 +120,7 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
     };
     let (session, cluster) = tokio::select! {
         started = starting => started?,
+        never = release_boot(is_enrolled) => match never {},
         _ = terminate.recv() => return Ok(told_to_stop()),
         _ = interrupt.recv() => return Ok(told_to_stop()),
     };
@@ -134,6 +136,13 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
             _ = hangup.recv() => lifecycle.do_send(Signal::Reload),
         }
     }
+}
+
+/// Reports readiness although the agent still waits, because `multi-user.target` waits for this service.
+async fn release_boot(is_enrolled: bool) -> std::convert::Infallible {
+    tokio::time::sleep(Duration::from_secs(if is_enrolled { 5 } else { 60 })).await;
+    notify::ready();
+    std::future::pending().await
 }
 
 /// Handles a stop signal during startup.
