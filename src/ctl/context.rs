@@ -72,7 +72,10 @@ impl<'a> Context<'a> {
     pub fn cluster_name(&self, given: Option<&String>) -> Result<String, CtlError> {
         let name = given.or(self.setup.scope.as_ref()).cloned();
         name.ok_or_else(|| {
-            CtlError::message("Missing argument 'CLUSTER_NAME': the configuration has no scope to use instead")
+            CtlError::message(format!(
+                "Missing argument 'CLUSTER_NAME': the configuration has no scope to use instead{}",
+                sudo_hint()
+            ))
         })
     }
 
@@ -233,6 +236,14 @@ impl<'a> Context<'a> {
 #[must_use]
 pub fn store_error(error: DcsError) -> CtlError {
     CtlError::message(error.to_string())
+}
+
+/// A further line for a message about a missing setting, if this user cannot read the member's configuration.
+#[must_use]
+pub fn sudo_hint() -> String {
+    let file = crate::config::membership::CONFIG_FILE;
+    let is_closed = std::fs::File::open(file).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
+    if is_closed { format!("\n{file} is not readable; try sudo") } else { String::new() }
 }
 
 fn endpoint_url(api_url: &str, endpoint: &str) -> String {

@@ -2,7 +2,7 @@
 
 use super::CtlError;
 use super::args::{Cli, Command};
-use super::context::{ReadGroups, Setup, store_error};
+use super::context::{ReadGroups, Setup, store_error, sudo_hint};
 use super::groups::Extent;
 use crate::clock::Clock;
 use crate::config::environment::{self, text_variables};
@@ -121,12 +121,7 @@ fn read_groups(config: Rc<CtlConfig>, budget: Duration) -> ReadGroups {
 }
 
 fn store(config: &CtlConfig) -> Result<&Store, CtlError> {
-    config.store.as_ref().map_err(|error| {
-        let is_closed =
-            std::fs::File::open(CONFIG_FILE).is_err_and(|e| e.kind() == std::io::ErrorKind::PermissionDenied);
-        let hint = if is_closed { format!("\n{CONFIG_FILE} is not readable; try sudo") } else { String::new() };
-        CtlError::message(format!("{error}{hint}"))
-    })
+    config.store.as_ref().map_err(|error| CtlError::message(format!("{error}{}", sudo_hint())))
 }
 
 fn scope_text(value: &Value) -> String {

@@ -195,6 +195,8 @@ fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_l
     let leader = lab.leader("db2", "db1", 1);
     writes(lab);
     let join = lab.join_command("db2");
+    let doctor = lab.ok("db2", "patronictl doctor || true");
+    assert!(doctor.contains("member remove db1") && !doctor.contains("raft remove") && !doctor.contains("on purpose"));
     lab.refused("db1", &join, "run `patronictl member remove db1`");
     lab.refused("db2", "patronictl rotate passwords --force", "the agent of db1 is not running");
     lab.refused("db2", "patronictl member remove db3 --force", "would have no majority");
@@ -342,7 +344,10 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     );
     lab.ok("db1", &psql("CREATE TABLE t AS SELECT 7; SELECT pg_create_physical_replication_slot('backup')"));
     let before = lab.ok("db1", &psql(kept));
-    let token = token_in(&lab.ok("db1", "patroni init --name prod --adopt")).unwrap();
+    let output = lab.ok("db1", "patroni init --name prod --adopt");
+    assert!(output.contains("pg_hba needs rules") && output.contains("keep connecting to 10.0.0.1:5432"));
+    let token = token_in(&output).unwrap();
+    assert!(lab.ok("db1", "runuser -u nobody -- patronictl list").contains("try sudo"));
     lab.ok("db1", &format!("grep -qx manual /etc/postgresql/patroni-{major}-main/start.conf"));
     // A purge drops the clusters that have this file.
     lab.ok("db1", &format!("! ls /etc/postgresql/{major}/*/postgresql.conf"));
@@ -363,7 +368,9 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     lab.until("db2", &format!("{rotate} sleep 3; grep -c BEGIN {DIR}/ca.crt | grep -qx 2"));
     lab.ok("db2", "patronictl operation --abort");
     lab.refused("db2", "patronictl rotate passwords --force", "run patronictl rotate certificates --authority first");
+    lab.until("db2", "patronictl member list | grep 'witness | running'");
     lab.power_off("db3");
+    lab.until("db2", "patronictl member list | grep 'witness | not running'");
     lab.refused("db2", "patronictl rotate certificates --authority --force", "cannot take part");
     lab.power_on("db3");
     lab.until("db2", "patronictl raft | grep -c running | grep -qx 3 && patronictl list | grep 'Quorum Standby'");
@@ -384,6 +391,8 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     lab.is_healthy("db1");
     lab.ok("db1", "patronictl member remove db3 --force");
     lab.until("db3", "! systemctl is-active patroni");
+    let purge = "rm /etc/systemd/system/patroni.service; deploy/debian/maintainer/postrm purge";
+    assert_eq!(lab.ok("db3", &format!("{purge}; find /etc/systemd /etc/patroni -xtype l")), "");
 }
 
 #[apply(system_test)]

@@ -79,9 +79,21 @@ pub fn group(
         "successor": successor(&report.succession),
         "loss": loss(&report.succession, leader),
         "members": view.members.iter().map(shown).collect::<Vec<_>>(),
+        "witnesses": witnesses(cluster, voters),
         "sites": report.sites.iter().map(|site| site_loss(site, cluster, leader)).collect::<Vec<_>>(),
         "findings": findings,
     })
+}
+
+/// `running` is null until this member has checked the voters.
+fn witnesses(cluster: &Cluster, voters: &Voters) -> Vec<Value> {
+    let all = cluster.enrolled().into_iter().flat_map(|membership| &membership.members);
+    let shown = all.filter(|(_, entry)| entry.is_witness()).map(|(name, entry)| {
+        let address = entry.raft_address().unwrap_or_default();
+        let running = voters.iter().find(|(voter, _)| *voter == address).map(|(_, is_up)| is_up);
+        json!({"name": name, "address": address, "running": running})
+    });
+    shown.collect()
 }
 
 fn loss(succession: &Succession, leader: &Value) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! `patronictl list` and `patronictl topology`.
 
-use crate::ctl::context::Context;
+use crate::ctl::context::{Context, sudo_hint};
 use crate::ctl::output::{Format, ReportFormat};
 use crate::ctl::query_args::Watch;
 use crate::ctl::report_args::{List, Topology};
@@ -33,7 +33,7 @@ async fn repeat(context: &mut Context<'_>, show: &Show<'_>) -> Result<(), CtlErr
     let names: Vec<String> =
         if show.names.is_empty() { context.scope().cloned().into_iter().collect() } else { show.names.to_vec() };
     if names.is_empty() {
-        tracing::warn!("Listing members: No cluster names were provided");
+        tracing::warn!("Listing members: No cluster names were provided{}", sudo_hint());
         return Ok(());
     }
     let mut rounds = Repeat::new(show.watch)?;

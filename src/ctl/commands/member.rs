@@ -8,6 +8,7 @@ use crate::ctl::ask::TIMEOUT;
 use crate::ctl::context::Context;
 use crate::ctl::member_args::{Member, MemberAction, Rotate, Secrets};
 use crate::ctl::output::Rows;
+use crate::dcs::raft::Found;
 use serde_json::{Value, json};
 
 pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlError> {
@@ -16,7 +17,9 @@ pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlErro
     let membership = cluster.require_enrolled().map_err(CtlError::message)?;
     match (args.action, &args.name) {
         (MemberAction::List, None) => {
-            context.console.line(&rows(&cluster, membership).render(args.format));
+            let has_witness = membership.members.values().any(|member| member.is_witness());
+            let nodes = if has_witness { context.nodes()?.list(TIMEOUT).await } else { Vec::new() };
+            context.console.line(&rows(&cluster, membership, &nodes).render(args.format));
             Ok(())
         }
         (MemberAction::List, Some(_)) => Err(CtlError::Usage("'list' takes no member".to_owned())),
@@ -25,10 +28,12 @@ pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlErro
     }
 }
 
-fn rows(cluster: &Cluster, membership: &Membership) -> Rows {
+fn rows(cluster: &Cluster, membership: &Membership, nodes: &[Found]) -> Rows {
     let rows = membership.members.iter().map(|(name, member)| {
+        let responds = |node: &Found| node.status.is_ok() && member.raft_address().as_ref() == Some(&node.address);
         let (kind, agent) = match (member.is_witness(), cluster.member(name)) {
-            (true, _) => ("witness", ""),
+            (true, _) if nodes.iter().any(responds) => ("witness", "running"),
+            (true, _) => ("witness", "not running"),
             (false, Some(_)) => ("server", "running"),
             (false, None) => ("server", "not running"),
         };

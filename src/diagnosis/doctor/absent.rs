@@ -6,7 +6,10 @@ use crate::diagnosis::units::span;
 use std::collections::BTreeMap;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
-    for (name, trace) in absent(report) {
+    // The `membership` check reports these, with their own remedy.
+    let enrolled = report.cluster.enrolled().into_iter().flat_map(|membership| membership.members.keys());
+    let enrolled: Vec<String> = enrolled.map(|name| slot_name(name)).collect();
+    for (name, trace) in absent(report).into_iter().filter(|(name, _)| !enrolled.contains(&slot_name(name))) {
         let text = format!("its key has expired, but {trace}: its agent has exited or cannot reach the DCS");
         let ttl = span(report.global.member_slots_ttl);
         let advice = format!(

@@ -1,11 +1,12 @@
 //! The `membership` key of a cluster that `patroni init` created.
 
 use super::{ClusterReport, Findings, Grade};
-use crate::cluster::membership::{WAL_LIMIT, wal_limit};
+use crate::cluster::membership::{Membership, WAL_LIMIT, wal_limit};
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let Some(membership) = report.cluster.enrolled() else { return };
     retained_wal(report, out);
+    voters(report, membership, out);
     if let Some(advice) = membership.witness_advice() {
         out.add(Grade::Warning, "membership", None, "the embedded store has two voters", advice);
     }
@@ -34,4 +35,20 @@ fn retained_wal(report: &ClusterReport<'_>, out: &mut Findings) {
          The limit applies to your own slots too; -1 accepts the risk."
     );
     out.add(Grade::Warning, "membership", None, "the WAL for an absent standby can fill the disks", &advice);
+}
+
+/// Replaces the advice for voters that are down: `raft remove` would leave a member's certificate valid.
+fn voters(report: &ClusterReport<'_>, membership: &Membership, out: &mut Findings) {
+    let remedy = |(address, _): &(String, String)| match membership
+        .members
+        .iter()
+        .find(|(_, member)| member.raft_address().as_ref() == Some(address))
+    {
+        Some((name, _)) => format!("Start {name}. If the host is lost, run `patronictl member remove {name}`."),
+        None => format!("No member has the address {address}: run `patronictl raft remove {address}`."),
+    };
+    let remedies: Vec<String> = report.dcs.quorum.iter().flat_map(|quorum| &quorum.down).map(remedy).collect();
+    if let Some(finding) = out.0.iter_mut().find(|finding| finding.check == "store voters") {
+        finding.advice = remedies.join(" ");
+    }
 }

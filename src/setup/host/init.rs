@@ -197,5 +197,24 @@ async fn finish(machine: &Machine<'_>, state: &State, service: &Service) -> Resu
     say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
     say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));
     say("`patronictl dsn --uri` prints this with all members.");
+    explain_access(machine, state)
+}
+
+fn explain_access(machine: &Machine<'_>, state: &State) -> Result<(), String> {
+    let entry = state.entry().map_err(text)?;
+    let at = |port: Option<u16>| crate::types::address::join(&entry.address, port.unwrap_or_default());
+    if state.membership.adopted {
+        say(format!(
+            "That URI leads through the proxy, so pg_hba needs rules for the members' addresses: add them with \
+             `patronictl edit-config`.\nWith the present rules, applications keep connecting to {}.",
+            at(entry.ports.postgres)
+        ));
+    }
+    say(format!(
+        "The web page is https://{}/ui. Log in as {}, with restapi.authentication.password from {}.",
+        at(entry.ports.api),
+        membership::API_USER,
+        machine.dir.join(crate::config::membership::LAYER_FILE).display()
+    ));
     Ok(())
 }

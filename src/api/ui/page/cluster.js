@@ -2,6 +2,7 @@
 
 const SITE_TAGS = ['site', 'dc', 'datacenter', 'zone', 'az', 'region', 'location'];
 const FAULTS = { diverged: 'Has diverged from the leader', missing_wal: 'The WAL that it needs has been removed' };
+const WITNESS_STATES = { true: ['ok', 'Running'], false: ['critical', 'Does not vote'], null: ['unknown', 'Not checked yet'] };
 const MAX_DEPTH = 3;
 const MAX_POSITIONS = 600;
 // A cluster with more members is shown as a table.
@@ -79,7 +80,8 @@ function tiles(group) {
     tile('Commits', group.commits.grade, group.commits.title, group.commits.text),
     isAutomatic
       ? tile(label, 'ok', group.successor.slice(0, -1), group.loss[0])
-      : tile(label, 'warning', 'No automatic failover', [group.successor, ...group.loss].join(' ')));
+      : tile(label, 'warning', 'No automatic failover', [group.successor, ...group.loss].join(' ')),
+    group.witnesses.map(({ name, running, address }) => tile(`Witness ${name}`, ...WITNESS_STATES[running], address)));
 }
 
 function siteTiles(group) {
