@@ -42,6 +42,7 @@ const BLOCKING_THREADS: usize = 4;
 #[command(infer_long_args = true, max_term_width = 80)]
 #[command(
     after_help = "`patroni init` creates a cluster on this host, and `patroni join` adds a host; see `patroni init --help`.\n\
+    `patroni recover`, `patroni set-address` and `patroni leave` repair such a cluster; each has a --help.\n\
     `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
     `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
     `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
@@ -116,6 +117,9 @@ fn main() -> ExitCode {
     }
     if first == "join" {
         return ExitCode::from(setup::host::join(&setup::host::JoinArguments::parse_from(std::env::args_os().skip(1))));
+    }
+    if first == "recover" || first == "set-address" || first == "leave" {
+        return ExitCode::from(setup::host::repair::Repair::parse().run());
     }
     if first == "test-webhook" {
         return ExitCode::from(setup::WebhookTest::parse_from(std::env::args_os().skip(1)).run());
@@ -200,6 +204,10 @@ fn run_agent(configfile: Option<&Path>) -> ExitCode {
         Err(error) => return fail(&error.to_string()),
     };
     log.catch_panics();
+    let _lock = match configfile.map(setup::host::repair::admit_agent).transpose() {
+        Ok(lock) => lock,
+        Err(reason) => return fail(&reason),
+    };
     if let Some(code) = configfile.and_then(|path| instead_of_agent(path, &log)) {
         return code;
     }
@@ -246,7 +254,7 @@ fn instead_of_agent(path: &Path, log: &Logging) -> Option<ExitCode> {
     }
     sys::notify::connect().unwrap_or_else(|error| failed(&error));
     if state.stage == Stage::Removed {
-        eprintln!("This host was removed from {}. Run `systemctl disable patroni`, or `patroni join`.", state.scope);
+        eprintln!("This host was removed from {}. Run `patroni leave`.", state.scope);
         // Otherwise systemd would restart the service forever.
         sys::notify::ready();
         return Some(ExitCode::SUCCESS);

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HostReport {
     pub name: String,
+    /// Differs from its entry after `patroni set-address`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
     /// [`Membership::id`] of its cluster.
     pub cluster_id: String,
     /// The digest of its public key.

@@ -38,6 +38,8 @@ pub struct Setup {
     pub scope: Option<String>,
     /// The member whose configuration this is.
     pub name: Option<String>,
+    /// `patroni init` or `patroni join` wrote it.
+    pub is_enrolled: bool,
     pub extent: Extent,
     pub ctl: Ctl,
     /// The time budget of a DCS operation (`retry_timeout`).

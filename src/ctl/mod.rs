@@ -102,8 +102,20 @@ fn run(cli: &Cli, console: &mut Console) -> Result<(), CtlError> {
     let setup = setup::load(cli)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| CtlError::message(format!("the runtime cannot be started: {e}")))?;
-    runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)))?;
+    let is_enrolled = setup.is_enrolled;
+    let result = runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)));
+    result.map_err(|error| if is_enrolled { with_recovery_hint(error) } else { error })?;
     console.verdict()
+}
+
+fn with_recovery_hint(error: CtlError) -> CtlError {
+    const SIGNS: [&str; 3] = [crate::dcs::raft::NOT_RESPONDING, "no majority", "No node of the store"];
+    match error {
+        CtlError::Message(text) if SIGNS.iter().any(|sign| text.contains(sign)) => CtlError::Message(format!(
+            "{text}\nThe embedded store needs a majority of the hosts. If that is lost for good, see `patroni recover`."
+        )),
+        other => other,
+    }
 }
 
 fn strict_by_default() -> Result<bool, CtlError> {

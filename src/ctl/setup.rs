@@ -63,6 +63,7 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     let (of_groups, of_nodes) = (Rc::clone(&config), Rc::clone(&config));
     Setup {
         extent,
+        is_enrolled: config.tree.contains_key("membership"),
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
         name: config.tree.get("name").filter(|v| !v.is_null()).map(scope_text),
         ctl,

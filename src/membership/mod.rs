@@ -4,6 +4,7 @@
 pub mod join;
 mod layer;
 pub mod pki;
+mod repair;
 mod secrets;
 mod state;
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub struct Secrets {
     /// `None` for an adopted server, whose superuser keeps its password.
     pub superuser_password: Option<String>,
     pub api_password: Option<String>,
-    /// Only with the operator's certificates, whose CA may also certify other hosts.
+    /// Only with the operator's certificates, whose CA may also certify other hosts, and after `patroni recover`.
     pub raft_password: Option<String>,
     pub authority_key: Option<String>,
 }

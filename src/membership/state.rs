@@ -90,6 +90,7 @@ impl State {
         let installed = &self.entry()?.certificate;
         Ok(HostReport {
             name: self.name.clone(),
+            address: Some(self.entry()?.address.clone()),
             cluster_id: self.membership.id.clone(),
             key: installed.key.clone(),
             saved: self.membership.version,
@@ -202,7 +203,11 @@ impl State {
 
 /// Changes a host's entry from the DCS so that no working certificate is replaced by one that does not work here.
 fn keep_working(installed: &Enrolled, offered: &mut Enrolled, now: Wall) -> Result<()> {
-    let works = |certificate: &Certificate| pki::is_valid(certificate, now);
+    // After a move, the host knows its address better than the DCS.
+    if installed.certificates().any(|it| it.key == offered.certificate.key) {
+        offered.address.clone_from(&installed.address);
+    }
+    let works = |it: &Certificate| pki::is_valid(it, now) && it.names.contains(&installed.address);
     for old in installed.certificates().filter(|old| works(old)) {
         for new in std::iter::once(&mut offered.certificate).chain(&mut offered.next_certificate) {
             if new.key == old.key && !works(new) {

@@ -272,6 +272,28 @@ fn a_certificate_that_is_not_valid_yet_is_not_installed_and_is_issued_again() {
 }
 
 #[test]
+fn a_new_address_works_at_every_step_and_reaches_the_key() {
+    let mut world = World::new(today());
+    let moved = |name: &str, address: &str| world.states[1].with_addresses(&[(name.into(), address.into())], world.now);
+    assert!(moved("db9", "10.0.0.7").is_err() && moved("db2", "10.0.0.3").is_err());
+    (world.states[1], world.applied[1]) = (moved("db2", "10.0.0.7").unwrap(), 0);
+    for at in [1, 0, 2].repeat(6) {
+        world.step(at);
+        let files = world.files();
+        assert_eq!((files[1].address.as_str(), files[0].admits(&files[1])), ("10.0.0.7", [true; 3]));
+    }
+    assert!(world.membership().members["db1"].certificate.names.contains("10.0.0.7"));
+}
+
+#[test]
+fn a_recovered_host_admits_no_other() {
+    let world = World::new(today());
+    let (old, new) = (world.files(), Files::of(&world.states[1].alone(None, world.now).unwrap()));
+    assert_eq!(new.admits(&old[0])[..2], [false, false]);
+    assert_ne!(new.settings["raft"]["password"], old[0].settings["raft"]["password"]);
+}
+
+#[test]
 fn a_host_is_refused_with_the_reason() {
     let (mut world, key) = (World::new(today()), pki::new_key().unwrap());
     let host = applicant(4, &key, world.now);

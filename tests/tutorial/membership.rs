@@ -160,7 +160,7 @@ fn rotate_everything(lab: &mut Lab) {
         lab.copy("db2", &format!("{DIR}/member.pem"), "db5", "before.pem");
         assert_eq!(opens(lab, "db3", "before.pem"), (true, true));
         let output = lab.ok("db2", &format!("patronictl rotate certificates {option} --force"));
-        assert!(!output.contains("raft.cacert"), "patronictl was rejected: {output}");
+        assert!(!output.contains("raft.cacert") && !output.contains("revoked"), "patronictl was rejected: {output}");
         assert_eq!(opens(lab, "db3", "before.pem"), (false, false));
         lab.ok("db5", &format!("{} cmp -s ca.crt now.crt", if option.is_empty() { "" } else { "!" }));
     }
@@ -310,19 +310,71 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
     lab.ok("db2", &format!("({script}) >/dev/null 2>&1; echo ' {}' | patroni join db1 -", token.to_uppercase()));
     assert_eq!(lab.leader("db2", "", 1), "db1");
 
-    // One of two hosts is lost: the steps of docs/manual/members.md.
+    repair_two_hosts(lab);
+}
+
+fn repair_two_hosts(lab: &mut Lab) {
     lab.sql("db1", "CREATE TABLE t AS SELECT 7");
     lab.until("db2", "cd /; runuser -u postgres -- psql -p 5433 -c 'TABLE t'");
-    lab.replace("db1");
-    lab.ok("db2", "kill $(cat /run/patroni.pid)");
-    lab.until("db2", "! systemctl is-active patroni");
-    lab.ok("db2", &format!("mv {DIR}/raft /tmp; sed -i '/^raft:/a\\  partner_addrs: []' /etc/patroni/patroni.yml; systemctl start patroni"));
-    assert_eq!(lab.leader("db2", "", 0), "db2");
-    lab.until("db2", "patronictl member list");
-    lab.ok("db2", "patronictl member remove db1 --force; sed -i /partner_addrs/d /etc/patroni/patroni.yml; patronictl reload prod --force");
+    lab.ok("db2", "ip address add 10.0.0.7/24 dev eth0");
+    for (command, reason) in [
+        ("recover --force", "a majority of the hosts responds"),
+        ("leave --force", "run `patronictl member remove db2`"),
+        ("set-address 10.0.0.8 --force", "not an address of this host"),
+        ("set-address 10.0.0.1 --force", "db1 has the address"),
+        ("set-address 10.0.0.7", "nothing was changed"),
+    ] {
+        lab.refused("db2", &format!("patroni {command}"), reason);
+    }
+    lab.ok(
+        "db2",
+        "systemctl is-active patroni; systemctl stop patroni; sed -i s/10.0.0.2/10.0.0.7/ /etc/patroni/patroni.yml",
+    );
+    lab.refused("db2", "runuser -u postgres -- patroni /etc/patroni/patroni.yml", "patroni set-address");
+    lab.ok("db2", "echo y | patroni set-address 10.0.0.7");
+    assert_eq!(lab.ok("db1", "patronictl raft -f tsv | cut -f1"), "Node\n10.0.0.1:2222\n10.0.0.7:2222\n");
+
+    lab.power_off("db1");
+    lab.refused("db2", "patronictl list", "patroni recover");
+    assert!(lab.ok("db2", "patroni recover --force").contains("Commits that may be missing"));
+    assert!(lab.ok("db2", "patroni recover --force").contains("already"));
+    lab.sql("db2", "INSERT INTO t VALUES (8)");
     let join = lab.join_command("db2");
+    lab.refused("db1", &join, "this host was removed");
+    lab.until("db1", "grep 'patroni leave' /var/log/patroni.log");
+    lab.ok("db1", "patroni leave --force; patroni leave; test -e /var/lib/postgresql/prod/data.left-*/PG_VERSION");
     lab.ok("db1", &join);
-    assert_eq!(lab.sql("db1", "TABLE t"), "7");
+    assert_eq!(lab.sql("db1", "TABLE t"), "7\n8");
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+#[real_time]
+fn a_distant_cluster_survives_a_new_authority_and_a_standby_that_returns_too_late() {
+    let lab = &mut Lab::new();
+    follow_readme(lab);
+    lab.ok("db1", "patronictl edit-config --force -p max_slot_wal_keep_size=32MB -p wal_keep_size=16MB");
+    lab.ok("db3", "systemctl stop patroni");
+    for number in 0..6 {
+        lab.sql("db1", &format!("CREATE TABLE t{number} AS SELECT 7; SELECT pg_switch_wal(); CHECKPOINT"));
+    }
+    lab.ok("db3", "systemctl start patroni");
+    lab.until(
+        "db3",
+        "cd /; runuser -u postgres -- psql -p 5433 -c 'TABLE t5'; grep 'missing WAL' /var/log/patroni.log",
+    );
+    lab.leader("db1", "", 2);
+
+    let started = lab.sql("db1", "SELECT pg_postmaster_start_time()");
+    for host in ["db1", "db2", "db3"] {
+        let (address, relay) = (host.replace("db", "10.0.0."), include_str!("delay.py"));
+        lab.ok(host, &format!("setsid python3 -c '{relay}' {address} </dev/null >/dev/null 2>&1 &"));
+        lab.until(host, "ss -ltn | grep :2223");
+        lab.ok(host, "nft 'add table ip t; add chain t c { type nat hook prerouting priority 0; }; add rule t c iif eth0 tcp dport 2222 redirect to 2223'");
+    }
+    lab.until("db1", "patronictl raft | grep -c running | grep -qx 3");
+    lab.ok("db1", "patronictl rotate certificates --authority --force");
+    assert_eq!(lab.sql("db1", "SELECT pg_postmaster_start_time()"), started);
 }
 
 #[apply(system_test)]

@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+/// The start of the error if no node has served a request.
+pub const NOT_RESPONDING: &str = "Raft is not responding properly";
 /// After a failure, the local node is tried last for this long.
 const DOUBT: Duration = Duration::from_secs(10);
 /// The duration of one watch request. It is shorter for a partner, which may fail silently.
@@ -99,7 +101,7 @@ impl Client {
         loop {
             let time = match attempts.next(self.clock.mono()) {
                 Next::GiveUp => {
-                    let text = format!("Raft is not responding properly: {last}");
+                    let text = format!("{NOT_RESPONDING}: {last}");
                     return Err(bad_end(lost, text, DcsError::Unreachable));
                 }
                 Next::Pause(time) => {

@@ -95,6 +95,17 @@ impl Core {
     }
 
     pub fn address_of(&self, node: NodeId) -> Option<String> {
+        self.listed_address(node).map(|listed| self.network.locate(node, &listed))
+    }
+
+    /// Only a leader can record a new address. If a majority has moved, the nodes must find each other before that.
+    pub fn note_address(&self, node: NodeId, address: &str) {
+        if let Some(listed) = self.listed_address(node).filter(|_| node != self.node && !self.touch.is_held()) {
+            self.network.note_move(node, listed, address.to_owned());
+        }
+    }
+
+    fn listed_address(&self, node: NodeId) -> Option<String> {
         self.membership().nodes().find(|(id, _)| **id == node).map(|(_, known)| known.addr.clone())
     }
 

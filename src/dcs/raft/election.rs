@@ -79,8 +79,11 @@ async fn is_wanted(core: &Core, is_end: bool) -> bool {
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let mut willing = BTreeSet::from([core.node]);
     let others = membership.nodes().filter(|(id, _)| **id != core.node && voters.contains(*id));
-    let mut answers: FuturesUnordered<_> =
-        others.map(|(id, node)| async { (*id, core.status_of(&node.addr, core.options.heartbeat).await) }).collect();
+    let mut answers: FuturesUnordered<_> = others
+        .map(|(id, node)| async {
+            (*id, core.status_of(&core.network.locate(*id, &node.addr), core.options.heartbeat).await)
+        })
+        .collect();
     // A joint configuration needs a majority of each set.
     let is_majority = |willing: &BTreeSet<NodeId>| {
         let sets = membership.membership().get_joint_config();

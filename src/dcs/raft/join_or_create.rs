@@ -48,6 +48,7 @@ async fn step(core: &Core) -> Option<String> {
     let answers = join_all(partners.map(async |address| (address, core.status_of(address, ROUND).await))).await;
     let stores: Vec<(&String, &NodeStatus)> =
         answers.iter().filter_map(|(address, status)| Some((*address, status.as_ref()?))).collect();
+    stores.iter().for_each(|(_, status)| core.note_address(status.node, &status.address));
     if stores.iter().any(|(_, status)| status.initialized) {
         return join(core, stores.into_iter().filter(|(_, status)| status.initialized)).await;
     }

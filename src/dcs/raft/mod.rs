@@ -15,6 +15,7 @@ mod node;
 mod options;
 pub mod protocol;
 pub mod quorum;
+pub mod recovery;
 mod security;
 mod serving;
 mod settings;
@@ -28,14 +29,14 @@ mod watcher;
 mod wire;
 mod work;
 
-pub use client::Client;
+pub use client::{Client, NOT_RESPONDING};
 pub use host::Host;
 pub(super) use host::end_all;
 pub use listener::Listener;
 pub use members::{Found, Nodes};
 pub use node::{Node, NodeError};
 pub use options::NodeOptions;
-pub use security::Security;
+pub use security::{REMOVED, Security};
 pub use settings::{KIND, RaftPace, RaftSettings};
 pub use wire::Wire;
 

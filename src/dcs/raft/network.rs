@@ -5,6 +5,7 @@ use super::types::{Snapshot, Types};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::locked;
+use crate::types::Mono;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
@@ -27,6 +28,15 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 /// A partner is reported after this many consecutive failures, so that one lost message is not logged.
 const SILENT: u32 = 3;
 
+/// How long a node is looked for at an address that the membership does not have yet.
+const MOVE_TIMEOUT: Duration = Duration::from_mins(1);
+
+struct Move {
+    from: String,
+    to: String,
+    until: Mono,
+}
+
 /// The content of [`SNAPSHOT`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct SentSnapshot {
@@ -43,13 +53,22 @@ pub(super) struct Network {
     silent: Arc<Mutex<BTreeMap<String, u32>>>,
     /// The duration of the last successful append to each address.
     delays: Arc<Mutex<BTreeMap<String, Duration>>>,
+    moves: Arc<Mutex<BTreeMap<NodeId, Move>>>,
     faults: Arc<Notify>,
     clock: Clock,
 }
 
 impl Network {
     pub fn new(transport: Arc<dyn Transport>, heartbeat: Duration, clock: Clock) -> Self {
-        Self { transport, heartbeat, silent: Arc::default(), delays: Arc::default(), faults: Arc::default(), clock }
+        Self {
+            transport,
+            heartbeat,
+            silent: Arc::default(),
+            delays: Arc::default(),
+            moves: Arc::default(),
+            faults: Arc::default(),
+            clock,
+        }
     }
 
     /// A lost message must not delay the next heartbeats, but a partner that is always slow needs more time.
@@ -59,6 +78,18 @@ impl Network {
             return most;
         }
         locked(&self.delays).get(address).map_or(least, |delay| (*delay * 2).clamp(least, most))
+    }
+
+    pub fn note_move(&self, node: NodeId, from: String, to: String) {
+        locked(&self.moves).insert(node, Move { from, to, until: self.clock.mono() + MOVE_TIMEOUT });
+    }
+
+    /// Where to reach a node that the membership lists with this address.
+    pub fn locate(&self, node: NodeId, listed: &str) -> String {
+        match locked(&self.moves).get(&node) {
+            Some(moved) if moved.from == listed && self.clock.mono() < moved.until => moved.to.clone(),
+            _ => listed.to_owned(),
+        }
     }
 
     /// Returns when a call has failed since the last return.
@@ -131,7 +162,8 @@ impl Line {
         let unfit = |error: serde_json::Error| Fault::Answer(error.to_string());
         let content = serde_json::value::to_raw_value(content).map_err(unfit)?;
         let question = Question::new(budget, Request::Raft { target: self.target, call: call.to_owned(), content });
-        match self.network.transport.ask(&self.address, &question).await? {
+        let address = self.network.locate(self.target, &self.address);
+        match self.network.transport.ask(&address, &question).await? {
             Answer::Raft(content) => serde_json::from_str(content.get()).map_err(unfit),
             Answer::Failed(failure) => Err(Fault::Answer(failure.to_string())),
             _ => Err(Fault::Answer("unexpected response".to_owned())),

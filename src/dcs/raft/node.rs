@@ -4,7 +4,7 @@ use super::core::Core;
 use super::options::NodeOptions;
 use super::protocol::{Answer, Failure, Question};
 use super::quorum::Quorum;
-use super::storage::Storage;
+use super::storage::{Storage, node_file};
 use super::work::work;
 use super::{Service, Transport};
 use crate::clock::Clock;
@@ -64,7 +64,7 @@ impl Node {
         clock: Clock,
         transport: Arc<dyn Transport>,
     ) -> Result<Arc<Self>, NodeError> {
-        let path = options.data_dir.join(format!("{}.redb", options.address));
+        let path = node_file(&options.data_dir, &options.address);
         let folder = options.data_dir.clone();
         let file = path.clone();
         let open = Box::new(move || {

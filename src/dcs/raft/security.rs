@@ -18,7 +18,7 @@ use openssl::sign::Signer;
 use openssl::ssl::{Ssl, SslConnector, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -39,6 +39,11 @@ const SALT: &[u8] = b"patroni embedded store 1";
 const SCRYPT_COST: u64 = 1 << 14;
 const EXPORTER: &str = "EXPORTER-patroni-embedded-store";
 pub(super) const REVOKED: &str = "its key is revoked; stop the agent or patronictl on that host";
+/// The error of a client whose key the node has revoked.
+pub const REMOVED: &str =
+    "the key of this host is revoked; if the host was removed from its cluster, run `patroni leave`";
+/// Sent in place of the server's proof.
+const NO_PROOF: &[u8] = b"revoked";
 
 type Key = [u8; 32];
 
@@ -85,6 +90,7 @@ pub struct Security {
     key: Option<Key>,
     means: RwLock<Arc<Means>>,
     generation: AtomicU64,
+    has_logged_removal: AtomicBool,
 }
 
 struct Means {
@@ -102,7 +108,12 @@ impl Security {
     /// A file is unreadable or invalid.
     pub fn new(raft: &RaftSettings) -> Result<Self, TlsError> {
         let key = raft.password.as_ref().map(derived).transpose()?;
-        Ok(Self { key, means: RwLock::new(Arc::new(Means::new(raft, key)?)), generation: AtomicU64::new(0) })
+        Ok(Self {
+            key,
+            means: RwLock::new(Arc::new(Means::new(raft, key)?)),
+            generation: AtomicU64::new(0),
+            has_logged_removal: AtomicBool::new(false),
+        })
     }
 
     /// Rereads the certificate files of these settings for new connections. The password does not change.
@@ -148,10 +159,19 @@ impl Security {
         let mut stream = ready(&contexts.client, tcp).map_err(|error| unlike(error.to_string()))?;
         Pin::new(&mut stream).connect().await.map_err(|error| unlike(error.to_string()))?;
         let proofs = self.proofs(&means, stream.ssl()).map_err(|error| error.to_string())?;
+        // A removed host can return at an address that a new member has now.
+        if self.is_revoked(stream.peer_key().as_deref()) {
+            return Err(REVOKED.to_owned());
+        }
         let mut frames = framed(Box::new(stream));
         if let Some((ours, theirs)) = proofs {
             say(&mut frames, ours.to_vec()).await.map_err(|error| unlike(error.to_string()))?;
-            hear(&mut frames, &theirs).await.map_err(unlike)?;
+            let heard = hear(&mut frames, &theirs).await;
+            let is_removed = heard.as_ref().is_err_and(|reason| reason == REMOVED);
+            if is_removed && !self.has_logged_removal.swap(true, Ordering::Relaxed) {
+                tracing::error!("A Raft node has rejected the connection: {REMOVED}");
+            }
+            heard.map_err(|reason| if is_removed { reason } else { unlike(reason) })?;
         }
         Ok(frames)
     }
@@ -185,6 +205,10 @@ impl Security {
         Pin::new(&mut stream).accept().await.map_err(|error| unlike(error.to_string()))?;
         let proofs = self.proofs(&means, stream.ssl()).map_err(|error| unlike(error.to_string()))?;
         if self.is_revoked(stream.peer_key().as_deref()) {
+            let mut frames = framed(Box::new(stream));
+            // Closing with its proof unread would reset the connection. It is rejected whatever happens here.
+            drop(hear(&mut frames, &Key::default()).await);
+            drop(say(&mut frames, NO_PROOF.to_vec()).await);
             return Err(Stranger::Unlike(REVOKED.to_owned()));
         }
         let mut frames = framed(Box::new(stream));
@@ -223,7 +247,11 @@ async fn hear(frames: &mut Frames, proof: &Key) -> Result<(), String> {
     frames.codec_mut().set_max_frame_length(proof.len());
     let told = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
     frames.codec_mut().set_max_frame_length(LONGEST_FRAME);
-    let is_right: bool = told.map_err(|error| error.to_string())?.ct_eq(proof).into();
+    let told = told.map_err(|error| error.to_string())?;
+    if *told == *NO_PROOF {
+        return Err(REMOVED.to_owned());
+    }
+    let is_right: bool = told.ct_eq(proof).into();
     is_right.then_some(()).ok_or_else(|| "the peer has a different password".to_owned())
 }
 

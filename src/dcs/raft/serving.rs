@@ -22,6 +22,9 @@ impl Core {
     pub async fn answer(&self, question: Question) -> Answer {
         let budget = question.budget();
         let deadline = self.clock.mono() + budget.saturating_sub(WAY.min(budget / WAY_PART));
+        if let Request::Join { node, address } = &question.request {
+            self.note_address(*node, address);
+        }
         match question.request {
             Request::Status => Answer::Status(self.status()),
             Request::Raft { target, .. } if target != self.node => {

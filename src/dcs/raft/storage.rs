@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 /// Log entries by index, as JSON.
@@ -33,6 +33,12 @@ const ARRIVING: &str = "arriving";
 
 /// The log is short and is read from its end, so a small cache is enough.
 const CACHE: usize = 256 << 10;
+
+/// The file of the node with this address.
+#[must_use]
+pub fn node_file(data_dir: &Path, address: &str) -> PathBuf {
+    data_dir.join(format!("{address}.redb"))
+}
 
 /// The node's file. Clones share it, and closing one closes all.
 #[derive(Clone)]
@@ -136,6 +142,15 @@ impl Storage {
         self.store(SNAPSHOT, snapshot)
     }
 
+    /// Gives a new file the state of a node whose log ends with this snapshot.
+    pub(super) fn begin_with(&self, snapshot: &Snapshot, last: LogId<NodeId>) -> Result<(), Error> {
+        self.change(|transaction| {
+            write(transaction, SNAPSHOT, snapshot)?;
+            write(transaction, PURGED, &last)?;
+            write(transaction, VOTE, &Vote::new(last.leader_id.term, self.node))
+        })
+    }
+
     fn read<T>(&self, work: impl FnOnce(&redb::ReadTransaction) -> Result<T, Error>) -> Result<T, Error> {
         let held = locked(&self.database);
         let database = held.as_ref().ok_or(Error::DatabaseClosed)?;
@@ -166,7 +181,7 @@ impl Storage {
         self.change(|transaction| write(transaction, name, value))
     }
 
-    fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry<Types>>, Error> {
+    pub(super) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry<Types>>, Error> {
         if let Some(entries) = self.among_appended(&range) {
             return Ok(entries);
         }

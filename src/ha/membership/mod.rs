@@ -103,6 +103,11 @@ fn step_timeout(cluster: &Cluster) -> Duration {
 
 /// The key with this member's entry brought up to date, if that changes it.
 fn published(membership: &Membership, own: &Enrolled, me: &Me) -> Option<Membership> {
+    if let Some(address) = me.host.address.clone().filter(|address| *address != own.address) {
+        let mut next = membership.next_version();
+        next.members.insert(me.host.name.clone(), Enrolled { address, ..own.clone() });
+        return Some(next);
+    }
     let certificate = me.host.own_certificate.as_ref().filter(|certificate| **certificate != own.certificate);
     let ports = me.host.ports.map_or(own.ports, |ports| Ports { raft: own.ports.raft, ..ports });
     if (own.applied, &own.next_key, own.ports) == (me.host.applied, &me.host.next_key, ports) && certificate.is_none() {

@@ -50,7 +50,7 @@ pub struct JoinArguments {
     pub host: HostArguments,
 }
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct HostArguments {
     /// Name of this member. Default: the host name up to its first dot
     #[arg(long, value_name = "NAME", value_parser = name)]
@@ -106,7 +106,7 @@ fn name(text: &str) -> Result<String, &'static str> {
     is_name(text).then(|| text.to_owned()).ok_or("use up to 63 letters, digits, dots, hyphens and underscores")
 }
 
-fn host(text: &str) -> Result<String, &'static str> {
+pub(super) fn host(text: &str) -> Result<String, &'static str> {
     let bare = crate::types::address::bare(text).to_ascii_lowercase();
     is_host(&bare).then_some(bare).ok_or("expected an IP address or a host name, without a port")
 }
@@ -116,6 +116,6 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 }
 
 /// The agent runs in another directory, so it needs absolute paths.
-fn path(text: &str) -> std::io::Result<PathBuf> {
+pub(super) fn path(text: &str) -> std::io::Result<PathBuf> {
     std::path::absolute(text)
 }

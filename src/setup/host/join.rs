@@ -32,7 +32,13 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
         Some(state) => {
             let own = membership::read(&authority_file(&state, &machine.dir)).and_then(|file| pki::fingerprint(&file));
             if state.own_files.is_none() && own.map_err(text)? != token.fingerprint {
-                return Err(format!("this host is a member of {}, and the token is for another cluster", state.scope));
+                return Err(format!(
+                    "this host is a member of {}, and the token is for another cluster; see `patroni leave --help`",
+                    state.scope
+                ));
+            }
+            if super::repair::is_revoked(&args.host.config)? {
+                return Err(format!("this host was removed from {}; run `patroni leave` first", state.scope));
             }
             say(format!("This host is the member {} of {} already", state.name, state.scope));
             Some(state)

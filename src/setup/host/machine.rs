@@ -92,10 +92,9 @@ impl<'a> Machine<'a> {
         let (dir, config) = (self.dir.display(), self.args.config.display());
         let state = self.as_user(|| State::load(&self.dir).map_err(text))?;
         match (state, self.args.config.symlink_metadata().is_ok()) {
-            (Some(state), _) if state.stage == Stage::Removed => Err(format!(
-                "this host was removed from {}. To use it again, delete or move {config}, {dir} and its data directory",
-                state.scope
-            )),
+            (Some(state), _) if state.stage == Stage::Removed => {
+                Err(format!("this host was removed from {}. To use it again, run `patroni leave` first", state.scope))
+            }
             (Some(state), true) if directory(&self.args.config).as_ref() == Some(&self.dir) => Ok(Some(state)),
             (_, true) => Err(format!("{config} exists and is not overwritten; move it away, or use --config")),
             (Some(state), false) if state.stage == Stage::Started => Err(format!(

@@ -10,6 +10,7 @@ mod machine;
 mod network;
 mod programs;
 mod release;
+pub mod repair;
 mod service;
 mod template;
 mod wait;

@@ -95,6 +95,11 @@ impl Service {
         Ok(())
     }
 
+    /// Runs `systemctl` on the unit, if there is one.
+    pub fn control(&self, verb: &str) -> Result<(), String> {
+        if matches!(self, Self::Installed(_)) { run("systemctl", &[verb, "patroni"]) } else { Ok(()) }
+    }
+
     /// Where to look if the agent does not get ready.
     pub fn log(&self) -> &'static str {
         if matches!(self, Self::Manual(_)) { "the agent's output" } else { "`journalctl -u patroni`" }

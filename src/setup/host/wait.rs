@@ -2,7 +2,7 @@
 
 use super::{say, text};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Member, PgState, Progress};
+use crate::cluster::{Cluster, Member, PgState, Progress, Role};
 use crate::config::{CtlConfig, Store};
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::dcs::{self, Dcs};
@@ -79,6 +79,9 @@ impl Observer {
         let entry = cluster.enrolled().and_then(|membership| Some((membership, membership.members.get(name)?)));
         match cluster.member(name) {
             Some(member) if !is_in_service(&cluster, member) => return self.server_status(member).await,
+            Some(member) if cluster.leader_name() == Some(&member.name) && member.data.role == Some(Role::Replica) => {
+                return waiting("the promotion");
+            }
             None if !entry.is_some_and(|(_, entry)| entry.is_witness()) => return waiting("the agent"),
             _ => {}
         }
@@ -97,14 +100,18 @@ impl Observer {
         }
     }
 
+    /// The response to GET /patroni.
+    pub async fn member_status(&self, url: &str) -> Option<serde_json::Value> {
+        self.http.send(HttpRequest { method: hyper::Method::GET, url, body: None, timeout: BUDGET }).await.ok()?.json()
+    }
+
     async fn server_status(&self, member: &Member) -> Result<Status, String> {
         if let Some(state @ (PgState::InitdbFailed | PgState::StartFailed)) = member.data.state {
             return Err(format!("PostgreSQL: {state}"));
         }
         let url = member.data.api_url.as_deref().unwrap_or_default();
-        let answer = self.http.send(HttpRequest { method: hyper::Method::GET, url, body: None, timeout: BUDGET }).await;
-        let progress =
-            answer.ok().and_then(|answer| serde_json::from_value(answer.json()?.get("progress")?.clone()).ok());
+        let status = self.member_status(url).await;
+        let progress = status.and_then(|status| serde_json::from_value(status.get("progress")?.clone()).ok());
         Ok(match (progress, member.data.state) {
             (Some(progress), _) => Status::Copying(describe(&progress)),
             (None, Some(PgState::CreatingReplica)) => Status::Waiting("the copy of the data".to_owned()),

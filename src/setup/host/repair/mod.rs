@@ -1,0 +1,57 @@
+//! `patroni recover`, `patroni set-address` and `patroni leave`. Each checks, shows its plan and asks before it stops the
+//! agent and changes files. Its steps are in an order in which an interrupted run is safe and can be repeated.
+
+mod address;
+mod host;
+mod leave;
+mod recover;
+
+pub use host::admit_agent;
+pub(super) use leave::is_revoked;
+
+use super::args;
+use clap::Parser;
+use host::{Host, Options};
+
+#[derive(Parser)]
+#[command(name = "patroni", bin_name = "patroni", max_term_width = 80)]
+pub enum Repair {
+    /// Continue the cluster on this host alone, after the majority of its hosts is lost permanently.
+    ///
+    /// Run it as root on the server with the most recent data. The other hosts must stay off.
+    Recover(Options),
+    /// Give this host a new address, and restart its agent.
+    ///
+    /// Run it as root. If several hosts have moved, run it on each of them with the new addresses of all.
+    SetAddress {
+        /// The new address of this host, or of the named member
+        #[arg(required = true, value_name = "[MEMBER=]ADDRESS", value_parser = assignment)]
+        addresses: Vec<(Option<String>, String)>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Reset a host that was removed from its cluster, so that it can join again.
+    ///
+    /// Run it as root. The data directory, the secrets and the configuration are renamed, not deleted.
+    Leave(Options),
+}
+
+fn assignment(text: &str) -> Result<(Option<String>, String), &'static str> {
+    let (name, address) = text.split_once('=').map_or((None, text), |(name, address)| (Some(name.to_owned()), address));
+    Ok((name, args::host(address)?))
+}
+
+impl Repair {
+    /// Returns the exit code.
+    #[must_use]
+    pub fn run(&self) -> u8 {
+        let (name, result) = match self {
+            Self::Recover(options) => ("recover", Host::open(options, recover::run)),
+            Self::SetAddress { addresses, options } => {
+                ("set-address", Host::open(options, |host| address::run(host, addresses)))
+            }
+            Self::Leave(options) => ("leave", leave::run(options)),
+        };
+        crate::setup::finish(result.map_err(|error| format!("patroni {name}: {error}")))
+    }
+}
