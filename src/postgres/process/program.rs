@@ -47,6 +47,17 @@ pub struct Program {
     keep_output: bool,
     progress: Option<(ProgressBoard, Work)>,
     input: Option<Arc<File>>,
+    lines: Option<LineReader>,
+}
+
+/// Gets each line of the output, and returns whether it has used it.
+#[derive(Clone)]
+struct LineReader(Arc<dyn Fn(&str) -> bool + Send + Sync>);
+
+impl std::fmt::Debug for LineReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LineReader")
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,6 +92,7 @@ impl Program {
             keep_output: false,
             progress: None,
             input: None,
+            lines: None,
         }
     }
 
@@ -176,6 +188,16 @@ impl Program {
         self
     }
 
+    /// Passes each line of standard output to `read`, for output that is too long to keep.
+    #[must_use]
+    pub fn read_lines(self, read: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        let reader = move |line: &str| {
+            read(line.trim_end_matches('\n'));
+            true
+        };
+        Self { lines: Some(LineReader(Arc::new(reader))), ..self }
+    }
+
     /// The command line, for messages.
     #[must_use]
     pub fn shown(&self) -> String {
@@ -193,10 +215,10 @@ impl Program {
         running.pid = running.child.id().and_then(|id| i32::try_from(id).ok());
         let name = self.words.first().map(|w| base_name(w)).unwrap_or_default();
         let progress = self.progress.as_ref().map(|(board, work)| Arc::new(ProgressReader::new(board, *work)));
-        let stdout = collect(running.child.stdout.take(), self.keep_output, name.clone(), None);
+        let stdout = collect(running.child.stdout.take(), self.keep_output, name.clone(), self.lines.clone());
         // pg_basebackup and pg_rewind both report progress on standard error.
         let stderr =
-            collect(running.child.stderr.take(), self.keep_output, name, progress.as_ref().map(Arc::downgrade));
+            collect(running.child.stderr.take(), self.keep_output, name, progress.as_ref().map(progress_lines));
         let pid = running.pid;
         let deadline = async {
             let data_dir = self.data_dir.clone();
@@ -340,7 +362,7 @@ fn collect(
     pipe: Option<impl AsyncRead + Unpin + Send + 'static>,
     keep: bool,
     name: String,
-    progress: Option<Weak<ProgressReader>>,
+    lines: Option<LineReader>,
 ) -> Option<JoinHandle<String>> {
     let mut reader = BufReader::new(pipe?);
     Some(tokio::spawn(async move {
@@ -350,7 +372,7 @@ fn collect(
             line.clear();
             match reader.read_until(b'\n', &mut line).await {
                 Ok(0) => return kept,
-                Ok(_) if is_progress(progress.as_ref(), &line) => {}
+                Ok(_) if lines.as_ref().is_some_and(|reader| reader.0(&String::from_utf8_lossy(&line))) => {}
                 Ok(_) if keep => {
                     if kept.len() < LONGEST_OUTPUT {
                         kept.push_str(&String::from_utf8_lossy(&line));
@@ -371,10 +393,10 @@ fn collect(
     }))
 }
 
-/// Records a progress line while the command runs, and returns whether the line was one.
-fn is_progress(reader: Option<&Weak<ProgressReader>>, line: &[u8]) -> bool {
-    let reader = reader.and_then(Weak::upgrade);
-    reader.is_some_and(|reader| reader.take(&String::from_utf8_lossy(line)))
+/// Records progress lines while the command runs.
+fn progress_lines(reader: &Arc<ProgressReader>) -> LineReader {
+    let reader: Weak<ProgressReader> = Arc::downgrade(reader);
+    LineReader(Arc::new(move |line| reader.upgrade().is_some_and(|reader| reader.take(line))))
 }
 
 async fn finish(reader: Option<JoinHandle<String>>) -> String {
