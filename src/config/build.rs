@@ -74,8 +74,10 @@ pub(super) fn settings(
         proxy: clients::proxy(&root.section("proxy")),
         pgbouncer: clients::pgbouncer(&root.section("pgbouncer")),
         webhook: clients::webhook(&root.section("webhook")),
+        backup: super::backup::Backup::default(),
         tags,
     };
+    super::archiving::apply(&root.section("pgbackrest"), dynamic, &mut settings);
     clients::check_proxy(&root.section("proxy"), &settings);
     if settings.citus.is_some() {
         // A worker must not lose a commit that the other groups keep.
@@ -106,6 +108,7 @@ pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
     // The errors only say that the local keys are missing.
     postgresql::read(&Section::root(&merged.root, &local, &problems).section("postgresql"), "", &merged.parameters);
     lines.extend(problems.warnings.into_inner());
+    lines.extend(super::backup::Policy::of_dynamic(dynamic, "").into_iter().flat_map(|policy| policy.problems));
     lines.extend(known::near_misses(&local.tree, dynamic));
     lines
 }

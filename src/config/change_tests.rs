@@ -91,7 +91,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     differing!(words, before, same, Settings {
         "agent": scope namespace name site citus;
         "new": bootstrap;
-        "reload": ctl tags watchdog log proxy pgbouncer webhook membership;
+        "reload": ctl tags watchdog log proxy pgbouncer webhook membership backup;
         "done above": restapi global store postgresql;
     });
     words
@@ -145,6 +145,9 @@ fn sample(key: &str, row: &Key) -> Value {
         "bootstrap.initdb" => json!(["data-checksums"]),
         "bootstrap.dcs" => json!({"ttl": 50}),
         "log.loggers" => json!({"other": "DEBUG"}),
+        "backup.repo" => json!("/other"),
+        "backup.stanza" => json!("not a name"),
+        "backup.encrypt" => json!(false),
         "webhook.url" => json!("https://other/hook"),
         "webhook.format" => json!("slack"),
         "proxy.max_lag" => json!("1MB"),
@@ -241,6 +244,9 @@ fn changed(key: &str, value: Value) -> Result<(Settings, Settings), ConfigError>
     if is_dynamic(key) {
         let standby = json!({"standby_cluster": {"host": "near"}});
         let mut dynamic = if key.starts_with("standby_cluster.") { map(standby) } else { map(json!({})) };
+        if key.starts_with("backup.") {
+            dynamic.insert("backup".to_owned(), json!({"repo": "/near"}));
+        }
         config.set_dynamic(&dynamic)?;
         let before = Settings::clone(&config.settings());
         super::patch(&mut dynamic, &only(key, value));

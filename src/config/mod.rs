@@ -1,6 +1,8 @@
 //! Configuration: merges YAML files, the environment and the dynamic configuration into validated, typed settings.
 
 mod agent;
+mod archiving;
+pub mod backup;
 mod build;
 pub mod cache;
 mod clients;

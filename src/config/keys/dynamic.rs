@@ -77,6 +77,7 @@ pub const KEYS: &[Key] = &[
         "the primary keeps running during a DCS outage as long as all other members acknowledge it",
     )
     .default("false"),
+    key("backup", Rule::Section(super::backup::DYNAMIC), "").checked(),
     key("standby_cluster", Rule::Section(STANDBY_CLUSTER), "makes this a standby cluster")
         .checked()
         .values("a mapping with any of the next three keys"),

@@ -58,6 +58,7 @@ pub const ROOT: &[Key] = &[
     key("watchdog", Rule::Section(watchdog::KEYS), "").checked().protects(),
     key("proxy", Rule::Section(proxy::KEYS), "").checked(),
     key("pgbouncer", Rule::Section(pgbouncer::KEYS), "").checked(),
+    key("pgbackrest", Rule::Section(super::backup::LOCAL), "").checked(),
     key("webhook", Rule::Section(super::webhook::KEYS), "").checked(),
     key("membership", Rule::Section(membership::KEYS), "").checked().protects(),
     key("tags", Rule::Open(tags::KEYS), "").checked(),

@@ -41,6 +41,7 @@ pub struct Settings {
     pub proxy: Proxy,
     pub pgbouncer: Option<PgBouncer>,
     pub webhook: Webhook,
+    pub backup: super::backup::Backup,
     pub log: Log,
     pub membership: MembershipSettings,
 }

@@ -1,0 +1,225 @@
+//! The section `backup` of the dynamic configuration: the repository and the schedule.
+
+use super::secrets::Secrets;
+use crate::config::loose::{parse_bool, parse_int};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_hours(24);
+const MAX_SECONDS: i64 = 36_500 * 86_400;
+/// Options that the agent sets, or with which it could not rely on the repository.
+const RESERVED: [&str; 12] = [
+    "archive-check",
+    "archive-push-queue-max",
+    "backup-standby",
+    "config",
+    "db-exclude",
+    "db-include",
+    "expire-auto",
+    "link-all",
+    "repo1-cipher-type",
+    "repo1-path",
+    "repo1-type",
+    "stanza",
+];
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Policy {
+    pub repo: String,
+    pub stanza: String,
+    pub encrypt: bool,
+    pub every: Duration,
+    pub full_every: Duration,
+    /// The time after midnight UTC from which `every` counts. `None`: it counts from the last backup.
+    pub at: Option<Duration>,
+    pub retention: Duration,
+    pub verify_every: Option<Duration>,
+    pub options: BTreeMap<String, String>,
+    pub replace_archive_command: bool,
+    pub secrets_id: Option<String>,
+    /// With any of these, archiving continues with the last valid options, and no backup is taken or expired.
+    pub problems: Vec<String>,
+}
+
+/// The parts of `repo`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Location<'a> {
+    /// pgBackRest's `repo1-type`.
+    pub kind: &'static str,
+    pub bucket: &'a str,
+    /// Without the leading slash.
+    pub path: &'a str,
+}
+
+impl Policy {
+    /// `None`: backups are not enabled.
+    #[must_use]
+    pub fn of_dynamic(dynamic: &Map<String, Value>, scope: &str) -> Option<Self> {
+        let section = dynamic.get("backup")?.as_object()?;
+        section.get("repo").is_some_and(|repo| !repo.is_null()).then(|| Self::parse(section, scope))
+    }
+
+    #[must_use]
+    pub fn parse(section: &Map<String, Value>, scope: &str) -> Self {
+        let mut reader = Reader { section, problems: Vec::new() };
+        let name = |value: &Value| scalar(value).filter(|text| !text.is_empty() && text.chars().all(is_in_name));
+        let (of_name, of_interval) = ("letters, digits, hyphens and underscores", "1min or more, such as 12h or 7d");
+        let or_never = |value: &Value| match parse_int(value, Some("s")) {
+            Some(0) => Some(None),
+            _ => interval(value).map(Some),
+        };
+        let mut policy = Self {
+            repo: reader.read("repo", "a string", scalar).unwrap_or_default().trim_end_matches('/').to_owned(),
+            stanza: reader.read("stanza", of_name, name).unwrap_or_else(|| scope.replace(|c| !is_in_name(c), "_")),
+            encrypt: reader.read("encrypt", "a boolean", parse_bool).unwrap_or(true),
+            every: reader.read("every", of_interval, interval).unwrap_or(DAY),
+            full_every: reader.read("full_every", of_interval, interval).unwrap_or(DAY * 7),
+            at: reader.read("at", "a time of day in quotes, such as '02:30'", time_of_day),
+            retention: reader.read("retention", of_interval, interval).unwrap_or(DAY * 14),
+            verify_every: reader.read("verify_every", of_interval, or_never).flatten(),
+            options: reader.options(),
+            replace_archive_command: reader.read("replace_archive_command", "a boolean", parse_bool).unwrap_or(false),
+            secrets_id: reader.read("secrets_id", of_name, name),
+            problems: reader.problems,
+        };
+        if policy.location().is_none() {
+            let text = "backup.repo must be an absolute path, or s3://, gs:// or azure://BUCKET/PATH without a login";
+            policy.problems.push(text.to_owned());
+        }
+        policy
+    }
+
+    /// Each group of a Citus cluster has its own WAL.
+    pub fn add_group(&mut self, group: Option<u32>) {
+        self.stanza.extend(group.map(|group| format!("-{group}")));
+    }
+
+    /// Names the repository and the stanza.
+    #[must_use]
+    pub fn place(&self) -> String {
+        format!("{} (stanza {})", self.repo, self.stanza)
+    }
+
+    #[must_use]
+    pub fn location(&self) -> Option<Location<'_>> {
+        let (scheme, rest) = self.repo.split_once("://").unwrap_or(("file", &self.repo));
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let kind = match scheme.to_lowercase().as_str() {
+            "file" => "posix",
+            "s3" => "s3",
+            "gs" | "gcs" => "gcs",
+            "azure" => "azure",
+            _ => return None,
+        };
+        let is_valid = match kind {
+            "posix" => bucket.is_empty() && !path.is_empty(),
+            _ => !bucket.is_empty() && bucket.chars().all(|c| is_in_name(c) || c == '.') && !path.contains('?'),
+        };
+        is_valid.then_some(Location { kind, bucket, path })
+    }
+}
+
+struct Reader<'a> {
+    section: &'a Map<String, Value>,
+    problems: Vec<String>,
+}
+
+impl Reader<'_> {
+    fn read<T>(&mut self, key: &str, expected: &str, parse: impl Fn(&Value) -> Option<T>) -> Option<T> {
+        let parsed = parse(self.section.get(key).filter(|value| !value.is_null())?);
+        if parsed.is_none() {
+            self.problems.push(format!("backup.{key} must be {expected}"));
+        }
+        parsed
+    }
+
+    fn options(&mut self) -> BTreeMap<String, String> {
+        let mut options = BTreeMap::new();
+        for (name, value) in self.read("options", "a mapping", |it| it.as_object().cloned()).unwrap_or_default() {
+            // pgBackRest's documentation omits the index.
+            let name = name.to_lowercase().replace('_', "-").replacen("repo-", "repo1-", 1);
+            let is_of_other_repo = name.starts_with("repo") && !name.starts_with("repo1-");
+            let problem = match scalar(&value) {
+                _ if Secrets::is_secret(&name) => "is a secret; put it into a secrets file or the environment",
+                _ if RESERVED.contains(&name.as_str()) || name.starts_with("pg") || is_of_other_repo => {
+                    "cannot be used with the agent's backups"
+                }
+                Some(value) if name.chars().all(is_in_name) && !name.is_empty() && !value.is_empty() => {
+                    options.insert(name, value);
+                    continue;
+                }
+                _ => "must have a value of one line",
+            };
+            self.problems.push(format!("the pgBackRest option {} {problem}", name.escape_debug()));
+        }
+        options
+    }
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '-' | '_')
+}
+
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.trim().to_owned()).filter(|text| !text.contains(char::is_control)),
+        Value::Number(number) => Some(number.to_string()),
+        Value::Bool(flag) => Some(if *flag { "y" } else { "n" }.to_owned()),
+        _ => None,
+    }
+}
+
+/// A unit is required: `retention: 90` must not mean 90 seconds.
+fn interval(value: &Value) -> Option<Duration> {
+    let text = value.as_str()?.trim().to_lowercase();
+    let days = jiff::SpanRelativeTo::days_are_24_hours();
+    let seconds = text.parse::<jiff::Span>().ok()?.to_duration(days).ok()?.as_secs();
+    (60..=MAX_SECONDS).contains(&seconds).then(|| Duration::from_secs(seconds.unsigned_abs()))
+}
+
+fn time_of_day(value: &Value) -> Option<Duration> {
+    let (hours, minutes) = value.as_str()?.trim().split_once(':')?;
+    let (hours, minutes): (u64, u64) = (hours.parse().ok()?, minutes.parse().ok()?);
+    (hours < 24 && minutes < 60).then(|| Duration::from_mins(hours * 60 + minutes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn parsed(section: &Value) -> Policy {
+        Policy::parse(section.as_object().unwrap(), "my.cluster")
+    }
+
+    #[test]
+    fn a_valid_section_is_read() {
+        let section = json!({"repo": "S3://bucket/a/b/", "every": "90min", "retention": "2 Weeks", "at": "2:30",
+            "verify_every": 0, "options": {"repo-s3-region": "x", "repo1_bundle": false}});
+        let policy = parsed(&section);
+        assert_eq!(policy.problems, [""; 0]);
+        assert_eq!(policy.location(), Some(Location { kind: "s3", bucket: "bucket", path: "a/b" }));
+        assert_eq!((policy.every, policy.retention), (Duration::from_mins(90), DAY * 14));
+        assert_eq!((policy.at, policy.stanza.as_str()), (Some(Duration::from_mins(150)), "my_cluster"));
+        assert_eq!(json!(policy.options), json!({"repo1-bundle": "n", "repo1-s3-region": "x"}));
+    }
+
+    #[test]
+    fn invalid_values_are_named_without_their_content() {
+        for section in [
+            json!({"repo": "hunter2"}),
+            json!({"repo": "s3://key:hunter2@bucket"}),
+            json!({"repo": "/a", "retention": 90}),
+            json!({"repo": "/a", "retention": "90"}),
+            json!({"repo": "/a", "stanza": "a; hunter2"}),
+            json!({"repo": "/a", "secrets_id": "../hunter2"}),
+            json!({"repo": "/a", "options": {"repo-s3-key-secret": "hunter2"}}),
+            json!({"repo": "/a", "options": {"process-max": "1\ncmd=hunter2"}}),
+            json!({"repo": "/a", "options": {"pg1-path": "/hunter2"}}),
+        ] {
+            let problems = parsed(&section).problems;
+            assert!(problems.len() == 1 && !problems[0].contains("hunter2"), "{section}: {problems:?}");
+        }
+    }
+}
