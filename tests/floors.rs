@@ -187,7 +187,7 @@ fn rules_are_pure() {
 }
 
 /// The directories of `src/postgres`. Each may use those before it.
-const POSTGRES: [&str; 11] = [
+const POSTGRES: [&str; 12] = [
     "process",
     "data_dir",
     "connection",
@@ -199,6 +199,7 @@ const POSTGRES: [&str; 11] = [
     "archiving",
     "monitoring",
     "upgrade",
+    "backup",
 ];
 
 /// The imports between the files of the crate, excluding tests and binaries.

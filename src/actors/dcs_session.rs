@@ -5,6 +5,7 @@ use super::messages::{
     ClusterLoaded, ConfirmReload, Execute, Executed, LoadCluster, LocalReread, Report, SettingsChanged, Wake,
 };
 use crate::clock::Clock;
+use crate::cluster::backup::BackupState;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, Operation, Revision, Status};
 use crate::config::Settings;
@@ -47,6 +48,8 @@ pub enum StoreWrite {
     Operation(Box<Operation>),
     /// The `membership` key, by compare-and-swap.
     Membership(Box<Membership>),
+    /// The `backup` key, by compare-and-swap.
+    Backup(Box<BackupState>),
 }
 
 impl StoreWrite {
@@ -55,6 +58,7 @@ impl StoreWrite {
             Self::Failover(request, expect) => within(budget, dcs.write_failover(request, *expect, budget)).await,
             Self::Config(data, expect) => within(budget, dcs.write_config(data, *expect, budget)).await,
             Self::Operation(operation) => within(budget, dcs.write_operation(operation, budget)).await.map(drop),
+            Self::Backup(backup) => within(budget, dcs.write_backup(backup, budget)).await.map(drop),
             Self::Membership(membership) => within(budget, dcs.write_membership(membership, budget)).await.map(drop),
         }
     }

@@ -2,6 +2,7 @@
 //! hold handles and timers, never rules.
 
 mod archive;
+mod backup;
 pub mod callback_runner;
 pub mod citus;
 pub mod client_manager;

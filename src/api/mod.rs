@@ -28,6 +28,7 @@ pub use routes::{ROUTES, bodies};
 pub use server::ServerHandle;
 pub use snapshot::Snapshot;
 
+use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, ServerProbe,
@@ -104,6 +105,21 @@ pub trait Gateway: Send + Sync {
     /// Writes the `membership` key by compare-and-swap.
     async fn write_membership(&self, _membership: Membership) -> Result<(), DcsError> {
         Err(DcsError::Refused("this gateway has no DCS".to_owned()))
+    }
+
+    /// Writes the `backup` key by compare-and-swap.
+    async fn write_backup(&self, _backup: BackupState) -> Result<(), DcsError> {
+        Err(DcsError::Refused("this gateway has no DCS".to_owned()))
+    }
+
+    /// Lists what the backup repository can restore on the cluster's history.
+    async fn read_catalog(&self, _cluster: Arc<Cluster>) -> Result<Catalog, String> {
+        Err("this member has no backup repository".to_owned())
+    }
+
+    /// Commits a marker on this primary, and waits until it is archived.
+    async fn mark_archive(&self) -> Result<ArchiveMark, String> {
+        Err("this member has no server".to_owned())
     }
 
     /// The piece of an upgrade's parcel that starts at `offset`.

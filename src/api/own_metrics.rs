@@ -77,11 +77,12 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 44] = [
+const ENDPOINTS: [&str; 45] = [
     "incidents",
     "join",
     "probe",
     "operation",
+    "backup",
     "parcel",
     "patroni",
     "metrics",

@@ -1,5 +1,6 @@
 //! Builds a [`Cluster`] from DCS entries. Shared by all DCS back ends.
 
+use super::backup::BackupState;
 use super::membership::Membership;
 use super::{
     Cluster, ClusterConfig, Failover, History, Keys, Leader, Member, MemberData, Operation, Revision, Status,
@@ -57,6 +58,7 @@ impl Cluster {
                 "timeline" => cluster.timeline_state = TimelineState::parse(entry.revision, entry.value),
                 "failsafe" => cluster.failsafe = failsafe(entry.value),
                 "operation" => cluster.operation = Some(Arc::new(Operation::parse(entry.revision, entry.value))),
+                "backup" => cluster.backup = Some(Arc::new(BackupState::parse(entry.revision, entry.value))),
                 "membership" => cluster.membership = Some(Arc::new(Membership::parse(entry.revision, entry.value))),
                 other => {
                     if let Some(member) = member(other, &entry) {

@@ -3,6 +3,7 @@
 //! Parsers are lenient. As in Patroni, an invalid value is treated as absent.
 
 pub mod archive;
+pub mod backup;
 mod checkup;
 mod citus;
 mod client_uri;
@@ -74,7 +75,7 @@ pub use slot_name::slot_name;
 pub use status::{Confirmed, Status};
 pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState};
-pub use upgrade_files::{Milestone, SavedSwitch, SavedUpgrade, UpgradeFiles};
+pub use upgrade_files::{Milestone, RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};
@@ -134,6 +135,9 @@ pub struct Cluster {
     pub operation: Option<Arc<Operation>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Arc<membership::Membership>>,
+    /// No rule reads it, so the journal omits it.
+    #[serde(skip)]
+    pub backup: Option<Arc<backup::BackupState>>,
 }
 
 impl Cluster {
@@ -190,6 +194,12 @@ impl Cluster {
     #[must_use]
     pub fn running_operation(&self) -> Option<&Operation> {
         self.operation.as_deref().filter(|operation| operation.is_running())
+    }
+
+    /// The generation of the data that the last restore has begun.
+    #[must_use]
+    pub fn restored(&self) -> Option<&operation::Restored> {
+        self.operation.as_ref()?.restored.as_ref().filter(|it| self.initialize.as_ref() == Some(&it.system_id))
     }
 
     /// The old major version, if an upgrade keeps this member stopped on it.

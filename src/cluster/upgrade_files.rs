@@ -1,7 +1,7 @@
-//! What major upgrades and switches between clusters have left in a data directory.
+//! What major upgrades, restores and switches between clusters have left in a data directory.
 
-use super::operation::Switch;
-use crate::types::Wall;
+use super::operation::{Restored, Switch};
+use crate::types::{Timeline, Wall};
 use serde::{Deserialize, Serialize};
 
 /// The points of an upgrade that a restored DCS must not undo, in their order.
@@ -28,6 +28,10 @@ pub struct UpgradeFiles {
     pub saved: Option<SavedUpgrade>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switch: Option<SavedSwitch>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<SavedRestore>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_directory: Option<RestoreDirectory>,
 }
 
 /// A summary of the record that a member has saved at a milestone.
@@ -49,4 +53,33 @@ pub struct SavedSwitch {
     pub requested_by: String,
     pub started_at: Wall,
     pub switch: Switch,
+}
+
+/// What the work directory of a restore contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoreDirectory {
+    Scratch,
+    /// The exchange of the files has begun and not ended.
+    Exchange,
+    /// At most the files that were replaced.
+    Replaced,
+}
+
+/// A summary of the last record of a restore that a member has seen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SavedRestore {
+    pub id: String,
+    pub started_at: Wall,
+    /// How many restores the cluster has begun.
+    pub number: u32,
+    pub serial: u32,
+    pub restored: Option<Restored>,
+}
+
+impl SavedRestore {
+    /// The order of the records of one restore. A new generation outranks a cancellation that did not know of it.
+    #[must_use]
+    pub fn rank(&self) -> (Option<Timeline>, u32) {
+        (self.restored.as_ref().map(|restored| restored.timeline), self.serial)
+    }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 pub const FILE: &str = "patroni.dynamic.json";
 
 /// The cached configuration; `None` when there is no file.
-pub(super) fn load(data_dir: &Path) -> Result<Option<Map<String, Value>>, ConfigError> {
+pub fn load(data_dir: &Path) -> Result<Option<Map<String, Value>>, ConfigError> {
     let path = data_dir.join(FILE);
     let failed = |reason: String| ConfigError::File { path: path.clone(), reason };
     let text = match fs::read_to_string(&path) {

@@ -2,6 +2,7 @@
 
 use super::{Dcs, DcsError, FailoverRequest, Lease, ServerClusters, StoreEvent, StoreServer};
 use crate::clock::Clock;
+use crate::cluster::backup::BackupState;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::Store;
@@ -162,6 +163,10 @@ impl Dcs for Measured {
 
     async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
         self.time("write_membership", self.inner.write_membership(membership, budget)).await
+    }
+
+    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
+        self.time("write_backup", self.inner.write_backup(backup, budget)).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

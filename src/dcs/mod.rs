@@ -22,6 +22,7 @@ pub use split::{ServerCluster, ServerClusters};
 pub(crate) use wake::is_news;
 
 use crate::clock::Clock;
+use crate::cluster::backup::BackupState;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::{Settings, Store, StoreKind};
@@ -161,6 +162,9 @@ pub trait Dcs: Send + Sync {
 
     /// Writes `operation` if it has the version in `operation` (`None`: if it is absent). Returns the new version.
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError>;
+
+    /// Writes `backup` if it has the version in `backup` (`None`: if it is absent). Returns the new version.
+    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError>;
 
     /// Writes `membership` if it has the version in `membership` (`None`: if it is absent). Returns the new version.
     async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError>;

@@ -3,8 +3,19 @@
 use crate::cluster::{Cluster, Keys};
 
 /// The keys whose changes may start a cycle, besides those of the members.
-pub const WATCHED: [&str; 10] =
-    ["leader", "config", "failover", "sync", "initialize", "history", "timeline", "operation", "membership", "status"];
+pub const WATCHED: [&str; 11] = [
+    "leader",
+    "config",
+    "failover",
+    "sync",
+    "initialize",
+    "history",
+    "timeline",
+    "operation",
+    "membership",
+    "backup",
+    "status",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -58,7 +69,8 @@ pub fn is_news(before: &Cluster, after: &Cluster) -> bool {
         let failover = cluster.failover.as_ref().map(|key| key.revision);
         let operation = cluster.operation.as_ref().map(|operation| operation.revision);
         let membership = cluster.membership.as_ref().map(|membership| membership.revision);
-        (config, failover, cluster.sync.revision, operation, membership)
+        let backup = cluster.backup.as_ref().map(|backup| backup.revision);
+        (config, failover, cluster.sync.revision, operation, membership, backup)
     };
     let names = |cluster: &Cluster| cluster.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>();
     before.leader_name() != after.leader_name()

@@ -1,6 +1,7 @@
 //! Diagnoses a cluster from the DCS and the members' reports, for `patronictl` and `/ui`. No I/O.
 
 pub mod answer;
+pub mod backups;
 pub mod doctor;
 pub mod explain;
 pub mod handover;

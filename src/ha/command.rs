@@ -3,7 +3,7 @@
 use super::{Job, JobId};
 use crate::cluster::host::HostTask;
 use crate::cluster::membership::Membership;
-use crate::cluster::operation::{TaskState, UpgradeTask};
+use crate::cluster::operation::{RestoreReport, RestoreTask, TaskState, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation,
     PeerStatus, PendingRestart, Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState,
@@ -117,6 +117,8 @@ pub enum Command {
     /// Start this task unless it is running or has ended, and cancel any other. [`Outcome::Task`] is immediate, and the
     /// end of the task triggers a cycle.
     RunTask(Box<UpgradeTask>),
+    /// The same for a restore. [`Outcome::RestoreTask`].
+    RunRestoreTask(Box<RestoreTask>),
     /// Set the published role.
     SetRole(Role),
     /// Compare the desired recovery settings with the current ones. [`Outcome::RecoveryCheck`].
@@ -135,6 +137,9 @@ pub enum Command {
     SaveUpgrade(Box<Operation>),
     /// [`Outcome::Operation`] with the saved record of an upgrade.
     ReadSavedUpgrade,
+    /// The same two for the record of a restore.
+    SaveRestore(Box<Operation>),
+    ReadSavedRestore,
     /// Read the identity of the local timeline from the data directory. [`Outcome::Identity`].
     ReadIdentity,
     /// Clear `primary_conninfo` and end the WAL receiver. After [`Outcome::Ok`] the standby confirms no commit.
@@ -276,6 +281,11 @@ pub enum Outcome {
     Status(Box<NodeStatus>),
     Slots(SlotReport),
     Task(TaskState),
+    RestoreTask {
+        state: TaskState<RestoreReport>,
+        /// What a running task is doing.
+        activity: String,
+    },
     HostTask(TaskState<Option<Membership>>),
     /// The record of another cluster.
     Operation(Box<Operation>),

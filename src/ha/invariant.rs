@@ -15,7 +15,7 @@ pub enum Invariant {
     /// INV-4: in maintenance mode the server is started or stopped only on request.
     PausedLeavesServer,
     /// INV-5: the data directory is removed or overwritten only if it is empty, if its creation was interrupted, or if
-    /// a request, a setting or an upgrade asks for it.
+    /// a request, a setting or an operation asks for it.
     KeepsData,
     /// INV-6: the leader lock is not renewed in the cycle that released it.
     ReleasedStaysReleased,
@@ -187,7 +187,7 @@ fn may_destroy(view: &View, job: &Job) -> bool {
         Job::Clone { .. } | Job::Bootstrap => empty,
         Job::Reinitialize { .. } => {
             let allowed = global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
-            empty || asked || allowed || is_left_behind_by_upgrade(view)
+            empty || asked || allowed || is_left_behind_by_upgrade(view) || is_left_behind_by_restore(view)
         }
         Job::MoveDataAside => view.memory.bootstrapping || unfinished == Some(Unfinished::Started) || is_replaced(view),
         Job::RemoveData => {
@@ -203,6 +203,16 @@ fn is_left_behind_by_upgrade(view: &View) -> bool {
     let Some(upgrade) = cluster.operation.as_ref().and_then(|operation| operation.upgrade()) else { return false };
     let has_target = view.server.facts.data_dir.major() == Some(upgrade.target());
     !has_target && cluster.initialize.is_some() && cluster.initialize.as_deref() == upgrade.target_system_id()
+}
+
+/// Whether a server has just reported a restored timeline that this data directory has not reached.
+fn is_left_behind_by_restore(view: &View) -> bool {
+    let Some(restored) = view.cluster.as_ref().ok().and_then(|cluster| view.restored(cluster)) else { return false };
+    let is_source = |outcome: &Outcome| matches!(outcome, Outcome::SenderWal(it) if it.timeline >= restored.timeline);
+    let facts = &view.server.facts;
+    let is_behind =
+        facts.data_dir.major().is_none() || facts.control.as_ref().is_none_or(|it| it.timeline < restored.timeline);
+    is_behind && view.done.iter().any(|(_, outcome)| is_source(outcome))
 }
 
 /// Whether a recorded upgrade or rollback has replaced this member's system identifier, and a primary runs.

@@ -135,6 +135,9 @@ pub struct Memory {
     pub promotion_replay: Option<(Lsn, Mono)>,
     #[serde(default, skip_serializing_if = "OperationMemory::is_empty")]
     pub operation: OperationMemory,
+    /// The restored timeline for which this agent has begun to replace the data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied_for: Option<Timeline>,
 }
 
 /// This member's view of the operation that is under way.
@@ -144,6 +147,9 @@ pub struct OperationMemory {
     pub step: Option<(String, Mono)>,
     /// Since when no member has held the leader lock.
     pub unlocked_since: Option<Mono>,
+    /// Since when the member whose step it is has had no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub absent_since: Option<Mono>,
     /// The replay position of a standby that is about to stop, and since when it has not moved.
     pub replay: Option<(Lsn, Mono)>,
     /// What the operation does with the local server.

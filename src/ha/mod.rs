@@ -5,6 +5,7 @@
 //! from there.
 
 pub mod archive_gaps;
+pub mod backup;
 pub mod citus_nodes;
 pub mod command;
 mod cycle;

@@ -25,6 +25,8 @@ pub enum Refusal {
     #[error(transparent)]
     Upgrade(#[from] UpgradeRefusal),
     #[error(transparent)]
+    Restore(#[from] RestoreRefusal),
+    #[error(transparent)]
     Switch(#[from] SwitchRefusal),
     #[error(transparent)]
     Membership(#[from] MembershipRefusal),
@@ -67,6 +69,31 @@ pub enum UpgradeRefusal {
     #[error("the agent of {0}, which has the old version, is not running")]
     KeptIsAbsent(String),
     #[error("the upgrade is at another step; wait for it with patronictl operation --wait")]
+    OtherStep,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreRefusal {
+    #[error("the groups of a Citus cluster cannot be restored together; use --copy, or follow Citus's procedure")]
+    Citus,
+    #[error("a standby cluster cannot be restored; restore its source, then create the standby cluster again")]
+    StandbyCluster,
+    #[error("this cluster has no backups; see patronictl backup enable")]
+    NoBackups,
+    #[error("{0} is in the future; check the time zone")]
+    Future(String),
+    #[error(
+        "the primary has not archived its last WAL in time, so no rollback would be possible. Let archiving catch up \
+         (see patronictl doctor), or use --no-rollback"
+    )]
+    ArchiveBehind,
+    #[error("no such member can recover: it must be in patronictl list, without the tag nofailover")]
+    NoMember,
+    #[error("the restored data has taken over; use patronictl restore --finish or --rollback")]
+    Started,
+    #[error("the restore was begun with --no-rollback; run patronictl restore --finish, then restore to another time")]
+    NoWayBack,
+    #[error("the restore is at another step; wait for it with patronictl operation --wait")]
     OtherStep,
 }
 

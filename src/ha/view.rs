@@ -3,6 +3,7 @@
 use super::memory::FailsafeCaller;
 use super::{Command, JobEnd, JobReport, Memory, Outcome, PendingRequest};
 use crate::cluster::host::HostReport;
+use crate::cluster::operation::Restored;
 use crate::cluster::{
     Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, Readiness, Role, ServerFacts,
 };
@@ -43,6 +44,17 @@ pub struct View {
     pub memory: Memory,
     /// The commands executed in this cycle and their outcomes, in order.
     pub done: Vec<(Command, Outcome)>,
+}
+
+impl View {
+    /// The generation of the last restore, according to the DCS or to the data directory.
+    #[must_use]
+    pub fn restored<'a>(&'a self, cluster: &'a Cluster) -> Option<&'a Restored> {
+        let stored = cluster.operation.as_ref().and_then(|operation| operation.restored.as_ref());
+        let saved = self.server.facts.upgrade_files.as_ref().and_then(|it| it.restore.as_ref()?.restored.as_ref());
+        let applies = |restored: &&Restored| cluster.initialize.as_ref().is_none_or(|id| *id == restored.system_id);
+        saved.into_iter().chain(stored).filter(applies).max_by_key(|restored| restored.timeline)
+    }
 }
 
 /// The local configuration that the rules read.

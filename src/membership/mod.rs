@@ -5,6 +5,7 @@ pub mod join;
 mod layer;
 pub mod pki;
 mod repair;
+pub mod sealed;
 mod secrets;
 mod state;
 #[cfg(test)]

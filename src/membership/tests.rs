@@ -119,6 +119,8 @@ impl World {
         let operation = Operation {
             revision: None,
             earlier_upgrades: Vec::new(),
+            restores: 0,
+            restored: None,
             id,
             requested_by,
             started_at: self.now,

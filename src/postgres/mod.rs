@@ -3,6 +3,7 @@
 //! Each operation is a single step with a timeout. The supervisor (`actors/supervisor/`) combines them into jobs.
 
 pub mod archiving;
+pub mod backup;
 mod blockers;
 pub mod claim;
 pub mod configuration;
@@ -18,6 +19,7 @@ pub mod process;
 mod programs;
 mod promotion;
 pub mod provision;
+mod replica;
 mod server;
 pub mod slots;
 #[cfg(test)]
@@ -28,7 +30,7 @@ pub mod upgrade;
 pub use connection::session::SessionEnd;
 pub use server::Server;
 
-use crate::cluster::operation::{Operation, TaskReport, UpgradeTask};
+use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
     SenderWal, ServerCheckup, ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
@@ -190,13 +192,22 @@ pub trait PostgresControl {
         self.reload().await
     }
 
-    /// Writes the record of an upgrade or a switch durably to the data directory.
+    /// Writes the record of an upgrade, a switch or a restore durably to the data directory.
     async fn save_upgrade(&self, _record: &Operation) -> Result<(), PgError> {
         Err(PgError::File("this kind of server is not upgraded".to_owned()))
     }
 
     async fn saved_upgrade(&self) -> Result<Operation, PgError> {
         Err(PgError::File("this kind of server is not upgraded".to_owned()))
+    }
+
+    async fn saved_restore(&self) -> Result<Operation, PgError> {
+        Err(PgError::File("this kind of server is not restored".to_owned()))
+    }
+
+    /// Does this member's work in a point-in-time restore.
+    async fn restore(&self, _: &RestoreTask, _: &backup::Activity, _: Cancel) -> Result<RestoreReport, PgError> {
+        Err(PgError::Program("this kind of server is not restored".to_owned()))
     }
 
     /// Parameters that need a restart (pending_restart of pg_settings, and the command line).

@@ -1,6 +1,7 @@
 //! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
 
 use super::archiving::ArchiveKeeper;
+use super::backup::{self, Activity};
 use super::configuration::places::postgresql_conf;
 use super::configuration::restore_gate::RestoreGate;
 use super::configuration::state::Configuration;
@@ -19,7 +20,7 @@ use super::process::callbacks::{self, Callbacks};
 use super::process::progress::ProgressBoard;
 use super::process::start_log::StartLog;
 use super::process::{activity, before_stop, launch, postmaster};
-use super::provision::{archive, bootstrap, create_replica, rewind, rewind_marker, single_user};
+use super::provision::{archive, bootstrap, rewind, rewind_marker, single_user};
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
 use super::slots::{copy, reconcile};
@@ -27,10 +28,10 @@ use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
     Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers, detach,
-    programs, promotion, uncancelled, upgrade,
+    programs, promotion, replica, uncancelled, upgrade,
 };
 use crate::clock::Clock;
-use crate::cluster::operation::{Operation, TaskReport, UpgradeTask};
+use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
     SenderWal, ServerCheckup, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
@@ -142,7 +143,7 @@ impl PostgresControl for Server {
             backup_label: instance.has_file("backup_label"),
             disk_full: self.disk_room.is_full(&directory, recovery_files),
             recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
-            upgrade_files: upgrade::saved::look(&directory).map(Box::new),
+            upgrade_files: backup::saved::look(instance),
             unfinished: None,
             start_failure: self.start_log.failure(&directory, postmaster.is_some()),
         };
@@ -216,11 +217,19 @@ impl PostgresControl for Server {
     }
 
     async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
-        upgrade::saved::write(&self.instance.data_dir(), record).await
+        backup::saved::write(&self.instance, record).await
     }
 
     async fn saved_upgrade(&self) -> Result<Operation, PgError> {
         upgrade::saved::read(&self.instance.data_dir())
+    }
+
+    async fn saved_restore(&self) -> Result<Operation, PgError> {
+        backup::saved::read(&self.instance).ok_or_else(|| PgError::File("the file is missing or invalid".to_owned()))
+    }
+
+    async fn restore(&self, task: &RestoreTask, activity: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
+        backup::restore::run((&self.instance, &self.control), task, activity, &cancel).await
     }
 
     async fn pending_restart(&self) -> Result<PendingRestart, PgError> {
@@ -367,18 +376,8 @@ impl PostgresControl for Server {
         bootstrap::post_bootstrap(&self.configuration, &cancel).await
     }
 
-    async fn create_replica(
-        &self,
-        source: Option<&Upstream>,
-        basebackup_only: bool,
-        cancel: Cancel,
-    ) -> Result<(), PgError> {
-        create_replica::end_earlier_use(&self.instance).await?;
-        let former = self.timeline_files.before_copy().await?;
-        create_replica::create_replica(&self.instance, &self.progress, source, basebackup_only, &cancel).await?;
-        rewind_marker::remove(&self.instance)?;
-        self.timeline_files.after_copy(former).await?;
-        unfinished::finish(&self.instance).await
+    async fn create_replica(&self, source: Option<&Upstream>, only: bool, cancel: Cancel) -> Result<(), PgError> {
+        replica::create((&self.instance, &self.timeline_files, &self.progress), source, only, &cancel).await
     }
 
     fn copy_has_begun(&self) -> bool {
@@ -482,6 +481,7 @@ impl PostgresControl for Server {
     }
 
     async fn upgrade(&self, task: &UpgradeTask, http: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
+        backup::check::before_upgrade(&self.instance, task, &cancel).await?;
         upgrade::run(&self.instance, task, http, &cancel).await
     }
 

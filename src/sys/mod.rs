@@ -28,7 +28,7 @@ pub use process::{
     server_processes, start_epoch, stat, umask, with_input,
 };
 pub use run::{find_program, find_program_in, output};
-pub use user::{Account, account, home, run_as, user_name};
+pub use user::{Account, account, home, name_of, run_as, user_name};
 
 /// Keeps a runtime's blocking threads indefinitely. When no new thread can be created, work waits for an existing one,
 /// but with none left the runtime panics.

@@ -56,15 +56,21 @@ pub fn run_as<T: Send>(name: &str, account: Account, work: impl FnOnce() -> T + 
 /// The name of the effective user, if it has one.
 #[must_use]
 pub fn user_name() -> Option<String> {
-    let id = rustix::process::geteuid().as_raw().to_string();
+    // Users of a directory service are not in the file.
+    name_of(rustix::process::geteuid().as_raw())
+        .or_else(|| ["LOGNAME", "USER"].into_iter().find_map(|v| std::env::var(v).ok().filter(|n| !n.is_empty())))
+}
+
+/// The name of a user in `/etc/passwd`.
+#[must_use]
+pub fn name_of(uid: u32) -> Option<String> {
+    let id = uid.to_string();
     let text = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let named = text.lines().find_map(|line| {
+    text.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
         (fields.nth(1)? == id).then(|| name.to_owned())
-    });
-    // Users of a directory service are not in the file.
-    named.or_else(|| ["LOGNAME", "USER"].into_iter().find_map(|v| std::env::var(v).ok().filter(|n| !n.is_empty())))
+    })
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use crate::runner::{block_on, run_again};
 use crate::test_settings;
 use async_trait::async_trait;
 use patroni::clock::Clock;
+use patroni::cluster::backup::BackupState;
 use patroni::cluster::membership::Membership;
 use patroni::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use patroni::config::{Settings, Store};
@@ -530,6 +531,10 @@ impl Dcs for InPod {
 
     async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
         self.dcs.write_membership(membership, budget).await
+    }
+
+    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_backup(backup, budget).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

@@ -2,6 +2,7 @@
 
 use super::world::{Inner, World};
 use async_trait::async_trait;
+use patroni::cluster::backup::BackupState;
 use patroni::cluster::membership::Membership;
 use patroni::cluster::{
     Cluster, GuardState, History, MemberData, Operation, Revision, Role, Status, SyncState, TimelineState,
@@ -219,6 +220,10 @@ impl Dcs for FaultyDcs {
 
     async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
         self.send(budget, self.inner.write_membership(membership, budget), on_success(|_, _, _| ())).await
+    }
+
+    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
+        self.send(budget, self.inner.write_backup(backup, budget), on_success(|_, _, _| ())).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

@@ -79,6 +79,9 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::CheckOwnWal { .. }
         | Command::ReadHistory(_)
         | Command::RunTask(_)
+        | Command::RunRestoreTask(_)
+        | Command::SaveRestore(_)
+        | Command::ReadSavedRestore
         | Command::PausePools
         | Command::QueryArchiving => Route::Server,
         Command::RunHostTask(_) => Route::Membership,
@@ -133,6 +136,9 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::ProbeWal { .. }
         | Command::ReadHistory(_)
         | Command::RunTask(_)
+        | Command::RunRestoreTask(_)
+        | Command::SaveRestore(_)
+        | Command::ReadSavedRestore
         | Command::QueryArchiving
         | Command::PausePools
         | Command::SyncSlots(_)

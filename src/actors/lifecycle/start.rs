@@ -289,6 +289,7 @@ fn assemble(
     let (journal, history) = journal.with_history(snapshots.clone());
     let log = Arc::clone(&history.incidents);
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
+    crate::actors::backup::start(gateway.clone(), snapshots.clone());
     let incidents = Keeper { log, gateway: gateway.clone(), transport }.start();
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?

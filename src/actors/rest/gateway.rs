@@ -16,6 +16,7 @@ use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
 use crate::api::ui::history::{Event, History, Latest};
 use crate::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
+use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
@@ -28,8 +29,11 @@ use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, AnswerKind, Request};
 use crate::net::HttpResponse;
+use crate::postgres::PgError;
+use crate::postgres::backup::{Repository, jobs};
+use crate::postgres::instance::Instance;
 use crate::sys::watchdog::Standing;
-use crate::types::Mono;
+use crate::types::{Mono, Timeline};
 use actix::Recipient;
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -142,6 +146,11 @@ impl RestGateway {
 /// `None` if the reply timed out or its sender was dropped.
 async fn within<T>(time_limit: Duration, answer: oneshot::Receiver<T>) -> Option<T> {
     tokio::time::timeout(time_limit, answer).await.ok().and_then(Result::ok)
+}
+
+/// The result of work that cannot leave the REST API's thread.
+async fn joined<T>(task: tokio::task::JoinHandle<Result<T, PgError>>) -> Result<T, String> {
+    task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
 fn silent_store() -> DcsError {
@@ -337,6 +346,25 @@ impl Gateway for RestGateway {
 
     async fn write_membership(&self, membership: Membership) -> Result<(), DcsError> {
         self.write(StoreWrite::Membership(Box::new(membership))).await
+    }
+
+    async fn write_backup(&self, backup: BackupState) -> Result<(), DcsError> {
+        self.write(StoreWrite::Backup(Box::new(backup))).await
+    }
+
+    async fn read_catalog(&self, cluster: Arc<Cluster>) -> Result<Catalog, String> {
+        let (settings, clock) = (Arc::clone(&self.snapshot().settings), self.clock.clone());
+        joined(actix::spawn(async move {
+            let repository = Repository::of(&settings, &watch::channel(false).1)?;
+            let (system_id, timeline) = (cluster.initialize.as_deref().unwrap_or_default(), cluster.timeline());
+            jobs::catalog(&Instance::new(settings, clock), &repository, system_id, timeline.max(Timeline(1))).await
+        }))
+        .await
+    }
+
+    async fn mark_archive(&self) -> Result<ArchiveMark, String> {
+        let (settings, clock) = (Arc::clone(&self.snapshot().settings), self.clock.clone());
+        joined(actix::spawn(async move { jobs::mark(&Instance::new(settings, clock)).await })).await
     }
 
     async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {

@@ -32,6 +32,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         Command::StartJob(job) => start_job(server, job).await,
         Command::CancelJob => cancel_job(server).await,
         Command::RunTask(task) => Outcome::Task(tasks::request(server, *task)),
+        Command::RunRestoreTask(task) => tasks::request_restore(server, *task),
         Command::SetRole(role) => {
             server.set_role(role);
             Outcome::Ok
@@ -46,7 +47,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             answer(reload_recovery(server, upstream, role).await, |()| Outcome::Ok)
         }
         Command::QueryPendingRestart => answer(pending_restart(server).await, Outcome::PendingRestart),
-        Command::SaveUpgrade(record) => {
+        Command::SaveUpgrade(record) | Command::SaveRestore(record) => {
             let saved = control.save_upgrade(&record).await;
             server.look().await;
             answer(saved, |()| Outcome::Ok)
@@ -54,6 +55,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         Command::ReadSavedUpgrade => {
             answer(control.saved_upgrade().await, |record| Outcome::Operation(Box::new(record)))
         }
+        Command::ReadSavedRestore => answer(control.saved_restore().await, |it| Outcome::Operation(Box::new(it))),
         Command::ReadIdentity => Outcome::Identity(control.identity().await),
         Command::Detach => answer(detach(server).await, |()| Outcome::Ok),
         Command::LimitArchive(access) => answer(control.limit_archive(access).await, |()| Outcome::Ok),

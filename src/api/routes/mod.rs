@@ -1,5 +1,6 @@
 //! Dispatches requests to their handlers, which are grouped into one file per topic.
 
+mod backup;
 mod config;
 mod failsafe;
 mod incidents;
@@ -200,6 +201,7 @@ impl Call<'_> {
             Route::PausePools => pgbouncer::post(self, payload).await,
             Route::Operation => Box::pin(operation::handle(self, payload)).await,
             Route::Join => Box::pin(join::handle(self, payload)).await,
+            Route::Backup => Box::pin(backup::handle(self, payload)).await,
             Route::Parcel => operation::parcel(self, payload).await,
             Route::Incidents => incidents::handle(self, payload).await,
             Route::Probe => Box::pin(switch::probe(self, payload)).await,

@@ -1,6 +1,6 @@
 //! The stored operation: GET, POST, PATCH and DELETE /operation, and POST /parcel.
 
-use super::{Call, Refusal, info, refusal, switch};
+use super::{Call, Refusal, backup, info, refusal, switch};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
@@ -37,14 +37,17 @@ pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
     }
     call.authorize(MembersCount::AsConfigured).await?;
     if method == "DELETE" {
-        return act(call, Action::Abort).await;
+        return act(call, Action::Abort, None).await;
     }
     let body = call.json(payload, Body::Required).await?;
+    let id = body.get("id").and_then(Value::as_str);
     match (method, body.get("action").and_then(Value::as_str)) {
         ("POST", _) => begin(call, &body).await,
-        (_, Some("finish")) => act(call, Action::Finish).await,
-        (_, Some("rollback")) => act(call, Action::Rollback).await,
-        _ => Err(refusal(400, "action must be finish or rollback")),
+        (_, Some("finish")) => act(call, Action::Finish, id).await,
+        (_, Some("rollback")) => act(call, Action::Rollback, id).await,
+        (_, Some("confirm")) => act(call, Action::Confirm, id).await,
+        (_, Some("decline")) => act(call, Action::Abort, id).await,
+        _ => Err(refusal(400, "action must be finish or rollback, or for a restore confirm or decline")),
     }
 }
 
@@ -82,7 +85,11 @@ pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
             (Wish::Remove { member: abridged(member) }, ["member"].as_slice())
         }
         Some("switch") => (Wish::Switch(switch::wish(body, flag("check")?)?), switch::KEYS.as_slice()),
-        _ => return Err("kind must be restart, upgrade, rotate, remove or switch".to_owned()),
+        Some("restore") => {
+            let wish = backup::restore_wish(body, flag("confirmed")?, flag("no_rollback")?)?;
+            (Wish::Restore(Box::new(wish)), backup::RESTORE_KEYS.as_slice())
+        }
+        _ => return Err("kind must be restart, upgrade, rotate, remove, switch or restore".to_owned()),
     };
     // A misspelt `check` must not start an upgrade.
     match body.keys().find(|key| !keys.contains(&key.as_str()) && !["kind", "requested_by"].contains(&key.as_str())) {
@@ -92,7 +99,10 @@ pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
 }
 
 async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
-    let wish = wish(body).map_err(|reason| refusal(400, reason))?;
+    let mut wish = wish(body).map_err(|reason| refusal(400, reason))?;
+    if let (Wish::Restore(wish), Some(_)) = (&mut wish, &call.snapshot.settings.backup.policy) {
+        wish.mark = backup::mark(call, &*info::load(call).await?).await?;
+    }
     let (cluster, settings) = (info::load(call).await?, &call.snapshot.settings);
     let mut parameters = settings.postgresql.parameters.iter();
     let standby_names = parameters.find(|(name, _)| name.eq_ignore_ascii_case("synchronous_standby_names"));
@@ -114,7 +124,13 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
     let operation =
         operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason.to_string()))?;
     // A removal must work while members are unreachable.
-    let must_ask = |member: &&Member| member.name != settings.name.as_str() && operation.removal().is_none();
+    // A restore needs only the member that recovers, and those whose agents could ignore it.
+    let is_needed = |member: &Member| {
+        let knows_backups = cluster.backup.as_ref().is_some_and(|state| state.ready.contains(member.name.as_str()));
+        operation.restore().is_none_or(|restore| member.name == restore.member.as_str() || !knows_backups)
+    };
+    let must_ask =
+        |member: &&Member| member.name != settings.name.as_str() && operation.removal().is_none() && is_needed(member);
     let others = cluster.members.iter().filter(must_ask);
     let others = others.map(|member| (member.name.as_str(), member.data.api_url.as_deref().unwrap_or_default()));
     let remote =
@@ -153,8 +169,9 @@ async fn all_voters_respond(call: &Call<'_>) -> Result<(), String> {
 async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -> Result<(), String> {
     let url = format!("{}/operation", origin::of_api_url(api_url).unwrap_or_default());
     let request = MemberRequest { method: "GET", url, timeout: MEMBER_TIMEOUT, ..MemberRequest::default() };
-    let answer =
-        call.app.gateway.ask_member(request).await.map_err(|error| format!("{name} does not respond: {error}"))?;
+    let answer = call.app.gateway.ask_member(request).await.map_err(|error| {
+        format!("{name} does not respond: {error}. Start it, or wait until it has left patronictl list")
+    })?;
     let kinds = answer.json().and_then(|body| serde_json::from_value::<Vec<String>>(body.get("kinds")?.clone()).ok());
     match kinds.is_some_and(|kinds| kinds.iter().any(|known| known == kind)) {
         true => Ok(()),
@@ -164,10 +181,13 @@ async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -
     }
 }
 
-async fn act(call: &Call<'_>, action: Action) -> Result<Reply, Refusal> {
+async fn act(call: &Call<'_>, action: Action, id: Option<&str>) -> Result<Reply, Refusal> {
     for _ in 0..TRIES {
         let next =
             operation::act(&*info::load(call).await?, action).map_err(|reason| refusal(412, reason.to_string()))?;
+        if id.is_some_and(|id| id != next.id) {
+            return Err(refusal(412, "another operation has begun meanwhile; see patronictl operation"));
+        }
         if let Some(reply) = write(call, &next).await? {
             return Ok(reply);
         }

@@ -54,6 +54,8 @@ pub enum Route {
     WorkerEvent,
     /// GET, POST, PATCH and DELETE /operation
     Operation,
+    /// GET and POST /backup
+    Backup,
     /// POST /parcel
     Parcel,
     /// POST /probe
@@ -84,7 +86,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the whole path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 40] = [
+pub const ROUTES: [(&str, &str, Route); 42] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -113,6 +115,8 @@ pub const ROUTES: [(&str, &str, Route); 40] = [
     ("POST", "operation", Route::Operation),
     ("PATCH", "operation", Route::Operation),
     ("DELETE", "operation", Route::Operation),
+    ("GET", "backup", Route::Backup),
+    ("POST", "backup", Route::Backup),
     ("POST", "parcel", Route::Parcel),
     ("POST", "probe", Route::Probe),
     ("GET", "incidents", Route::Incidents),

@@ -4,6 +4,7 @@
 mod generation;
 mod members;
 mod restart;
+mod restore;
 mod switch;
 mod task;
 mod upgrade;
@@ -11,16 +12,17 @@ mod upgrade;
 pub use generation::EarlierUpgrade;
 pub use members::{Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
+pub use restore::{Restore, RestoreReport, RestoreStep, RestoreTask, RestoreWork, Restored};
 pub use switch::{OtherCluster, RemoteServer, Side, StopPoint, Switch, SwitchStep};
 pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
 pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest};
 
-use super::{Revision, SavedSwitch, SavedUpgrade};
+use super::{Revision, SavedRestore, SavedSwitch, SavedUpgrade};
 use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
 /// The kinds that this agent can take part in.
-pub const OPERATION_KINDS: [&str; 5] = ["restart", "upgrade", "rotate", "remove", "switch"];
+pub const OPERATION_KINDS: [&str; 6] = ["restart", "upgrade", "rotate", "remove", "switch", "restore"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -37,6 +39,11 @@ pub struct Operation {
     /// Passed on from record to record, for members that were away.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_upgrades: Vec<EarlierUpgrade>,
+    /// Likewise: how many restores have begun, and the last generation that one has produced.
+    #[serde(default, skip_serializing_if = "upgrade::is_zero")]
+    pub restores: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Restored>,
     #[serde(flatten)]
     pub kind: OperationKind,
 }
@@ -59,6 +66,7 @@ pub enum OperationKind {
     Rotate(Rotate),
     Remove(Removal),
     Switch(Box<Switch>),
+    Restore(Box<Restore>),
     /// Written by a newer agent. This one does not change it.
     #[serde(other)]
     Unknown,
@@ -81,6 +89,8 @@ impl Operation {
             state: OperationState::Failed,
             error: Some("the operation key in the DCS is invalid".to_owned()),
             earlier_upgrades: Vec::new(),
+            restores: 0,
+            restored: None,
             kind: OperationKind::Unknown,
         };
         let parsed = serde_json::from_slice(value).ok().or_else(of_newer_agent).unwrap_or_else(invalid);
@@ -131,6 +141,44 @@ impl Operation {
         }
     }
 
+    /// The state of the restore, if this is one.
+    #[must_use]
+    pub fn restore(&self) -> Option<&Restore> {
+        match &self.kind {
+            OperationKind::Restore(restore) => Some(restore),
+            _ => None,
+        }
+    }
+
+    /// The record after a failure or, without an error, an abort. After a rollback, the restore waits as before.
+    #[must_use]
+    pub fn cancel_restore(&self, error: Option<String>) -> Self {
+        let mut next = Self { error, ..self.clone() };
+        let OperationKind::Restore(restore) = &mut next.kind else { return next };
+        restore.prepared = None;
+        if std::mem::take(&mut restore.is_rollback) {
+            next.error = next.error.map(|error| format!("the rollback has failed: {error}"));
+            restore.go_to(RestoreStep::Wait);
+        } else {
+            next.state = if next.error.is_some() { OperationState::Failed } else { OperationState::Aborted };
+            restore.go_to(restore.step);
+        }
+        next
+    }
+
+    #[must_use]
+    pub fn as_saved_restore(&self) -> Option<SavedRestore> {
+        let (serial, id, restored) = (self.restore()?.serial, self.id.clone(), self.restored.clone());
+        Some(SavedRestore { id, started_at: self.started_at, number: self.restores, serial, restored })
+    }
+
+    /// Whether nothing happens until the operator decides.
+    #[must_use]
+    pub fn awaits_operator(&self) -> bool {
+        self.upgrade().is_some_and(|upgrade| upgrade.step == UpgradeStep::Wait)
+            || self.restore().is_some_and(|restore| matches!(restore.step, RestoreStep::Confirm | RestoreStep::Wait))
+    }
+
     /// The upgrades up to this operation that have stopped the primary, oldest first.
     pub fn upgrades(&self) -> impl Iterator<Item = EarlierUpgrade> {
         let own = self.upgrade().and_then(|upgrade| EarlierUpgrade::of(&self.id, upgrade));
@@ -161,13 +209,16 @@ impl Operation {
     pub fn holds_clients(&self) -> bool {
         let is_upgrading = self.upgrade().is_some_and(|upgrade| upgrade.step.has_no_primary());
         let is_switching = self.switch().is_some_and(Switch::holds_clients) && self.delay().is_none();
-        self.is_running() && (is_upgrading || is_switching)
+        let is_restoring = self.restore().is_some_and(|it| (RestoreStep::Stop..RestoreStep::Follow).contains(&it.step));
+        self.is_running() && (is_upgrading || is_switching || is_restoring && self.delay().is_none())
     }
 
-    /// What a switch is still waiting for after the timeout of its step.
+    /// What a switch or a restore is still waiting for after the timeout of its step.
     #[must_use]
     pub fn delay(&self) -> Option<&str> {
         let waits = self.switch().is_some_and(|it| matches!(it.step, SwitchStep::Stopped | SwitchStep::Promote));
+        let waits =
+            waits || self.restore().is_some_and(|it| matches!(it.step, RestoreStep::Install | RestoreStep::Follow));
         self.error.as_deref().filter(|_| waits && self.is_running())
     }
 
@@ -180,6 +231,7 @@ impl Operation {
             OperationKind::Rotate(rotate) => rotate.title().to_owned(),
             OperationKind::Remove(removal) => format!("removal of {}", removal.member),
             OperationKind::Switch(switch) => switch.title(),
+            OperationKind::Restore(restore) => restore.title(),
             OperationKind::Unknown => "operation of an unknown kind".to_owned(),
         }
     }
@@ -200,6 +252,7 @@ impl Operation {
             (OperationState::Running, OperationKind::Rotate(rotate)) => rotate.progress().to_owned(),
             (OperationState::Running, OperationKind::Remove(removal)) => removal.progress().to_owned(),
             (OperationState::Running, OperationKind::Switch(switch)) => switch.progress(),
+            (OperationState::Running, OperationKind::Restore(restore)) => restore.progress(),
             (OperationState::Running, OperationKind::Unknown) => "running".to_owned(),
         }
     }

@@ -35,7 +35,7 @@ pub struct Upgrade {
     pub gives_up_rollback: bool,
 }
 
-fn is_zero(count: &u32) -> bool {
+pub(super) fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 

@@ -5,6 +5,7 @@ use super::parsed::Parsed;
 use super::written::Written;
 use super::{Entry, Expect, KeyValueStore, Release, WRITE_CHECK, held_by};
 use crate::clock::Clock;
+use crate::cluster::backup::BackupState;
 use crate::cluster::membership::Membership;
 use crate::cluster::{
     Cluster, Failover, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState, compact_json,
@@ -228,6 +229,11 @@ impl Dcs for KeyValueDcs {
     async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
         let expect = membership.revision.map_or(Expect::Absent, Expect::Version);
         self.put("membership", &membership.to_json(), expect, Retries::Budget, budget).await
+    }
+
+    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
+        let expect = backup.revision.map_or(Expect::Absent, Expect::Version);
+        self.put("backup", &backup.to_json(), expect, Retries::Budget, budget).await
     }
 
     async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {

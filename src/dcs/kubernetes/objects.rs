@@ -137,7 +137,7 @@ impl ObjectKind {
     pub(super) const fn keys(self) -> &'static [&'static str] {
         match self {
             Self::Leader => &["leader", "status", "failsafe"],
-            Self::Config => &["initialize", "config", "history", "timeline", "operation", "membership"],
+            Self::Config => &["initialize", "config", "history", "timeline", "operation", "membership", "backup"],
             Self::Failover => &["failover"],
             Self::Sync => &["sync"],
             Self::WriteCheck => &[WRITE_CHECK],

@@ -2,12 +2,14 @@
 //! refused. The members advance the record in `rules::operation`.
 
 mod restart;
+mod restore;
 pub mod switch;
 #[cfg(test)]
 mod tests;
 mod upgrade;
 
 pub use restart::turns;
+pub use restore::RestoreWish;
 
 use super::membership::{plan_removal, plan_rotation};
 use super::refusal::{MembershipRefusal, Refusal, SwitchRefusal};
@@ -30,6 +32,7 @@ pub enum Wish {
     Rotate(Rotated),
     Remove { member: String },
     Switch(SwitchWish),
+    Restore(Box<RestoreWish>),
 }
 
 impl Wish {
@@ -42,6 +45,7 @@ impl Wish {
             Self::Rotate(_) => "rotate",
             Self::Remove { .. } => "remove",
             Self::Switch(_) => "switch",
+            Self::Restore(_) => "restore",
         }
     }
 }
@@ -74,7 +78,30 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
     if cluster.failover.as_ref().is_some_and(|key| !key.is_empty()) {
         return Err(Refusal::SwitchoverPending);
     }
-    let leader = cluster.leader_member().ok_or(Refusal::NoLeader)?;
+    let kind = plan(situation, wish)?;
+    let last = cluster.operation.as_deref();
+    let mut earlier_upgrades: Vec<_> = last.iter().flat_map(|last| last.upgrades()).collect();
+    earlier_upgrades.drain(..earlier_upgrades.len().saturating_sub(KEPT_UPGRADES));
+    Ok(Operation {
+        revision: last.and_then(|last| last.revision),
+        id,
+        requested_by,
+        started_at: situation.now,
+        state: OperationState::Running,
+        error: None,
+        earlier_upgrades,
+        restores: last.map_or(0, |last| last.restores).saturating_add(matches!(wish, Wish::Restore(_)).into()),
+        restored: cluster.restored().cloned(),
+        kind,
+    })
+}
+
+fn plan(situation: &Situation<'_>, wish: &Wish) -> Result<OperationKind, Refusal> {
+    let Situation { cluster, global, .. } = *situation;
+    let leader = cluster.leader_member().ok_or(Refusal::NoLeader);
+    if leader.is_err() && !matches!(wish, Wish::Restore(_)) {
+        return Err(Refusal::NoLeader);
+    }
     // A rotation and a removal restart no server, and are needed when a member is broken.
     let restarts = matches!(wish, Wish::Restart { .. } | Wish::Upgrade { .. } | Wish::Switch(_));
     for member in cluster.members.iter().filter(|_| restarts) {
@@ -87,12 +114,13 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
         }
     }
     let enrolled = cluster.enrolled().ok_or(MembershipRefusal::NotEnrolled);
-    let kind = match wish {
+    Ok(match wish {
+        Wish::Restore(wish) => OperationKind::Restore(Box::new(restore::plan(situation, wish)?)),
         Wish::Restart { pending_only, timeout } => {
-            OperationKind::Restart(restart::plan(situation, leader, *pending_only, *timeout))
+            OperationKind::Restart(restart::plan(situation, leader?, *pending_only, *timeout))
         }
         Wish::Upgrade { to, check_only, keep } => {
-            let plan = upgrade::plan(situation, leader, *to, keep.as_deref())?;
+            let plan = upgrade::plan(situation, leader?, *to, keep.as_deref())?;
             OperationKind::Upgrade(Box::new(Upgrade { check_only: *check_only, ..plan }))
         }
         Wish::Rotate(what) => OperationKind::Rotate(plan_rotation(cluster, global, enrolled?, *what)?),
@@ -101,14 +129,9 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
             return Err(SwitchRefusal::Citus.into());
         }
         Wish::Switch(wish) => {
-            OperationKind::Switch(Box::new(switch::plan(cluster, global, &leader.name.to_string(), wish)?))
+            OperationKind::Switch(Box::new(switch::plan(cluster, global, &leader?.name.to_string(), wish)?))
         }
-    };
-    let revision = cluster.operation.as_ref().and_then(|last| last.revision);
-    let (started_at, state) = (situation.now, OperationState::Running);
-    let mut earlier_upgrades: Vec<_> = cluster.operation.iter().flat_map(|last| last.upgrades()).collect();
-    earlier_upgrades.drain(..earlier_upgrades.len().saturating_sub(KEPT_UPGRADES));
-    Ok(Operation { revision, id, requested_by, started_at, state, error: None, earlier_upgrades, kind })
+    })
 }
 
 /// Whether a member's key shows that it leads, streams, or runs without streaming on purpose.
@@ -122,6 +145,7 @@ pub fn is_in_service(cluster: &Cluster, member: &Member) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Abort,
+    Confirm,
     Finish,
     Rollback,
 }
@@ -136,6 +160,9 @@ pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
             || action == Action::Abort && last.upgrade().is_some_and(|it| upgrade::is_stranded(cluster, it))
     };
     let mut next = cluster.operation.as_deref().filter(is_open).ok_or(Refusal::Idle)?.clone();
+    if let Some(restore) = next.restore() {
+        return Ok(restore::act(cluster, &next, restore, action)?);
+    }
     let summary = next.summary();
     match (&mut next.kind, action) {
         (OperationKind::Remove(removal), Action::Abort) if removal.step != RemovalStep::Switchover => {

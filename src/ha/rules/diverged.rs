@@ -143,8 +143,8 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
     if has_diverged && may_have_last_copy(cycle, local, LeaderHistory { timeline, lines: &history })? {
         let (me, leader) = (cycle.me(), &to_leader.name);
         let text = format!(
-            "This member has WAL that {leader} lacks. The DCS was empty when that history was chosen, so the WAL can \
-             hold acknowledged commits, and the data directory is kept. Decide before you reinitialize it: \
+            "This member has WAL that {leader} lacks. The DCS was empty when that history was chosen, or out of date, so \
+             the WAL can hold acknowledged commits, and the data directory is kept. Decide before you reinitialize it: \
              `patronictl failover --candidate {me}` continues from its data, and `patronictl reinit` discards that"
         );
         cycle.log(Level::Error, text);
@@ -190,6 +190,9 @@ pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
 /// Whether this diverged member may have commits that the leader lacks only because the DCS had lost its keys.
 fn may_have_last_copy(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>) -> Result<bool, Stop> {
     let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
+    // A leader without the restored timeline was elected while the DCS was older than the restore.
+    let restored = cycle.view.restored(&cycle.cluster).filter(|restored| local.timeline >= restored.timeline);
+    let unverified_until = unverified_until.max(restored.map(|restored| (restored.timeline, Lsn(0))));
     let Some(unverified_until) = unverified_until.filter(|_| !cycle.in_standby_cluster()) else { return Ok(false) };
     let Outcome::History(file) = cycle.ask(Command::ReadHistory(local.timeline))? else { return Ok(true) };
     let own: Vec<(Timeline, Lsn)> = file.lines.iter().map(|line| (line.timeline, line.lsn)).collect();

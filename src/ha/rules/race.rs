@@ -83,6 +83,10 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
         let initialize = cycle.cluster.initialize.as_deref().filter(|text| !text.is_empty());
         return Ok(initialize.is_some() && initialize != mine.as_deref());
     }
+    if super::operation::restore::precedes_restore(cycle) {
+        cycle.info("This member has not reached the timeline of the last restore, so it cannot become the leader");
+        return Ok(true);
+    }
     let Some(until) = cycle.memory.members_awaited.filter(|until| now < *until && !is_chosen) else { return Ok(false) };
     cycle.info("No other member was registered when this agent started, waiting for their keys before the leader race");
     cycle.wake_at(until);

@@ -35,6 +35,8 @@ fn record(side: Side, step: SwitchStep) -> Operation {
         state: OperationState::Running,
         error: None,
         earlier_upgrades: Vec::new(),
+        restores: 0,
+        restored: None,
         kind: OperationKind::Switch(Box::new(switch)),
     }
 }

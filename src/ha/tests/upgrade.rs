@@ -43,6 +43,8 @@ fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
         state: OperationState::Running,
         error: None,
         earlier_upgrades: Vec::new(),
+        restores: 0,
+        restored: None,
         kind: OperationKind::Upgrade(Box::new(upgrade)),
     };
     let view = view().change(|v| v.me.name = me.to_owned()).member("c", 1000).leader("b").down(ControlState::ShutDown);
@@ -211,7 +213,7 @@ fn a_member_whose_disk_is_ahead_of_the_dcs_restores_the_record_and_changes_nothi
             failed_rollbacks: 0,
             target_system_id,
         };
-        let files = UpgradeFiles { work: Some("1".to_owned()), saved: Some(saved), switch: None };
+        let files = UpgradeFiles { work: Some("1".to_owned()), saved: Some(saved), ..UpgradeFiles::default() };
         with_system_id(on_version(view, Some(18)), NEW_ID).change(|v| v.server.facts.upgrade_files = Some(files.into()))
     };
     let world = world().change(|w| w.other_record = Some(record_of(&at(Follow, "a", progress))));
@@ -315,7 +317,8 @@ fn after_a_rollback_one_member_keeps_the_new_version_and_an_abort_returns_to_it(
 fn a_primary_keeps_running_while_it_corrects_a_wiped_dcs() {
     let waiting = at(Wait, "b", [Upgraded, Upgraded, Parked]);
     let record = record_of(&waiting);
-    let files = UpgradeFiles { work: Some("1".to_owned()), saved: record.as_saved_upgrade(), switch: None };
+    let files =
+        UpgradeFiles { work: Some("1".to_owned()), saved: record.as_saved_upgrade(), ..UpgradeFiles::default() };
     let primary = with_system_id(waiting.change(|v| v.server = view().server).primary(), NEW_ID)
         .change(|v| v.server.facts.upgrade_files = Some(files.into()))
         .cluster_with(|cluster| (cluster.operation, cluster.leader, cluster.initialize) = (None, None, None));

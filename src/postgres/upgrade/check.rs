@@ -89,7 +89,9 @@ async fn examine_server(
     report.warnings.extend(registration.filter(|it| it.major != work.task.to).map(|it| it.warning()));
     let settings = work.instance.settings();
     let archiving = column(session, ARCHIVING).await?;
-    if settings.postgresql.post_upgrade.is_none() && !archiving.is_empty() {
+    // pgBackRest keeps the versions apart, and the backup manager registers the new one.
+    let is_managed = settings.backup.policy.as_ref().is_some_and(|policy| policy.problems.is_empty());
+    if !is_managed && settings.postgresql.post_upgrade.is_none() && !archiving.is_empty() {
         report.obstacles.push(format!(
             "{} would use the old version's archive, whose files the new version must neither read nor overwrite; put \
              $(cat PG_VERSION) into the archive's path, or set postgresql.post_upgrade to switch it",

@@ -61,7 +61,7 @@ const OF_VERSION: [&str; 18] = [
     "postmaster.opts",
 ];
 
-pub(super) fn is_of_version(name: &str) -> bool {
+pub(in crate::postgres) fn is_of_version(name: &str) -> bool {
     OF_VERSION.contains(&name)
 }
 
@@ -281,7 +281,7 @@ fn remove_tablespaces(data_dir: &Path, major: u32) -> io::Result<()> {
 }
 
 /// None if the directory does not exist.
-fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
+pub(in crate::postgres) fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
     match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(Vec::new()),
         entries => entries?.collect(),
@@ -289,7 +289,11 @@ fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
 }
 
 /// Renames the selected entries durably. It never replaces one.
-fn move_entries(source: &Path, target: &Path, is_selected: impl Fn(&str) -> bool) -> io::Result<()> {
+pub(in crate::postgres) fn move_entries(
+    source: &Path,
+    target: &Path,
+    is_selected: impl Fn(&str) -> bool,
+) -> io::Result<()> {
     if !source.try_exists()? {
         return Ok(());
     }
@@ -309,7 +313,7 @@ fn move_entries(source: &Path, target: &Path, is_selected: impl Fn(&str) -> bool
 }
 
 /// Removes a file or a tree durably, without following symlinks.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
+pub(in crate::postgres) fn remove(path: &Path) -> io::Result<()> {
     if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         return durable::remove_file(path);
     }

@@ -3,7 +3,7 @@
 mod check;
 mod facts;
 mod finalize;
-mod layout;
+pub(super) mod layout;
 mod parcel;
 pub(super) mod saved;
 mod tools;

@@ -21,10 +21,10 @@ pub(in crate::postgres) fn read(data_dir: &Path) -> Result<Operation, PgError> {
     Ok(Operation { revision: None, ..Operation::parse(Revision(0), &text) })
 }
 
-pub(in crate::postgres) fn look(data_dir: &Path) -> Option<UpgradeFiles> {
+pub(in crate::postgres) fn look(data_dir: &Path) -> UpgradeFiles {
     let work = std::fs::read_to_string(work_directory(data_dir).join("id")).ok();
     let saved = read(data_dir).ok().and_then(|record| record.as_saved_upgrade());
     let switch = std::fs::read(data_dir.join(SWITCH_FILE)).ok();
     let switch = switch.and_then(|text| Operation::parse(Revision(0), &text).as_saved_switch());
-    Some(UpgradeFiles { work, saved, switch }).filter(|files| *files != UpgradeFiles::default())
+    UpgradeFiles { work, saved, switch, ..UpgradeFiles::default() }
 }

@@ -9,7 +9,7 @@ use crate::actors::client_manager::PauseAllPools;
 use crate::actors::messages::{RoleSettingsChanged, ServerMoved, Wake};
 use crate::actors::tasks::Tasks;
 use crate::clock::Clock;
-use crate::cluster::operation::{TaskReport, UpgradeTask};
+use crate::cluster::operation::{RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts, WorkerChange};
 use crate::config::{PgRole, Settings};
 use crate::ha::{JobKind, ServerReport};
@@ -50,6 +50,8 @@ pub(super) struct Server {
     /// Pauses the pools before a planned stop.
     pub pools: RefCell<Option<Recipient<PauseAllPools>>>,
     pub tasks: Tasks<UpgradeTask, TaskReport>,
+    pub restore_tasks: Tasks<RestoreTask, RestoreReport>,
+    pub restore_activity: crate::postgres::backup::Activity,
     /// When the last leader lease ends.
     pub lease_until: Cell<Option<Mono>>,
     inner: RefCell<Inner>,
@@ -148,6 +150,8 @@ impl Server {
         Rc::new(Self {
             control,
             tasks: Tasks::new(clock.clone(), TASK_RETRY),
+            restore_tasks: Tasks::new(clock.clone(), TASK_RETRY),
+            restore_activity: crate::postgres::backup::Activity::new(clock.clone()),
             clock,
             wake,
             watcher: RefCell::new(None),

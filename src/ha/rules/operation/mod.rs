@@ -3,7 +3,9 @@
 
 mod generation;
 pub(super) mod members;
+mod replacement;
 mod restart;
+pub(super) mod restore;
 mod slow_stop;
 mod switch;
 mod upgrade;
@@ -31,7 +33,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.memory.operation.claim = None;
-    for reconcile in [generation::reconcile, switch::reconcile] {
+    for reconcile in [generation::reconcile, switch::reconcile, restore::rule] {
         if let Some(rule) = reconcile(cycle)? {
             return Ok(Some(rule));
         }
@@ -45,6 +47,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         OperationKind::Restart(state) => restart::advance(cycle, &operation, state),
         OperationKind::Upgrade(state) => upgrade::advance(cycle, &operation, state),
         OperationKind::Switch(state) => switch::advance(cycle, &operation, state),
+        // It has run above.
+        OperationKind::Restore(_) => Ok(None),
         // These need no server: see `members`.
         OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => Ok(None),
     }

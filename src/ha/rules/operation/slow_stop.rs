@@ -4,7 +4,7 @@
 //! then, and the server archives the rest after its next start.
 
 use super::{RETRY, time_in, write};
-use crate::cluster::operation::{Direction, OperationKind, SwitchStep, UpgradeStep};
+use crate::cluster::operation::{Direction, OperationKind, RestoreStep, SwitchStep, UpgradeStep};
 use crate::cluster::{Operation, StopMode};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Job, JobPhase, JobReport};
@@ -34,17 +34,20 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 
 /// The record after a timeout. `None`: the operation does not need a complete stop any more.
 fn reverted(operation: &Operation) -> Option<Operation> {
+    let error = Some(format!(
+        "the stop of the primary has waited {} s for archive_command or a standby; let them catch up, and try again",
+        TIMEOUT.as_secs()
+    ));
     let mut next = Some(operation.clone()).filter(Operation::is_running)?;
     match &mut next.kind {
         OperationKind::Upgrade(it) if it.step == UpgradeStep::Stop => {
             (it.step, it.direction) = (UpgradeStep::Revert, Direction::Reverted);
         }
         OperationKind::Switch(it) if it.step == SwitchStep::Stop => it.step = SwitchStep::Revert,
+        OperationKind::Restore(it) if it.step == RestoreStep::Stop && it.needs_clean_stop() => {
+            return Some(operation.cancel_restore(error));
+        }
         _ => return None,
     }
-    next.error = Some(format!(
-        "the stop of the primary has waited {} s for archive_command or a standby; let them catch up, and try again",
-        TIMEOUT.as_secs()
-    ));
-    Some(next)
+    Some(Operation { error, ..next })
 }

@@ -18,6 +18,8 @@ pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe
     };
     let stored = cycle.cluster.operation.as_deref();
     let record = Operation {
+        restores: cycle.cluster.operation.as_ref().map_or(0, |stored| stored.restores),
+        restored: cycle.cluster.restored().cloned(),
         revision: stored.and_then(|stored| stored.revision),
         id: saved.id.clone(),
         requested_by: saved.requested_by.clone(),

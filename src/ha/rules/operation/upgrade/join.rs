@@ -3,14 +3,13 @@
 
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
-use crate::cluster::{Confirmed, DataDir, History, Milestone, PgState, Status, StopMode, SyncState, Upstream};
-use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
+use crate::cluster::{DataDir, History, Milestone, PgState, StopMode, SyncState};
+use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::rules::operation::{POLL, RETRY, set_slot, write_config};
+use crate::ha::rules::operation::{POLL, RETRY, replacement};
 use crate::ha::rules::{diverged, slots};
-use crate::ha::{Command, Job, Outcome, permanent_slots, upstream};
-use crate::types::{Lsn, SystemId, Timeline};
-use indexmap::IndexMap;
+use crate::ha::{Command, Job, Outcome, upstream};
+use crate::types::SystemId;
 use std::sync::Arc;
 
 pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
@@ -71,24 +70,14 @@ pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, S
     record.write(cycle, |next| drop(next.members.insert(me, Participant { progress, ..Participant::default() })))
 }
 
-/// After a rollback, the position of a subscriber is ahead of the WAL, so it would skip commits without an error. Without
-/// its slot it fails instead. Returns whether the promotion has to wait for this.
+/// Returns whether the promotion after a rollback has to wait for this.
 fn remove_logical_slots(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
     let upgrade = record.upgrade;
     let is_due = upgrade.direction == Direction::RolledBack && upgrade.step == UpgradeStep::Follow;
     if !is_due || !cycle.facts.has_lock || cycle.facts.is_primary {
         return Ok(false);
     }
-    let slots = cycle.cluster.config.as_ref().map(|config| permanent_slots::logical(&config.data)).unwrap_or_default();
-    for (name, definition) in &slots {
-        cycle.warn(format!("Removing the permanent slot {name} ({definition}): its client is ahead of the rollback"));
-    }
-    if !slots.is_empty() {
-        write_config(cycle, |config| {
-            slots.iter().for_each(|(name, _)| set_slot(config, name, serde_json::Value::Null))
-        })?;
-    }
-    Ok(!slots.is_empty())
+    replacement::remove_logical_slots(cycle, "rollback")
 }
 
 /// Whether the usual rules would start, or reject, a data directory that the operation has not dealt with yet.
@@ -136,15 +125,8 @@ pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe
 /// Resets the keys that describe the other version's WAL. `initialize` comes last, because it releases the members.
 pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     cycle.wake_within(RETRY);
-    let status = Status {
-        // Timelines start again at 1, but positions continue.
-        optime: record.upgrade.checkpoint,
-        slots: Some(IndexMap::new()),
-        retain_slots: Some(Vec::new()),
-        confirmed: Some(Confirmed { timeline: Timeline(0), lsn: Lsn(0) }),
-        current_site: None,
-        archive: None,
-    };
+    // Timelines start again at 1, but positions continue.
+    let status = replacement::cleared_status(record.upgrade.checkpoint);
     let mut resets = vec![Command::WriteHistory(History::default()), Command::WriteStatus(status.clone())];
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.
     let follows_rollback =
@@ -197,7 +179,10 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let leader = leader.filter(|leader| has_identity(cycle, record) && is_serving(leader.name.as_str()));
     let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
     let is_due = !awaits_first_copy(cycle, record) && diverged::too_early(cycle).is_none();
-    if is_due && responds(cycle, source.as_deref())? && record.complete(cycle, UpgradeWork::CleanUp)? {
+    if is_due
+        && replacement::ask_source(cycle, source.as_deref())?.is_some()
+        && record.complete(cycle, UpgradeWork::CleanUp)?
+    {
         let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
         // A backup that another method would restore is of the other version.
         if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only: true })?.is_ok() {
@@ -209,17 +194,6 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return Ok(Some(rule));
     }
     hold(cycle, record)
-}
-
-/// The keys of a lost leader stay for `ttl`, so only a login shows that the data can be replaced.
-fn responds(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Result<bool, Stop> {
-    let Some(source) = source else { return Ok(false) };
-    let outcome = cycle.ask(Command::QuerySender(Box::new(source.clone())))?;
-    let responds = matches!(outcome, Outcome::SenderWal(_));
-    if !responds {
-        cycle.warn(format!("Keeping the data directory until {} can be copied: {}", source.name, describe(&outcome)));
-    }
-    Ok(responds)
 }
 
 /// After a rollback, one member keeps the new version's data while the others are copied. Otherwise the kept standby

@@ -166,11 +166,7 @@ fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Rule {
     let is_parked = record.is_kept(cycle.me()) && record.upgrade.direction == Direction::Forward;
     cycle.memory.operation.claim = Some(if is_parked { ServerClaim::Parked } else { ServerClaim::Exclusive });
     if !cycle.facts.running {
-        // These describe files that are being replaced.
-        let memory = &mut cycle.memory;
-        (memory.last_timeline, memory.position, memory.restarted_for) = (None, None, None);
-        (memory.race.newest_seen, memory.replication_fault, memory.stall) = (None, None, None);
-        (memory.rewind, memory.recovering) = (RewindState::Initial, false);
+        super::replacement::forget_files(cycle);
     } else if cycle.facts.is_primary && !awaits_checkpoint(cycle) {
         cycle.memory.rewind = RewindState::Checkpoint;
     }

@@ -7,7 +7,7 @@ use crate::cluster::{PgState, Role, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::rules::operation::{POLL, RETRY};
+use crate::ha::rules::operation::{POLL, RETRY, replacement};
 use std::time::Duration;
 
 /// Includes the shutdown of the primary, or the expiry of its lease.
@@ -146,15 +146,7 @@ fn take_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return hold(cycle, record);
     }
     cycle.wake_within(RETRY);
-    // A restarted agent may have promised a primary in failsafe mode not to take over.
-    let may_have_promised =
-        cycle.view.global.failsafe_mode && cycle.memory.failsafe.promised_until > Some(cycle.view.now);
-    let lease = match (cycle.facts.has_lock, cycle.facts.unlocked && !may_have_promised) {
-        (true, _) => cycle.renew()?,
-        (false, true) => cycle.acquire()?,
-        (false, false) => None,
-    };
-    if lease.is_some() {
+    if replacement::take_lock(cycle)? {
         let me = cycle.me();
         record.write_with(cycle, None, |next| {
             (next.step, next.direction) = (UpgradeStep::Follow, Direction::RolledBack);

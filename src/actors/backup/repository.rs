@@ -1,0 +1,132 @@
+//! Writes this member's configuration file, and publishes whether it can use the repository and what that contains.
+
+use super::secrets::id_of_check;
+use super::{Facts, Link};
+use crate::cluster::backup::{BackupState, Catalog, Check, CheckResult};
+use crate::cluster::operation::abridged;
+use crate::config::backup::Policy;
+use crate::ha::backup::is_current;
+use crate::postgres::backup::{Repository, check, config_file, jobs};
+use crate::postgres::{Cancel, PgError};
+use std::time::Duration;
+use tracing::warn;
+
+const INTERVAL: Duration = Duration::from_mins(10);
+/// After a failure, and after a promotion, when the members may still be archiving the former primary's WAL.
+const RETRY: Duration = Duration::from_secs(30);
+
+fn never() -> Cancel {
+    tokio::sync::watch::channel(false).1
+}
+
+/// Does this member's part of `patronictl backup enable`.
+pub(super) async fn answer_checks(mut link: Link) {
+    let mut begun: Option<Check> = None;
+    while link.changed().await {
+        let facts = link.facts();
+        let (me, pending) = (&facts.settings.name, facts.state.check.as_ref());
+        if let Some(ended) = begun.take_if(|begun| pending.is_none_or(|pending| pending.id != begun.id))
+            && let Err(error) = check::clean_up(&link.instance(), &ended, &never()).await
+        {
+            warn!("Could not remove the test file from the backup repository: {error}");
+        }
+        let is_due = |it: &&Check| match it.results.get(&it.first) {
+            None => it.first == *me,
+            Some(first) => !matches!(first, CheckResult::Obstacle(_)) && !it.results.contains_key(me),
+        };
+        let Some((pending, id)) = pending.filter(is_due).zip(id_of_check(&facts.state)) else { continue };
+        if config_file::stored_secrets(&facts.settings, id).await.is_none() {
+            continue;
+        }
+        let result = check::run(&link.instance(), pending, facts.system_id(), &never()).await;
+        begun = (result.is_ok() && pending.first == *me).then(|| pending.clone());
+        let result = result.unwrap_or_else(|error| CheckResult::Obstacle(abridged(&error.to_string())));
+        let report = |state: &mut BackupState| {
+            if let Some(check) = state.check.as_mut().filter(|check| check.id == pending.id) {
+                check.results.entry(me.clone()).or_insert_with(|| result.clone());
+            }
+        };
+        link.update(report).await;
+    }
+}
+
+pub(super) async fn watch(mut link: Link) {
+    let clock = link.gateway.clock().clone();
+    let (mut inspected, mut due_at, mut led_on) = (None, clock.mono(), None);
+    while link.changed().await {
+        let facts = link.facts();
+        let (settings, state) = (&facts.settings, &facts.state);
+        let Some(policy) = settings.backup.policy.as_ref() else {
+            inspected = None;
+            continue;
+        };
+        let has_catalog = state.catalog.as_ref().is_some_and(|catalog| is_current(&facts.cluster, policy, catalog));
+        let is_ready = state.ready.contains(&settings.name);
+        // A change of any of these is a reason to look at once.
+        let is_unlisted = !is_ready && !state.problems.contains_key(&settings.name);
+        let awaited =
+            (state.recipients.contains_key(&settings.name), facts.leads_on.filter(|_| !has_catalog || !is_ready));
+        let reasons = Some((settings.backup.clone(), has_catalog, is_unlisted, awaited));
+        if std::mem::replace(&mut led_on, facts.leads_on) != facts.leads_on {
+            due_at = due_at.min(clock.mono() + RETRY);
+        }
+        if inspected == reasons && clock.mono() < due_at {
+            continue;
+        }
+        let is_published = match inspect(&link, &facts, policy, has_catalog).await.transpose() {
+            Some(result) => publish(&link, &facts, result).await,
+            None => false,
+        };
+        (inspected, due_at) = (reasons, clock.mono() + if is_published { INTERVAL } else { RETRY });
+    }
+}
+
+enum Found {
+    Catalog(Catalog),
+    Access,
+}
+
+/// `None`: the leader has not prepared the repository yet.
+async fn inspect(link: &Link, facts: &Facts, policy: &Policy, has_catalog: bool) -> Result<Option<Found>, PgError> {
+    config_file::write(&facts.settings, policy, facts.settings.backup.config_file()).await?;
+    let (repository, instance) = (Repository::of(&facts.settings, &never())?, link.instance());
+    let timeline = match facts.leads_on {
+        Some(timeline) if facts.cluster.system_id().is_some() => timeline,
+        _ if has_catalog => return jobs::probe(&repository, facts.system_id()).await.map(|()| Some(Found::Access)),
+        _ => return Ok(None),
+    };
+    let known = facts.state.catalog.as_ref().filter(|catalog| catalog.place == repository.place);
+    let upgrades = facts.cluster.operation.iter().flat_map(|operation| operation.upgrades());
+    let former: Vec<String> =
+        upgrades.filter_map(|it| it.replaced_system_id).chain(known.map(|it| it.system_id.clone())).collect();
+    // A stanza that has existed is missing only where the repository is not mounted.
+    jobs::register(&instance, &repository, (facts.system_id(), &former), known.is_none()).await?;
+    Ok(Some(Found::Catalog(jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?.abridged())))
+}
+
+/// Returns whether the repository works, and the DCS says so.
+async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> bool {
+    let (me, now) = (&facts.settings.name, link.facts());
+    // The result is out of date, or a stop of the server has caused it.
+    if now.settings.backup != facts.settings.backup || now.leads_on != facts.leads_on {
+        return false;
+    }
+    let result = result.map_err(|error| abridged(&error.to_string()));
+    if let Some(error) = result.as_ref().err().filter(|error| facts.state.problems.get(me) != Some(error)) {
+        warn!("This member cannot use the backup repository: {error}");
+    }
+    let is_other = |name: &String| name != me && now.cluster.member(name).is_some();
+    let change = |state: &mut BackupState| {
+        state.ready.retain(is_other);
+        state.problems.retain(|name, _| is_other(name));
+        match &result {
+            Err(error) => drop(state.problems.insert(me.clone(), error.clone())),
+            Ok(_) => drop(state.ready.insert(me.clone())),
+        }
+        // A backup that has ended meanwhile has published a newer one.
+        if let (Ok(Found::Catalog(catalog)), true) = (&result, state.last_backup == facts.state.last_backup) {
+            state.catalog = Some(catalog.clone());
+        }
+    };
+    link.update(change).await.is_some() && result.is_ok()
+}

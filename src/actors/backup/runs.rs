@@ -1,0 +1,182 @@
+//! Claims and runs backups and verifications.
+
+use super::{BUSY_POLL, Facts, Link};
+use crate::cluster::backup::{BackupState, Catalog, Job, Run, RunEnd};
+use crate::cluster::operation::abridged;
+use crate::ha::backup::{self, Next, Situation};
+use crate::postgres::backup::{Activity, Repository, jobs};
+use crate::postgres::{Cancel, PgError};
+use crate::types::Mono;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+/// A stop of the primary ends a backup before a snapshot shows it.
+const STOP_DELAY: Duration = Duration::from_secs(2);
+
+struct Scheduler {
+    link: Link,
+    leads_since: Option<Mono>,
+}
+
+pub(super) async fn schedule(link: Link) {
+    if let Err(error) = jobs::remove_verification(&link.instance()).await {
+        warn!("{error}");
+    }
+    let mut scheduler = Scheduler { link, leads_since: None };
+    while scheduler.link.changed().await {
+        let mut facts = scheduler.link.facts();
+        if scheduler.next(&facts, None).is_none() {
+            continue;
+        }
+        // A snapshot can be older than this member's last write.
+        let Some(state) = scheduler.link.update(|_| ()).await else { continue };
+        facts.state = state.into();
+        match scheduler.next(&facts, None) {
+            Some(Next::Claim(run)) => scheduler.claim(run, &facts.state).await,
+            Some(Next::Start(run)) => scheduler.supervise(&run, &facts).await,
+            Some(Next::Release) => {
+                let release =
+                    |state: &mut BackupState| drop(state.run.take_if(|run| Some(&*run) == facts.state.run.as_ref()));
+                scheduler.link.update(release).await;
+            }
+            Some(Next::Refuse(request, reason)) => scheduler.refuse(&request.id, &reason).await,
+            Some(Next::Cancel) | None => {}
+        }
+    }
+}
+
+impl Scheduler {
+    fn next(&mut self, facts: &Facts, running: Option<&str>) -> Option<Next> {
+        let (clock, settings) = (self.link.gateway.clock(), &facts.settings);
+        self.leads_since = facts.leads_on.map(|_| self.leads_since.unwrap_or(clock.mono()));
+        let Some(policy) = settings.backup.policy.as_ref() else { return running.map(|_| Next::Cancel) };
+        backup::next(&Situation {
+            cluster: &facts.cluster,
+            state: &facts.state,
+            policy,
+            me: &settings.name,
+            leads_for: self.leads_since.map(|since| clock.mono().since(since)),
+            ttl: settings.global.ttl,
+            running,
+            now: clock.wall(),
+        })
+    }
+
+    async fn refuse(&self, id: &str, reason: &str) {
+        let refuse = |state: &mut BackupState| {
+            if state.request.take_if(|request| request.id == id).is_some() {
+                state.refusal = Some((id.to_owned(), abridged(reason)));
+            }
+        };
+        self.link.update(refuse).await;
+    }
+
+    async fn claim(&self, mut run: Run, before: &BackupState) {
+        if run.job == Job::Verify {
+            match jobs::mark(&self.link.instance()).await {
+                Ok(mark) if mark.is_archived => run.marker = Some(mark.marker),
+                Ok(_) => return self.end(&run, Err("a new commit was not archived within 30 s".to_owned())).await,
+                Err(error) => return self.end(&run, Err(error.to_string())).await,
+            }
+        }
+        let claim = |state: &mut BackupState| {
+            if state.run.is_none() && state.last(run.job) == before.last(run.job) {
+                state.run = Some(run.clone());
+            }
+        };
+        self.link.update(claim).await;
+    }
+
+    /// Runs a job, publishes its progress, and cancels it when this member has lost its claim.
+    async fn supervise(&mut self, run: &Run, facts: &Facts) {
+        info!("Starting a {}", run.job.title());
+        let (link, activity) = (self.link.clone(), Activity::new(self.link.gateway.clock().clone()));
+        let (cancel, cancelled) = tokio::sync::watch::channel(false);
+        let watch = async {
+            let mut shown = String::new();
+            loop {
+                if timeout(BUSY_POLL, self.link.changed()).await == Ok(false) {
+                    sleep(BUSY_POLL).await;
+                }
+                let (mut facts, text) = (self.link.facts(), activity.current());
+                if text == shown && self.next(&facts, Some(&run.id)).is_none() {
+                    continue;
+                }
+                let show = |state: &mut BackupState| {
+                    let own = state.run.iter_mut().filter(|it| it.id == run.id && it.member == run.member);
+                    own.for_each(|it| it.activity.clone_from(&text));
+                };
+                facts.state = self.link.update(show).await.map_or(facts.state, Into::into);
+                if self.next(&facts, Some(&run.id)) == Some(Next::Cancel) {
+                    cancel.send_replace(true);
+                }
+                shown = text;
+            }
+        };
+        let result = tokio::select! {
+            result = Box::pin(work(&link, facts, run, &activity, &cancelled)) => result,
+            never = watch => never,
+        };
+        if result.is_err() && run.job != Job::Verify {
+            sleep(STOP_DELAY).await;
+        }
+        let has_stopped = run.job != Job::Verify && self.link.facts().leads_on != facts.leads_on;
+        match result {
+            Err(error) if error == PgError::Cancelled || has_stopped => {
+                info!("The {} was interrupted", run.job.title())
+            }
+            result => self.end(run, result.map_err(|error| error.to_string())).await,
+        }
+    }
+
+    async fn end(&self, run: &Run, result: Result<(Duration, Option<Catalog>), String>) {
+        match &result {
+            Ok((took, _)) => info!("The {} has succeeded after {:.1} s", run.job.title(), took.as_secs_f64()),
+            Err(reason) => error!("The {} has failed: {reason}", run.job.title()),
+        }
+        let (error, at) = (result.as_ref().err().map(|error| abridged(error)), self.link.gateway.clock().wall());
+        let (took, catalog) = result.unwrap_or_default();
+        let end = RunEnd { id: run.id.clone(), member: run.member.clone(), at, seconds: took.as_secs_f64(), error };
+        let record = |state: &mut BackupState| {
+            state.end(run.job, end.clone());
+            state.catalog = catalog.clone().or(state.catalog.take());
+        };
+        // A claim that stays makes this member repeat the run.
+        for _ in 0..super::TRIES {
+            if self.link.update(record).await.is_some() {
+                return;
+            }
+            sleep(BUSY_POLL).await;
+        }
+    }
+}
+
+async fn work(
+    link: &Link,
+    facts: &Facts,
+    run: &Run,
+    activity: &Activity,
+    cancel: &Cancel,
+) -> Result<(Duration, Option<Catalog>), PgError> {
+    let (instance, repository, clock) =
+        (link.instance(), Repository::of(&facts.settings, cancel)?, link.gateway.clock());
+    if let Some(marker) = run.marker {
+        return Ok((jobs::verify(&instance, &repository, (facts.system_id(), marker), activity).await?, None));
+    }
+    let (began, timeline) = (clock.mono(), facts.leads_on.unwrap_or_default());
+    jobs::back_up(&instance, &repository, run.job == Job::Full, activity).await?;
+    let took = clock.mono().since(began);
+    let mut catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;
+    let known = facts.state.catalog.as_ref().and_then(|known| known.backups.last());
+    if catalog.open_window().is_none() || catalog.backups.last() == known {
+        return Err(PgError::Program("the archive lacks WAL of the new backup; see patronictl doctor".to_owned()));
+    }
+    // Backups with intact pages may be needed to repair the damaged ones.
+    let is_sound = catalog.backups.last().is_some_and(|last| !last.has_bad_pages);
+    if is_sound && catalog.backups.len() > 1 && backup::may_expire(&link.facts().cluster) {
+        repository.expire().await?;
+        catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;
+    }
+    Ok((took, Some(catalog.abridged())))
+}

@@ -1,0 +1,85 @@
+//! GET and POST /backup, and the request of a restore.
+
+use super::{Call, Refusal, info, refusal};
+use crate::api::Reply;
+use crate::api::allowlist::MembersCount;
+use crate::api::call::Body;
+use crate::cluster::backup::{ArchiveMark, TableName, Target};
+use crate::cluster::operation::abridged;
+use crate::cluster::{Cluster, ScheduleTime};
+use crate::diagnosis::backups::BackupStatus;
+use crate::ha::operation::RestoreWish;
+use crate::types::Timeline;
+use actix_web::web::Payload;
+use serde_json::{Map, Value, json};
+
+const TARGETS: [&str; 4] = ["to", "to_lsn", "to_name", "before_drop"];
+pub(super) const RESTORE_KEYS: [&str; 8] =
+    ["to", "to_lsn", "to_name", "before_drop", "timeline", "member", "confirmed", "no_rollback"];
+
+pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    if call.request.method().as_str() == "GET" {
+        let status = BackupStatus::of(&*info::latest(call).await?, call.app.gateway.clock().wall());
+        return Ok(Reply::json(200, &json!(status)));
+    }
+    call.authorize(MembersCount::AsConfigured).await?;
+    let body = call.json(payload, Body::Required).await?;
+    let action = body.get("action").and_then(Value::as_str).filter(|action| ["list", "archive"].contains(action));
+    let (action, cluster) =
+        (action.ok_or_else(|| refusal(400, "action must be list or archive"))?, info::load(call).await?);
+    if call.snapshot.settings.backup.policy.is_none() {
+        return Err(refusal(412, "this cluster has no backups; see patronictl backup enable"));
+    }
+    if action == "archive" {
+        return Ok(Reply::json(
+            200,
+            &json!({"archived": mark(call, &cluster).await?.is_some_and(|it| it.is_archived)}),
+        ));
+    }
+    let catalog = call.app.gateway.read_catalog(cluster).await.map_err(|error| refusal(503, error))?;
+    Ok(Reply::json(200, &json!(catalog)))
+}
+
+/// `None`: the cluster has no running primary.
+pub(super) async fn mark(call: &Call<'_>, cluster: &Cluster) -> Result<Option<ArchiveMark>, Refusal> {
+    let Some(primary) = cluster.leader_member().filter(|it| it.is_primary() && it.is_running()) else {
+        return Ok(None);
+    };
+    if primary.name != call.snapshot.settings.name.as_str() {
+        return Err(refusal(
+            412,
+            format!("send this request to the leader {}, or wait until its lock expires", primary.name),
+        ));
+    }
+    let failed =
+        |error| refusal(503, format!("the primary cannot commit ({error}); to restore without it, stop its agent"));
+    call.app.gateway.mark_archive().await.map(Some).map_err(failed)
+}
+
+pub(super) fn restore_wish(
+    body: &Map<String, Value>,
+    is_confirmed: bool,
+    no_rollback: bool,
+) -> Result<RestoreWish, String> {
+    let given = |key: &str| body.get(key).filter(|value| !value.is_null());
+    let targets: Vec<_> = TARGETS.iter().filter_map(|key| Some((*key, given(key)?.as_str()))).collect();
+    let target = match targets.as_slice() {
+        [("to", Some("latest"))] => Target::Latest,
+        [("to", Some(text))] => {
+            let time = ScheduleTime::parse(text).and_then(|time| time.moment());
+            Target::Time(time.ok_or("to must be latest, or a time in ISO 8601 with its zone")?)
+        }
+        [("to_lsn", Some(text))] => Target::Lsn(text.parse().map_err(|_| "to_lsn must be an LSN, such as 0/3000060")?),
+        [("to_name", Some(name))] if (1..64).contains(&name.len()) && !name.contains(char::is_control) => {
+            Target::Name((*name).to_owned())
+        }
+        [("before_drop", Some(text))] => Target::BeforeDrop(TableName::parse(text)?),
+        _ => return Err(format!("give one of {} as a string; a name has 1 to 63 bytes", TARGETS.join(", "))),
+    };
+    let number = |value: &Value| u32::try_from(value.as_u64()?).ok().filter(|number| *number > 0).map(Timeline);
+    let timeline =
+        given("timeline").map(|value| number(value).ok_or("timeline must be a positive number")).transpose()?;
+    let member =
+        given("member").map(|it| it.as_str().map(abridged).ok_or("member must be a member's name")).transpose()?;
+    Ok(RestoreWish { target, timeline, member, is_confirmed, needs_way_back: !no_rollback, mark: None })
+}

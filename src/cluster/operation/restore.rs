@@ -1,0 +1,147 @@
+//! The state of a point-in-time restore, and a member's local work in it.
+
+use crate::cluster::Upstream;
+use crate::cluster::backup::{Plan, Target, WalPoint};
+use crate::types::{Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Restore {
+    pub target: Target,
+    /// The history on which the operator wants the target.
+    pub timeline: Option<Timeline>,
+    /// The member that recovers, and then becomes the primary.
+    pub member: String,
+    pub step: RestoreStep,
+    /// Incremented with each change of the step or the state, so that a restored DCS is recognized.
+    pub serial: u32,
+    /// Incremented when the recovery begins again.
+    pub attempt: u32,
+    pub is_confirmed: bool,
+    /// The steps are repeated, with `way_back` as their target.
+    pub is_rollback: bool,
+    /// The restore fails unless a rollback is possible.
+    pub needs_way_back: bool,
+    /// A commit from the time of the request. `None`: no primary was running.
+    pub marker: Option<WalPoint>,
+    /// The end of the history that the restore discards.
+    pub way_back: Option<WalPoint>,
+    pub plan: Option<Plan>,
+    /// The recovered data, until the cluster is committed to it.
+    pub prepared: Option<Restored>,
+    /// What the member is doing.
+    pub activity: String,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreStep {
+    Recover,
+    Confirm,
+    Prepare,
+    Stop,
+    Handover,
+    /// The point of no return.
+    Install,
+    Follow,
+    Wait,
+}
+
+/// The generation of the data that a restore has begun. All later timelines descend from this one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Restored {
+    pub system_id: String,
+    pub timeline: Timeline,
+    pub checkpoint: Lsn,
+    /// The last lines of its history file.
+    pub history: Vec<(Timeline, Lsn)>,
+}
+
+impl Restored {
+    /// Whether WAL that ends at this position of an earlier timeline is all part of the restored history.
+    #[must_use]
+    pub fn contains(&self, timeline: Timeline, lsn: Lsn) -> bool {
+        self.history.iter().any(|(ancestor, end)| *ancestor == timeline && lsn <= *end)
+    }
+}
+
+impl Restore {
+    pub fn go_to(&mut self, step: RestoreStep) {
+        (self.step, self.serial) = (step, self.serial.saturating_add(1));
+        self.activity.clear();
+    }
+
+    pub fn recover_again(&mut self) {
+        (self.attempt, self.prepared) = (self.attempt.saturating_add(1), None);
+        self.go_to(RestoreStep::Recover);
+    }
+
+    #[must_use]
+    pub fn can_be_undone(&self) -> bool {
+        self.step < RestoreStep::Install
+    }
+
+    /// Whether the primary's last WAL must be in the archive before the cluster gives it up.
+    #[must_use]
+    pub fn needs_clean_stop(&self) -> bool {
+        self.needs_way_back && !self.is_rollback && self.marker.is_some()
+    }
+
+    pub(super) fn title(&self) -> String {
+        format!("{}restore to {}", if self.is_rollback { "rollback of the " } else { "" }, self.target)
+    }
+
+    pub(super) fn progress(&self) -> String {
+        let member = &self.member;
+        match self.step {
+            RestoreStep::Recover => format!("recovering in a scratch directory on {member}"),
+            RestoreStep::Confirm => "waiting for patronictl restore --confirm".to_owned(),
+            RestoreStep::Prepare => format!("ending the recovery on {member}"),
+            RestoreStep::Stop => "stopping the primary".to_owned(),
+            RestoreStep::Handover => format!("passing the leader lock to {member}"),
+            RestoreStep::Install => format!("putting the recovered data in place on {member}"),
+            RestoreStep::Follow => "starting the primary and copying the standbys".to_owned(),
+            RestoreStep::Wait => "waiting for patronictl restore --finish or --rollback".to_owned(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RestoreTask {
+    /// Identifies the operation and the attempt.
+    pub id: String,
+    pub work: RestoreWork,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RestoreWork {
+    /// Restore a backup into the scratch directory, replay up to the target, and shut down.
+    Recover {
+        system_id: String,
+        target: Target,
+        timeline: Option<Timeline>,
+        /// The cluster's timeline.
+        current: Timeline,
+        /// The archive must be complete up to here.
+        reaches: Option<Lsn>,
+    },
+    /// Promote the scratch server to this timeline or a later one, give its roles the current passwords, and stop it.
+    Prepare { plan: Plan, timeline: Timeline, is_rollback: bool, primary: Option<Box<Upstream>> },
+    /// Check that the stopped primary has archived all commits. The archive was complete on the timeline `checked`.
+    CheckArchive { checked: Option<Timeline> },
+    /// Exchange the files of the stopped server for the recovered ones.
+    Install,
+    /// Remove the scratch directory.
+    Discard,
+    /// Also remove the files that were replaced.
+    CleanUp,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RestoreReport {
+    pub plan: Option<Plan>,
+    pub prepared: Option<Restored>,
+    pub way_back: Option<WalPoint>,
+    pub warnings: Vec<String>,
+}

@@ -1,0 +1,156 @@
+//! When backups and verifications run, and on which member. The backup manager carries this out, outside the HA cycle.
+
+use super::operation::is_in_service;
+use crate::cluster::backup::{Backup, BackupState, Catalog, Job, Request, Run};
+use crate::cluster::operation::{OperationKind, RestoreStep, UpgradeStep};
+use crate::cluster::{Cluster, Member};
+use crate::config::backup::Policy;
+use crate::types::Wall;
+use std::time::Duration;
+
+/// The pause after a failed backup, and after a failed verification.
+const BACKUP_RETRY: Duration = Duration::from_mins(5);
+const VERIFY_RETRY: Duration = Duration::from_hours(6);
+/// A later time than this in the future was written under a wrong clock.
+const MAX_SKEW: i64 = 600;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Situation<'a> {
+    pub cluster: &'a Cluster,
+    pub state: &'a BackupState,
+    pub policy: &'a Policy,
+    pub me: &'a str,
+    /// For how long this member has been a primary with the leader lock.
+    pub leads_for: Option<Duration>,
+    pub ttl: Duration,
+    /// The ID of the run that this agent is working on.
+    pub running: Option<&'a str>,
+    pub now: Wall,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Next {
+    Claim(Run),
+    Start(Run),
+    /// Stop the local run.
+    Cancel,
+    /// Remove the claim. A request stays.
+    Release,
+    Refuse(Request, String),
+}
+
+#[must_use]
+pub fn next(situation: &Situation<'_>) -> Option<Next> {
+    let Situation { cluster, state, me, leads_for, .. } = *situation;
+    let is_possible = |run: &Run| run.member == me && (run.job == Job::Verify || leads_for.is_some());
+    match (situation.running, &state.run) {
+        (Some(id), Some(run)) if run.id == id && is_possible(run) => None,
+        (Some(_), _) => Some(Next::Cancel),
+        (None, Some(run)) if is_possible(run) => Some(Next::Start(run.clone())),
+        (None, Some(run)) if run.member == me => Some(Next::Release),
+        (None, Some(run)) => {
+            // A former leader ends its backup when it loses the lock.
+            let is_orphaned = run.job != Job::Verify || cluster.member(&run.member).is_none();
+            (is_orphaned && leads_for? >= situation.ttl).then_some(Next::Release)
+        }
+        (None, None) => leads_for.and_then(|_| claim(situation)),
+    }
+}
+
+fn claim(situation: &Situation<'_>) -> Option<Next> {
+    let Situation { cluster, state, me, now, .. } = *situation;
+    if let Some(reason) = state.problems.get(me).cloned().or_else(|| blocking_operation(cluster)) {
+        return Some(Next::Refuse(state.request.clone()?, reason));
+    }
+    if !state.ready.contains(me) {
+        return None;
+    }
+    let catalog = state.catalog.as_ref().filter(|catalog| is_current(cluster, situation.policy, catalog))?;
+    let (id, job) = match &state.request {
+        Some(request) if request.job == Job::Diff && lacks_base(cluster, catalog) => (request.id.clone(), Job::Full),
+        Some(request) => (request.id.clone(), request.job),
+        None => (format!("{me} {}", now.as_millisecond()), due(situation, catalog)?),
+    };
+    let can_verify = |member: &&Member| {
+        member.name != me && is_in_service(cluster, member) && state.ready.contains(member.name.as_str())
+    };
+    let standby = cluster.members.iter().rfind(can_verify).filter(|_| job == Job::Verify);
+    let member = standby.map_or(me, |member| member.name.as_str()).to_owned();
+    Some(Next::Claim(Run { id, job, member, marker: None, activity: String::new() }))
+}
+
+/// Whether the catalog describes this repository and this generation of the data.
+#[must_use]
+pub fn is_current(cluster: &Cluster, policy: &Policy, catalog: &Catalog) -> bool {
+    let follows_restore = cluster.restored().is_none_or(|restored| catalog.timeline >= restored.timeline);
+    catalog.place == policy.place() && cluster.initialize.as_ref() == Some(&catalog.system_id) && follows_restore
+}
+
+/// An operation that is about to stop the primary.
+fn blocking_operation(cluster: &Cluster) -> Option<String> {
+    let operation = cluster.running_operation()?;
+    let blocks = match &operation.kind {
+        OperationKind::Upgrade(upgrade) => !upgrade.has_started() || upgrade.step == UpgradeStep::Rollback,
+        OperationKind::Restore(restore) => restore.step != RestoreStep::Wait,
+        OperationKind::Restart(_) | OperationKind::Switch(_) => true,
+        OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => false,
+    };
+    blocks.then(|| format!("an operation is under way ({}); try again when it has ended", operation.summary()))
+}
+
+/// A rollback needs the backups from before a restore or an upgrade.
+#[must_use]
+pub fn may_expire(cluster: &Cluster) -> bool {
+    cluster.running_operation().is_none_or(|it| it.restore().is_none() && it.upgrade().is_none())
+}
+
+/// Whether this generation of the data has no full backup.
+fn lacks_base(cluster: &Cluster, catalog: &Catalog) -> bool {
+    let first = cluster.restored().map(|restored| restored.timeline).unwrap_or_default();
+    catalog.last_full().is_none_or(|full| full.timeline < first)
+}
+
+/// A time in the future counts as long ago, so that it cannot suspend the schedule.
+#[must_use]
+pub fn age(time: Wall, now: Wall) -> Duration {
+    match now.duration_since(time).as_secs() {
+        seconds if seconds < -MAX_SKEW => Duration::MAX,
+        seconds => Duration::from_secs(seconds.max(0).unsigned_abs()),
+    }
+}
+
+fn due(situation: &Situation<'_>, catalog: &Catalog) -> Option<Job> {
+    let Situation { cluster, state, policy, now, .. } = *situation;
+    let last_run = state.last_backup.as_ref().map(|end| (age(end.at, now), end.error.is_some()));
+    let (since_run, has_failed) = last_run.unwrap_or((Duration::MAX, false));
+    if has_failed && since_run < BACKUP_RETRY {
+        return None;
+    }
+    let (Some(last), Some(full), false) = (catalog.backups.last(), catalog.last_full(), lacks_base(cluster, catalog))
+    else {
+        return Some(Job::Full);
+    };
+    let is_scheduled = is_past_interval(policy, last, now) && since_run >= policy.every.min(policy.full_every) / 10;
+    if is_scheduled || catalog.open_window().is_none() || catalog.lacks_tablespace {
+        // Half an interval of tolerance keeps full backups on the same weekday.
+        let is_full = age(full.started_at, now).saturating_add(policy.every / 2) >= policy.full_every;
+        return Some(if is_full { Job::Full } else { Job::Diff });
+    }
+    let interval = policy.verify_every?;
+    let is_due = state
+        .last_verification
+        .as_ref()
+        .is_none_or(|end| age(end.at, now) >= if end.error.is_some() { interval.min(VERIFY_RETRY) } else { interval });
+    is_due.then_some(Job::Verify)
+}
+
+fn is_past_interval(policy: &Policy, last: &Backup, now: Wall) -> bool {
+    let (every, age) = (policy.every.min(policy.full_every), age(last.started_at, now));
+    let Some(at) = policy.at else { return age >= every };
+    let since_anchor = now.as_second().unsigned_abs().saturating_sub(at.as_secs());
+    age.as_secs() > since_anchor % every.as_secs().max(1)
+}
+
+#[cfg(test)]
+#[path = "backup_tests.rs"]
+mod tests;

@@ -1,0 +1,75 @@
+use super::*;
+use crate::cluster::backup::{RunEnd, Window};
+use serde_json::{Value, json};
+
+const TTL: Duration = Duration::from_secs(30);
+
+fn at(text: &str) -> Wall {
+    format!("2030-01-{text}:00Z").parse().unwrap()
+}
+
+/// With a full backup from the 1st at noon.
+fn state() -> BackupState {
+    let catalog = Catalog {
+        place: "/r (stanza s)".to_owned(),
+        system_id: "7".to_owned(),
+        backups: vec![Backup { is_full: true, started_at: at("01T12:00"), ..Backup::default() }],
+        windows: vec![Window::default()],
+        ..Catalog::default()
+    };
+    BackupState { catalog: Some(catalog), ready: ["a".to_owned()].into(), ..BackupState::default() }
+}
+
+fn decide(state: &BackupState, mut section: Value, now: &str, change: impl Fn(&mut Situation<'_>)) -> Option<Next> {
+    section["repo"] = json!("/r");
+    let policy = &Policy::parse(section.as_object().unwrap(), "s");
+    let cluster = &Cluster { initialize: Some("7".to_owned()), ..Cluster::default() };
+    let mut situation =
+        Situation { cluster, state, policy, me: "a", leads_for: Some(TTL), ttl: TTL, running: None, now: at(now) };
+    change(&mut situation);
+    next(&situation)
+}
+
+fn job(state: &BackupState, section: Value, now: &str) -> Option<Job> {
+    decide(state, section, now, |_| ()).map(|next| if let Next::Claim(run) = next { run.job } else { panic!() })
+}
+
+#[test]
+fn the_schedule_follows_from_the_repository() {
+    for (section, now, expected) in [
+        (json!({}), "02T11:59", None),
+        (json!({}), "02T12:00", Some(Job::Diff)),
+        (json!({}), "08T11:59", Some(Job::Full)),
+        (json!({"at": "02:30"}), "02T02:29", None),
+        (json!({"at": "02:30"}), "02T02:30", Some(Job::Diff)),
+        (json!({"verify_every": "7d"}), "01T13:00", Some(Job::Verify)),
+        (json!({}), "01T01:00", Some(Job::Full)),
+    ] {
+        assert_eq!(job(&state(), section.clone(), now), expected, "{section} {now}");
+    }
+}
+
+#[test]
+fn a_hole_causes_a_backup_and_a_failure_a_pause() {
+    let mut state = state();
+    state.catalog.as_mut().unwrap().windows[0].missing = Some("segment".to_owned());
+    assert_eq!(job(&state, json!({}), "01T13:00"), Some(Job::Diff));
+    let (id, member, error) = (String::new(), "a".to_owned(), Some("full".to_owned()));
+    state.last_backup = Some(RunEnd { id, member, at: at("01T13:00"), seconds: 1.0, error });
+    assert_eq!(job(&state, json!({}), "01T13:04"), None);
+    assert_eq!(job(&state, json!({}), "01T13:05"), Some(Job::Diff));
+}
+
+#[test]
+fn only_the_leader_runs_a_backup_and_its_successor_waits() {
+    let run = Run { id: "x".into(), job: Job::Full, member: "a".into(), marker: None, activity: String::new() };
+    let claimed = BackupState { run: Some(run.clone()), ..state() };
+    let with = |change: fn(&mut Situation<'_>)| decide(&claimed, json!({}), "09T00:00", change);
+    assert_eq!(with(|_| ()), Some(Next::Start(run)));
+    assert_eq!(with(|it| it.running = Some("x")), None);
+    assert_eq!(with(|it| (it.running, it.leads_for) = (Some("x"), None)), Some(Next::Cancel));
+    assert_eq!(with(|it| it.leads_for = None), Some(Next::Release));
+    assert_eq!(with(|it| (it.me, it.leads_for) = ("b", Some(TTL / 2))), None);
+    assert_eq!(with(|it| it.me = "b"), Some(Next::Release));
+    assert_eq!(decide(&state(), json!({}), "09T00:00", |it| it.leads_for = None), None);
+}

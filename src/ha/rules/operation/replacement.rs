@@ -1,0 +1,67 @@
+//! What an upgrade and a restore share: both replace the cluster's data by data with other WAL.
+
+use super::{set_slot, write_config};
+use crate::cluster::{Confirmed, Status, Upstream};
+use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::rewind::RewindState;
+use crate::ha::{Command, Outcome, permanent_slots};
+use crate::types::{Lsn, Timeline};
+use indexmap::IndexMap;
+
+/// Forgets what describes the files of the stopped server.
+pub(super) fn forget_files(cycle: &mut Cycle<'_>) {
+    let memory = &mut cycle.memory;
+    (memory.last_timeline, memory.position, memory.restarted_for) = (None, None, None);
+    (memory.race.newest_seen, memory.replication_fault, memory.stall) = (None, None, None);
+    (memory.rewind, memory.recovering) = (RewindState::Initial, false);
+}
+
+/// A `status` without the positions of the replaced WAL.
+pub(super) fn cleared_status(optime: Option<Lsn>) -> Status {
+    Status {
+        optime,
+        slots: Some(IndexMap::new()),
+        retain_slots: Some(Vec::new()),
+        confirmed: Some(Confirmed { timeline: Timeline(0), lsn: Lsn(0) }),
+        ..Status::default()
+    }
+}
+
+/// The position of a subscriber is ahead of the WAL, so it would skip commits without an error. Without its slot it fails
+/// instead. Returns whether the configuration still had such slots.
+pub(super) fn remove_logical_slots(cycle: &mut Cycle<'_>, event: &str) -> Result<bool, Stop> {
+    let slots = cycle.cluster.config.as_ref().map(|config| permanent_slots::logical(&config.data)).unwrap_or_default();
+    for (name, definition) in &slots {
+        cycle.warn(format!("Removing the permanent slot {name} ({definition}): its client is ahead of the {event}"));
+    }
+    if !slots.is_empty() {
+        write_config(cycle, |config| {
+            slots.iter().for_each(|(name, _)| set_slot(config, name, serde_json::Value::Null))
+        })?;
+    }
+    Ok(!slots.is_empty())
+}
+
+/// The keys of a lost leader stay for `ttl`, so only a login shows that the data can be replaced. Returns its timeline.
+pub(super) fn ask_source(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Result<Option<Timeline>, Stop> {
+    let Some(source) = source else { return Ok(None) };
+    let outcome = cycle.ask(Command::QuerySender(Box::new(source.clone())))?;
+    if let Outcome::SenderWal(sender) = outcome {
+        return Ok(Some(sender.timeline));
+    }
+    cycle.warn(format!("Keeping the data directory until {} can be copied: {}", source.name, describe(&outcome)));
+    Ok(None)
+}
+
+/// Renews the lock, or takes it if it is free. Returns whether this member holds it.
+pub(super) fn take_lock(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    // A restarted agent may have promised a primary in failsafe mode not to take over.
+    let may_have_promised =
+        cycle.view.global.failsafe_mode && cycle.memory.failsafe.promised_until > Some(cycle.view.now);
+    let lease = match (cycle.facts.has_lock, cycle.facts.unlocked && !may_have_promised) {
+        (true, _) => cycle.renew()?,
+        (false, true) => cycle.acquire()?,
+        (false, false) => None,
+    };
+    Ok(lease.is_some())
+}

@@ -1,0 +1,129 @@
+//! The steps of a restore without a primary.
+
+use super::{Record, generation, held, highest_timeline, stop_server};
+use crate::cluster::operation::{Restore, RestoreStep, RestoreWork};
+use crate::cluster::{ControlState, Operation, StopMode};
+use crate::ha::Job;
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::rules::operation::{keep_lock, replacement, write};
+use crate::ha::rules::recover;
+use crate::types::Lsn;
+use std::time::Duration;
+
+/// Includes the checkpoint before the stop.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_mins(15);
+/// For a primary whose last WAL is not needed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether a promotion has taken the number of the recovered timeline, or a higher one.
+fn is_overtaken(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
+    record.restore.prepared.as_ref().is_none_or(|prepared| prepared.timeline <= highest_timeline(cycle))
+}
+
+/// A rollback is not cancelled by a failover, and a restore only by repeated ones.
+fn recover_again(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+    const MAX_ATTEMPTS: u32 = 3;
+    if record.restore.attempt >= MAX_ATTEMPTS && !record.restore.is_rollback {
+        return record.cancel(cycle, "the timeline of the cluster keeps changing; try again".to_owned());
+    }
+    record.write(cycle, Restore::recover_again)
+}
+
+/// Until the primary has stopped, the standbys work as usual and may take over.
+pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    let (restore, is_strict) = (record.restore, record.restore.needs_clean_stop());
+    if (cycle.facts.has_lock || record.is_member(cycle)) && is_overtaken(cycle, record) {
+        return recover_again(cycle, record).map(|()| None);
+    }
+    if cycle.facts.unlocked && !is_strict && !cycle.facts.is_primary {
+        record.write(cycle, |next| next.go_to(RestoreStep::Handover))?;
+        return record.hold(cycle);
+    }
+    let is_standby = cycle.facts.running && !cycle.facts.is_primary;
+    if !cycle.facts.has_lock || is_standby {
+        return Ok(None);
+    }
+    if let Some(rule) = keep_lock(cycle)? {
+        return Ok(Some(rule));
+    }
+    if cycle.facts.running {
+        let timeout = (!is_strict).then_some(SHUTDOWN_TIMEOUT);
+        stop_server(cycle, Job::Stop { mode: StopMode::Fast, checkpoint: is_strict, timeout, role: None })?;
+        return held(cycle, record.operation.summary());
+    }
+    let result = match restore.needs_way_back && !restore.is_rollback {
+        true => record.run(cycle, RestoreWork::CheckArchive { checked: restore.marker.map(|it| it.timeline) })?,
+        false => Some(Ok(Default::default())),
+    };
+    match result {
+        None => {}
+        Some(Err(error)) if is_strict => record.cancel(cycle, format!("no rollback would be possible: {error}"))?,
+        Some(result) => record.write(cycle, |next| {
+            next.way_back = result.ok().and_then(|report| report.way_back).or(next.way_back);
+            next.go_to(RestoreStep::Handover);
+        })?,
+    }
+    held(cycle, record.operation.summary())
+}
+
+/// No election is held. The member with the recovered data commits the cluster to it while it holds the lock.
+pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    if cycle.facts.is_primary || cycle.is_promoting() && cycle.facts.running {
+        // It was elected just before this step began, or the DCS was restored.
+        record.cancel(cycle, format!("{} has become the primary meanwhile; try again", cycle.me()))?;
+        return record.hold(cycle);
+    }
+    if !record.is_member(cycle) {
+        if cycle.facts.has_lock {
+            cycle.disable_watchdog();
+            recover::announce_demotion(cycle);
+            // If the restore fails now, the election must know how much WAL this member has.
+            cycle.release(shutdown_checkpoint(cycle))?;
+        }
+        return held(cycle, record.operation.summary());
+    }
+    let had_lock = cycle.facts.has_lock;
+    // The keys are read again under the lock, because no timeline is reserved without it.
+    match (replacement::take_lock(cycle)?, had_lock) {
+        (false, _) => {}
+        (true, false) => cycle.wake_within(Duration::ZERO),
+        (true, true) if is_overtaken(cycle, record) => recover_again(cycle, record)?,
+        (true, true) => {
+            let next = record.changed(|next| {
+                next.prepared = None;
+                next.go_to(RestoreStep::Install);
+            });
+            write(cycle, Operation { restored: record.restore.prepared.clone(), ..next })?;
+        }
+    }
+    held(cycle, record.operation.summary())
+}
+
+fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
+    let control = cycle.view.server.facts.control.as_ref().filter(|_| !cycle.facts.running)?;
+    (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
+}
+
+pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+    if generation::has_restored_data(cycle) {
+        return record.write(cycle, |next| next.go_to(RestoreStep::Follow)).map(|()| None);
+    }
+    if !record.is_member(cycle) {
+        return record.await_primary(cycle).map(|()| None);
+    }
+    if let Some(rule) = keep_lock(cycle)? {
+        return Ok(Some(rule));
+    }
+    if cycle.facts.running {
+        let timeout = Some(cycle.view.global.retry_timeout);
+        stop_server(cycle, Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None })?;
+    } else if !replacement::remove_logical_slots(cycle, "restore")? {
+        // Failures of the replaced server must not delay the start.
+        (cycle.memory.start_not_before, cycle.memory.failed_starts, cycle.memory.remove_data) = (None, 0, false);
+        match record.run(cycle, RestoreWork::Install)? {
+            Some(Err(error)) => record.complain(cycle, &error)?,
+            _ => record.await_primary(cycle)?,
+        }
+    }
+    held(cycle, record.operation.summary())
+}

@@ -1,0 +1,158 @@
+//! Compares this member's data with the generation of the last restore. Data with discarded WAL is never started or
+//! promoted, however long the member was away.
+
+use super::{held, stop_server};
+use crate::cluster::operation::Restored;
+use crate::cluster::{
+    ControlState, DataDir, History, PgState, PublishedTimeline, RestoreDirectory, StopMode, TimelineState,
+};
+use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::memory::{DemoteMode, StartEvent};
+use crate::ha::rules::operation::{hold, replacement};
+use crate::ha::rules::{demote, diverged, recover};
+use crate::ha::{Command, Job, Outcome, Rule, upstream};
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Data {
+    Restored,
+    /// It has not reached the restored timeline, but can follow it. WAL that it has not replayed may be discarded.
+    Earlier,
+    Discarded,
+}
+
+/// `None`: no restore applies to this data directory.
+fn compare(cycle: &Cycle<'_>) -> Option<(Restored, Data)> {
+    let (server, restored) = (&cycle.view.server, cycle.view.restored(&cycle.cluster)?.clone());
+    let (facts, is_under_way) =
+        (&server.facts, cycle.cluster.running_operation().is_some_and(|it| it.restore().is_some()));
+    // The operator is restoring a backup by hand.
+    if cycle.in_standby_cluster() || facts.recovery_target.is_some() || !matches!(facts.data_dir, DataDir::Present(_)) {
+        return None;
+    }
+    let Some(control) = facts.control.as_ref().filter(|it| it.system_id.is_some() && facts.data_dir.major().is_some())
+    else {
+        let is_broken = !cycle.facts.running && (is_under_way || is_half_exchanged(cycle));
+        return is_broken.then_some((restored, Data::Discarded));
+    };
+    if control.system_id?.to_string() != restored.system_id {
+        return None;
+    }
+    let on_disk =
+        (control.timeline, control.checkpoint_lsn).max((control.min_recovery_timeline, control.min_recovery_lsn));
+    let end = cycle.view.status.as_ref().map(|status| status.wal_end());
+    let replayed = end.map(|end| (end.timeline().unwrap_or(on_disk.0), end.replayed));
+    if replayed.unwrap_or(on_disk).max(on_disk).0 >= restored.timeline {
+        return Some((restored, Data::Restored));
+    }
+    // While a new copy replays the archive, the server can report an earlier timeline than that of its position.
+    let is_new_copy = cycle.memory.copied_for == Some(restored.timeline);
+    let (timeline, lsn) = replayed.filter(|_| !is_new_copy).unwrap_or(on_disk);
+    let was_standby = matches!(control.state, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
+    let cannot_start = matches!(server.state, PgState::StartFailed);
+    let can_follow = (was_standby || facts.backup_label) && restored.contains(timeline, lsn) && !cannot_start;
+    Some((restored, if can_follow { Data::Earlier } else { Data::Discarded }))
+}
+
+pub(super) fn has_restored_data(cycle: &Cycle<'_>) -> bool {
+    matches!(compare(cycle), Some((_, Data::Restored)))
+}
+
+/// Whether a promotion of this member would undo a restore.
+pub(in crate::ha::rules) fn precedes_restore(cycle: &Cycle<'_>) -> bool {
+    matches!(compare(cycle), Some((_, Data::Earlier | Data::Discarded)))
+}
+
+pub(super) fn is_half_exchanged(cycle: &Cycle<'_>) -> bool {
+    let facts = &cycle.view.server.facts;
+    let directory = facts.upgrade_files.as_ref().and_then(|files| files.restore_directory);
+    directory == Some(RestoreDirectory::Exchange) && facts.data_dir == DataDir::Present(None)
+}
+
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+    let Some((restored, data)) = compare(cycle).filter(|_| !cycle.facts.paused) else { return Ok(None) };
+    match data {
+        Data::Restored => reset_keys(cycle, &restored),
+        Data::Earlier if !cycle.facts.has_lock => Ok(None),
+        Data::Earlier | Data::Discarded => replace(cycle, &restored),
+    }
+}
+
+/// The keys describe the discarded WAL until this has run. `timeline` comes last, because it marks that as done.
+fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
+    // The usual rules decide who leads in an empty DCS.
+    let has_keys = cycle.cluster.system_id().is_some() && !cycle.cluster.is_without_past();
+    let is_outdated = has_keys && cycle.cluster.timeline() < restored.timeline;
+    if !is_outdated || !cycle.facts.unlocked && !cycle.facts.has_lock {
+        return Ok(None);
+    }
+    let rule = hold(cycle, "publishing the restored timeline")?;
+    cycle.memory.retain_slots.clear();
+    let status = Command::WriteStatus(replacement::cleared_status(Some(restored.checkpoint)));
+    for reset in [status].into_iter().chain(cycle.cluster.sync.revision.map(Command::DeleteSync)) {
+        if cycle.ask(reset)? != Outcome::Ok {
+            return Ok(Some(rule));
+        }
+    }
+    let reserved = cycle.cluster.timeline_key().map(|key| key.reserved).unwrap_or_default().max(restored.timeline);
+    let current = PublishedTimeline {
+        timeline: restored.timeline,
+        leader: cycle.me().to_owned(),
+        parent: restored.history.last().copied(),
+        replaces: Some(cycle.cluster.history.as_deref().and_then(History::end).unwrap_or_default()),
+        highest: restored.timeline,
+        starts: Vec::new(),
+    };
+    let state = TimelineState {
+        revision: cycle.cluster.timeline_state.revision,
+        system_id: restored.system_id.clone(),
+        reserved,
+        current: Some(current),
+        ..TimelineState::default()
+    };
+    if matches!(cycle.ask(Command::WriteTimeline(Box::new(state)))?, Outcome::Written(_) | Outcome::Conflict) {
+        cycle.wake_within(Duration::ZERO);
+    }
+    Ok(Some(rule))
+}
+
+/// Stops the server, and replaces its data once a primary of the restored history responds.
+fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
+    const ACTION: &str = "a restore has discarded this data; it is replaced when the restored primary responds";
+    if cycle.facts.is_primary {
+        demote::begin(cycle, if cycle.facts.has_lock { DemoteMode::Immediate } else { DemoteMode::ImmediateNolock })?;
+        return Ok(Some(Rule::Operation(ACTION.to_owned())));
+    }
+    if cycle.facts.running {
+        // After a clean stop, the control file shows how far the server has replayed.
+        let timeout = Some(cycle.view.global.retry_timeout);
+        stop_server(cycle, Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout, role: None })?;
+        return held(cycle, ACTION.to_owned());
+    }
+    cycle.disable_watchdog();
+    let rule = held(cycle, ACTION.to_owned());
+    if cycle.facts.has_lock {
+        recover::announce_demotion(cycle);
+        cycle.release(None)?;
+    } else if diverged::too_early(cycle).is_none() {
+        copy(cycle, restored)?;
+    }
+    rule
+}
+
+fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), Stop> {
+    let leader = cycle.cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running());
+    let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
+    if replacement::ask_source(cycle, source.as_deref())? < Some(restored.timeline) {
+        return Ok(());
+    }
+    let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
+    // Another method can have restored a backup of the discarded history.
+    let basebackup_only = cycle.memory.copied_for == Some(restored.timeline);
+    if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only })?.is_ok() {
+        let memory = &mut cycle.memory;
+        (memory.copied_for, memory.start_event) = (Some(restored.timeline), Some(StartEvent::Start));
+        memory.operation.claim = None;
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Each member keeps a copy of the record, so that a restored DCS neither repeats a restore nor undoes one.
+
+use crate::cluster::{DataDir, Operation, SavedRestore};
+use crate::ha::cycle::{Cycle, Maybe, Step, describe};
+use crate::ha::rules::operation::{hold, write};
+use crate::ha::{Command, Outcome};
+
+/// `Some`: nothing else may be done in this cycle.
+pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
+    let facts = &cycle.view.server.facts;
+    // A standby cluster has copied the file from its source.
+    let saved = facts.upgrade_files.as_ref().and_then(|it| it.restore.as_ref()).filter(|_| !cycle.in_standby_cluster());
+    let stored = cycle.cluster.operation.clone();
+    if saved.is_some_and(|saved| is_dcs_behind(cycle, saved)) {
+        return correct_dcs(cycle).map(Some);
+    }
+    let Some(stored) = stored.filter(|_| !cycle.in_standby_cluster()) else { return Ok(None) };
+    if matches!(facts.data_dir, DataDir::Present(_)) && stored.as_saved_restore().is_some_and(|it| Some(&it) != saved) {
+        let outcome = cycle.ask(Command::SaveRestore(Box::new(Operation::clone(&stored))))?;
+        if outcome != Outcome::Ok {
+            cycle.warn(format!("Could not save the record of the restore: {}", describe(&outcome)));
+        }
+    }
+    Ok(None)
+}
+
+fn is_dcs_behind(cycle: &Cycle<'_>, saved: &SavedRestore) -> bool {
+    let Some(stored) = &cycle.cluster.operation else {
+        let own = cycle.facts.system_id.map(|id| id.to_string());
+        return saved.restored.as_ref().is_some_and(|restored| own.is_none_or(|own| own == restored.system_id));
+    };
+    match stored.as_saved_restore() {
+        Some(same) if same.id == saved.id => same.rank() < saved.rank(),
+        // A clock can be wrong, and an older agent drops the count. So both must agree.
+        _ => stored.restores < saved.number && stored.started_at < saved.started_at,
+    }
+}
+
+fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
+    match cycle.ask(Command::ReadSavedRestore)? {
+        Outcome::Operation(mut saved) => {
+            cycle.warn(format!(
+                "The DCS is older than the data directory: restoring the record of the {}",
+                saved.title()
+            ));
+            // This member can have missed an abort.
+            if saved.is_running() && saved.restore().is_some_and(|restore| restore.can_be_undone()) {
+                *saved = saved.cancel_restore(Some("the DCS has lost its last changes; try again".to_owned()));
+            }
+            let revision = cycle.cluster.operation.as_ref().and_then(|stored| stored.revision);
+            write(cycle, Operation { revision, ..*saved })?;
+        }
+        failure => cycle.warn(format!("Could not read the saved record of the restore: {}", describe(&failure))),
+    }
+    hold(cycle, "restoring the record of a restore")
+}

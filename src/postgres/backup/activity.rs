@@ -1,0 +1,57 @@
+//! One line about what long work is doing.
+
+use crate::clock::Clock;
+use crate::types::Mono;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Each change is written to the DCS, or printed.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub struct Activity {
+    clock: Clock,
+    state: Arc<Mutex<(String, Mono)>>,
+    print: Option<fn(&str)>,
+}
+
+impl Activity {
+    #[must_use]
+    pub fn new(clock: Clock) -> Self {
+        Self { state: Arc::new(Mutex::new((String::new(), clock.mono()))), clock, print: None }
+    }
+
+    #[must_use]
+    pub fn printed(print: fn(&str)) -> Self {
+        Self { print: Some(print), ..Self::new(Clock::system()) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, (String, Mono)> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    #[must_use]
+    pub fn current(&self) -> String {
+        self.state().0.clone()
+    }
+
+    /// A new phase.
+    pub fn begin(&self, text: &str) {
+        let (before, _) = std::mem::replace(&mut *self.state(), (text.to_owned(), self.clock.mono()));
+        if let Some(print) = self.print.filter(|_| before != text) {
+            print(text);
+        }
+    }
+
+    /// Progress within a phase. It is dropped if the last change is recent.
+    pub(super) fn update(&self, text: impl FnOnce() -> String) {
+        let changed_at = self.state().1;
+        if self.clock.mono().since(changed_at) >= INTERVAL {
+            self.begin(&text());
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Finds the last commit up to a time.
+//!
+//! `recovery_target_time` replays everything before the next commit. That can include a DROP DATABASE, whose removal of
+//! the files is not transactional.
+
+use super::recovery::Recovery;
+use super::{failure, wal};
+use crate::cluster::backup::{Point, Target, utc};
+use crate::postgres::PgError;
+use crate::types::{Lsn, Wall};
+use std::ops::Range;
+
+/// The repository's clock may differ from the primary's by this many seconds.
+const SKEW: i64 = 60;
+/// Segments that are read at once.
+const STEP: u64 = 3;
+
+/// Returns the point and its description.
+pub(super) async fn find(recovery: &mut Recovery<'_>, time: Wall) -> Result<(Point, String), PgError> {
+    let (catalog, seconds) = (recovery.survey.catalog.clone(), time.as_second());
+    let window = catalog.windows.iter().rfind(|it| it.from <= time).filter(|it| seconds <= it.to.as_second() + SKEW);
+    let Some(window) = window else { return recovery.survey.outside(Target::Time(time)) };
+    let mut backups = catalog.backups.iter().filter(|backup| backup.stop_lsn <= window.to_lsn);
+    // pgBackRest records whole seconds.
+    let backup = backups.rfind(|it| it.ended_at.as_second() < seconds || it.stop_lsn == window.from_lsn);
+    let Some(backup) = backup else { return recovery.survey.outside(Target::Time(time)) };
+    recovery.unpack(backup).await?;
+
+    let (archive, range) = (&recovery.survey.archive, backup.start_lsn..window.to_lsn);
+    let (first, end) = (archive.number(range.start), archive.number(range.end));
+    let guess = first_archived_after(recovery, first..end, time).await?;
+    let (mut last, mut is_passed) = (None, false);
+    for number in (guess..end).filter(|number| (number - guess) % STEP == 0) {
+        let commits = commits(recovery, &range, number).await?;
+        last = commits.iter().take_while(|(_, at)| *at <= time).last().copied().or(last);
+        is_passed = commits.iter().any(|(_, at)| *at > time);
+        if is_passed {
+            break;
+        }
+    }
+    let mut number = guess;
+    while last.is_none() && number > first {
+        number = number.saturating_sub(STEP).max(first);
+        last = commits(recovery, &range, number).await?.into_iter().take_while(|(_, at)| *at <= time).last();
+    }
+    let of_last = last.map(|(_, at)| format!(" (last commit: {})", at.strftime("%Y-%m-%d %H:%M:%S%.6f UTC")));
+    let description = utc(time) + &of_last.unwrap_or_default();
+    match last.filter(|(lsn, _)| *lsn >= backup.stop_lsn) {
+        _ if !is_passed && window.missing.is_some() => recovery.survey.outside(Target::Time(time)),
+        // Only a later commit proves that the archive has all earlier ones.
+        _ if !is_passed => failure(format!(
+            "the archive ends before any commit after {description}; for all of it, use --to latest --timeline {}",
+            archive.timeline
+        )),
+        Some((lsn, _)) => Ok((Point::After(lsn), description)),
+        None if ends_after(recovery, backup.stop_lsn, &range, time).await? => {
+            recovery.survey.outside(Target::Time(time))
+        }
+        None => Ok((Point::Before(backup.stop_lsn), description)),
+    }
+}
+
+/// Whether the backup itself contains a later commit.
+async fn ends_after(recovery: &Recovery<'_>, stop: Lsn, range: &Range<Lsn>, time: Wall) -> Result<bool, PgError> {
+    let commits = commits(recovery, range, recovery.survey.archive.number(stop).saturating_sub(STEP)).await?;
+    Ok(commits.iter().any(|(lsn, at)| *lsn < stop && *at > time))
+}
+
+/// Those from this segment on. One more segment is read, because a record can continue there.
+async fn commits(recovery: &Recovery<'_>, range: &Range<Lsn>, number: u64) -> Result<Vec<(Lsn, Wall)>, PgError> {
+    let archive = &recovery.survey.archive;
+    let part = archive.start_of(number).max(range.start)..archive.start_of(number + STEP + 1).min(range.end);
+    recovery.scan(part, Some("Transaction"), wal::commit_time).await
+}
+
+/// A binary search. The result only saves reading, so wrong times of the files do no harm.
+async fn first_archived_after(recovery: &Recovery<'_>, mut numbers: Range<u64>, time: Wall) -> Result<u64, PgError> {
+    while numbers.end.saturating_sub(numbers.start) > STEP {
+        let (middle, survey) = (numbers.start.midpoint(numbers.end), &recovery.survey);
+        match recovery.repository.archived_at(&survey.directory, &survey.archive.name(middle)).await? {
+            Some(at) if at.as_second() < time.as_second() => numbers.start = middle,
+            _ => numbers.end = middle,
+        }
+    }
+    Ok(numbers.start)
+}

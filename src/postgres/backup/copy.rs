@@ -1,0 +1,230 @@
+//! Restores outside a cluster: a side copy, and the data directory of a new cluster.
+
+use super::activity::Activity;
+use super::dropped::Loss;
+use super::pgbackrest::Repository;
+use super::recovery::{Placement, Recovery};
+use super::scratch::{self, Ending, Installation, Scratch};
+use super::survey::{Contents, Survey};
+use super::target::{self, Resolved, local_history};
+use super::work_directory::tablespaces;
+use super::{failure, on_disk, roles};
+use crate::cluster::backup::{Plan, Target};
+use crate::config::settings::PgUser;
+use crate::postgres::PgError;
+use crate::postgres::configuration::conf_file;
+use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::names::is_tablespace_of;
+use crate::postgres::instance::Instance;
+use crate::postgres::process::program::Program;
+use crate::postgres::provision::users;
+use crate::postgres::upgrade::layout::{entries, remove};
+use crate::types::Timeline;
+use serde_json::{Map, Value};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Files of the agents of the cluster that was backed up.
+const OF_SOURCE: [&str; 4] = ["patroni.generation", "patroni.switch", "patroni.restored", "patroni.dynamic.json"];
+
+pub struct Request<'a> {
+    pub repository: &'a Repository,
+    pub target: &'a Target,
+    pub timeline: Option<Timeline>,
+    /// It must be empty or missing.
+    pub dir: &'a Path,
+    pub activity: &'a Activity,
+}
+
+/// A copy whose server is running.
+pub struct SideCopy {
+    pub plan: Plan,
+    pub loss: Option<Loss>,
+    pub warnings: Vec<String>,
+    pub conninfo: Conninfo,
+    pub bin_dir: PathBuf,
+    /// The data directory, and that of the tablespaces if there are any.
+    pub directories: Vec<PathBuf>,
+}
+
+/// The roles of a new cluster's agents.
+pub struct Roles {
+    pub superuser_password: Option<String>,
+    pub replication: PgUser,
+    pub rewind: PgUser,
+}
+
+pub struct NewCluster {
+    pub plan: Plan,
+    pub warnings: Vec<String>,
+    /// The dynamic configuration at the time of the backup.
+    pub dynamic: Map<String, Value>,
+}
+
+impl<'a> Request<'a> {
+    async fn survey(
+        &self,
+        contents: &Contents<'_>,
+        current: Timeline,
+        known: Option<String>,
+    ) -> Result<Survey, PgError> {
+        let now = self.activity.clock().wall();
+        let survey = contents.survey(current, known, now).await?;
+        match target::other_timeline(contents, &survey, self.target, self.timeline).await? {
+            Some(other) => contents.survey(other, None, now).await,
+            None => Ok(survey),
+        }
+    }
+
+    fn recovery(&self, installation: Installation, survey: Survey, placement: Placement) -> Recovery<'a> {
+        let (repository, dir, activity) = (self.repository, self.dir.to_owned(), self.activity);
+        Recovery { repository, installation, survey, dir, placement, live: None, activity, unpacked: None }
+    }
+
+    /// After a failure, empties the directories again, so that the command can be repeated.
+    async fn undo<T>(&self, installation: &Installation, others: Vec<PathBuf>, error: PgError) -> Result<T, PgError> {
+        scratch::end_leftovers(self.dir, &installation.postgres).await;
+        let dir = self.dir.to_owned();
+        let empty =
+            move || others.iter().chain([&dir]).filter(|it| it.exists()).try_for_each(|it| directory::empty(it));
+        on_disk("remove the incomplete copy", empty).await?;
+        Err(error)
+    }
+
+    /// On the host of a member.
+    pub async fn side_copy(
+        &self,
+        instance: &Instance,
+        system_id: &str,
+        current: Timeline,
+    ) -> Result<SideCopy, PgError> {
+        let (data_dir, tablespaces) = (instance.data_dir(), self.dir.with_added_extension("tablespaces"));
+        require_empty(&[self.dir.to_owned(), tablespaces.clone()])?;
+        let existing = self.dir.ancestors().find_map(|it| it.canonicalize().ok()).unwrap_or_default();
+        if self.dir.starts_with(&data_dir) || data_dir.canonicalize().is_ok_and(|own| existing.starts_with(own)) {
+            return failure("the copy must be outside the member's data directory");
+        }
+        let contents = Contents::read(self.repository, Some(system_id)).await?;
+        let survey = self.survey(&contents, current, local_history(&data_dir, current)).await?;
+        let installation = Installation::of(instance, survey.major).await?;
+        let mut recovery = self.recovery(installation.clone(), survey, Placement::Below(tablespaces.clone()));
+        recovery.live = Some(data_dir);
+        let (Resolved { plan, loss, warnings }, server) = match self.recover(&mut recovery).await {
+            Ok(recovered) => recovered,
+            Err(error) => return self.undo(&installation, vec![tablespaces], error).await,
+        };
+        let conninfo = server.conninfo(&instance.settings().postgresql.database);
+        server.leave_running();
+        let directories = [self.dir.to_owned(), tablespaces].into_iter().filter(|it| it.exists()).collect();
+        Ok(SideCopy { plan, loss, warnings, conninfo, bin_dir: installation.bin_dir, directories })
+    }
+
+    async fn recover(&self, recovery: &mut Recovery<'_>) -> Result<(Resolved, Scratch), PgError> {
+        let resolved = target::resolve(recovery, self.target).await?;
+        if recovery.live.is_none() {
+            // Recovery needs the libraries and limits of the cluster that was backed up.
+            let text = std::fs::read_to_string(self.dir.join("postgresql.conf")).unwrap_or_default();
+            recovery.installation.parameters = conf_file::parse(&text).into_iter().collect();
+        }
+        let mut server = recovery.replay(resolved.plan.point, Ending::Promote).await?;
+        if let Placement::Below(parent) = &recovery.placement
+            && tablespaces(self.dir).values().any(|location| !location.starts_with(parent))
+        {
+            recovery.stop(server).await?;
+            self.move_tablespaces(parent, recovery.survey.major).await?;
+            server = recovery.replay(resolved.plan.point, Ending::Promote).await?;
+        }
+        Ok((resolved, server))
+    }
+
+    /// The replay of CREATE TABLESPACE uses the original location, which the member may use again.
+    async fn move_tablespaces(&self, parent: &Path, major: u32) -> Result<(), PgError> {
+        for (oid, location) in tablespaces(self.dir).into_iter().filter(|(_, location)| !location.starts_with(parent)) {
+            let (target, link) = (parent.join(&oid), self.dir.join("pg_tblspc").join(&oid));
+            let made = target.clone();
+            let list = move || std::fs::create_dir_all(made).and_then(|()| entries(&location));
+            let mut own = on_disk("read a tablespace", list).await?;
+            own.retain(|entry| is_tablespace_of(&major.to_string(), &entry.file_name().to_string_lossy()));
+            let program = Program::new("mv").args(own.iter().map(std::fs::DirEntry::path)).arg(&target).keep_output();
+            let finished = program.run(&self.repository.cancel).await?;
+            if !finished.success() {
+                return failure(finished.stderr);
+            }
+            on_disk("link a tablespace", move || remove(&link).and_then(|()| std::os::unix::fs::symlink(target, link)))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Leaves a stopped primary.
+    pub async fn new_cluster(&self, installation: Installation, roles: &Roles) -> Result<NewCluster, PgError> {
+        let contents = Contents::read(self.repository, None).await?;
+        let survey = self.survey(&contents, contents.newest_before(Timeline(u32::MAX)).await?, None).await?;
+        let mut locations = vec![self.dir.to_owned()];
+        for backup in &survey.catalog.backups {
+            locations.extend(self.repository.tablespaces(&backup.label).await?.into_values());
+        }
+        require_empty(&locations)?;
+        let mut recovery = self.recovery(installation.clone(), survey, Placement::Original);
+        match self.adapt(&mut recovery, roles).await {
+            Err(error) => self.undo(&installation, locations, error).await,
+            done => done,
+        }
+    }
+
+    async fn adapt(&self, recovery: &mut Recovery<'_>, roles: &Roles) -> Result<NewCluster, PgError> {
+        let (Resolved { plan, mut warnings, .. }, server) = self.recover(recovery).await?;
+        let session = server.connect("postgres").await?;
+        if let Some(password) = &roles.superuser_password {
+            roles::set_password(&session, &recovery.installation.superuser, password).await?;
+        }
+        users::create_in(&session, &roles.replication, Some(&roles.rewind)).await?;
+        // A clone would take the changes that are meant for its source.
+        let sql = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled RETURNING subname";
+        for row in session.query(sql).await? {
+            let name = row.text(0).unwrap_or_default();
+            warnings.push(format!("the subscription {name} is disabled; its publisher may be ahead of this data"));
+        }
+        drop(session);
+        recovery.stop(server).await?;
+        let dynamic = crate::config::cache::load(self.dir).ok().flatten().unwrap_or_default();
+        // Standbys fetch the history file of every number.
+        let own = recovery.installation.control_data(self.dir, &self.repository.cancel).await?.timeline;
+        recovery.survey.write_histories(self.dir.join("pg_wal"), own).await?;
+        let dir = self.dir.to_owned();
+        on_disk("prepare the data directory", move || detach_files(&dir)).await?;
+        Ok(NewCluster { plan, warnings, dynamic })
+    }
+}
+
+fn require_empty(directories: &[PathBuf]) -> Result<(), PgError> {
+    let is_foreign = |dir: &Path| dir.metadata().is_ok_and(|it| it.uid() != rustix::process::geteuid().as_raw());
+    match directories.iter().find(|dir| !directory::is_empty(dir) || is_foreign(dir)) {
+        Some(dir) => failure(format!(
+            "{} must be a new directory, or an empty one that belongs to PostgreSQL's user",
+            dir.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Removes what ties the files to the cluster that was backed up, above all a command that writes to its archive.
+fn detach_files(dir: &Path) -> std::io::Result<()> {
+    scratch::restore_configuration(dir)?;
+    OF_SOURCE.iter().try_for_each(|name| remove(&dir.join(name)))?;
+    let is_of_source = |name: &str| name.starts_with("archive_") || name == "synchronous_standby_names";
+    for name in ["postgresql.conf", "postgresql.base.conf", "postgresql.auto.conf"] {
+        let is_missing = !dir.join(name).exists();
+        if is_missing && name == "postgresql.base.conf" {
+            continue;
+        }
+        let text =
+            if is_missing { String::new() } else { String::from_utf8_lossy(&std::fs::read(dir.join(name))?).into() };
+        let is_kept =
+            |line: &&str| !conf_file::parse_line(line).is_some_and(|(name, _)| is_of_source(&name.to_lowercase()));
+        let kept: String = text.split_inclusive('\n').filter(is_kept).collect();
+        crate::sys::durable::replace(&dir.join(name), kept.as_bytes(), 0o600)?;
+    }
+    Ok(())
+}

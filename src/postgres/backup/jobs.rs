@@ -1,0 +1,155 @@
+//! The regular work on a repository: markers, the catalog, backups and verifications.
+
+use super::activity::Activity;
+use super::archive::segment_name;
+use super::pgbackrest::Repository;
+use super::recovery::{Placement, Recovery};
+use super::scratch::{self, Ending, Installation};
+use super::survey::{Contents, Survey};
+use super::target::{backup_for, local_history};
+use super::work_directory::{WorkDirectory, tablespaces};
+use super::{QUERY_TIMEOUT, failure, on_disk};
+use crate::cluster::backup::{ArchiveMark, Catalog, Point, WalPoint};
+use crate::postgres::PgError;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::{conninfo, local};
+use crate::postgres::instance::Instance;
+use crate::types::{Lsn, PgVersion, Timeline};
+use std::time::Duration;
+
+const ARCHIVE_POLL: Duration = Duration::from_millis(50);
+const ARCHIVE_ROUNDS: u32 = 600;
+/// A transaction with an ID has a commit record.
+const MARKER: &str = "SELECT pg_catalog.pg_current_wal_insert_lsn(), pg_catalog.txid_current(), \
+    pg_catalog.set_config('synchronous_commit', 'local', false)";
+const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal(), setting, \
+    pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'";
+const READERS: &str = "SELECT slot_type || ' slot', slot_name::text FROM pg_catalog.pg_replication_slots \
+    WHERE NOT temporary UNION SELECT 'replication client', application_name FROM pg_catalog.pg_stat_replication";
+
+/// Commits a marker on the primary, and waits up to 30 s until it is archived.
+pub async fn mark(instance: &Instance) -> Result<ArchiveMark, PgError> {
+    let session = local::open(instance, &SessionOptions::unlimited()).await?;
+    let lsn = session.query_within(MARKER, QUERY_TIMEOUT).await?.first().and_then(|row| row.parse(0));
+    let switched = session.query_within(SWITCH, QUERY_TIMEOUT).await?.first().and_then(|row| {
+        let (end, size): (Lsn, u64) = (row.parse(0)?, row.parse(1)?);
+        let timeline = Timeline(u32::from_str_radix(row.text(2)?.get(..8)?, 16).ok()?);
+        Some((timeline, segment_name(timeline, end.0.saturating_sub(1).checked_div(size)?, size)))
+    });
+    let (Some(lsn), Some((timeline, segment))) = (lsn, switched) else { return failure("the WAL position is unknown") };
+    let rows = session.query_within(READERS, QUERY_TIMEOUT).await?;
+    let readers = rows.iter().filter_map(|row| Some((row.text(0)?.to_owned(), row.text(1)?.to_owned()))).collect();
+    let ready = instance.wal_dir().join(format!("archive_status/{segment}.ready"));
+    for _ in (0..ARCHIVE_ROUNDS).take_while(|_| ready.exists()) {
+        tokio::time::sleep(ARCHIVE_POLL).await;
+    }
+    Ok(ArchiveMark { marker: WalPoint { timeline, lsn }, is_archived: !ready.exists(), readers })
+}
+
+/// On the primary: creates the stanza if `is_new`, or continues it after one of the `former` system identifiers.
+pub async fn register(
+    instance: &Instance,
+    repository: &Repository,
+    (system_id, former): (&str, &[String]),
+    is_new: bool,
+) -> Result<(), PgError> {
+    let session = local::open(instance, &SessionOptions::unlimited()).await?;
+    repository.require_support(session.version().number()).await?;
+    match repository.read_stanza().await? {
+        None if is_new => repository.register(instance, false).await?,
+        Some(it) if it.system_id != system_id && former.contains(&it.system_id) => {
+            repository.register(instance, true).await?
+        }
+        _ => {}
+    }
+    if session.query("SHOW archive_mode").await?.first().and_then(|row| row.text(0)) != Some("on") {
+        return failure("archive_mode needs a restart; run patronictl restart --rolling --pending");
+    }
+    Ok(())
+}
+
+/// Fails unless this member can read the cluster's stanza.
+pub async fn probe(repository: &Repository, system_id: &str) -> Result<(), PgError> {
+    Contents::read(repository, Some(system_id)).await.map(drop)
+}
+
+async fn survey(
+    instance: &Instance,
+    repository: &Repository,
+    system_id: &str,
+    at: Timeline,
+) -> Result<Survey, PgError> {
+    let contents = Contents::read(repository, Some(system_id)).await?;
+    contents.survey(at, local_history(&instance.data_dir(), at), instance.clock().wall()).await
+}
+
+pub async fn catalog(
+    instance: &Instance,
+    repository: &Repository,
+    system_id: &str,
+    at: Timeline,
+) -> Result<Catalog, PgError> {
+    let mut catalog = survey(instance, repository, system_id, at).await?.catalog;
+    let live = tablespaces(&instance.data_dir());
+    if let Some(last) = catalog.backups.last().filter(|_| !live.is_empty()) {
+        let saved = repository.tablespaces(&last.label).await?;
+        catalog.lacks_tablespace = live.keys().any(|oid| !saved.contains_key(oid));
+    }
+    Ok(catalog)
+}
+
+pub async fn back_up(
+    instance: &Instance,
+    repository: &Repository,
+    is_full: bool,
+    activity: &Activity,
+) -> Result<(), PgError> {
+    repository.back_up(instance, is_full, activity).await
+}
+
+/// Restores up to the marker, checks the result, and removes it. Returns the time until the server was ready.
+pub async fn verify(
+    instance: &Instance,
+    repository: &Repository,
+    (system_id, marker): (&str, WalPoint),
+    activity: &Activity,
+) -> Result<Duration, PgError> {
+    remove_verification(instance).await?;
+    let survey = survey(instance, repository, system_id, marker.timeline).await?;
+    let installation = Installation::of(instance, survey.major).await?;
+    let (dir, live) = (WorkDirectory::new(&instance.data_dir(), "verify").scratch(), Some(instance.data_dir()));
+    let placement = Placement::Below(dir.with_file_name("tablespaces"));
+    let recovery = Recovery { repository, installation, survey, dir, placement, live, activity, unpacked: None };
+    let result = restore_and_check(recovery, Point::After(marker.lsn)).await;
+    remove_verification(instance).await.and(result)
+}
+
+/// Also removes what an agent that was killed has left.
+pub async fn remove_verification(instance: &Instance) -> Result<(), PgError> {
+    let directory = WorkDirectory::new(&instance.data_dir(), "verify");
+    scratch::end_leftovers(&directory.scratch(), &instance.bin("postgres")).await;
+    on_disk("remove the scratch directory", move || directory.remove()).await
+}
+
+async fn restore_and_check(mut recovery: Recovery<'_>, point: Point) -> Result<Duration, PgError> {
+    let (activity, major) = (recovery.activity, recovery.survey.major);
+    let (began, backup) = (activity.clock().mono(), backup_for(&recovery.survey, point)?);
+    recovery.unpack(&backup).await?;
+    activity.begin("replaying WAL");
+    let server = recovery.replay(point, Ending::Promote).await?;
+    let took = activity.clock().mono().since(began);
+    if major >= 14 {
+        activity.begin("running pg_amcheck");
+        let conn = conninfo::format(&server.conninfo("template1"), PgVersion(major * 10_000));
+        let program = recovery.installation.program("pg_amcheck").arg(format!("--maintenance-db={conn}"));
+        let program = program.env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+        let finished = program.args(["--all", "--install-missing"]).run(&recovery.repository.cancel).await?;
+        if !finished.success() {
+            let report: Vec<&str> =
+                finished.stdout.lines().chain(finished.stderr.lines()).map(str::trim).take(6).collect();
+            return failure(format!("pg_amcheck has failed on the restored data: {}", report.join(" ")));
+        }
+    }
+    recovery.stop(server).await?;
+    Ok(took)
+}

@@ -1,0 +1,280 @@
+//! Runs pgBackRest and parses its output.
+
+use super::activity::Activity;
+use super::failure;
+use crate::cluster::backup::Backup;
+use crate::config::Settings;
+use crate::config::backup::{Policy, command, command_word};
+use crate::postgres::connection::local;
+use crate::postgres::instance::Instance;
+use crate::postgres::process::program::Program;
+use crate::postgres::{Cancel, PgError};
+use crate::types::digest::{hex, sha256};
+use crate::types::{Timeline, Wall};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// For one small file. pgBackRest itself retries an unreachable repository for minutes.
+const SHORT: Duration = Duration::from_secs(40);
+/// For a listing of the archive, or one segment.
+const LONG: Duration = Duration::from_mins(5);
+/// The first release of pgBackRest 2 that works with each major version, and that has all options used here.
+const RELEASES: [(u32, u32); 4] = [(13, 41), (16, 46), (17, 52), (18, 55)];
+const WRONG_PASSPHRASE: &str = "the repository cannot be decrypted. Supply its passphrase as repo1-cipher-pass in a \
+    secrets file, or choose another repository or stanza";
+
+#[derive(Clone, Debug)]
+pub struct Repository {
+    pub program: PathBuf,
+    pub config_file: PathBuf,
+    pub stanza: String,
+    pub place: String,
+    pub cancel: Cancel,
+}
+
+/// The newest system identifier of a stanza, with its backups.
+pub struct Stanza {
+    pub system_id: String,
+    pub major: u32,
+    /// The directory of its WAL.
+    pub(super) archive: String,
+    /// Each with the name of its first segment.
+    pub(super) backups: Vec<(Backup, String)>,
+}
+
+impl Repository {
+    /// The repository in this member's configuration.
+    pub fn of(settings: &Settings, cancel: &Cancel) -> Result<Self, PgError> {
+        match &settings.backup.policy {
+            Some(policy) => Ok(Self::new(&settings.backup.program, settings.backup.config_file(), policy, cancel)),
+            None => failure("this cluster has no backups; see patronictl backup enable"),
+        }
+    }
+
+    #[must_use]
+    pub fn new(program: &Path, config_file: PathBuf, policy: &Policy, cancel: &Cancel) -> Self {
+        let (stanza, place) = (policy.stanza.clone(), policy.place());
+        Self { program: program.to_owned(), config_file, stanza, place, cancel: cancel.clone() }
+    }
+
+    fn command(&self, name: &str) -> Program {
+        let options = [format!("--config={}", self.config_file.display()), format!("--stanza={}", self.stanza)];
+        Program::new(&self.program).in_directory("/".into()).args(options).arg(name).keep_output()
+    }
+
+    /// A command that logs in to the local server as the agent does.
+    fn with_login(&self, name: &str, instance: &Instance) -> Program {
+        local::conninfo(instance).iter().fold(self.command(name), |program, (key, value)| match key.as_str() {
+            "port" | "user" => program.arg(format!("--pg1-{key}={value}")),
+            "dbname" => program.arg(format!("--pg1-database={value}")),
+            _ => program.env(&format!("PG{}", key.to_uppercase().replace('_', "")), value),
+        })
+    }
+
+    pub(super) async fn run(&self, program: Program) -> Result<String, PgError> {
+        match program.run(&self.cancel).await {
+            Ok(finished) if finished.success() => Ok(finished.stdout),
+            Ok(finished) => {
+                let text = finished.stderr.split_once("ERROR: ").map_or(finished.stderr.as_str(), |(_, rest)| rest);
+                failure(format!("pgBackRest exited with code {}: {}", finished.code, explain(text)))
+            }
+            Err(PgError::TimedOut(_)) => failure(format!("{} does not respond; check its address", self.place)),
+            Err(PgError::Program(_)) if crate::sys::find_program(&self.program.to_string_lossy()).is_none() => {
+                failure("pgBackRest is not installed; install the package pgbackrest, or set pgbackrest.program")
+            }
+            Err(other) => Err(other),
+        }
+    }
+
+    pub async fn require_support(&self, major: u32) -> Result<(), PgError> {
+        let Some((_, needed)) = RELEASES.iter().rfind(|(first, _)| major >= *first) else {
+            return failure("these backups need PostgreSQL 13 or later; configure archive_command yourself");
+        };
+        let output = self.run(Program::new(&self.program).arg("version").keep_output().within(SHORT)).await?;
+        let numbers: Vec<u32> = output.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect();
+        if numbers < vec![2, *needed] {
+            return failure(format!("PostgreSQL {major} needs pgBackRest 2.{needed} or later, not {}", output.trim()));
+        }
+        Ok(())
+    }
+
+    /// pgBackRest only warns of a misspelt option in its file.
+    pub(super) async fn require_known_options(&self) -> Result<(), PgError> {
+        let warnings = match self.command("repo-ls").within(SHORT).run(&self.cancel).await {
+            Err(PgError::TimedOut(_)) => return failure(format!("{} does not respond; check its address", self.place)),
+            other => other?.stderr,
+        };
+        match warnings.split_once("configuration file contains ").and_then(|(_, rest)| rest.lines().next()) {
+            Some(what) => failure(format!("pgBackRest ignores the {what}; correct it, or remove it with -o NAME=")),
+            None => Ok(()),
+        }
+    }
+
+    /// `info` exits with 0 whatever it finds, so its status decides.
+    async fn info(&self, label: Option<&str>) -> Result<Option<Value>, PgError> {
+        let program = self.command("info").arg("--output=json").args(label.map(|label| format!("--set={label}")));
+        // A message can quote bytes that were decrypted with the wrong passphrase.
+        let output = self.run(program.within(SHORT)).await?.replace(char::is_control, " ");
+        let Ok([info]) = serde_json::from_str::<[Value; 1]>(&output) else { return failure(explain(&output)) };
+        match info.pointer("/repo/0/status/code").and_then(Value::as_u64) {
+            Some(0 | 2) => Ok(Some(info)),
+            Some(1 | 3) => Ok(None),
+            _ => failure(explain(info.pointer("/repo/0/status/message").and_then(Value::as_str).unwrap_or(&output))),
+        }
+    }
+
+    /// `None`: the stanza has not been created.
+    pub async fn read_stanza(&self) -> Result<Option<Stanza>, PgError> {
+        let Some(info) = self.info(None).await? else { return Ok(None) };
+        parse_stanza(&info, &self.stanza)
+            .map_or(failure("the output of pgbackrest info is incomplete"), |it| Ok(Some(it)))
+    }
+
+    /// The location of each tablespace in a backup, by OID.
+    pub(super) async fn tablespaces(&self, label: &str) -> Result<BTreeMap<String, PathBuf>, PgError> {
+        let info = self.info(Some(label)).await?.unwrap_or_default();
+        let backups = info.get("backup").and_then(Value::as_array).into_iter().flatten();
+        let all = backups.filter_map(|backup| backup.get("tablespace")?.as_array()).flatten();
+        Ok(all.filter_map(|it| Some((it.get("oid")?.to_string(), it.get("destination")?.as_str()?.into()))).collect())
+    }
+
+    pub async fn stanzas(&self) -> Result<Vec<String>, PgError> {
+        Ok(self.run(self.command("repo-ls").arg("backup").within(SHORT)).await?.lines().map(str::to_owned).collect())
+    }
+
+    /// The matching files of a directory, with the time when each was written.
+    pub(super) async fn files(&self, directory: &str, pattern: &str) -> Result<BTreeMap<String, Wall>, PgError> {
+        let program = self.command("repo-ls").args(Some(directory).filter(|it| !it.is_empty()));
+        let output = self.run(program.args(["--output=json", &format!("--filter={pattern}")]).within(SHORT)).await?;
+        let Ok(files) = serde_json::from_str::<BTreeMap<String, Value>>(&output) else {
+            return failure(explain(&output));
+        };
+        Ok(files.into_iter().filter_map(|(name, file)| Some((name, time(file.get("time")?)?))).collect())
+    }
+
+    pub(super) async fn archived_at(&self, archive: &str, segment: &str) -> Result<Option<Wall>, PgError> {
+        let directory = format!("{archive}/{}", segment.get(..16).unwrap_or_default());
+        Ok(self.files(&directory, &format!("^{segment}-")).await?.into_values().max())
+    }
+
+    /// Passes the paths below a directory to `visit`, in order.
+    pub(super) async fn walk(
+        &self,
+        directory: &str,
+        visit: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Result<(), PgError> {
+        self.run(self.command("repo-ls").args([directory, "--recurse"]).read_lines(visit).within(LONG)).await.map(drop)
+    }
+
+    pub(super) async fn read(&self, path: &str) -> Result<String, PgError> {
+        self.run(self.command("repo-get").arg(path).within(SHORT)).await
+    }
+
+    pub(super) async fn create_empty(&self, name: &str) -> Result<(), PgError> {
+        self.run(self.command("repo-put").args(["--raw", name]).within(SHORT)).await.map(drop)
+    }
+
+    pub(super) async fn remove(&self, name: &str) -> Result<(), PgError> {
+        self.run(self.command("repo-rm").arg(name).within(SHORT)).await.map(drop)
+    }
+
+    /// Creates the stanza, or adds the server's system identifier to it.
+    pub(super) async fn register(&self, instance: &Instance, exists: bool) -> Result<(), PgError> {
+        let name = if exists { "stanza-upgrade" } else { "stanza-create" };
+        self.run(self.with_login(name, instance).within(LONG)).await.map(drop)
+    }
+
+    pub(super) async fn back_up(&self, instance: &Instance, is_full: bool, activity: &Activity) -> Result<(), PgError> {
+        let program = self.with_login("backup", instance).arg(if is_full { "--type=full" } else { "--type=diff" });
+        self.run(with_progress(program, "copying the files".to_owned(), activity)).await.map(drop)
+    }
+
+    pub async fn expire(&self) -> Result<(), PgError> {
+        self.run(self.command("expire")).await.map(drop)
+    }
+
+    /// Restores the files of a backup, and keeps those that are equal. The caller writes the recovery settings.
+    pub(super) fn restore(&self, backup: &Backup, data_dir: &Path, activity: &Activity) -> Program {
+        // Restores into different directories may run at the same time.
+        let lock = self.config_file.with_file_name("lock").join(hex(&sha256(data_dir.as_os_str().as_encoded_bytes())));
+        let program = self.command("restore").env("PGBACKREST_LOCK_PATH", &lock.to_string_lossy());
+        let program = program.args(["--delta", "--type=standby", "--target-timeline=current"]);
+        let program = program.args([format!("--set={}", backup.label), format!("--pg1-path={}", data_dir.display())]);
+        with_progress(program, format!("restoring the backup {}", backup.label), activity)
+    }
+
+    /// pgBackRest reads the system identifier from `data_dir`.
+    pub(super) async fn fetch_segment(&self, name: &str, to: &Path, data_dir: &Path) -> Result<(), PgError> {
+        let program = self.command("archive-get").args(["--no-archive-async", name]).arg(to);
+        self.run(program.arg(format!("--pg1-path={}", data_dir.display())).within(LONG)).await.map(drop)
+    }
+
+    pub(super) fn restore_command(&self, data_dir: &Path) -> String {
+        let start = command(&self.program, &self.config_file, &self.stanza);
+        format!("{start} --pg1-path={} --no-archive-async archive-get %f \"%p\"", command_word(data_dir))
+    }
+}
+
+fn with_progress(program: Program, what: String, activity: &Activity) -> Program {
+    let activity = activity.clone();
+    activity.begin(&what);
+    program.arg("--log-level-console=detail").read_lines(move |line| {
+        let percent = line.rsplit_once("%)").and_then(|(start, _)| start.rsplit_once(' ')?.1.parse::<f64>().ok());
+        if let Some(percent) = percent {
+            activity.update(|| format!("{what}: {percent:.0}%"));
+        }
+    })
+}
+
+/// One line for the operator. The dump of an HTTP request is left out, because it can name the access key.
+fn explain(message: &str) -> String {
+    if message.contains("CryptoError") || message.contains("FormatError") && message.contains(".info") {
+        return WRONG_PASSPHRASE.to_owned();
+    }
+    let start = message.split("***").next().unwrap_or_default();
+    let words: Vec<&str> = start.split_whitespace().take(80).collect();
+    let advice = match start {
+        _ if start.contains("with 403") || start.contains("with 401") => " check the keys and their permissions",
+        _ if start.contains("with 404") => " check that the bucket exists",
+        _ if start.contains("requires option") => "; give secrets in a secrets file, and other options with --option",
+        _ => "",
+    };
+    words.join(" ") + advice
+}
+
+fn time(seconds: &Value) -> Option<Wall> {
+    Wall::from_second(seconds.as_i64()?).ok()
+}
+
+fn parse_stanza(info: &Value, name: &str) -> Option<Stanza> {
+    let newest = info.get("db")?.as_array()?.iter().max_by_key(|db| db.get("id").and_then(Value::as_u64))?;
+    let (id, version) = (newest.get("id")?, newest.get("version")?.as_str()?);
+    let own = info.get("backup")?.as_array()?.iter().filter(|backup| backup.pointer("/database/id") == Some(id));
+    Some(Stanza {
+        system_id: newest.get("system-id")?.as_u64()?.to_string(),
+        major: version.split('.').next()?.parse().ok()?,
+        archive: format!("archive/{name}/{version}-{id}"),
+        backups: own.filter_map(parse_backup).collect(),
+    })
+}
+
+/// `None` for an offline backup, which has no WAL.
+fn parse_backup(info: &Value) -> Option<(Backup, String)> {
+    let text = |path| info.pointer(path)?.as_str();
+    let first_segment = text("/archive/start")?;
+    let backup = Backup {
+        label: text("/label")?.to_owned(),
+        is_full: text("/type")? == "full",
+        started_at: time(info.pointer("/timestamp/start")?)?,
+        ended_at: time(info.pointer("/timestamp/stop")?)?,
+        timeline: Timeline(u32::from_str_radix(first_segment.get(..8)?, 16).ok()?),
+        start_lsn: text("/lsn/start")?.parse().ok()?,
+        stop_lsn: text("/lsn/stop")?.parse().ok()?,
+        size: info.pointer("/info/size")?.as_u64()?,
+        stored: info.pointer("/info/repository/delta")?.as_u64()?,
+        has_bad_pages: info.get("error").and_then(Value::as_bool) == Some(true),
+    };
+    Some((backup, first_segment.to_owned()))
+}

@@ -1,0 +1,131 @@
+//! Creates a standby from the repository, which spares the primary and keeps the files that are equal.
+
+use super::activity::Activity;
+use super::pgbackrest::Repository;
+use super::survey::Contents;
+use super::work_directory::{clear_leftovers, tablespaces};
+use super::{QUERY_TIMEOUT, failure, on_disk};
+use crate::cluster::Upstream;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::replication::{ReplicationSession, member_connection};
+use crate::postgres::connection::session::Session;
+use crate::postgres::data_dir::directory;
+use crate::postgres::data_dir::names::is_tablespace_of;
+use crate::postgres::data_dir::unfinished::{self, Writer};
+use crate::postgres::files::{self, Step};
+use crate::postgres::instance::Instance;
+use crate::postgres::process::program::pause;
+use crate::postgres::provision::create_replica::after_creation;
+use crate::postgres::upgrade::layout::{entries, remove};
+use crate::postgres::{Cancel, PgError};
+use crate::types::Timeline;
+use base64::Engine;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// A member that has just joined is still getting the secrets.
+const SECRETS_POLL: Duration = Duration::from_millis(100);
+const SECRETS_ROUNDS: u32 = 100;
+/// The configuration files, certificates and records in the source's data directory. Those of the backup may admit
+/// clients that have since been locked out.
+const CURRENT_FILES: &str = "SELECT name, pg_catalog.encode(pg_catalog.pg_read_binary_file(name), 'base64') \
+    FROM pg_catalog.pg_ls_dir('.', true, false) name, pg_catalog.pg_stat_file(name, true) file \
+    WHERE NOT isdir AND size < 4000000 \
+    AND name ~ '[.](conf|conf[.]backup|crt|crl|key|pem)$|^patroni[.](generation|switch|restored|dynamic[.]json)$'";
+
+/// Returns whether the data directory has been filled. Otherwise the caller uses its other methods.
+pub(in crate::postgres) async fn create(
+    instance: &Instance,
+    source: &Upstream,
+    cancel: &Cancel,
+) -> Result<bool, PgError> {
+    let settings = instance.settings();
+    let has_own_method = settings.postgresql.create_replica_methods.first().is_some_and(|it| it.name != "basebackup");
+    let moves_tablespaces = settings.postgresql.basebackup.iter().any(|(name, _)| name == "tablespace-mapping");
+    let has_backups = settings.backup.policy.as_ref().is_some_and(|policy| policy.problems.is_empty());
+    if !has_backups || settings.global.standby_cluster.is_some() || has_own_method || moves_tablespaces {
+        return Ok(false);
+    }
+    // The last copy has never got through its start, so the backup may be the cause.
+    if instance.has_file("backup_label") && instance.has_file("postmaster.opts") {
+        return Ok(false);
+    }
+    match restore(instance, source, cancel).await {
+        Ok(()) => info!("replica has been created using the backup repository"),
+        Err(PgError::Cancelled) => return Err(PgError::Cancelled),
+        Err(reason) => {
+            warn!("Not creating the replica from the backup repository: {reason}");
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn restore(instance: &Instance, source: &Upstream, cancel: &Cancel) -> Result<(), PgError> {
+    let (settings, data_dir) = (instance.settings(), instance.data_dir());
+    let data_dir = std::path::absolute(&data_dir).unwrap_or(data_dir).components().collect::<PathBuf>();
+    let repository = Repository::of(&settings, cancel)?;
+    for _ in (0..SECRETS_ROUNDS).take_while(|_| !repository.config_file.exists()) {
+        pause(SECRETS_POLL, cancel).await?;
+    }
+    let mut conn = member_connection(instance, source, &instance.replication_user());
+    conn.shift_remove("dbname");
+    let mut session = ReplicationSession::open(&conn).await?;
+    let system = session.identify_system().await?;
+    let history = if system.timeline.0 > 1 { Some(session.timeline_history(system.timeline).await?) } else { None };
+    drop(session);
+    let contents = Contents::read(&repository, Some(&system.system_id)).await?;
+    let survey = contents.survey(system.timeline, history, instance.clock().wall()).await?;
+    let (Some(window), Some(backup)) = (survey.catalog.open_window(), survey.catalog.backups.last()) else {
+        return failure(format!("no backup leads to the present WAL of {}", source.name));
+    };
+    // A hole at the end of the archive does not show in the listing.
+    let next = survey.archive.ancestors.iter().find(|(_, end)| window.to_lsn < *end).map_or(system.timeline, |it| it.0);
+    if window.to_lsn < system.lsn && !ReplicationSession::open(&conn).await?.sends_wal(next, window.to_lsn).await? {
+        return failure(format!("neither the archive nor {} has the WAL at {}", source.name, window.to_lsn));
+    }
+    let (current, in_backup) = (current_files(instance, source).await?, repository.tablespaces(&backup.label).await?);
+    let configured =
+        settings.postgresql.basebackup.iter().find(|(name, _)| name == "waldir").and_then(|it| it.1.clone());
+    let wal_dir = configured.map(PathBuf::from).or_else(|| std::fs::read_link(instance.wal_dir()).ok());
+
+    directory::refuse_while_running(instance)?;
+    directory::restore_target(&data_dir)?;
+    let marker = unfinished::mark(instance, Writer::Script)?;
+    instance.copying_to.set(directory::file_system(&data_dir));
+    if !instance.has_file("PG_VERSION") && !instance.has_file("backup.manifest") && !directory::is_empty(&data_dir) {
+        directory::remove(instance).await?;
+    }
+    let (kept, extra): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        tablespaces(&data_dir).into_iter().partition(|(oid, _)| in_backup.contains_key(oid));
+    let (dir, major) = (data_dir.clone(), survey.major.to_string());
+    let clear = move || {
+        // pgBackRest would remove only the link.
+        for entry in extra.values().flat_map(|location| entries(location).unwrap_or_default()) {
+            if is_tablespace_of(&major, &entry.file_name().to_string_lossy()) {
+                remove(&entry.path())?;
+            }
+        }
+        clear_leftovers(&dir, &BTreeMap::new())
+    };
+    on_disk("prepare the data directory", clear).await?;
+    let program = repository.restore(backup, &data_dir, &Activity::printed(|line| info!("pgbackrest: {line}")));
+    let program = program.args(kept.iter().map(|(oid, path)| format!("--tablespace-map={oid}={}", path.display())));
+    repository.run(program.args(wal_dir.map(|it| format!("--link-map=pg_wal={}", it.display()))).input(marker)).await?;
+    survey.write_histories(instance.wal_dir(), Timeline(system.timeline.0.saturating_add(1))).await?;
+    // PostgreSQL refuses a private key that the group can read.
+    let write = |(name, content): (String, Vec<u8>)| Step::Write { path: data_dir.join(name), content, mode: 0o600 };
+    files::carry_out(current.into_iter().map(write).collect()).await?;
+    after_creation(instance).await
+}
+
+async fn current_files(instance: &Instance, source: &Upstream) -> Result<Vec<(String, Vec<u8>)>, PgError> {
+    let conn = member_connection(instance, source, &instance.rewind_user());
+    let rows =
+        Session::open(&conn, &SessionOptions::unlimited()).await?.query_within(CURRENT_FILES, QUERY_TIMEOUT).await?;
+    let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text.replace('\n', "")).ok();
+    let files = rows.iter().filter_map(|row| Some((row.text(0)?.to_owned(), decode(row.text(1)?)?)));
+    Ok(files.filter(|(name, _)| !name.contains('/')).collect())
+}

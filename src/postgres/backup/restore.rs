@@ -1,0 +1,230 @@
+//! A member's local work in a restore of the cluster. The rules decide when each task runs.
+
+use super::activity::Activity;
+use super::pgbackrest::Repository;
+use super::recovery::{Placement, Recovery};
+use super::scratch::{self, Ending, Installation};
+use super::survey::{Contents, Survey};
+use super::target::{self, local_history};
+use super::work_directory::WorkDirectory;
+use super::{failure, on_disk, roles};
+use crate::cluster::backup::{Plan, Target, WalPoint, utc};
+use crate::cluster::operation::{RestoreReport, RestoreTask, RestoreWork, Restored};
+use crate::cluster::{ControlState, Upstream};
+use crate::postgres::configuration::backups::restore_backups;
+use crate::postgres::configuration::places::postgresql_conf;
+use crate::postgres::data_dir::controldata::ControlFile;
+use crate::postgres::data_dir::unfinished;
+use crate::postgres::instance::Instance;
+use crate::postgres::provision::{create_replica, rewind_marker};
+use crate::postgres::upgrade::layout::entries;
+use crate::postgres::{Cancel, PgError};
+use crate::types::{Lsn, Timeline};
+
+/// Lines of the history file in the record. A member on an older timeline is copied.
+const KEPT_ANCESTORS: usize = 16;
+/// The offset of the first record in a segment.
+const FIRST_RECORD: u64 = 40;
+
+struct Work<'a> {
+    instance: &'a Instance,
+    id: &'a str,
+    directory: WorkDirectory,
+    activity: &'a Activity,
+    cancel: &'a Cancel,
+}
+
+pub(in crate::postgres) async fn run(
+    (instance, control): (&Instance, &ControlFile),
+    task: &RestoreTask,
+    activity: &Activity,
+    cancel: &Cancel,
+) -> Result<RestoreReport, PgError> {
+    let directory = WorkDirectory::new(&instance.data_dir(), "restore");
+    scratch::end_leftovers(&directory.scratch(), &instance.bin("postgres")).await;
+    let (work, done) = (Work { instance, id: &task.id, directory, activity, cancel }, |()| RestoreReport::default());
+    let result = match &task.work {
+        RestoreWork::Recover { system_id, target, timeline, current, reaches } => {
+            work.recover(system_id, (target, *timeline), *current, *reaches).await
+        }
+        RestoreWork::Prepare { plan, timeline, is_rollback, primary } => {
+            work.prepare(plan, *timeline, *is_rollback, primary.as_deref()).await
+        }
+        RestoreWork::CheckArchive { checked } => work.check_archive(control, *checked).await,
+        RestoreWork::Install => work.install().await.map(done),
+        RestoreWork::Discard => work.on_disk("remove the scratch directory", |it, _| it.discard()).await.map(done),
+        RestoreWork::CleanUp => work.on_disk("remove the files of the restore", |it, _| it.clean_up()).await.map(done),
+    };
+    if let Some(error) = result.as_ref().err().filter(|error| **error != PgError::Cancelled) {
+        tracing::error!("A step of the restore has failed: {error}");
+    }
+    result
+}
+
+/// The end of the archive, if the cluster's history can be restored up to it and it is not before `lsn`.
+fn way_back(survey: &Survey, lsn: Lsn) -> Result<WalPoint, PgError> {
+    match survey.catalog.open_window().filter(|window| window.to_lsn >= lsn) {
+        Some(window) => Ok(WalPoint { timeline: survey.archive.timeline, lsn: window.to_lsn }),
+        None => failure(
+            "the repository cannot restore the present state, which a rollback needs. Run patronictl backup now, or use \
+             --no-rollback",
+        ),
+    }
+}
+
+impl Work<'_> {
+    async fn on_disk(
+        &self,
+        what: &str,
+        step: impl FnOnce(&WorkDirectory, &str) -> std::io::Result<()> + Send + 'static,
+    ) -> Result<(), PgError> {
+        let (directory, id) = (self.directory.clone(), self.id.to_owned());
+        on_disk(what, move || step(&directory, &id)).await
+    }
+
+    fn require(&self, stage: &str) -> Result<(), PgError> {
+        if self.directory.has_mark(stage, self.id) { Ok(()) } else { failure("the recovered data has been removed") }
+    }
+
+    async fn survey(&self, contents: &Contents<'_>, timeline: Timeline) -> Result<Survey, PgError> {
+        contents
+            .survey(timeline, local_history(&self.instance.data_dir(), timeline), self.instance.clock().wall())
+            .await
+    }
+
+    async fn recovery<'r>(&'r self, repository: &'r Repository, survey: Survey) -> Result<Recovery<'r>, PgError> {
+        let installation = Installation::of(self.instance, survey.major).await?;
+        let (dir, live, activity) = (self.directory.scratch(), Some(self.instance.data_dir()), self.activity);
+        Ok(Recovery {
+            repository,
+            installation,
+            survey,
+            dir,
+            placement: Placement::Beside,
+            live,
+            activity,
+            unpacked: None,
+        })
+    }
+
+    async fn recover(
+        &self,
+        system_id: &str,
+        (target, wanted): (&Target, Option<Timeline>),
+        current: Timeline,
+        reaches: Option<Lsn>,
+    ) -> Result<RestoreReport, PgError> {
+        let begin = |directory: &WorkDirectory, id: &str| {
+            if !directory.has_mark("begun", id) {
+                directory.discard()?;
+            }
+            directory.mark("recovered", "").and_then(|()| directory.mark("begun", id))
+        };
+        self.on_disk("make the scratch directory", begin).await?;
+        let repository = Repository::of(&self.instance.settings(), self.cancel)?;
+        let contents = Contents::read(&repository, Some(system_id)).await?;
+        let (mut survey, mut warnings) = (self.survey(&contents, current).await?, Vec::new());
+        let way_back = reaches.map(|lsn| way_back(&survey, lsn)).transpose()?;
+        if let Some(window) = survey.catalog.open_window().filter(|_| reaches == Some(Lsn(0))) {
+            warnings.push(format!(
+                "no primary is running, so a rollback returns only to the WAL that was archived until {}. Later \
+                 commits are lost, unless you copy the last primary's data directory first. Without a running server, \
+                 roles get their passwords from the time of the target",
+                utc(window.to)
+            ));
+        }
+        if let Some(other) = target::other_timeline(&contents, &survey, target, wanted).await? {
+            survey = self.survey(&contents, other).await?;
+        }
+        let mut recovery = self.recovery(&repository, survey).await?;
+        let resolved = target::resolve(&mut recovery, target).await?;
+        let server = recovery.replay(resolved.plan.point, Ending::Shutdown).await?;
+        recovery.stop(server).await?;
+        self.on_disk("mark the recovery as done", |directory, id| directory.mark("recovered", id)).await?;
+        warnings.extend(resolved.warnings);
+        Ok(RestoreReport { plan: Some(resolved.plan), way_back, warnings, prepared: None })
+    }
+
+    async fn prepare(
+        &self,
+        plan: &Plan,
+        timeline: Timeline,
+        is_rollback: bool,
+        primary: Option<&Upstream>,
+    ) -> Result<RestoreReport, PgError> {
+        self.require("recovered")?;
+        let repository = Repository::of(&self.instance.settings(), self.cancel)?;
+        let contents = Contents::read(&repository, None).await?;
+        let mut recovery = self.recovery(&repository, self.survey(&contents, plan.timeline).await?).await?;
+        let above_archive = contents.timelines.keys().last().map(|newest| Timeline(newest.0.saturating_add(1)));
+        if recovery.dir.join("recovery.signal").exists() {
+            let timeline = timeline.max(above_archive.unwrap_or_default());
+            recovery.survey.write_histories(recovery.dir.join("pg_wal"), timeline).await?;
+        }
+        let server = recovery.replay(plan.point, Ending::PromoteForCluster).await?;
+        let session = server.connect(&self.instance.settings().postgresql.database).await?;
+        let warnings = roles::carry_over(self.instance, primary, &session, is_rollback).await?;
+        drop(session);
+        recovery.stop(server).await?;
+        let control = recovery.installation.control_data(&recovery.dir, self.cancel).await?;
+        let lines = super::archive::ancestors(&local_history(&recovery.dir, control.timeline).unwrap_or_default());
+        let (ControlState::ShutDown, Some(system_id), false) = (control.state, control.system_id, lines.is_empty())
+        else {
+            return failure("the recovered server has not shut down cleanly");
+        };
+        let finish = |directory: &WorkDirectory, id: &str| {
+            directory.require_complete()?;
+            scratch::restore_configuration(&directory.scratch()).and_then(|()| directory.mark("prepared", id))
+        };
+        self.on_disk("mark the data as prepared", finish).await?;
+        let last = lines.iter().skip(lines.len().saturating_sub(KEPT_ANCESTORS));
+        let prepared = Restored {
+            system_id: system_id.to_string(),
+            timeline: control.timeline,
+            checkpoint: control.checkpoint_lsn,
+            history: last.copied().collect(),
+        };
+        Ok(RestoreReport { prepared: Some(prepared), warnings, ..RestoreReport::default() })
+    }
+
+    /// A primary that archives switches the segment just before its shutdown checkpoint.
+    async fn check_archive(&self, file: &ControlFile, checked: Option<Timeline>) -> Result<RestoreReport, PgError> {
+        let Some(control) = file.read().await.filter(|control| control.state == ControlState::ShutDown) else {
+            return failure("the primary did not shut down cleanly");
+        };
+        let size =
+            control.lines.iter().find(|(label, _)| label == "Bytes per WAL segment").and_then(|it| it.1.parse().ok());
+        let has_switched = size.and_then(|size| control.checkpoint_lsn.0.checked_rem(size)) == Some(FIRST_RECORD);
+        let status = self.instance.wal_dir().join("archive_status");
+        let files = on_disk("read archive_status", move || entries(&status)).await?;
+        if !has_switched || files.iter().any(|file| file.path().extension().is_some_and(|it| it == "ready")) {
+            return failure("the primary could not archive its last WAL; see its log");
+        }
+        let end = WalPoint { timeline: control.timeline, lsn: Lsn(control.checkpoint_lsn.0 - FIRST_RECORD) };
+        // A failover can leave a hole. Without one the archiver has worked in order, and a listing would add downtime.
+        if checked != Some(end.timeline) {
+            let repository = Repository::of(&self.instance.settings(), self.cancel)?;
+            way_back(&self.survey(&Contents::read(&repository, None).await?, end.timeline).await?, end.lsn)?;
+        }
+        Ok(RestoreReport { way_back: Some(end), ..RestoreReport::default() })
+    }
+
+    async fn install(&self) -> Result<(), PgError> {
+        self.require("prepared")?;
+        create_replica::end_earlier_use(self.instance).await?;
+        rewind_marker::remove(self.instance)?;
+        let is_bare = !postgresql_conf(self.instance).exists() || unfinished::has_partial_copy(self.instance);
+        self.on_disk("put the recovered files in place", move |directory, id| directory.exchange(id, is_bare)).await?;
+        restore_backups(self.instance).await?;
+        unfinished::unmark(self.instance)
+    }
+}
+
+/// Before a copy: removes what an interrupted exchange has left in the tablespaces, where it would be in the way.
+pub(in crate::postgres) async fn give_up_exchange(instance: &Instance) -> Result<(), PgError> {
+    let data_dir = instance.data_dir();
+    if super::work_directory::look(&data_dir) != Some(crate::cluster::RestoreDirectory::Exchange) {
+        return Ok(());
+    }
+    on_disk("remove the files of the restore", move || WorkDirectory::new(&data_dir, "restore").clean_up()).await
+}
