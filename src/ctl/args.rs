@@ -1,5 +1,6 @@
 //! Commands and options.
 
+use super::backup_args::{Backup, Restore};
 use super::complete::Completion;
 use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, SwitchCluster, Upgrade};
@@ -100,6 +101,8 @@ fn with_group(command: clap::Command) -> clap::Command {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Enable, list, take and verify backups
+    Backup(Box<Backup>),
     /// Print the host and port of the leader, or of another member, as a connection string
     Dsn(Dsn),
     /// Check clocks, certificates, disks, slots, lag and settings; exits with 0, 1, 2 or 3 for monitoring
@@ -140,6 +143,8 @@ pub enum Command {
     Remove(Remove),
     /// Restart PostgreSQL on members, now or at a scheduled time
     Restart(Restart),
+    /// Restore the cluster, or a side copy, to a point in time
+    Restore(Box<Restore>),
     /// Leave maintenance mode and enable automatic failover again
     Resume(Pause),
     /// Replace the passwords or certificates of a cluster that `patroni init` created, without downtime

@@ -79,6 +79,7 @@ impl World {
         let cli = Cli::read(&mut Cli::definition(), arguments).unwrap();
         let (store, all) = (self.store.clone(), self.store.clone());
         let setup = Setup {
+            file: None,
             is_enrolled: false,
             name: None,
             scope: Some("batman".into()),

@@ -34,6 +34,8 @@ pub type OpenNodes = Box<dyn Fn() -> Result<Nodes, CtlError>>;
 
 /// The parts of the context that come from the configuration.
 pub struct Setup {
+    /// The configuration file that was read.
+    pub file: Option<std::path::PathBuf>,
     /// The default cluster name.
     pub scope: Option<String>,
     /// The member whose configuration this is.
@@ -89,6 +91,11 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn own_name(&self) -> Option<&str> {
         self.setup.name.as_deref()
+    }
+
+    #[must_use]
+    pub fn config_file(&self) -> Option<&std::path::Path> {
+        self.setup.file.as_deref()
     }
 
     /// Drops the DCS connections. The next ones read the certificate files again.

@@ -3,6 +3,7 @@
 
 mod args;
 mod ask;
+mod backup_args;
 mod commands;
 mod complete;
 mod config_check;

@@ -11,7 +11,7 @@ pub struct Operation {
     /// Show the progress until the operation ends or needs a decision; exits with 1 if it fails
     #[arg(long)]
     pub wait: bool,
-    /// Stop it. An upgrade or a switch is reverted if that is still possible
+    /// Stop it. An upgrade, a switch or a restore is reverted if that is still possible
     #[arg(long)]
     pub abort: bool,
     /// Output format

@@ -34,7 +34,8 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
     let config = CtlConfig::load(file.as_deref().map(Path::new), text_variables(), url.as_deref(), dcs::STORES);
     let config = config.map_err(|e| CtlError::message(e.to_string()))?;
     let extent = extent(cli, config.citus.as_ref().map(|citus| citus.group));
-    Ok(of_config(config, extent, cli.insecure))
+    let file = file.map(Into::into).or_else(|| CtlConfig::default_path(|name| std::env::var(name).ok()));
+    Ok(Setup { file, ..of_config(config, extent, cli.insecure) })
 }
 
 /// Reads the configuration of a second cluster. The environment describes the first, so it does not apply.
@@ -62,6 +63,7 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     let config = Rc::new(config);
     let (of_groups, of_nodes) = (Rc::clone(&config), Rc::clone(&config));
     Setup {
+        file: None,
         extent,
         is_enrolled: config.tree.contains_key("membership"),
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
@@ -95,6 +97,8 @@ pub fn extent(cli: &Cli, configured: Option<u32>) -> Extent {
             | Command::ShowConfig(_)
             | Command::History(_)
             | Command::Incidents(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
     );
     match (cli.group, configured) {
         (Some(group), _) => Extent::One(group),

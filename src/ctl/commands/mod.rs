@@ -1,5 +1,6 @@
 //! One file per command.
 
+mod backup;
 mod cluster_role;
 mod config;
 pub mod doctor;
@@ -19,6 +20,7 @@ mod reinit;
 mod reload;
 mod remove;
 mod restart;
+mod restore;
 mod switch_cluster;
 mod switchover;
 mod token;
@@ -36,6 +38,7 @@ use crate::net::http::HttpResponse;
 /// The command failed.
 pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), CtlError> {
     match command {
+        Command::Backup(args) => backup::run(context, args).await,
         Command::Dsn(args) => dsn::run(context, args).await,
         Command::EditConfig(args) => config::edit(context, args).await,
         Command::Doctor(args) => doctor::run(context, args).await,
@@ -65,6 +68,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Reload(args) => reload::run(context, args).await,
         Command::Remove(args) => remove::run(context, args).await,
         Command::Restart(args) => restart::run(context, args).await,
+        Command::Restore(args) => restore::run(context, args).await,
         Command::Resume(args) => pause::run(context, args, false).await,
         Command::ShowConfig(args) => config::show(context, args).await,
         Command::SwitchCluster(args) => switch_cluster::run(context, args).await,

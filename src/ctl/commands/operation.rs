@@ -52,7 +52,8 @@ fn findings(operation: &Operation) -> Vec<String> {
         let obstacles = member.obstacles.iter().map(move |text| format!("OBSTACLE {name}: {text}"));
         obstacles.chain(member.warnings.iter().map(move |text| format!("WARNING {name}: {text}")))
     });
-    of_member.collect()
+    let of_restore = operation.restore().into_iter().flat_map(|restore| &restore.warnings);
+    of_member.chain(of_restore.map(|text| format!("WARNING: {text}"))).collect()
 }
 
 pub(super) fn confirm(context: &mut Context<'_>, force: bool, question: &str) -> Result<(), CtlError> {
@@ -96,7 +97,15 @@ pub(super) async fn request(
     body: Option<&Value>,
 ) -> Result<Value, CtlError> {
     let cluster = context.load(name).await?;
+    // A restore is needed when hosts are lost, and the request itself has a long timeout.
+    let is_restore = body.is_some_and(|body| body.get("kind") == Some(&json!("restore")))
+        || cluster.running_operation().is_some_and(|operation| operation.restore().is_some());
     for member in select::leader_first(&cluster) {
+        if is_restore && context.request(member, Method::GET, "liveness", None, crate::ctl::ask::TIMEOUT).await.is_err()
+        {
+            tracing::warn!("Member {} is not accessible", member.name);
+            continue;
+        }
         let answer = match context.request(member, method.clone(), "operation", body, QUICK).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -137,7 +146,8 @@ async fn follow(
         findings(&operation)
     };
     loop {
-        let progress = operation.progress();
+        let activity = operation.restore().map(|restore| restore.activity.clone()).filter(|text| !text.is_empty());
+        let progress = activity.unwrap_or_else(|| operation.progress());
         let mut lines: Vec<String> = findings(&operation).into_iter().filter(|line| !known.contains(line)).collect();
         known.extend(lines.clone());
         if progress != shown && matches!(operation.state, OperationState::Running | OperationState::Done) {
@@ -145,8 +155,7 @@ async fn follow(
             shown = progress;
         }
         lines.iter().filter(|_| prints).for_each(|line| context.console.line(line));
-        let awaits_operator = operation.upgrade().is_some_and(|upgrade| upgrade.step == UpgradeStep::Wait);
-        if !operation.is_running() || awaits_operator || operation.delay().is_some() {
+        if !operation.is_running() || operation.awaits_operator() || operation.delay().is_some() {
             return Ok(operation);
         }
         tokio::time::sleep(POLL).await;

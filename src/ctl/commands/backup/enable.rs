@@ -1,0 +1,157 @@
+//! `patronictl backup enable`: all members check the repository, and only then the configuration changes.
+
+use super::{POLL, new_id, primary, refuse_during_restore, section, update, watch, write_section};
+use crate::cluster::Cluster;
+use crate::cluster::backup::{BackupState, Check, CheckResult, Job, Request};
+use crate::config::backup::{Policy, Secrets, add_options};
+use crate::ctl::backup_args::Enable;
+use crate::ctl::context::Context;
+use crate::ctl::{CtlError, ask};
+use crate::diagnosis::units::span;
+use crate::membership::sealed::Message;
+use crate::types::digest::random_hex;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
+
+pub(super) async fn run(
+    context: &mut Context<'_>,
+    name: &str,
+    cluster: &Cluster,
+    args: &Enable,
+) -> Result<(), CtlError> {
+    let before = section(cluster).or(cluster.backup.as_ref().and_then(|state| state.disabled.as_ref()));
+    let (id, earlier) = (new_id(), before.map(|section| Policy::parse(section, name)));
+    let next = next_section(before, args, &id)?;
+    let policy = Policy::parse(&next, name);
+    if !policy.problems.is_empty() {
+        return Err(CtlError::Usage(policy.problems.join("; ")));
+    }
+    let is_same_place = earlier.as_ref().is_some_and(|earlier| earlier.place() == policy.place());
+    if !is_same_place {
+        refuse_during_restore(cluster)?;
+    }
+    let same_repo = earlier.filter(|earlier| earlier.repo == policy.repo);
+    let mut secrets = Secrets::collect(args.secrets_file.as_deref()).map_err(CtlError::Message)?;
+    let mut generated = None;
+    if policy.encrypt && same_repo.is_none() && !secrets.0.contains_key(Secrets::PASSPHRASE) {
+        let passphrase = generated.insert(random_hex::<24>().map_err(|error| CtlError::message(error.to_string()))?);
+        secrets.0.insert(Secrets::PASSPHRASE.to_owned(), passphrase.clone());
+    }
+    let message = Message { base: same_repo.and_then(|earlier| earlier.secrets_id), secrets };
+    let (first, reuses_stanza) = (primary(cluster)?, is_same_place || args.reuse);
+    require_support(context, cluster).await?;
+    context.console.line(&format!("Checking {} from all members", policy.place()));
+    let check = Check { id, section: next, first, reuses_stanza, results: BTreeMap::new() };
+    let needs_restart = run_check(context, name, cluster, &check, &message).await?;
+
+    // This comes first, so that no interruption leaves a repository whose passphrase the operator has not seen.
+    context.console.line(&advice(&policy, generated.as_deref()));
+    let continues = is_same_place && section(cluster).is_some();
+    let request = (!needs_restart).then(|| Request { id: new_id(), job: Job::Diff });
+    let begin = |state: &mut BackupState| {
+        let last_verification = state.last_verification.take().filter(|_| continues);
+        let (revision, disabled, run) = (state.revision, state.disabled.take(), state.run.take().filter(|_| continues));
+        let request = request.clone();
+        *state = BackupState { revision, disabled, run, request, last_verification, ..BackupState::default() };
+    };
+    write_section(context, name, Some(&check.section)).await?;
+    update(context, name, begin).await?;
+    match &request {
+        Some(request) => watch(context, name, request).await?,
+        None => context.console.line(&format!(
+            "No backup exists yet, because archive_mode needs a restart. The first one begins after\n  \
+             patronictl restart {name} --rolling --pending"
+        )),
+    }
+    let (every, full, days) =
+        (span(policy.every), span(policy.full_every), policy.retention.as_secs().div_ceil(86_400));
+    context.console.line(&format!("Backups are enabled: every {every}, a full one every {full}, kept for {days} d."));
+    Ok(())
+}
+
+/// Options that are not given keep their values, except those of another repository.
+fn next_section(before: Option<&Map<String, Value>>, args: &Enable, id: &str) -> Result<Map<String, Value>, CtlError> {
+    let mut section = before.cloned().unwrap_or_default();
+    match args.repo.as_deref().map(|repo| repo.trim_end_matches('/')) {
+        None if before.is_none() => return Err(CtlError::Usage("Give the repository with --repo".to_owned())),
+        Some(repo) if repo != Policy::parse(&section, "").repo => {
+            section.retain(|key, _| !["stanza", "options", "encrypt"].contains(&key.as_str()));
+        }
+        _ => {}
+    }
+    let given = json!({"repo": args.repo, "stanza": args.stanza, "every": args.every, "full_every": args.full_every,
+        "at": args.at, "retention": args.retention, "verify_every": args.verify_every, "secrets_id": id,
+        "encrypt": args.no_encryption.then_some(false),
+        "replace_archive_command": args.replace_archive_command.then_some(true)});
+    section.extend(given.as_object().cloned().into_iter().flatten().filter(|(_, value)| !value.is_null()));
+    add_options(&mut section, &args.option).map_err(CtlError::Usage)?;
+    Ok(section)
+}
+
+/// A member that ignores the section would discard the WAL when it becomes the primary.
+async fn require_support(context: &Context<'_>, cluster: &Cluster) -> Result<(), CtlError> {
+    let members: Vec<_> = cluster.members.iter().collect();
+    for (member, answer) in members.iter().zip(ask::all(context, &members, "backup", ask::TIMEOUT).await) {
+        let reason = match answer.result {
+            Ok(answer) if answer.json().is_some_and(|body| body.get("enabled").is_some()) => continue,
+            Ok(_) => "runs Python Patroni or an older agent; replace its agent first".to_owned(),
+            Err(error) => format!("does not respond ({error}); start it, or wait until it has left patronictl list"),
+        };
+        return Err(CtlError::message(format!("{} {reason}", member.name)));
+    }
+    Ok(())
+}
+
+/// Hands out the secrets, and waits for all results. Returns whether a member needs a restart.
+async fn run_check(
+    context: &mut Context<'_>,
+    name: &str,
+    cluster: &Cluster,
+    check: &Check,
+    message: &Message,
+) -> Result<bool, CtlError> {
+    update(context, name, |state| state.check = Some(check.clone())).await?;
+    let began = context.clock.mono();
+    let results = loop {
+        tokio::time::sleep(POLL).await;
+        let current = update(context, name, |state| message.answer(state, &check.id)).await?.check;
+        let replaced = || CtlError::message("another patronictl backup enable has begun; nothing was changed");
+        let results = current.filter(|it| it.id == check.id).ok_or_else(replaced)?.results;
+        let is_complete = cluster.members.iter().all(|member| results.contains_key(member.name.as_str()));
+        let is_hopeless = matches!(results.get(&check.first), Some(CheckResult::Obstacle(_)));
+        if is_complete || is_hopeless || context.clock.mono().since(began) >= CHECK_TIMEOUT {
+            break results;
+        }
+    };
+    update(context, name, |state| drop(state.check.take_if(|it| it.id == check.id))).await?;
+    let is_hopeless = matches!(results.get(&check.first), Some(CheckResult::Obstacle(_)));
+    let obstacle = |member: &crate::cluster::Member| match results.get(member.name.as_str()) {
+        Some(CheckResult::Obstacle(text)) => Some(format!("\n  {}: {text}", member.name)),
+        None if !is_hopeless => Some(format!("\n  {}: no result; see the log of its agent", member.name)),
+        _ => None,
+    };
+    match cluster.members.iter().filter_map(obstacle).collect::<String>() {
+        list if list.is_empty() => Ok(results.values().any(|result| *result == CheckResult::NeedsRestart)),
+        list => Err(CtlError::message(format!("nothing was changed, because the check has failed:{list}"))),
+    }
+}
+
+fn advice(policy: &Policy, generated: Option<&str>) -> String {
+    let options: String = policy.options.iter().map(|(name, value)| format!(" -o {name}={value}")).collect();
+    let mut lines = vec![
+        "Keep this outside the cluster. After the loss of all hosts, no restore is possible without it:".to_owned(),
+        format!("  the repository: {} --stanza {}{options}", policy.repo, policy.stanza),
+    ];
+    if policy.location().is_some_and(|location| location.kind != "posix") {
+        lines.push("  the keys of the storage".to_owned());
+    }
+    match generated {
+        Some(passphrase) => lines.push(format!("  the passphrase: {}={passphrase}", Secrets::PASSPHRASE)),
+        None if policy.encrypt => lines.push("  the passphrase".to_owned()),
+        None => {}
+    }
+    lines.join("\n")
+}

@@ -1,0 +1,143 @@
+//! `patronictl restore --copy`. It runs in this process, with the configuration and the user of this host's member.
+
+use crate::clock::Clock;
+use crate::cluster::backup::{TableName, Target};
+use crate::cluster::{Cluster, conn_kwargs};
+use crate::config::environment::text_variables;
+use crate::config::{Config, Settings};
+use crate::ctl::CtlError;
+use crate::ctl::commands::backup::archive_last_wal;
+use crate::ctl::context::Context;
+use crate::postgres::backup::copy::{Request, SideCopy};
+use crate::postgres::backup::{Activity, Loss, Repository, config_file, interruptible};
+use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::connection::local;
+use crate::postgres::instance::Instance;
+use crate::sys::{self, Account};
+use crate::types::Timeline;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The superuser's password for the printed command.
+const PASSFILE: &str = "cluster.pgpass";
+
+pub(super) async fn run(
+    context: &mut Context<'_>,
+    name: &str,
+    target: &Target,
+    timeline: Option<u32>,
+    dir: &Path,
+) -> Result<(), CtlError> {
+    let cluster = context.load(name).await?;
+    let settings = member_settings(context, name, &cluster)?;
+    let dir = std::path::absolute(dir).map_err(|error| CtlError::message(format!("--copy: {error}")))?;
+    let dir = &dir.components().collect::<std::path::PathBuf>();
+    let owner = owner(&settings)?;
+    archive_last_wal(context, &cluster).await;
+    let (system_id, current) = (cluster.initialize.clone().unwrap_or_default(), cluster.timeline().max(Timeline(1)));
+    let work = || {
+        interruptible(async |cancel| {
+            let instance = Instance::new(Arc::clone(&settings), Clock::system());
+            let activity = &Activity::printed(|line| writeln!(std::io::stdout(), "{line}").unwrap_or_default());
+            let (repository, timeline) = (&Repository::of(&settings, &cancel)?, timeline.map(Timeline));
+            let copy = Request { repository, target, timeline, dir, activity }
+                .side_copy(&instance, &system_id, current)
+                .await?;
+            let mut primary = local::conninfo(&instance);
+            if let Some(password) = primary.shift_remove("password").filter(|_| copy.loss.is_some()) {
+                let line = format!("*:*:*:*:{}\n", password.replace('\\', "\\\\").replace(':', "\\:"));
+                config_file::write_private(dir.join(PASSFILE), line).await?;
+            }
+            Ok((copy, primary))
+        })
+    };
+    let result = match &owner {
+        Some((user, account)) => {
+            sys::run_as(user, *account, work).map_err(|error| CtlError::message(error.to_string()))?
+        }
+        None => std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|it| std::panic::resume_unwind(it)),
+    };
+    let (copy, mut primary) = result.map_err(|error| CtlError::message(error.to_string()))?;
+    let other = cluster.leader_member().filter(|leader| leader.name != settings.name.as_str());
+    primary.extend(other.and_then(|leader| conn_kwargs(leader.data.conn_url.as_deref()?)).into_iter().flatten());
+    let sudo = owner.map(|(user, _)| format!("sudo -u {} ", quoted(&user))).unwrap_or_default();
+    context.console.line(&instructions(&copy, dir, &sudo));
+    if let (Target::BeforeDrop(table), Some(loss)) = (target, &copy.loss) {
+        context.console.line(&copy_back(&copy, (table, loss), dir, &primary, &sudo));
+    }
+    Ok(())
+}
+
+fn member_settings(context: &Context<'_>, name: &str, cluster: &Cluster) -> Result<Arc<Settings>, CtlError> {
+    let elsewhere =
+        || CtlError::message(format!("run --copy on a member of {name}, with -c and its agent's configuration"));
+    let (mut config, _) =
+        Config::load(context.config_file(), text_variables(), crate::dcs::STORES).map_err(|_| elsewhere())?;
+    let dynamic = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
+    config.set_dynamic(&dynamic).map_err(|error| CtlError::message(error.to_string()))?;
+    if config.settings().backup.policy.is_none() {
+        return Err(CtlError::message(format!("{name} has no backups; see patronictl backup enable")));
+    }
+    Some(config.settings()).filter(|settings| settings.scope == name).ok_or_else(elsewhere)
+}
+
+/// The agent's user, if this process is root's.
+fn owner(settings: &Settings) -> Result<Option<(String, Account)>, CtlError> {
+    let path = settings.backup.config_file();
+    let failed = |error| format!("{}: {error}; run this on a member, as root or as its agent's user", path.display());
+    let file = path.metadata().map_err(|error| CtlError::Message(failed(error)))?;
+    let name = || sys::name_of(file.uid()).unwrap_or_else(|| format!("#{}", file.uid()));
+    Ok(rustix::process::geteuid().is_root().then(|| (name(), Account { uid: file.uid(), gid: file.gid() })))
+}
+
+fn quoted(text: impl AsRef<std::ffi::OsStr>) -> String {
+    shlex::try_quote(&text.as_ref().to_string_lossy()).unwrap_or_default().into_owned()
+}
+
+fn login(conn: &Conninfo) -> String {
+    let options = [("-h", "host"), ("-p", "port"), ("-U", "user")];
+    options.iter().filter_map(|(option, key)| Some(format!(" {option} {}", quoted(conn.get(*key)?)))).collect()
+}
+
+fn instructions(copy: &SideCopy, dir: &Path, sudo: &str) -> String {
+    let warnings: String = copy.warnings.iter().map(|warning| format!("WARNING: {warning}\n")).collect();
+    let directories: Vec<String> = copy.directories.iter().map(quoted).collect();
+    format!(
+        "{warnings}The copy is at {}.\nIt has no TCP port, archives nothing and runs no subscription.\n\
+         Connect to it:\n  {sudo}psql{}\nRemove it when you are done:\n  {sudo}{} stop -D {} && {sudo}rm -r {}",
+        copy.plan.description,
+        login(&copy.conninfo),
+        quoted(copy.bin_dir.join("pg_ctl")),
+        quoted(dir),
+        directories.join(" ")
+    )
+}
+
+fn copy_back(
+    copy: &SideCopy,
+    (table, loss): (&TableName, &Loss),
+    dir: &Path,
+    primary: &Conninfo,
+    sudo: &str,
+) -> String {
+    let (what, option) = match loss.is_drop {
+        Some(true) => ("the table back", ""),
+        Some(false) => ("the rows back", " --data-only"),
+        None => ("the table back; if it still exists, add --data-only to pg_dump", ""),
+    };
+    let skipped = loss.live_sequences.iter().map(|name| format!(" --exclude-table-data={}", quoted(name)));
+    let tables: String = loss.tables.iter().map(|name| format!(" -t {}", quoted(name))).chain(skipped).collect();
+    // The option -d would read a name with an equals sign as a connection string.
+    let (start, bin) =
+        (format!("{sudo}env PGDATABASE={}", quoted(&table.database)), |name| quoted(copy.bin_dir.join(name)));
+    format!(
+        "Copy {what}:\n  {start} {}{}{option}{tables} | {start} PGPASSFILE={} {}{} -X -1 -v ON_ERROR_STOP=1 -f -",
+        bin("pg_dump"),
+        login(&copy.conninfo),
+        quoted(dir.join(PASSFILE)),
+        bin("psql"),
+        login(primary)
+    )
+}
