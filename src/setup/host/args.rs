@@ -30,7 +30,31 @@ pub struct InitArguments {
     #[arg(long, value_name = "KEY=VALUE", requires = "dcs_url", value_parser = pair)]
     pub dcs_option: Vec<(String, String)>,
     #[command(flatten)]
+    pub backup: BackupArguments,
+    #[command(flatten)]
     pub host: HostArguments,
+}
+
+#[derive(Args)]
+pub struct BackupArguments {
+    /// Restore the data from this pgBackRest repository, after the loss of all hosts or as a clone
+    #[arg(long, value_name = "URL", conflicts_with_all = ["adopt", "locale"])]
+    pub from_backup: Option<String>,
+    /// The stanza in it. Default: the only one
+    #[arg(long, value_name = "NAME", requires = "from_backup")]
+    pub stanza: Option<String>,
+    /// Its secrets, as lines such as repo1-cipher-pass=... and repo1-s3-key=...; - is standard input
+    #[arg(long, value_name = "FILE", requires = "from_backup")]
+    pub secrets_file: Option<PathBuf>,
+    /// A pgBackRest option, such as repo1-s3-region=eu-west-1; may be repeated
+    #[arg(short, long, value_name = "NAME=VALUE", requires = "from_backup")]
+    pub option: Vec<String>,
+    /// Restore to this time, such as '2027-01-05 14:02'. Default: the end of the archive
+    #[arg(long, value_name = "TIME", requires = "from_backup")]
+    pub to: Option<String>,
+    /// Follow this timeline. Default: the one that the cluster was on at that time
+    #[arg(long, value_name = "NUMBER", requires = "from_backup", value_parser = value_parser!(u32).range(1..))]
+    pub timeline: Option<u32>,
 }
 
 /// Add this host to a cluster that `patroni init` created, and wait until it streams from the primary.

@@ -2,6 +2,7 @@
 
 use super::adopt::{self, Adopted};
 use super::args::InitArguments;
+use super::from_backup::{self, Source};
 use super::machine::Machine;
 use super::network::{self, Reserved};
 use super::service::Service;
@@ -11,6 +12,7 @@ use super::{block_on, files, programs, say, text};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
+use crate::config::backup::DISCARD;
 use crate::config::{CtlConfig, environment, yaml};
 use crate::dcs;
 use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
@@ -45,7 +47,17 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
         say("Then get a token for the other hosts with `patronictl token create`.");
         return Ok(());
     }
-    block_on(finish(&machine, &state, &service))
+    block_on(async {
+        tokio::select! {
+            result = finish(&machine, &state, &service) => result,
+            // A restore has replaced the default action of the signal.
+            Ok(()) = tokio::signal::ctrl_c(), if args.backup.from_backup.is_some() => {
+                Err("interrupted; the agent keeps running, and this command can be run again".to_owned())
+            }
+        }
+    })?;
+    say(from_backup::hint(&args.backup, &state.scope));
+    Ok(())
 }
 
 /// Checks the host and writes its files. `None` after a dry run.
@@ -59,16 +71,19 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         return Err(format!("the DCS has a cluster named {} already; choose another --name", args.name));
     }
     let adopted = args.adopt.then(|| adopt::examine(machine, &address)).transpose()?;
+    let source = Source::examine(&args.backup, machine)?;
     let reserved = Reserved::new(&args.host, &address, dcs.is_none())?;
     let ports = reserved.with_server(&args.host, adopted.as_ref().map(|server| server.port))?.release();
     let (postgresql, bootstrap, data_dir) = match &adopted {
         Some(server) => (server.local.clone(), json!({"dcs": dynamic(&server.dynamic)}), None),
         None => {
             programs::check_locale(&args.locale)?;
-            let (found, data_dir) = (programs::find(machine, None)?, machine.empty_data_dir(&args.name)?);
+            let (found, data_dir) =
+                (programs::find(machine, source.as_ref().map(|it| it.major))?, machine.empty_data_dir(&args.name)?);
             say(format!("PostgreSQL {} in {}; address {address}", found.major, found.bin_dir.display()));
-            let shared =
-                json!({"postgresql": {"pg_hba": PG_HBA, "parameters": {"password_encryption": "scram-sha-256"}}});
+            let parameters =
+                json!({"password_encryption": "scram-sha-256", "archive_mode": "on", "archive_command": DISCARD});
+            let shared = json!({"postgresql": {"pg_hba": PG_HBA, "parameters": parameters}});
             let initdb = json!(["data-checksums", {"encoding": "UTF8"}, {"locale": args.locale}]);
             let local = json!({"data_dir": data_dir, "bin_dir": found.bin_dir});
             (local, json!({"initdb": initdb, "dcs": dynamic(&shared)}), Some(data_dir))
@@ -92,6 +107,10 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     data_dir.map_or(Ok(()), |dir| files::make_dir(machine, &dir))?;
     if let Some(server) = &adopted {
         template.set_config_dir(server.prepare(machine)?);
+    }
+    if let Some(source) = &source {
+        let dynamic = source.restore(machine, &state, &postgresql, bootstrap.get("dcs").unwrap_or(&Value::Null))?;
+        template.set_bootstrap(json!({"dcs": dynamic}));
     }
     files::save_config(machine, &template)?;
     Ok(Some(state))

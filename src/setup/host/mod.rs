@@ -4,6 +4,7 @@
 mod adopt;
 mod args;
 mod files;
+mod from_backup;
 mod init;
 mod join;
 mod machine;

@@ -70,6 +70,12 @@ impl Template {
         self
     }
 
+    pub fn set_bootstrap(&mut self, bootstrap: Value) {
+        if let Some(value) = self.0.iter_mut().find_map(|(_, tree)| tree.get_mut("bootstrap")) {
+            *value = bootstrap;
+        }
+    }
+
     pub fn set_config_dir(&mut self, directory: &Path) {
         if let Some(value) = self.0.iter_mut().find_map(|(_, tree)| tree.pointer_mut("/postgresql/config_dir")) {
             *value = json!(directory);

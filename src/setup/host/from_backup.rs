@@ -1,0 +1,145 @@
+//! `patroni init --from-backup`. The data directory is complete before the agent first starts, so no failure can leave
+//! an empty cluster.
+
+use super::args::BackupArguments;
+use super::machine::Machine;
+use super::{say, text};
+use crate::clock::Clock;
+use crate::cluster::backup::Target;
+use crate::config::backup::{DISCARD, Policy, Secrets, add_options};
+use crate::config::settings::PgUser;
+use crate::config::{patch, permanent_slots_key};
+use crate::membership::{REPLICATION_USER, REWIND_USER, State};
+use crate::postgres::PgError;
+use crate::postgres::backup::copy::{Request, Roles};
+use crate::postgres::backup::{Activity, Installation, Repository, config_file, interruptible};
+use crate::types::Timeline;
+use serde_json::{Map, Value, json};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+pub struct Source {
+    policy: Policy,
+    secrets: Secrets,
+    target: Target,
+    timeline: Option<Timeline>,
+    pub major: u32,
+}
+
+impl Source {
+    /// Reads the repository. `None` without `--from-backup`.
+    pub fn examine(args: &BackupArguments, machine: &Machine<'_>) -> Result<Option<Self>, String> {
+        let Some(repo) = &args.from_backup else { return Ok(None) };
+        let now = Clock::system().wall().to_zoned(jiff::tz::TimeZone::system());
+        let target = Target::parse_time(args.to.as_deref().unwrap_or("latest"), &now)?;
+        let secrets = Secrets::collect(args.secrets_file.as_deref())?;
+        let section =
+            json!({"repo": repo, "stanza": args.stanza, "encrypt": secrets.0.contains_key(Secrets::PASSPHRASE)});
+        let mut section = section.as_object().cloned().unwrap_or_default();
+        add_options(&mut section, &args.option)?;
+        let policy = Policy::parse(&section, "any");
+        if !policy.problems.is_empty() {
+            return Err(policy.problems.join("; "));
+        }
+        let mut source = Self { policy, secrets, target, timeline: args.timeline.map(Timeline), major: 0 };
+        let stanzas = source.with_repository(machine, async |repository| repository.stanzas().await)?;
+        // After an earlier restore, the stanza with the cluster's name is not the one with its newest data.
+        source.policy.stanza = match (stanzas.as_slice(), &args.stanza) {
+            ([], _) => return Err(format!("{repo} has no backups; if it is a directory, check that it is mounted")),
+            ([only], None) if only.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) => only.clone(),
+            (all, Some(name)) if all.contains(name) => name.clone(),
+            (all, _) => return Err(format!("{repo} has the stanzas {}; choose one with --stanza", all.join(", "))),
+        };
+        source.major = source.with_repository(machine, async |repository| {
+            let missing = || PgError::Program(format!("{} has no backups", repository.place));
+            let major = repository.read_stanza().await?.ok_or_else(missing)?.major;
+            repository.require_support(major).await.map(|()| major)
+        })?;
+        say(format!("Restoring {} to {}", source.policy.place(), source.target));
+        Ok(Some(source))
+    }
+
+    /// Runs as the agent's user, with a configuration file that is removed afterwards.
+    fn with_repository<T: Send>(
+        &self,
+        machine: &Machine<'_>,
+        work: impl AsyncFnOnce(&Repository) -> Result<T, PgError> + Send,
+    ) -> Result<T, String> {
+        let dir = std::env::temp_dir().join(format!("patroni-{:016x}", fastrand::u64(..)));
+        machine.as_user(|| {
+            std::fs::DirBuilder::new()
+                .mode(0o700)
+                .create(&dir)
+                .map_err(|error| format!("{}: {error}", dir.display()))?;
+            let result = interruptible(async |cancel| {
+                let path = dir.join("pgbackrest.conf");
+                config_file::write_private(path.clone(), config_file::render(&self.policy, &self.secrets, &dir, &dir))
+                    .await?;
+                work(&Repository::new(Path::new("pgbackrest"), path, &self.policy, &cancel)).await
+            });
+            std::fs::remove_dir_all(&dir).map_err(text).and(result.map_err(text))
+        })
+    }
+
+    /// Fills the data directory, and returns the dynamic configuration for it.
+    pub fn restore(
+        &self,
+        machine: &Machine<'_>,
+        state: &State,
+        local: &Value,
+        defaults: &Value,
+    ) -> Result<Value, String> {
+        let path = |key: &str| Path::new(local.get(key).and_then(Value::as_str).unwrap_or_default());
+        let user = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
+        let superuser_password = state.secrets.superuser_password.clone();
+        let roles = Roles { superuser_password, replication: user(REPLICATION_USER), rewind: user(REWIND_USER) };
+        let (bin_dir, postgres) = (path("bin_dir").to_owned(), path("bin_dir").join("postgres"));
+        let installation = Installation { bin_dir, postgres, superuser: machine.user.clone(), parameters: [].into() };
+        let restored = self.with_repository(machine, async |repository| {
+            let activity = &Activity::printed(|line| say(format!("  {line}")));
+            let request =
+                Request { repository, target: &self.target, timeline: self.timeline, dir: path("data_dir"), activity };
+            request.new_cluster(installation, &roles).await
+        })?;
+        say(format!("Restored to {}", restored.plan.description));
+        restored.warnings.iter().for_each(|warning| say(format!("WARNING: {warning}")));
+        say("The roles have their passwords from that time, and the configuration is that of the backup; review both.");
+        Ok(Value::Object(adapt(restored.dynamic, defaults)))
+    }
+}
+
+/// Removes what would reach the repository or the clients of the cluster that was backed up, which may still exist.
+fn adapt(mut saved: Map<String, Value>, defaults: &Value) -> Map<String, Value> {
+    let mut dynamic = defaults.as_object().cloned().unwrap_or_default();
+    saved.shift_remove(permanent_slots_key(&saved));
+    patch(&mut dynamic, &saved);
+    let parameters =
+        json!({"archive_mode": "on", "archive_command": DISCARD, "archive_library": null, "restore_command": null});
+    let detached = json!({"backup": null, "pause": null, "standby_cluster": null,
+        "postgresql": {"parameters": parameters, "recovery_conf": null, "create_replica_methods": null}});
+    patch(&mut dynamic, detached.as_object().unwrap_or(&Map::new()));
+    if let Some(of_primary) =
+        dynamic.get_mut("postgresql").and_then(|it| it.get_mut("parameters_primary")?.as_object_mut())
+    {
+        of_primary.retain(|name, _| !name.starts_with("archive_"));
+    }
+    dynamic
+}
+
+/// The last lines of `patroni init`.
+pub fn hint(args: &BackupArguments, scope: &str) -> String {
+    let Some(repo) = &args.from_backup else {
+        return "The cluster has no backups yet. Install pgbackrest on all hosts, and run:\n  \
+            sudo patronictl backup enable --repo s3://BUCKET/PATH    # or a shared directory"
+            .to_owned();
+    };
+    let stanza = format!("{}-{}", scope.replace('.', "_"), Clock::system().wall().strftime("%Y%m%d%H%M"));
+    let file = args.secrets_file.as_ref().map(|file| file.to_string_lossy());
+    let mut words = vec!["--repo", repo, "--stanza", &stanza];
+    words.extend(args.option.iter().flat_map(|option| ["-o", option]));
+    words.extend(file.iter().flat_map(|file| ["--secrets-file", file]));
+    let words = shlex::try_join(words).unwrap_or_default();
+    format!(
+        "This cluster has no backups of its own yet. It needs a new stanza:\n  sudo patronictl backup enable {words}"
+    )
+}
