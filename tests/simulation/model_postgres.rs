@@ -4,7 +4,7 @@ use super::server::{Server, Source};
 use super::wal::Position;
 use super::world::World;
 use async_trait::async_trait;
-use patroni::cluster::operation::{TaskReport, UpgradeTask};
+use patroni::cluster::operation::{RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use patroni::cluster::{
     ArchiveAccess, CallbackEvent, ControlData, ControlState, History, NodeStatus, Operation, PendingRestart,
     Postmaster, Readiness, Role, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
@@ -12,6 +12,7 @@ use patroni::cluster::{
 };
 use patroni::config::Settings;
 use patroni::net::HttpOptions;
+use patroni::postgres::backup::Activity;
 use patroni::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
 use patroni::types::{Lsn, Timeline};
 use std::path::PathBuf;
@@ -476,7 +477,11 @@ impl PostgresControl for ModelPostgres {
     async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
         self.disk().await;
         self.server(|s| {
-            let file = if record.switch().is_some() { &mut s.extras.switch } else { &mut s.extras.upgrade };
+            let file = match (record.switch(), record.restore()) {
+                (Some(_), _) => &mut s.extras.switch,
+                (_, Some(_)) => &mut s.extras.restore,
+                _ => &mut s.extras.upgrade,
+            };
             *file = Some(record.clone());
         });
         Ok(())
@@ -485,6 +490,15 @@ impl PostgresControl for ModelPostgres {
     async fn saved_upgrade(&self) -> Result<Operation, PgError> {
         self.disk().await;
         self.server(|s| s.extras.upgrade.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
+    }
+
+    async fn saved_restore(&self) -> Result<Operation, PgError> {
+        self.disk().await;
+        self.server(|s| s.extras.restore.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
+    }
+
+    async fn restore(&self, task: &RestoreTask, _: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
+        self.run_restore_task(task, cancel).await
     }
 
     // The model's clusters have no logical slots.

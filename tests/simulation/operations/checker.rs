@@ -11,7 +11,9 @@ use patroni::types::{Mono, Timeline};
 pub struct Accepted {
     /// That of a failover within one cluster and one version: it is asynchronous or manual, or the `sync` key was lost.
     pub failover: bool,
-    /// All commits of the new version.
+    /// All commits after the target of a restore.
+    pub restore: bool,
+    /// All commits of the new version, or since a restore.
     pub rollback: bool,
     /// All commits since a rollback.
     pub aborted_rollback: bool,
@@ -85,10 +87,11 @@ impl Inner {
     }
 
     /// The newest commit that remains. `None`: more is lost than the operator has accepted.
-    fn after_accepted_loss(&self, end: Position, last: Position, is_other_cluster: bool) -> Option<Position> {
+    fn after_accepted_loss(&mut self, end: Position, last: Position, is_other_cluster: bool) -> Option<Position> {
         let accepted = self.operations.accepted;
         if self.root(end) == self.root(last) {
             let is_accepted = if is_other_cluster { accepted.other_cluster } else { accepted.failover };
+            let is_accepted = self.is_accepted_restore(end, last).unwrap_or(is_accepted);
             return is_accepted.then(|| self.wal.along(last, self.wal.common(end, last)));
         }
         let rolled_back = self.origin(last).filter(|origin| accepted.rollback && self.wal.contains(end, *origin));

@@ -17,6 +17,8 @@ pub struct Extras {
     pub work: Option<Work>,
     pub upgrade: Option<Operation>,
     pub switch: Option<Operation>,
+    pub restore: Option<Operation>,
+    pub restore_directory: Option<super::restores::Directory>,
     /// The configuration files stay when the data is moved. This says whether they are those of a standby.
     pub standby_signal: Option<bool>,
 }
@@ -41,7 +43,7 @@ pub struct Version {
 impl Extras {
     /// What `pg_basebackup` and `pg_rewind` leave on their target.
     pub fn copied(&self) -> Self {
-        Self { work: None, ..self.clone() }
+        Self { work: None, restore_directory: None, ..self.clone() }
     }
 
     pub fn files(&self) -> Option<Box<UpgradeFiles>> {
@@ -49,6 +51,8 @@ impl Extras {
             work: self.work.as_ref().map(|work| work.id.clone()),
             saved: self.upgrade.as_ref().and_then(Operation::as_saved_upgrade),
             switch: self.switch.as_ref().and_then(Operation::as_saved_switch),
+            restore: self.restore.as_ref().and_then(Operation::as_saved_restore),
+            restore_directory: self.restore_directory.as_ref().map(super::restores::Directory::look),
         };
         (files != UpgradeFiles::default()).then(|| Box::new(files))
     }
@@ -61,7 +65,8 @@ impl Server {
 
     /// The data in place, and that in the work directory.
     pub fn copies(&self) -> impl Iterator<Item = &Data> {
-        self.data.iter().chain(self.extras.work.iter().flat_map(|work| &work.old))
+        let replaced = self.extras.restore_directory.iter().flat_map(|directory| &directory.replaced);
+        self.data.iter().chain(self.extras.work.iter().flat_map(|work| &work.old)).chain(replaced)
     }
 
     fn work_of(&mut self, task: &UpgradeTask) -> Result<&mut Work, PgError> {
@@ -69,7 +74,7 @@ impl Server {
         work.ok_or_else(|| failure("the work directory of this upgrade is missing"))
     }
 
-    fn require_stopped(&self) -> Result<(), PgError> {
+    pub(super) fn require_stopped(&self) -> Result<(), PgError> {
         if self.process.is_some() { Err(failure("PostgreSQL is still running")) } else { Ok(()) }
     }
 
@@ -193,7 +198,7 @@ impl ModelPostgres {
         Ok(report)
     }
 
-    async fn run_program(&self, cancel: Cancel) -> Result<(), PgError> {
+    pub(super) async fn run_program(&self, cancel: Cancel) -> Result<(), PgError> {
         self.cancellable(300, 5000, cancel).await?;
         self.disk().await;
         let mut inner = self.world.lock();

@@ -95,6 +95,7 @@ impl Run {
         let wish = match (self.layout, self.draw_below(8)) {
             (_, 0) => Wish::Restart { pending_only: false, timeout: None },
             (Layout::Pair, _) => return self.begin_switch(cluster).await,
+            (Layout::Backups, 2..) => return self.restore().await,
             (Layout::Enrolled, 1 | 2) => Wish::Remove { member: super::NAMES[self.draw_below(3)].to_owned() },
             (Layout::Enrolled, 3..=6) => {
                 Wish::Rotate([Rotated::Passwords, Rotated::Certificates, Rotated::Authority][self.draw_below(3)])
@@ -231,8 +232,9 @@ impl Run {
         for cluster in 0..self.clients.len() {
             let state = self.load(cluster).await;
             let Some(running) = state.running_operation() else { continue };
-            if running.upgrade().is_some_and(|it| it.step == UpgradeStep::Wait) && self.primary().is_some() {
-                self.act(cluster, Action::Finish).await;
+            if running.awaits_operator() && self.primary().is_some() {
+                let is_unconfirmed = running.restore().is_some_and(|restore| restore.can_be_undone());
+                self.act(cluster, if is_unconfirmed { Action::Confirm } else { Action::Finish }).await;
             }
             if running.delay().is_some() && self.primary().is_some() {
                 self.act(cluster, Action::Abort).await;

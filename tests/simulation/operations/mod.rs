@@ -1,10 +1,11 @@
-//! Runs of stored operations: rolling restarts, upgrades, rotations, removals, and switches between two clusters.
+//! Runs of stored operations: rolling restarts, upgrades, restores, rotations, removals, and switches between two clusters.
 
 mod checker;
 pub mod disk;
 mod episodes;
 pub mod hosts;
 mod operator;
+mod restores;
 mod runs;
 
 use super::life::{Cluster, Options, Outcome, STEP, on_paused_clock};
@@ -37,6 +38,8 @@ pub enum Layout {
     Enrolled,
     /// `a` and `b`, and their standby cluster `c` and `d`.
     Pair,
+    /// Three members with a backup repository.
+    Backups,
 }
 
 /// The part of the world that only operations use.
@@ -44,6 +47,7 @@ pub enum Layout {
 pub struct Model {
     layout: Layout,
     versions: Vec<disk::Version>,
+    repository: restores::Repository,
     pub hosts: BTreeMap<usize, State>,
     /// Every second run of `pg_upgrade` and the like fails.
     programs_fail: bool,
@@ -156,6 +160,9 @@ impl Run {
             return self.restore_to_checks().await;
         }
         while self.world.now() < end {
+            if self.layout == Layout::Backups {
+                self.choose_target();
+            }
             self.wait(20_000, 60_000).await;
             self.operation_episode().await;
         }

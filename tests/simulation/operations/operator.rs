@@ -67,7 +67,12 @@ impl Run {
 
     /// `None`: it was refused.
     pub(super) async fn begin(&self, cluster: usize, wish: &Wish) -> Option<()> {
-        let (state, now) = (self.load(cluster).await, self.world.clock.wall());
+        let (mut state, now) = (self.load(cluster).await, self.world.clock.wall());
+        if self.layout == Layout::Backups {
+            // The agents do not get the section, because the model has no pgBackRest.
+            let config = Arc::make_mut(&mut state).config.as_mut()?;
+            Arc::make_mut(&mut config.data).insert("backup".into(), json!({"repo": "/backups"}));
+        }
         let global = Global::of_dynamic(&state.config.as_ref()?.data).0;
         let situation = Situation {
             cluster: &state,
@@ -110,6 +115,11 @@ impl Run {
         if let Some(upgrade) = next.upgrade() {
             accepted.rollback = upgrade.step == UpgradeStep::Rollback || upgrade.direction == Direction::RolledBack;
             accepted.aborted_rollback |= upgrade.gives_up_rollback;
+        }
+        if let Some(restore) = next.restore() {
+            let is_withdrawn = action != Action::Finish && !next.is_running();
+            accepted.restore = restore.is_confirmed && !is_withdrawn;
+            accepted.rollback |= restore.is_rollback;
         }
         accepted.other_cluster |= next.switch().is_some_and(|switch| switch.step == SwitchStep::Promote);
         Some(())
@@ -189,7 +199,8 @@ impl Run {
     pub(super) async fn await_some_step(&self) {
         let writes = || self.world.lock().operations.writes;
         let is_upgrade = self.load(0).await.operation.as_ref().is_some_and(|record| record.upgrade().is_some());
-        let wanted = writes() + self.draw_below(if is_upgrade { 28 } else { 10 }) as u64;
+        let others = if self.layout == Layout::Backups { 16 } else { 10 };
+        let wanted = writes() + self.draw_below(if is_upgrade { 28 } else { others }) as u64;
         self.wait_for(Duration::from_secs(120), || (writes() >= wanted).then_some(())).await;
         sleep(Duration::from_millis([0, 50, 500, 2000][self.draw_below(4)])).await;
     }

@@ -28,6 +28,12 @@ fn clusters_survive_operations() {
 }
 
 #[test]
+fn clusters_survive_restores() {
+    let restoring = |seed, length| Options { operations: Some(Layout::Backups), ..operating(seed, length) };
+    assert!(survive(40, restoring).promotions > 0, "hardly anything happened");
+}
+
+#[test]
 fn a_seed_with_operations_is_reproducible() {
     let run = || life(operating(0, LIFE / 8));
     assert_eq!(run(), run());
