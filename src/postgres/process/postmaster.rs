@@ -160,9 +160,18 @@ pub fn signal_stop(instance: &Instance, postmaster: Postmaster, mode: StopMode) 
 /// [`PgError::Program`] if it is not running or the signal cannot be sent.
 pub fn reload(instance: &Instance) -> Result<(), PgError> {
     match find(instance) {
+        Some(postmaster) if is_launching(&instance.data_dir(), postmaster.pid) => Ok(()),
         Some(postmaster) => signal(postmaster, Signal::HUP, "reload"),
         None => Err(PgError::Program("PostgreSQL is not running".to_owned())),
     }
+}
+
+/// Whether the postmaster has no handler for SIGHUP yet, so that the signal would kill it. It reads its configuration
+/// after that. The PID file counts too, because a sandbox may not report handlers.
+fn is_launching(data_dir: &Path, pid: i32) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let caught = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());
+    caught.is_some_and(|mask| mask & 1 == 0) && PidFile::read(data_dir).is_none_or(|file| file.pid != pid)
 }
 
 /// The name of the server's executable, taken from the postmaster while it is running.
@@ -314,6 +323,18 @@ mod tests {
     use crate::postgres::test_settings::settings;
     use std::process::Command;
     use std::sync::Arc;
+
+    #[test]
+    fn a_reload_does_not_kill_a_postmaster_that_has_no_handler_yet() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = crate::postgres::test_settings::settings(dir.path());
+        let instance = Instance::new(settings.into(), crate::clock::Clock::system());
+        let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let process = sys::stat(child.id().cast_signed()).unwrap();
+        instance.postmaster.set(Some(Postmaster { pid: process.pid, start_ticks: process.start_ticks }));
+        reload(&instance).unwrap();
+        assert!(child.wait().unwrap().success());
+    }
 
     #[test]
     fn pid_files_are_read() {
