@@ -142,3 +142,85 @@ tests:
             exp_annotations:
               summary: "One site has half of the voters of exposed or more"
               description: The loss of that site stops the cluster. See `patronictl doctor`.
+  - interval: 1m
+    input_series:
+      - {series: 'patroni_backup_failed{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_failed{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_overdue{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_overdue{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_bad_pages{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_bad_pages{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_verification_failed{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_verification_failed{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_verification_overdue{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_verification_overdue{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_repository_failed{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_repository_failed{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_repository_failed{scope="a",name="two"}', values: '1x10'}
+      - {series: 'patroni_primary{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_primary{scope="a",name="two"}', values: '0x10'}
+      - {series: 'patroni_primary{scope="repaired",name="one"}', values: '1x10'}
+      # A running backup excuses the lack of a window only if it is the first.
+      - {series: 'patroni_backup_window_open{scope="a",name="one"}', values: '0x10'}
+      - {series: 'patroni_backup_running{scope="a",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_last_timestamp_seconds{scope="a",name="one"}', values: '9x10'}
+      - {series: 'patroni_backup_window_open{scope="first",name="one"}', values: '0x10'}
+      - {series: 'patroni_backup_running{scope="first",name="one"}', values: '1x10'}
+      - {series: 'patroni_backup_last_timestamp_seconds{scope="first",name="one"}', values: '0x10'}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: PatroniBackupFailed
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "The last backup of a has failed"
+              description: The leader tries again every 5 minutes. `patronictl doctor` shows the error.
+      - eval_time: 8m
+        alertname: PatroniBackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "A backup of a is overdue"
+              description: Run `patronictl backup now`, and check the log of the leader's agent.
+      - eval_time: 8m
+        alertname: PatroniBackupNoWindow
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "The present state of a cannot be restored"
+              description: No backup exists, or the archive lacks a segment. Run `patronictl backup now`.
+      - eval_time: 8m
+        alertname: PatroniBackupBadPages
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "The last backup of a has pages with a wrong checksum"
+              description: The primary's data is damaged. See `patronictl doctor`.
+      - eval_time: 8m
+        alertname: PatroniBackupVerificationFailed
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "The last test restore of a has failed"
+              description: The backups may be unusable. `patronictl doctor` shows the error.
+      - eval_time: 8m
+        alertname: PatroniBackupVerificationOverdue
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "A test restore of a is overdue"
+              description: Run `patronictl backup verify`.
+      - eval_time: 8m
+        alertname: PatroniBackupPrimaryLacksRepository
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a, name: one}
+            exp_annotations:
+              summary: "The primary one (a) cannot use the backup repository"
+              description: No backups are taken, and WAL may accumulate. `patronictl doctor` shows the error.
+      - eval_time: 8m
+        alertname: PatroniBackupStandbyLacksRepository
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: a, name: two}
+            exp_annotations:
+              summary: "two (a) cannot use the backup repository"
+              description: It would take no backups after a failover. `patronictl doctor` shows the error.

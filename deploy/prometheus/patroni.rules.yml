@@ -202,3 +202,64 @@ groups:
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) has lost log lines"
           description: The log's disk or pipe is too slow for `log.max_queue_size`.
+  # Only clusters with backups have these metrics.
+  - name: patroni-backup
+    rules:
+      - alert: PatroniBackupFailed
+        expr: max by (scope) (patroni_backup_failed) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The last backup of {{ $labels.scope }} has failed"
+          description: The leader tries again every 5 minutes. `patronictl doctor` shows the error.
+      - alert: PatroniBackupOverdue
+        expr: max by (scope) (patroni_backup_overdue) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A backup of {{ $labels.scope }} is overdue"
+          description: Run `patronictl backup now`, and check the log of the leader's agent.
+      - alert: PatroniBackupNoWindow
+        expr: >-
+          min by (scope) (patroni_backup_window_open
+          unless (patroni_backup_running == 1 and patroni_backup_last_timestamp_seconds == 0)) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The present state of {{ $labels.scope }} cannot be restored"
+          description: No backup exists, or the archive lacks a segment. Run `patronictl backup now`.
+      - alert: PatroniBackupBadPages
+        expr: max by (scope) (patroni_backup_bad_pages) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The last backup of {{ $labels.scope }} has pages with a wrong checksum"
+          description: The primary's data is damaged. See `patronictl doctor`.
+      - alert: PatroniBackupVerificationFailed
+        expr: max by (scope) (patroni_backup_verification_failed) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The last test restore of {{ $labels.scope }} has failed"
+          description: The backups may be unusable. `patronictl doctor` shows the error.
+      - alert: PatroniBackupVerificationOverdue
+        expr: max by (scope) (patroni_backup_verification_overdue) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A test restore of {{ $labels.scope }} is overdue"
+          description: Run `patronictl backup verify`.
+      - alert: PatroniBackupPrimaryLacksRepository
+        expr: patroni_backup_repository_failed == 1 and on (scope, name) patroni_primary == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary {{ $labels.name }} ({{ $labels.scope }}) cannot use the backup repository"
+          description: No backups are taken, and WAL may accumulate. `patronictl doctor` shows the error.
+      - alert: PatroniBackupStandbyLacksRepository
+        expr: patroni_backup_repository_failed == 1 and on (scope, name) patroni_primary == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot use the backup repository"
+          description: It would take no backups after a failover. `patronictl doctor` shows the error.

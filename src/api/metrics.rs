@@ -2,10 +2,13 @@
 
 use super::Facts;
 use super::status::dcs_last_seen;
+use crate::cluster::backup::Job;
 use crate::cluster::{PgState, ReplicationFault, Role, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use crate::dcs::raft::quorum::Quorum;
+use crate::diagnosis::backups::BackupStatus;
 use crate::ha::site_loss::{Voters, commits_are_protected, dcs_depends_on_one_site};
+use crate::types::Wall;
 use std::fmt::Write as _;
 
 struct Page {
@@ -16,9 +19,7 @@ struct Page {
 /// Renders the series in the Prometheus text format.
 #[must_use]
 pub fn render(facts: &Facts) -> String {
-    let settings = &facts.snapshot.settings;
-    let labels = format!("{{scope=\"{}\",name=\"{}\"}}", escape(&settings.scope), escape(&settings.name));
-    let mut page = Page { text: String::with_capacity(6000), labels };
+    let mut page = Page::new(facts);
     server(&mut page, facts);
     positions(&mut page, facts);
     cluster(&mut page, facts);
@@ -27,6 +28,12 @@ pub fn render(facts: &Facts) -> String {
 }
 
 impl Page {
+    fn new(facts: &Facts) -> Self {
+        let settings = &facts.snapshot.settings;
+        let labels = format!("{{scope=\"{}\",name=\"{}\"}}", escape(&settings.scope), escape(&settings.name));
+        Self { text: String::with_capacity(6000), labels }
+    }
+
     fn gauge(&mut self, name: &str, help: &str, value: impl std::fmt::Display) {
         self.series(name, help, "gauge", "", value);
     }
@@ -153,6 +160,54 @@ fn sites(page: &mut Page, facts: &Facts, voters: &Voters) {
         let help = "1 if one site has half of the voters of the embedded store or more, else 0.";
         page.gauge("patroni_raft_depends_on_one_site", help, u8::from(depends));
     }
+}
+
+/// Renders the series of a cluster that takes backups.
+#[must_use]
+pub fn render_backups(facts: &Facts, now: Wall) -> String {
+    let cluster = facts.cluster.as_ref().filter(|_| facts.snapshot.settings.global.standby_cluster.is_none());
+    let Some(status) = cluster.map(|cluster| BackupStatus::of(cluster, now)).filter(|status| status.enabled) else {
+        return String::new();
+    };
+    let (last, window, verified) =
+        (status.last_backup.as_ref(), status.windows.last(), status.last_verification.as_ref());
+    let unix = |time: Option<Wall>| time.map_or(0, Wall::as_second);
+    let mut page = Page::new(facts);
+    let help = "End of the last backup as Unix time; 0 without one.";
+    page.gauge("patroni_backup_last_timestamp_seconds", help, unix(last.map(|it| it.ended_at)));
+    let help = "1 while a backup is running, else 0.";
+    page.gauge(
+        "patroni_backup_running",
+        help,
+        u8::from(status.running.as_ref().is_some_and(|run| run.job != Job::Verify)),
+    );
+    let help = "1 if the last attempt to take a backup has failed, else 0.";
+    page.gauge("patroni_backup_failed", help, u8::from(status.backup_error.is_some()));
+    let help = "1 if the next backup is overdue, else 0.";
+    page.gauge("patroni_backup_overdue", help, u8::from(status.backup_overdue));
+    let help = "1 if the last backup has pages with a wrong checksum, else 0.";
+    page.gauge("patroni_backup_bad_pages", help, u8::from(last.is_some_and(|it| it.has_bad_pages)));
+    let help = "Start of the newest restore window as Unix time; 0 without one.";
+    page.gauge("patroni_backup_window_start_timestamp_seconds", help, unix(window.map(|it| it.from)));
+    let help = "End of the newest restore window at the last check, as Unix time; 0 without one.";
+    page.gauge("patroni_backup_window_end_timestamp_seconds", help, unix(window.map(|it| it.to)));
+    let help = "1 if a backup exists and no segment after it is missing in the archive, else 0.";
+    page.gauge("patroni_backup_window_open", help, u8::from(window.is_some_and(|it| it.missing.is_none())));
+    let help = "End of the last test restore as Unix time; 0 without one.";
+    page.gauge("patroni_backup_verification_timestamp_seconds", help, unix(verified.map(|it| it.at)));
+    let help = "Duration of the last test restore; 0 unless it has succeeded.";
+    page.gauge("patroni_backup_verification_duration_seconds", help, verified.map_or(0.0, |it| it.seconds));
+    let help = "1 if the last test restore has failed, else 0.";
+    page.gauge("patroni_backup_verification_failed", help, u8::from(verified.is_some_and(|it| it.error.is_some())));
+    let help = "1 if the next test restore is overdue, else 0.";
+    page.gauge("patroni_backup_verification_overdue", help, u8::from(status.verification_overdue));
+    let help = "1 if this member cannot use the backup repository, else 0.";
+    page.gauge(
+        "patroni_backup_repository_failed",
+        help,
+        u8::from(status.problems.contains_key(&facts.snapshot.settings.name)),
+    );
+    page.text
 }
 
 /// Fractional seconds since the epoch in Patroni's format; `0` without a timestamp.

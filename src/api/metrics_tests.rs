@@ -100,6 +100,10 @@ fn the_manual_names_all_series_of_our_own() {
     let mut page = Page { text: String::new(), labels: String::new() };
     sites(&mut page, &facts, &[("voter:2222".to_owned(), true)]);
     own += &page.text;
+    assert_eq!(render_backups(&facts, Wall::UNIX_EPOCH), "");
+    let config = Arc::make_mut(facts.cluster.as_mut().unwrap()).config.as_mut().unwrap();
+    Arc::make_mut(&mut config.data).insert("backup".to_owned(), serde_json::json!({"repo": "/backups"}));
+    own += &render_backups(&facts, Wall::UNIX_EPOCH);
     let lines = own.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let mut shown: Vec<(&str, &str)> = lines.collect();
     for family in crate::api::own_metrics::families() {

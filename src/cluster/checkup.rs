@@ -36,6 +36,9 @@ pub struct ServerCheckup {
     pub wal_bytes: Option<u64>,
     /// `max_wal_size` in bytes.
     pub max_wal_size: Option<u64>,
+    /// Whether an `archive_command` or `archive_library` keeps the WAL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archives: Option<bool>,
     /// The segment on which the archiver's last attempt failed.
     pub archiver_fails_at: Option<String>,
     /// The number of WAL files that wait for the archiver.

@@ -58,7 +58,7 @@ fn checkup() -> Checkup {
 }
 
 /// The problems found in a healthy two-member cluster after `change`.
-fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
+pub(super) fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
     let cluster = cluster();
     let mut report = ClusterReport {
         sites: Vec::new(),
@@ -109,7 +109,7 @@ fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
         .collect()
 }
 
-fn server<'w>(report: &'w mut ClusterReport<'_>, member: usize) -> &'w mut ServerCheckup {
+pub(super) fn server<'w>(report: &'w mut ClusterReport<'_>, member: usize) -> &'w mut ServerCheckup {
     &mut report.members[member].checkup.as_mut().unwrap().server
 }
 

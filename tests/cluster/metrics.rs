@@ -112,6 +112,11 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     cluster.wait("some cycles to be counted", 20, || {
         pages().iter().all(|page| page.contains("patroni_decisions_total{") && page.contains("patroni_rest_requests"))
     });
+    assert!(pages().iter().all(|page| !page.contains("patroni_backup_")));
+    // The series do not depend on a repository that works.
+    let backup = json!({"backup": {"repo": cluster.dir.join("repository")}});
+    assert_eq!(cluster.nodes[leader].send("PATCH", "/config", &backup).code, 200);
+    cluster.wait("the series of the backups", 20, || pages().iter().all(|page| page.contains("patroni_backup_")));
     let pages = pages();
 
     for page in &pages {

@@ -3,6 +3,7 @@
 use super::{Call, Refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
 use crate::cluster::{Cluster, ClusterView, HistoryLine};
+use crate::types::Wall;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -59,8 +60,8 @@ pub async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
 }
 
 /// GET /metrics.
-pub fn metrics(facts: &Facts) -> Reply {
-    let page = metrics::render(facts) + &own_metrics::render();
+pub fn metrics(facts: &Facts, now: Wall) -> Reply {
+    let page = metrics::render(facts) + &metrics::render_backups(facts, now) + &own_metrics::render();
     Reply { content_type: Some("text/plain"), ..Reply::text(200, page) }
 }
 

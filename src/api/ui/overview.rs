@@ -6,6 +6,7 @@ use super::origin;
 use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus, Target, client_uri};
 use crate::config::Global;
 use crate::diagnosis::answer::Answer;
+use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
 use crate::diagnosis::sites;
 use crate::diagnosis::succession::{reason, successor};
@@ -74,6 +75,7 @@ pub fn group(
         "maximum_lag": report.global.maximum_lag_on_failover,
         "scheduled_switchover": view.scheduled_switchover.as_ref().map(|s| json!({"at": s.at, "to": s.to})),
         "operation": view.operation,
+        "backup": BackupStatus::of(cluster, now),
         "commits": commits(leader),
         "next": report.succession.next,
         "successor": successor(&report.succession),

@@ -9,6 +9,7 @@ const STYLE: &str = include_str!("page/page.css");
 const SCRIPT: &str = concat!(
     include_str!("page/dom.js"),
     include_str!("page/cluster.js"),
+    include_str!("page/backups.js"),
     include_str!("page/history.js"),
     include_str!("page/incidents.js"),
     include_str!("page/actions.js"),

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The default application names of programs that stream WAL into an archive.
-const WAL_STREAMERS: [&str; 3] = ["pg_receivewal", "pg_receivexlog", "barman_receive_wal"];
+pub(super) const WAL_STREAMERS: [&str; 3] = ["pg_receivewal", "pg_receivexlog", "barman_receive_wal"];
 /// How long a skipped timeline number is reported: the usual interval between base backups.
 const GAP_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 

@@ -2,6 +2,7 @@
 
 mod absent;
 mod archive;
+mod backups;
 mod dcs;
 mod leases;
 mod machines;
@@ -168,6 +169,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
     archive::examine(report, &mut findings);
+    backups::examine(report, &mut findings);
     dcs::examine(&report.dcs, &mut findings);
     membership::examine(report, &mut findings);
     leases::examine(report, &mut findings);

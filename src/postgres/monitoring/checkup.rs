@@ -2,6 +2,7 @@
 
 use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse};
 use crate::config::Settings;
+use crate::config::backup::discards;
 use crate::net::tls::{Holds, expiry};
 use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
@@ -40,6 +41,9 @@ const PARAMETERS: [&str; 13] = [
     "wal_level",
     "wal_log_hints",
 ];
+
+/// Their values can contain passwords, so they are not reported.
+const ARCHIVERS: [&str; 2] = ["archive_command", "archive_library"];
 
 /// 10 and later.
 const LOOK_10: &str = "SELECT pg_catalog.json_build_object(\
@@ -130,12 +134,15 @@ pub async fn look(
 
 async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlError> {
     let session = local::open(instance, &SessionOptions::short("doctor")).await?;
-    let names: Vec<String> = PARAMETERS.iter().map(|name| format!("'{name}'")).collect();
+    let names: Vec<String> = PARAMETERS.iter().chain(&ARCHIVERS).map(|name| format!("'{name}'")).collect();
     let sql = format!("SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN ({})", names.join(","));
     let rows = session.query(&sql).await?;
     let pair =
         |row: &crate::postgres::connection::session::Row| Some((row.text(0)?.to_owned(), row.text(1)?.to_owned()));
     found.settings = rows.iter().filter_map(pair).collect();
+    let archivers = ARCHIVERS.map(|name| found.settings.shift_remove(name).unwrap_or_default());
+    let is_on = found.settings.get("archive_mode").is_some_and(|mode| mode != "off");
+    found.archives = Some(is_on && !archivers.iter().all(|value| discards(value)));
     if !session.version().at_least(100_000) {
         found.missing.push("slots and WAL: PostgreSQL is older than 10".to_owned());
         return Ok(());

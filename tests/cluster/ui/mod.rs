@@ -114,6 +114,25 @@ fn each_site_has_a_tile_for_its_loss() {
     assert_eq!(browser.errors, [""; 0]);
 }
 
+#[apply(system_test)]
+#[needs(PackagedPostgres)]
+fn backups_have_tiles_and_their_texts_stay_text() {
+    let dcs = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "true"}}});
+    let (cluster, mut browser) = start("ui-backups", &[json!({"bootstrap": {"dcs": dcs}})]);
+    browser.open(&page(&cluster.nodes[0]));
+    browser.see(".member.leader", "Running");
+    assert_eq!(browser.count(".backups"), 0);
+    let repo = cluster.dir.join("<b>bold").display().to_string();
+    let (code, text) = cluster.ctl(&["backup", "enable", "--repo", &repo]);
+    assert_eq!(code, 0, "{text}");
+    for text in [repo.as_str(), "Full backup of", "The archive was checked", "patronictl backup verify"] {
+        browser.see(".backups", text);
+    }
+    assert_eq!(browser.count("b, .backups .critical"), 0);
+    browser.check_layout("backups", "light");
+    assert_eq!(browser.errors, [""; 0]);
+}
+
 /// Presses a button, reads what will happen, confirms, and waits for the result.
 #[track_caller]
 fn act(browser: &mut Browser, button: &str, sentence: &str, result: &str) {

@@ -219,7 +219,7 @@ function renderCluster(state) {
       group.group !== null && h('h2', {}, groupName(group)),
       group.operation && h('aside', {}, banner('unknown', `Operation: ${group.operation}.`)),
       planned && h('aside', {}, banner('unknown', `A switchover to ${planned.to ?? 'the best candidate'} is scheduled for ${planned.at}.`)),
-      tiles(group), siteTiles(group),
+      tiles(group), siteTiles(group), backupTiles(group, state.time),
       group.uri && h('p.muted.uri', {}, 'Connection string: ', h('code', {}, group.uri)),
       h('div.columns', {}, topology(group), findings(group)));
   }));

@@ -1,0 +1,182 @@
+//! Checks the backups, and a restore that is under way.
+
+use super::members::WAL_STREAMERS;
+use super::{ClusterReport, Findings, Grade};
+use crate::cluster::Operation;
+use crate::cluster::backup::{Job, utc};
+use crate::cluster::operation::RestoreStep;
+use crate::diagnosis::backups::BackupStatus;
+
+pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
+    if let Some(operation) = report.cluster.running_operation() {
+        restore(operation, out);
+    }
+    let status = BackupStatus::of(report.cluster, report.now);
+    match (status.enabled, report.global.standby_cluster.is_some()) {
+        (true, false) => enabled(&status, report.cluster.leader_name().map(|name| name.as_str()), out),
+        (true, true) => out.ok("backup", None, "none is taken while this is a standby cluster"),
+        (false, false) if keeps_no_wal(report) => {
+            out.ok("backup", None, "this cluster has no backups; see `patronictl backup enable`");
+        }
+        (false, _) => {}
+    }
+}
+
+/// Whether it is known that no other tool archives or streams the WAL.
+fn keeps_no_wal(report: &ClusterReport<'_>) -> bool {
+    let rows = report.members.iter().filter_map(|member| member.told("replication")?.as_array()).flatten();
+    let mut clients = rows.filter_map(|row| row.get("application_name")?.as_str());
+    let known =
+        || report.members.iter().filter_map(|it| Some((&it.member.name, it.checkup.as_ref()?.server.archives?)));
+    known().any(|(name, _)| Some(name) == report.cluster.leader_name())
+        && !known().any(|(_, archives)| archives)
+        && !clients.any(|name| WAL_STREAMERS.contains(&name))
+}
+
+fn restore(operation: &Operation, out: &mut Findings) {
+    let Some(restore) = operation.restore() else { return };
+    let (grade, advice) = match restore.step {
+        _ if operation.delay().is_some() => (Grade::Critical, "Run `patronictl operation` to see the remedy."),
+        RestoreStep::Confirm => (
+            Grade::Warning,
+            "Confirming discards all commits after the target. `patronictl operation --abort` cancels it.",
+        ),
+        RestoreStep::Wait => (
+            Grade::Warning,
+            "The commits after the target were discarded. Check the data; no backup expires meanwhile.",
+        ),
+        _ => (Grade::Ok, ""),
+    };
+    out.add(grade, "restore", None, operation.summary(), advice);
+}
+
+/// The webhook tells findings apart by their check and advice, so no advice has a variable part.
+fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
+    for (member, problem) in &status.problems {
+        let grade = if Some(member.as_str()) == leader { Grade::Critical } else { Grade::Warning };
+        let advice = "Repair its access to the repository. A leader without it takes no backups.";
+        out.add(grade, "repository", Some(member.as_str()), problem.as_str(), advice);
+    }
+    backup(status, out);
+    window(status, out);
+    verification(status, out);
+}
+
+fn backup(status: &BackupStatus, out: &mut Findings) {
+    if let Some(error) = &status.backup_error {
+        let advice = "Remove the cause, and run `patronictl backup now`.";
+        out.add(Grade::Critical, "backup", None, format!("the last attempt has failed: {error}"), advice);
+    }
+    let Some(last) = &status.last_backup else { return };
+    let text = format!("{} ended at {}", last.label, utc(last.ended_at));
+    if status.backup_overdue {
+        let advice = "Run `patronictl backup now`, and check the log of the leader's agent.";
+        out.add(Grade::Critical, "backup", None, format!("{text}, and the next one is overdue"), advice);
+    } else {
+        out.ok("backup", None, text);
+    }
+    if last.has_bad_pages {
+        let text = format!("{} has pages with a wrong checksum: the data that it copied is damaged", last.label);
+        let advice = "Check the primary's storage, and switch over to an intact standby. Then run \
+                      `patronictl backup now --full`; no backup expires meanwhile.";
+        out.add(Grade::Critical, "backup", None, text, advice);
+    }
+}
+
+fn window(status: &BackupStatus, out: &mut Findings) {
+    const CHECK: &str = "restore window";
+    let text = match (status.windows.last(), &status.running) {
+        (Some(window), _) => {
+            let range = format!("from {} to {}", utc(window.from), utc(window.to));
+            let Some(segment) = &window.missing else { return out.ok(CHECK, None, range) };
+            format!("only {range}, because the archive lacks {segment}")
+        }
+        (None, Some(run)) if run.job != Job::Verify && status.backup_error.is_none() => {
+            return out.ok(CHECK, None, format!("it begins with the first backup, which is running on {}", run.member));
+        }
+        (None, _) => "no backup of this cluster can be restored".to_owned(),
+    };
+    out.add(Grade::Critical, CHECK, None, text, "Run `patronictl backup now`.");
+}
+
+fn verification(status: &BackupStatus, out: &mut Findings) {
+    const CHECK: &str = "verification";
+    let text = match status.last_verification.as_ref().map(|end| (end, &end.error)) {
+        None => "no test restore has run; see `patronictl backup verify`".to_owned(),
+        Some((end, None)) => format!("the test restore at {} took {:.1} s", utc(end.at), end.seconds),
+        Some((end, Some(error))) => {
+            let text = format!("the test restore on {} at {} has failed: {error}", end.member, utc(end.at));
+            let advice = "Remove the cause, or take a full backup. Then run `patronictl backup verify`.";
+            return out.add(Grade::Critical, CHECK, None, text, advice);
+        }
+    };
+    if status.verification_overdue {
+        out.add(Grade::Critical, CHECK, None, format!("overdue: {text}"), "Run `patronictl backup verify`.");
+    } else {
+        out.ok(CHECK, None, text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{server, sick};
+    use super::*;
+    use crate::cluster::backup::{Backup, Run, RunEnd, Window};
+    use crate::types::Wall;
+    use serde_json::json;
+
+    /// The findings that are not OK after a change to sound backups. `a` is the leader.
+    fn problems(change: impl FnOnce(&mut BackupStatus)) -> Vec<String> {
+        let end = RunEnd { id: String::new(), member: "b".into(), at: Wall::UNIX_EPOCH, seconds: 1.0, error: None };
+        let mut status = BackupStatus {
+            last_backup: Some(Backup::default()),
+            windows: vec![Window { missing: Some("x".into()), ..Window::default() }, Window::default()],
+            last_verification: Some(end),
+            ..BackupStatus::default()
+        };
+        change(&mut status);
+        let mut out = Findings::default();
+        enabled(&status, Some("a"), &mut out);
+        out.0.iter().filter(|it| it.grade != Grade::Ok).map(|it| format!("{} {}", it.grade.name(), it.check)).collect()
+    }
+
+    #[test]
+    fn what_endangers_a_restore_is_critical() {
+        let error = || Some("no".to_owned());
+        assert_eq!(problems(|_| ()), [""; 0]);
+        assert_eq!(problems(|it| it.last_verification = None), [""; 0]);
+        assert_eq!(problems(|it| it.backup_overdue = true), ["CRITICAL backup"]);
+        assert_eq!(problems(|it| it.backup_error = error()), ["CRITICAL backup"]);
+        assert_eq!(problems(|it| it.last_backup.as_mut().unwrap().has_bad_pages = true), ["CRITICAL backup"]);
+        assert_eq!(problems(|it| it.windows.truncate(1)), ["CRITICAL restore window"]);
+        assert_eq!(problems(|it| it.verification_overdue = true), ["CRITICAL verification"]);
+        assert_eq!(problems(|it| it.last_verification.as_mut().unwrap().error = error()), ["CRITICAL verification"]);
+        let both = ["a", "b"].map(|name| (name.to_owned(), "no".to_owned()));
+        assert_eq!(problems(|it| it.problems.extend(both)), ["CRITICAL repository", "WARNING repository"]);
+    }
+
+    #[test]
+    fn the_lack_of_backups_is_mentioned_unless_another_tool_may_keep_the_wal() {
+        for (archives, client, is_mentioned) in [
+            (Some(false), "b", true),
+            (Some(true), "b", false),
+            (None, "b", false),
+            (Some(false), "pg_receivewal", false),
+        ] {
+            let problems = sick(|report| {
+                server(report, 0).archives = archives;
+                let status = report.members[0].status.as_mut().unwrap();
+                status.insert("replication".to_owned(), json!([{"application_name": client}]));
+                assert_eq!(super::super::examine(report).iter().any(|finding| finding.check == "backup"), is_mentioned);
+            });
+            assert_eq!(problems, [""; 0]);
+        }
+    }
+
+    #[test]
+    fn the_first_backup_may_take_its_time() {
+        let run = Run { id: String::new(), job: Job::Full, member: "a".into(), marker: None, activity: String::new() };
+        assert_eq!(problems(|it| *it = BackupStatus { running: Some(run), ..BackupStatus::default() }), [""; 0]);
+        assert_eq!(problems(|it| *it = BackupStatus::default()), ["CRITICAL restore window"]);
+    }
+}
