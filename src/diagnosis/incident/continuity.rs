@@ -109,7 +109,7 @@ impl Continuity {
             false => cluster.leader_name().is_some_and(|name| *name == leader.as_str()),
         };
         let found = (leader.clone(), timeline);
-        if will_report || self.unpublished.replace(found.clone()) == Some(found) {
+        if will_report || is_of_restore(cluster, timeline) || self.unpublished.replace(found.clone()) == Some(found) {
             return None;
         }
         let is_new = !noted_starts(cluster, notes).any(|(_, known)| known == timeline);
@@ -132,6 +132,11 @@ impl Continuity {
     pub fn was_stalled(&self, view: &View) -> bool {
         self.last_read.is_some_and(|(at, _)| view.now.since(at) >= view.global.ttl)
     }
+}
+
+/// A restore begins its timeline in a scratch directory, which has no clients.
+fn is_of_restore(cluster: &Cluster, timeline: Timeline) -> bool {
+    cluster.restored().is_some_and(|restored| restored.timeline == timeline)
 }
 
 fn is_settled_standby(view: &View) -> bool {
@@ -212,7 +217,9 @@ fn promotions(cluster: &Cluster) -> Vec<(&str, Timeline, Option<Wall>)> {
     let lineage = cluster.lineage();
     let lines = cluster.history.as_ref().map_or(&[][..], |history| &history.lines);
     if let Some(current) = lineage.published().filter(|_| lineage.is_history_pending()) {
-        return vec![(&current.leader, current.timeline, None)];
+        // No client has used the timeline of a restore. A promotion follows.
+        let is_of_restore = cluster.restored().is_some_and(|restored| restored.timeline == current.timeline);
+        return if is_of_restore { Vec::new() } else { vec![(&current.leader, current.timeline, None)] };
     }
     // `history` has only the timelines that ended, and numbers can be skipped.
     let is_last = |it: &Member| lines.last().is_some_and(|line| line.new_leader.as_deref() == Some(it.name.as_str()));
@@ -239,6 +246,7 @@ fn unknown_promotions(view: &View, cluster: &Cluster, notes: &[Note]) -> Vec<(Wa
     let mut all = promotions(cluster);
     let will_report = |name: &str| cluster.leader_member().is_some_and(|it| it.name == name && reserves_timelines(it));
     all.drain(..usize::from(all.first().is_some_and(|(leader, ..)| will_report(leader))));
+    all.retain(|(_, timeline, _)| !is_of_restore(cluster, *timeline));
     let known: Vec<_> = noted_starts(cluster, notes).collect();
     let note = |(leader, timeline, time): (&str, Timeline, Option<Wall>)| {
         let at = time.map_or(view.wall, |time| time.min(view.wall));

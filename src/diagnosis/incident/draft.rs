@@ -59,12 +59,18 @@ impl<'n> Draft<'_, 'n> {
         self.new?.resumed()
     }
 
+    pub fn ends_with_restore(&self) -> bool {
+        self.resumed().is_some_and(|resumed| resumed.cause == Some(Cause::Restore))
+    }
+
     pub fn finish(&self) -> Option<Incident> {
         let (resumed, ended_at) = (self.resumed(), self.new.map(|new| new.since));
         let new_leader = self.new.map(|new| new.leader);
         // Blocked commits do not stop a leader, but a crash recovery that takes too long does.
         let crash = self.blocked().map(|(_, cause)| cause).filter(|cause| *cause == Cause::BackendCrash);
         let reported = crash.or(self.stop().map(|(_, cause, _)| cause));
+        // At the stop, it is not known yet whether the restore takes place.
+        let reported = reported.filter(|cause| *cause != Cause::Operation || !self.ends_with_restore());
         let cause = reported.or(resumed.and_then(|it| it.cause)).unwrap_or(Cause::LeaderLost);
         let has_writes = !self.new.is_some_and(Term::is_standby);
         let stopped = self.writes_stopped(ended_at);
@@ -75,6 +81,9 @@ impl<'n> Draft<'_, 'n> {
             self.interim_holder().map(|name| format!("{name} held the leader lock and may have been promoted. "));
         let next = match new_leader {
             None => "There is no new leader yet.".to_owned(),
+            Some(name) if self.ends_with_restore() => {
+                format!("{name} is the primary, without the commits after the restore's target.")
+            }
             Some(name) if !has_writes => format!("{name} leads the standby cluster."),
             Some(name) if self.old_leader().is_none_or(|old| old == name) => format!("{name} is the primary."),
             Some(name) => format!("{name} took over."),

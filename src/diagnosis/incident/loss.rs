@@ -12,6 +12,9 @@ const CHECKPOINT_SIZE: u64 = 144;
 impl<'n> Draft<'_, 'n> {
     pub fn loss(&self) -> Loss {
         let Some(resumed) = self.resumed() else { return Loss::new(0, None, false) };
+        if self.ends_with_restore() {
+            return Loss { text: "all after the target".to_owned(), ..Loss::new(0, None, false) };
+        }
         let leads_again = self.new.map(|new| new.leader) == self.old_leader();
         let missing =
             |known: Option<Lsn>| known.zip(resumed.promoted_from).map_or(0, |(lsn, (_, end))| lsn.ahead_of(end));

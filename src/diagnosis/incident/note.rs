@@ -137,6 +137,7 @@ pub enum Cause {
     ManualFailover,
     Restart,
     Operation,
+    Restore,
     Shutdown,
     Demotion,
     Promotion,
@@ -154,11 +155,12 @@ pub enum Cause {
 
 impl Cause {
     /// Each with its name in JSON and in metrics, and what happened to the old leader.
-    pub const ALL: [(Self, &'static str, &'static str); 17] = [
+    pub const ALL: [(Self, &'static str, &'static str); 18] = [
         (Self::Switchover, "switchover", "handed over in a switchover"),
         (Self::ManualFailover, "manual_failover", "stepped down for a manual failover"),
         (Self::Restart, "restart", "restarted PostgreSQL on request"),
-        (Self::Operation, "operation", "stopped PostgreSQL for an upgrade or a switch between clusters"),
+        (Self::Operation, "operation", "stopped PostgreSQL for an upgrade, a restore or a switch between clusters"),
+        (Self::Restore, "restore", "had its data replaced by a restore"),
         (Self::Shutdown, "shutdown", "was shut down, or its PostgreSQL was stopped in maintenance mode"),
         (Self::Demotion, "demotion", "was demoted, because the cluster became a standby cluster"),
         (Self::Promotion, "promotion", "was promoted, because the cluster is no longer a standby cluster"),

@@ -1,7 +1,7 @@
-//! Whether a stopped leader's data directory can have been replaced by an older copy. No I/O.
+//! Whether a leader's data directory was, or can have been, replaced by an older copy. No I/O.
 
 use super::note::{Fact, Note, open_stop};
-use crate::cluster::{ControlState, DataDir};
+use crate::cluster::{ControlState, DataDir, Operation};
 use crate::ha::View;
 use crate::types::Lsn;
 
@@ -33,6 +33,17 @@ pub(super) fn note(view: &View, known: &[Note], new: &[Note]) -> Option<Note> {
     // It must be sorted between the stop and the start, even if the clock was set back.
     let at = new.iter().find(resumes).map_or(view.wall, |resumed| resumed.at).max(last.at);
     Some(Note { at, member: view.me.name.clone(), fact: Fact::Unmanaged { timeline } })
+}
+
+/// The stored restore or rollback whose data has had no primary yet.
+pub(super) fn awaiting_primary<'v>(view: &'v View, notes: &[Note]) -> Option<&'v Operation> {
+    let cluster = view.cluster.as_ref().ok()?;
+    let (operation, first) = (cluster.operation.as_deref()?, cluster.restored()?.timeline);
+    let (before, since) = notes.split_at(notes.partition_point(|note| note.at < operation.started_at));
+    let has_led = since.iter().any(|note| matches!(&note.fact, Fact::Resumed(resumed) if resumed.timeline >= first));
+    // The record of an operation that has ended can outlast the notes.
+    let is_recent = operation.is_running() || !before.is_empty();
+    (!operation.restore()?.can_be_undone() && is_recent && !has_led).then_some(operation)
 }
 
 #[cfg(test)]

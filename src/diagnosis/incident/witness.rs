@@ -6,7 +6,7 @@ use super::note::open_stop;
 use super::terms::ANY_TIMELINE;
 use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
-use crate::cluster::{Cluster, ControlState, PgState, Postmaster, Role, Status};
+use crate::cluster::{Cluster, ControlState, Operation, PgState, Postmaster, Role, Status};
 use crate::diagnosis::succession::verdict;
 use crate::ha::election::{Verdict, Victory};
 use crate::ha::{Command, Finish, JobKind, JobResult, Outcome, Rule, View};
@@ -94,7 +94,10 @@ impl Witness {
         let is_stray = self.pending.is_some() && view.cluster.is_ok() && !has_lock(view);
         let stop = self.stop(view, finish);
         let stray_has_stopped = is_stray && stop.is_some();
-        let mut facts = vec![self.published(view, &finish.commands, notes, stop.as_ref()), stop, self.end_of_wal(view)];
+        let restoring = restore::awaiting_primary(view, notes);
+        // A restored directory looks like that of a primary that was shut down.
+        let end = self.end_of_wal(view).filter(|_| restoring.is_none());
+        let mut facts = vec![self.published(view, &finish.commands, notes, stop.as_ref()), stop, end];
         let is_unmanaged = stray_has_stopped || self.term.is_none() && restore::is_possible(view, self.flushed);
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
@@ -104,7 +107,11 @@ impl Witness {
         }
         let own = notes.iter().filter(|note| note.member == view.me.name).map(|note| note.at);
         let last_note = own.chain(facts.iter().flatten().map(|(at, _)| *at)).max();
-        let start = self.start(view, finish, last_note).or_else(|| self.announce(view, finish));
+        let mut start = self.start(view, finish, last_note).or_else(|| self.announce(view, finish));
+        if let (Some((_, Fact::Resumed(resumed))), Some(operation)) = (&mut start, restoring) {
+            (resumed.cause, resumed.requested_by) = (Some(Cause::Restore), Some(requester(operation)));
+            resumed.others.clear();
+        }
         // They describe the time before the start.
         let latest = start.as_ref().map_or(view.wall, |(at, _)| *at);
         facts.extend(
@@ -347,7 +354,11 @@ fn intent(view: &View, finish: &Finish) -> Option<(Cause, Option<String>)> {
     };
     let operation = view.cluster.as_ref().ok().and_then(|cluster| cluster.running_operation());
     let by = operation.filter(|_| matches!(cause, Cause::Operation | Cause::Restart | Cause::Switchover));
-    Some((cause, by.map(|operation| format!("{} ({})", operation.requested_by, operation.title()))))
+    Some((cause, by.map(requester)))
+}
+
+fn requester(operation: &Operation) -> String {
+    format!("{} ({})", operation.requested_by, operation.title())
 }
 
 pub(super) fn of_victory(victory: Victory, me: &str, promoted_from: Option<(Timeline, Lsn)>) -> Resumed {

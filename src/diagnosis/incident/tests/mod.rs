@@ -91,6 +91,22 @@ fn a_switchover_is_one_incident_even_if_the_clocks_differ() {
 }
 
 #[test]
+fn a_restore_discards_commits_whatever_has_stopped_the_leader() {
+    let start =
+        Resumed { timeline: Timeline(3), cause: Some(Cause::Restore), is_synchronous: true, ..Resumed::default() };
+    for (stop, leader, cause) in [
+        (Cause::Operation, "a", Cause::Restore),
+        (Cause::Operation, "b", Cause::Restore),
+        (Cause::Crash, "a", Cause::Crash),
+    ] {
+        let incident = one(vec![stopped(101, stop), note(103, leader, Fact::Resumed(Box::new(start.clone())))]);
+        assert_eq!((incident.cause, incident.planned), (cause, cause == Cause::Restore));
+        let Loss { text, max_bytes, synchronous, .. } = incident.wal_lost;
+        assert_eq!((text.as_str(), max_bytes, synchronous), ("all after the target", None, false));
+    }
+}
+
+#[test]
 fn no_loss_is_claimed_without_the_end_of_the_old_leaders_wal() {
     let failover = || vec![vacancy(130, "b", "a", 1), resumed(131, "b", 2)];
     for (more, expected) in [
