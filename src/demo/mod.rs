@@ -191,8 +191,12 @@ fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
     } else {
         String::new()
     };
+    let repo = plan.data.join("backups").display().to_string();
+    let repo = shlex::try_quote(&repo).unwrap_or_default();
     format!(
-        "\nConnect:\n  {api}/ui{login}\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\nLogs: {}/*.log. Ctrl-C stops everything.\n",
+        "\nConnect:\n  {api}/ui{login}\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\n\
+         Enable backups, if pgBackRest is installed:\n  {ctl} backup enable --repo {repo}\n\
+         Logs: {}/*.log. Ctrl-C stops everything.\n",
         plan.primary_url(),
         workspace.dir.display()
     )

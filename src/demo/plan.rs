@@ -3,6 +3,7 @@
 use super::error::DemoError;
 use super::options::{Mode, Options, StoreKind};
 use super::ports::Ports;
+use crate::config::backup::DISCARD;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -99,7 +100,8 @@ impl Plan {
                     Mode::Sync => json!(true),
                     Mode::Quorum => json!("quorum"),
                 },
-                "postgresql": {"use_pg_rewind": true},
+                // Backups can then be enabled without a restart.
+                "postgresql": {"use_pg_rewind": true, "parameters": {"archive_mode": "on", "archive_command": DISCARD}},
             },
             "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums", {"auth": "trust"}],
         });
