@@ -41,6 +41,27 @@ postgresql:
   # Lines of pg_hba.conf that precede the chart's own. A change restarts the pods.
   pgHba: []
 
+# Backups with pgBackRest. See examples/pgbackrest.yaml.
+backup:
+  # An s3://, gs:// or azure:// URL, or the path of a volume that all members mount. Empty: no backups.
+  repo: ""
+  # The cluster's name in the repository. Empty: the release's name.
+  stanza: ""
+  # A secret whose key `secrets` has lines such as repo1-cipher-pass=..., repo1-s3-key=... and repo1-s3-key-secret=...
+  existingSecret: ""
+  encrypt: true
+  # Further pgBackRest options, without secrets.
+  options: {}
+  schedule:
+    every: 1d
+    fullEvery: 7d
+    # The time of day, in UTC, from which `every` counts, such as "02:30".
+    at: ""
+    # The interval between test restores. Empty: none.
+    verifyEvery: ""
+  # How far back a restore stays possible.
+  retention: 14d
+
 # Further keys of the dynamic configuration. The values above take precedence.
 dynamicConfiguration:
   ttl: 30
@@ -106,7 +127,7 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
-# These are added to the members' pods. examples/pgbackrest.yaml uses some.
+# These are added to the members' pods.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}

@@ -1,6 +1,7 @@
 //! Lints and renders the Helm chart.
 
 use super::{agent_settings, fits_its_kind, lost, manifests};
+use patroni::config::backup::Policy;
 use patroni::config::settings::SynchronousMode;
 use patroni::config::yaml;
 use serde_json::{Value, json};
@@ -98,6 +99,28 @@ fn options_reach_the_agent_and_prometheus() {
 
 #[apply(system_test)]
 #[needs(Helm)]
+fn backup_values_reach_the_agent() {
+    let settings = |all: &[Value]| agent_settings(of_kind(all, "ConfigMap"), of_kind(all, "StatefulSet"));
+    let example = ["--values", "deploy/helm/examples/pgbackrest.yaml"];
+    let all = render(&example);
+    let backup = settings(&all).backup.clone();
+    let section = json!({"repo": "s3://db-backup/prod", "at": "02:30", "verify_every": "7d", "retention": "30d",
+        "options": {"repo1-s3-endpoint": "s3.example.com", "repo1-s3-region": "eu-central-1"}});
+    assert_eq!(backup.policy, Some(Policy::parse(section.as_object().unwrap(), "demo")));
+    let mounts = of_kind(&all, "StatefulSet").pointer("/spec/template/spec/containers/0/volumeMounts").unwrap();
+    for (path, volume) in [(backup.dir, "data"), (backup.secrets_file.unwrap(), "backup-secrets")] {
+        let mount = mounts.as_array().unwrap().iter().find(|it| path.starts_with(it["mountPath"].as_str().unwrap()));
+        assert_eq!(mount.unwrap()["name"], volume);
+    }
+    let changed = render(&[example, ["--set", "backup.schedule.fullEvery=2h,backup.encrypt=false"]].concat());
+    assert_eq!(of_kind(&all, "StatefulSet"), of_kind(&changed, "StatefulSet"));
+    let policy = settings(&changed).backup.policy.clone().unwrap();
+    assert_eq!((policy.full_every.as_secs(), policy.encrypt), (7200, false));
+    assert_eq!(settings(&render(&["--set", "backup=null"])).backup.policy, None);
+}
+
+#[apply(system_test)]
+#[needs(Helm)]
 fn a_changed_parameter_restarts_no_pod() {
     let (before, after) = (render(&[]), render(&["--set", "postgresql.parameters.work_mem=8MB"]));
     assert_eq!(of_kind(&before, "StatefulSet"), of_kind(&after, "StatefulSet"));
@@ -123,6 +146,11 @@ fn mistakes_are_refused_by_key() {
         ("synchronous.strict=true,members=1", "set members to 2 or more"),
         ("endpointSlice=false", "needs store: endpoints"),
         ("monitoring.podMonitor=true", "networkPolicy.restApi"),
+        ("backup.repo=s3://key:secret@bucket", "repo"),
+        ("backup.retention=14", "retention"),
+        ("backup.repo=/a", "needs a passphrase"),
+        ("backup.repo=/a,backup.encrypt=false,backup.options.repo1-s3-key=a", "is a secret"),
+        ("backup.repo=/a,backup.encrypt=false,postgresql.parameters.archive_command=cp", "remove archive_command"),
     ] {
         let error = helm(&["template", "demo", "--set", value]).expect_err(value);
         let reason = error.split_once("Error").map_or("", |(_, reason)| reason);

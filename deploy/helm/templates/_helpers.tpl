@@ -69,6 +69,17 @@ securityContext:
 {{- with $parameters }}
 {{- $_ = set $config.postgresql "parameters" . }}
 {{- end }}
+{{- /* The values of an earlier revision, as with --reuse-values, can lack this section. */}}
+{{- if (.Values.backup).repo }}
+{{- $backup := pick .Values.backup "encrypt" }}
+{{- $schedule := .Values.backup.schedule | default dict }}
+{{- range $key, $value := merge (pick .Values.backup "repo" "stanza" "options" "retention") $schedule }}
+{{- if $value }}
+{{- $_ = set $backup (snakecase $key) $value }}
+{{- end }}
+{{- end }}
+{{- $_ = set $config "backup" $backup }}
+{{- end }}
 {{- /* The configuration job removes the keys that an earlier revision has listed here and this one does not. */}}
 {{- $_ = set $config "set_by_helm" (include "patroni.paths" (list "" $config) | trim | splitList " ") }}
 {{- toJson $config }}

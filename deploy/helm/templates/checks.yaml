@@ -17,6 +17,22 @@
 {{- fail "monitoring.podMonitor: add the pods of Prometheus to networkPolicy.restApi" }}
 {{- end }}
 
+{{- if (.Values.backup).repo }}
+{{- $hasSecrets := or .Values.backup.existingSecret (contains "PGBACKREST_REPO1_CIPHER_PASS" (toJson .Values.extraEnv)) }}
+{{- if and (dig "encrypt" true .Values.backup) (not $hasSecrets) }}
+{{- fail "backup.repo needs a passphrase in backup.existingSecret, or backup.encrypt: false" }}
+{{- end }}
+{{- range $name, $_ := .Values.backup.options }}
+{{- if regexMatch "-(cipher-pass|key|key-secret|token|azure-account)$" $name }}
+{{- fail (printf "backup.options.%s is a secret: put it into backup.existingSecret" $name) }}
+{{- end }}
+{{- end }}
+{{- $parameters := .Values.postgresql.parameters }}
+{{- if or $parameters.archive_library (not (has (toString ($parameters.archive_command | default "true")) (list "true" "/bin/true"))) }}
+{{- fail "backup.repo sets up archiving: remove archive_command and archive_library from postgresql.parameters" }}
+{{- end }}
+{{- end }}
+
 {{- /* Members that use different objects would elect two leaders. */}}
 {{- $isEndpoints := eq .Values.store "endpoints" }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}

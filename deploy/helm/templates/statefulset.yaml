@@ -69,6 +69,9 @@ spec:
         - name: PATRONI_{{ upper $key }}_PASSWORD
           valueFrom: {secretKeyRef: {name: {{ include "patroni.secret" $ }}, key: {{ $key }}-password}}
         {{- end }}
+        {{- if (.Values.backup).existingSecret }}
+        - {name: PATRONI_PGBACKREST_SECRETS_FILE, value: /etc/backup/secrets}
+        {{- end }}
         {{- range .Values.extraEnv }}
         - {{ toJson . }}
         {{- end }}
@@ -92,6 +95,9 @@ spec:
         {{- if .Values.tls.existingSecret }}
         - {name: tls, mountPath: /etc/tls, readOnly: true}
         {{- end }}
+        {{- if (.Values.backup).existingSecret }}
+        - {name: backup-secrets, mountPath: /etc/backup, readOnly: true}
+        {{- end }}
         {{- range .Values.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
@@ -107,6 +113,13 @@ spec:
           secretName: {{ . | quote }}
           defaultMode: 288
           items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}, {key: ca.crt, path: ca.crt}]
+      {{- end }}
+      {{- with (.Values.backup).existingSecret }}
+      - name: backup-secrets
+        secret:
+          secretName: {{ . | quote }}
+          defaultMode: 288
+          items: [{key: secrets, path: secrets}]
       {{- end }}
       {{- range .Values.extraVolumes }}
       - {{ toJson . }}
