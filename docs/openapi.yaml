@@ -559,7 +559,7 @@ paths:
         '503': {description: The DCS is unreachable}
     post:
       tags: [operations]
-      summary: Begins a rolling restart, a major upgrade, a rotation, the removal of a member, or one side of a switch
+      summary: Begins a rolling restart, a major upgrade, a restore, a rotation, the removal of a member, or one side of a switch
       requestBody:
         required: true
         content:
@@ -568,15 +568,23 @@ paths:
               type: object
               required: [kind]
               properties:
-                kind: {type: string, enum: [restart, upgrade, rotate, remove, switch]}
+                kind: {type: string, enum: [restart, upgrade, rotate, remove, switch, restore]}
                 requested_by: {type: string}
                 pending: {type: boolean, description: 'restart: only members with a pending restart'}
                 timeout: {description: 'restart: how long a member may take to stream again, such as 60 or 2min'}
-                to: {type: integer, description: 'upgrade: the new major version'}
+                to:
+                  oneOf: [{type: integer}, {type: string}]
+                  description: 'upgrade: the new major version. restore: a time in ISO 8601 with its zone, or `latest`; send the request to the leader, if there is one'
+                to_lsn: {type: string, description: 'restore, instead of `to`: stop before the record at this position'}
+                to_name: {type: string, description: 'restore, instead of `to`: a restore point'}
+                before_drop: {type: string, description: 'restore, instead of `to`: stop before DATABASE.SCHEMA.TABLE was last dropped or truncated'}
+                timeline: {type: integer, description: 'restore: the timeline to follow'}
+                confirmed: {type: boolean, description: 'restore: replace the data without waiting for the action `confirm`'}
+                no_rollback: {type: boolean, description: 'restore: proceed although the present state is not in the repository'}
                 check: {type: boolean, description: 'upgrade, switch: only look for obstacles'}
                 keep: {type: string, description: 'upgrade: the standby that stays on the old version'}
                 what: {type: string, enum: [passwords, certificates, authority], description: 'rotate: the secrets to replace'}
-                member: {type: string, description: 'remove: the member or witness'}
+                member: {type: string, description: 'remove: the member or witness. restore: the member that recovers and becomes the primary'}
                 side: {type: string, enum: [source, target], description: 'switch: the part of this cluster. Send the request to its leader, and to the target first'}
                 other: {type: object, description: 'switch: the other cluster: `name`, and `servers`, a list of `host`, `port` and `api_url`'}
                 slot: {type: string, description: 'switch: the permanent slot on the target that the source will stream from'}
@@ -596,12 +604,17 @@ paths:
         '503': {description: The DCS is unreachable}
     patch:
       tags: [operations]
-      summary: Finishes an upgrade, or rolls it back
+      summary: Finishes an upgrade or a restore, rolls it back, or confirms or declines a restore
       requestBody:
         required: true
         content:
           application/json:
-            schema: {type: object, required: [action], properties: {action: {type: string, enum: [finish, rollback]}}}
+            schema:
+              type: object
+              required: [action]
+              properties:
+                action: {type: string, enum: [finish, rollback, confirm, decline]}
+                id: {type: string, description: The request is refused unless the operation has this ID}
             example: {action: finish}
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
@@ -624,6 +637,64 @@ paths:
         '409': {description: The record was changed concurrently}
         '412': {description: 'Refused; the body gives the reason'}
         '503': {description: The DCS is unreachable}
+  /backup:
+    get:
+      tags: [status]
+      summary: The state of the backups, as the DCS has it
+      responses:
+        '200':
+          description: The state
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [enabled, backup_overdue, windows, verification_overdue, problems]
+                properties:
+                  enabled: {type: boolean}
+                  repo: {type: string, nullable: true}
+                  last_backup: {$ref: '#/components/schemas/Backup'}
+                  backup_overdue: {type: boolean}
+                  backup_error: {type: string, nullable: true, description: Why the last attempt has failed}
+                  checked_at: {type: string, format: date-time, nullable: true, description: When the leader last listed the repository}
+                  windows: {type: array, items: {$ref: '#/components/schemas/Window'}, description: 'The last four, oldest first'}
+                  last_verification: {type: object, nullable: true, description: '`id`, `member`, `at`, `seconds` and `error`'}
+                  verification_overdue: {type: boolean}
+                  running: {type: object, nullable: true, description: '`id`, `job` (`full`, `diff` or `verify`), `member`, `marker` and `activity`'}
+                  problems: {type: object, additionalProperties: {type: string}, description: 'Why a member cannot use the repository, by name'}
+        '503': {$ref: '#/components/responses/NoStore'}
+    post:
+      tags: [operations]
+      summary: Lists the repository, or commits a marker on the primary and waits until it is archived
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {type: object, required: [action], properties: {action: {type: string, enum: [list, archive]}}}
+            example: {action: list}
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '400': {$ref: '#/components/responses/BadBody'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
+        '200':
+          description: '`archived` for `archive`, and the other fields for `list`'
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  archived: {type: boolean}
+                  checked_at: {type: string, format: date-time}
+                  place: {type: string, description: The repository and the stanza}
+                  system_id: {type: string}
+                  timeline: {type: integer}
+                  backups: {type: array, items: {$ref: '#/components/schemas/Backup'}, description: 'Those on the history of that timeline, oldest first'}
+                  windows: {type: array, items: {$ref: '#/components/schemas/Window'}}
+                  lacks_tablespace: {type: boolean, description: A tablespace was created after the last backup}
+        '412': {description: 'Backups are not enabled, or `archive` was not sent to the leader'}
+        '503': {description: 'The DCS or the repository is unreachable, or the primary cannot commit'}
   /probe:
     post:
       tags: [operations]
@@ -888,6 +959,29 @@ components:
     NoLength: {description: 'Content-Length is missing'}
     LargeBody: {description: 'The body is larger than 4 MiB, or has more than 100,000 values'}
   schemas:
+    Backup:
+      type: object
+      nullable: true
+      properties:
+        label: {type: string}
+        is_full: {type: boolean}
+        started_at: {type: string, format: date-time}
+        ended_at: {type: string, format: date-time}
+        timeline: {type: integer}
+        start_lsn: {type: integer}
+        stop_lsn: {type: integer}
+        size: {type: integer, description: Bytes of the data directory}
+        stored: {type: integer, description: Bytes that it added to the repository}
+        has_bad_pages: {type: boolean, description: It has pages with a wrong checksum}
+    Window:
+      type: object
+      description: A range of possible restore targets
+      properties:
+        from: {type: string, format: date-time}
+        to: {type: string, format: date-time}
+        from_lsn: {type: integer}
+        to_lsn: {type: integer}
+        missing: {type: string, nullable: true, description: The missing segment at which it ends}
     Incident:
       type: object
       description: docs/manual/incidents.md describes the fields and the causes

@@ -5,6 +5,7 @@ use async_trait::async_trait;
 use patroni::api::ui::history::Event;
 use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
+use patroni::cluster::backup::{Backup, Catalog, Window};
 use patroni::cluster::{
     Checkup, Cluster, Failover, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
 };
@@ -202,6 +203,10 @@ impl Gateway for Fake {
             s.written_operation = Some(operation);
             Ok(())
         })
+    }
+
+    async fn read_catalog(&self, _: Arc<Cluster>) -> Result<Catalog, String> {
+        Ok(Catalog { backups: vec![Backup::default()], windows: vec![Window::default()], ..Catalog::default() })
     }
 
     async fn write_membership(&self, _: patroni::cluster::membership::Membership) -> Result<(), DcsError> {

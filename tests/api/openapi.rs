@@ -114,6 +114,10 @@ fn agents() -> Vec<Arc<Fake>> {
     }
     agents.push(with(&|s| s.write_fails = true));
     agents.push(with(&|s| {
+        let policy = patroni::config::backup::Policy::parse(&object(json!({"repo": "/backups"})), "batman");
+        Arc::make_mut(&mut s.snapshot.settings).backup.policy = Some(policy);
+    }));
+    agents.push(with(&|s| {
         s.snapshot.guard = Some("armed");
         s.progress = Some(Progress { work: Work::BaseBackup, bytes: 1, total_bytes: Some(2) });
     }));

@@ -2,6 +2,7 @@
 
 use crate::dcs_conformance::bench::{BUDGET, Case, CaseFn, TTL, data, soon};
 use crate::dcs_conformance::cases::cases;
+use patroni::cluster::backup::BackupState;
 use patroni::cluster::{Operation, Status};
 use patroni::dcs::{Dcs, DcsError, FailoverRequest};
 use patroni::types::Lsn;
@@ -157,5 +158,15 @@ async fn an_operation_is_changed_over_its_version_only_and_wakes(case: &Case<'_>
     wakes(&*b, async { assert!(a.write_membership(&read.next_version(), BUDGET).await.is_ok()) }).await;
     for stale in [&first, &read] {
         assert!(matches!(b.write_membership(stale, BUDGET).await, Err(DcsError::Conflict(_))));
+    }
+
+    let first = BackupState { ready: ["a".to_owned()].into(), ..BackupState::default() };
+    wakes(&*b, async { assert!(a.write_backup(&first, BUDGET).await.is_ok()) }).await;
+    let read = b.load_now(BUDGET).await.unwrap().backup.clone().unwrap();
+    assert_eq!(read.to_json(), first.to_json());
+    let second = BackupState { revision: read.revision, ..BackupState::default() };
+    wakes(&*b, async { assert!(a.write_backup(&second, BUDGET).await.is_ok()) }).await;
+    for stale in [&first, &read] {
+        assert!(matches!(b.write_backup(stale, BUDGET).await, Err(DcsError::Conflict(_))));
     }
 }
