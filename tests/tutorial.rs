@@ -4,6 +4,7 @@
 //! The hosts are namespaces of this machine, so the tests need root.
 //! With `--nocapture` they print a transcript, from which the pages can be updated.
 
+mod backups;
 mod lab;
 mod membership;
 mod page;
@@ -12,8 +13,8 @@ use lab::{Lab, TIMEOUT};
 use page::Step;
 use std::time::{Duration, Instant};
 
-/// The only commands that are not run. A host boots with their results: PostgreSQL and the built binaries.
-const SKIPPED: [&str; 2] = ["apt-get install -y postgresql", "make release"];
+/// The only commands that are not run. A host boots with their results: the packages and the built binaries.
+const SKIPPED: [&str; 3] = ["apt-get install -y postgresql", "apt-get install -y pgbackrest", "make release"];
 /// The test performs this command itself. The host boots again at its next prompt.
 const POWER_OFF: &str = "systemctl poweroff --force --force";
 /// Commands that are repeated until their output matches, as a reader would repeat them while the cluster changes.

@@ -4,6 +4,7 @@
 
 mod adopt;
 mod archive_gaps;
+mod backups;
 mod bad_config;
 mod bootstrap;
 mod callbacks;

@@ -42,6 +42,7 @@ pub enum Need {
     Ipv6,
     Docker,
     Helm,
+    S3,
     Git,
 }
 
@@ -84,6 +85,7 @@ impl Need {
             Self::Ipv6 => "IPv6 on the loopback interface",
             Self::Docker => "a Docker engine",
             Self::Helm => "helm in PATH",
+            Self::S3 => "minio in PATH",
             Self::Git => "a git repository",
         }
     }
@@ -130,6 +132,7 @@ impl Need {
             Self::Ipv6 => std::net::TcpListener::bind("[::1]:0").is_ok(),
             Self::Docker => succeeds(&["docker", "version", "--format", "{{.Server.Version}}"]),
             Self::Helm => succeeds(&["helm", "version"]),
+            Self::S3 => succeeds(&["sh", "-c", "command -v minio"]),
             Self::Git => succeeds(&["git", "-C", env!("CARGO_MANIFEST_DIR"), "rev-parse"]),
         }
     }
