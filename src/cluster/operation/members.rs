@@ -15,6 +15,9 @@ pub struct Removal {
     pub member: String,
     /// Its node of the embedded store.
     pub raft_address: Option<String>,
+    /// The digest of its public key. A restored DCS must not remove a host that has joined under this name since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     pub step: RemovalStep,
 }
 

@@ -65,6 +65,9 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     if membership.version < me.host.saved && !membership.revoked.contains_key(&me.host.key) {
         return Some(Task::Run(HostWork::Restore));
     }
+    if let Some(end) = removal::end_outdated(cluster, membership) {
+        return Some(end);
+    }
     let Some(own) = membership.members.get(&me.host.name) else { return removal::leave(cluster, membership, me) };
     if removal::is_told_to_stop(cluster, me) {
         return Some(Task::Run(HostWork::Leave));

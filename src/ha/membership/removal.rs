@@ -37,7 +37,23 @@ pub(in crate::ha) fn plan(
         return Err(MembershipRefusal::NeededForCommits(name.to_owned()));
     }
     let step = if leads { RemovalStep::Switchover } else { RemovalStep::Vote };
-    Ok(Removal { member: name.to_owned(), raft_address: member.raft_address(), step })
+    Ok(Removal {
+        member: name.to_owned(),
+        raft_address: member.raft_address(),
+        key: Some(member.certificate.key.clone()),
+        step,
+    })
+}
+
+/// Ends a removal that a restored DCS has brought back, if its name has another key by now.
+pub(super) fn end_outdated(cluster: &Cluster, membership: &Membership) -> Option<Task> {
+    let operation = super::operation(cluster)?;
+    let removal = operation.removal()?;
+    if membership.members.get(&removal.member)?.certificate.key == *removal.key.as_ref()? {
+        return None;
+    }
+    let error = Some(format!("{} has joined again since; the DCS was probably restored", removal.member));
+    Some(Task::Record(Box::new(Operation { state: OperationState::Aborted, error, ..operation.clone() })))
 }
 
 pub(super) fn is_told_to_stop(cluster: &Cluster, me: &Me) -> bool {

@@ -96,6 +96,16 @@ fn a_removal_is_refused_if_it_would_stop_the_writes() {
 }
 
 #[test]
+fn a_restored_removal_spares_a_host_that_has_joined_again() {
+    let mut cluster = removing("b", RemovalStep::Stop, &json!({}));
+    let membership = Arc::make_mut(cluster.membership.as_mut().unwrap());
+    membership.members.get_mut("b").unwrap().certificate.key = "another".to_owned();
+    for name in ["a", "b"] {
+        assert!(shown(next_task(&cluster, &me(name))).starts_with("aborted: b has joined again"), "{name}");
+    }
+}
+
+#[test]
 fn a_member_loses_its_vote_then_stops_and_then_loses_its_certificate() {
     use RemovalStep::{CleanUp, Revoke, Stop, Switchover, Vote};
     let gone = json!({"members/b": null});
