@@ -212,6 +212,16 @@ fn a_member_of_the_target_that_lacks_the_checkpoint_never_leads() {
 }
 
 #[test]
+fn a_standby_leader_removes_the_sync_key_of_an_earlier_primary() {
+    let revision = crate::cluster::Revision(7);
+    let view = target(SwitchStep::Prepare, 100).change(|view| view.server.role = crate::cluster::Role::StandbyLeader);
+    let view = view.cluster_with(|cluster| {
+        (cluster.operation, cluster.sync.revision, cluster.sync.leader) = (None, Some(revision), Some("a".to_owned()));
+    });
+    assert!(run(&view, &World::default()).all().any(|command| *command == Command::DeleteSync(revision)));
+}
+
+#[test]
 fn the_slot_is_added_to_the_key_that_is_in_use() {
     let view = target(Prepare, 1000).cluster_with(|cluster| {
         Arc::make_mut(&mut cluster.config.as_mut().unwrap().data)
