@@ -224,6 +224,16 @@ fn a_member_whose_disk_is_ahead_of_the_dcs_restores_the_record_and_changes_nothi
         assert!(!run(&view, &world).all().any(|command| matches!(command, Command::RunTask(_))));
     }
     assert_eq!(result(&upgraded(wiped()), &world).0, None, "the leader may have been restored from a backup");
+
+    // The DCS is from an attempt that was rolled back, and that the saved record does not name.
+    let view = upgraded(at(Follow, "a", progress)).cluster_with(|cluster| {
+        let record = std::sync::Arc::make_mut(cluster.operation.as_mut().unwrap());
+        (record.id, record.started_at) = ("0".to_owned(), crate::types::Wall::MIN);
+        let OperationKind::Upgrade(upgrade) = &mut record.kind else { panic!() };
+        upgrade.new.as_mut().unwrap().system_id = cluster.initialize.insert("7000000000000000099".to_owned()).clone();
+    });
+    let names_it = |it: &Operation| it.upgrades().any(|it| it.replaced_system_id.is_some_and(|id| id.ends_with("99")));
+    assert!(run(&view, &world).all().any(|command| matches!(command, Command::WriteOperation(it) if names_it(it))));
 }
 
 #[test]

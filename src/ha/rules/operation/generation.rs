@@ -88,7 +88,8 @@ fn precedes(stored: &Operation, saved: &SavedUpgrade) -> bool {
 
 fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
     match cycle.ask(Command::ReadSavedUpgrade)? {
-        Outcome::Operation(saved) => {
+        Outcome::Operation(mut saved) => {
+            saved.earlier_upgrades.extend(forgotten(cycle, &saved));
             cycle.warn(format!(
                 "The DCS is older than the data directory: restoring the record of the {}",
                 saved.title()
@@ -99,6 +100,20 @@ fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
         failure => cycle.warn(format!("Could not read the saved record of the upgrade: {}", describe(&failure))),
     }
     hold(cycle, "restoring the record of an upgrade")
+}
+
+/// The upgrade that `initialize` is from, if the saved record does not name it. An earlier restore of the DCS can have
+/// dropped it, and then nothing would show that this identifier is out of date.
+fn forgotten(cycle: &Cycle<'_>, saved: &Operation) -> Option<EarlierUpgrade> {
+    let (stored, id) = (cycle.cluster.operation.as_deref()?, cycle.cluster.initialize.as_deref()?);
+    let replaces = |upgrade: &EarlierUpgrade| upgrade.replaced_system_id.as_deref() == Some(id);
+    let own = saved.upgrade()?;
+    if own.old_system_id == id || own.target_system_id() == Some(id) || saved.upgrades().any(|it| replaces(&it)) {
+        return None;
+    }
+    let has_made = stored.upgrade().and_then(|upgrade| upgrade.new.as_ref()).is_some_and(|new| new.system_id == id);
+    let found = stored.upgrades().find(|it| replaces(it) || has_made && it.id == stored.id)?;
+    Some(EarlierUpgrade { replaced_system_id: Some(id.to_owned()), ..found })
 }
 
 /// A failure does not block the upgrade: the control file still keeps the old files from being put back.
