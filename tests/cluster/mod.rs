@@ -33,6 +33,7 @@ mod replication_faults;
 mod rest;
 mod rest_sweep;
 mod restore_by_hand;
+mod restore_targets;
 mod roles;
 mod scripts;
 mod secrets;
