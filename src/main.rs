@@ -122,7 +122,7 @@ fn main() -> ExitCode {
         return ExitCode::from(setup::host::repair::Repair::parse().run());
     }
     if first == "test-webhook" {
-        return ExitCode::from(setup::WebhookTest::parse_from(std::env::args_os().skip(1)).run());
+        return ExitCode::from(patroni::actors::incidents::WebhookTest::parse_from(std::env::args_os().skip(1)).run());
     }
     if first == "health" {
         let arguments = HealthArguments::parse_from(std::env::args_os().skip(1));

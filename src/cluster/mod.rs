@@ -3,6 +3,7 @@
 //! Parsers are lenient. As in Patroni, an invalid value is treated as absent.
 
 pub mod archive;
+pub mod archive_gaps;
 pub mod backup;
 mod checkup;
 mod citus;

@@ -4,7 +4,6 @@
 //! [`View`], except that [`View::done`] has the new outcomes. It takes the same path through the rules and continues
 //! from there.
 
-pub mod archive_gaps;
 pub mod backup;
 pub mod citus_nodes;
 pub mod command;

@@ -7,7 +7,6 @@ pub mod host;
 mod password;
 mod running;
 mod system;
-mod webhook;
 
 use crate::config::generate::{self, FILL_IN, Template};
 use crate::config::validate::{self, Probe};
@@ -21,7 +20,6 @@ use std::path::Path;
 use system::System;
 
 pub use health::health;
-pub use webhook::WebhookTest;
 
 /// The exit code if a configuration is invalid or cannot be generated.
 const FAILED: u8 = 1;

@@ -3,9 +3,11 @@
 
 mod log;
 mod reports;
-pub mod webhook;
+mod webhook;
+mod webhook_command;
 
 pub use log::IncidentLog;
+pub use webhook_command::WebhookTest;
 
 use super::peers::{POLL_TIMEOUT, PeerTransport, endpoint};
 use crate::api::Gateway;

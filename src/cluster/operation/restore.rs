@@ -1,6 +1,5 @@
-//! The state of a point-in-time restore, and a member's local work in it.
+//! The state of a point-in-time restore.
 
-use crate::cluster::Upstream;
 use crate::cluster::backup::{Plan, Target, WalPoint};
 use crate::types::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
@@ -105,43 +104,4 @@ impl Restore {
             RestoreStep::Wait => "waiting for patronictl restore --finish or --rollback".to_owned(),
         }
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RestoreTask {
-    /// Identifies the operation and the attempt.
-    pub id: String,
-    pub work: RestoreWork,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum RestoreWork {
-    /// Restore a backup into the scratch directory, replay up to the target, and shut down.
-    Recover {
-        system_id: String,
-        target: Target,
-        timeline: Option<Timeline>,
-        /// The cluster's timeline.
-        current: Timeline,
-        /// The archive must be complete up to here.
-        reaches: Option<Lsn>,
-    },
-    /// Promote the scratch server to this timeline or a later one, give its roles the current passwords, and stop it.
-    Prepare { plan: Plan, timeline: Timeline, is_rollback: bool, primary: Option<Box<Upstream>> },
-    /// Check that the stopped primary has archived all commits. The archive was complete on the timeline `checked`.
-    CheckArchive { checked: Option<Timeline> },
-    /// Exchange the files of the stopped server for the recovered ones.
-    Install,
-    /// Remove the scratch directory.
-    Discard,
-    /// Also remove the files that were replaced.
-    CleanUp,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct RestoreReport {
-    pub plan: Option<Plan>,
-    pub prepared: Option<Restored>,
-    pub way_back: Option<WalPoint>,
-    pub warnings: Vec<String>,
 }

@@ -3,8 +3,8 @@
 use super::{ClusterReport, Findings, Grade};
 use crate::cluster::ServerCheckup;
 use crate::cluster::archive::ArchiveGap;
+use crate::cluster::archive_gaps;
 use crate::diagnosis::units::span;
-use crate::ha::archive_gaps;
 use std::time::Duration;
 
 const STALL_CRITICAL: Duration = Duration::from_secs(300);

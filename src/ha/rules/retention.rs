@@ -1,13 +1,14 @@
 //! The `status` key: the leader's position, the positions of slots, and the slots retained for absent members.
 
 use super::sync;
+use crate::cluster::archive_gaps;
 use crate::cluster::operation::RemovalStep;
 use crate::cluster::slot_name;
 use crate::cluster::{Confirmed, MemberTags, Operation, Role, Status};
+use crate::ha::Command;
 use crate::ha::cycle::Cycle;
 use crate::ha::slot_plan::{Node, is_permanent_physical, is_published_permanent, retention};
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Command, archive_gaps};
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use std::sync::Arc;

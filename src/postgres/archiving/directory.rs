@@ -1,7 +1,7 @@
 //! The files of the WAL directory and their archive marks.
 
 use crate::cluster::archive::WalFile;
-use crate::ha::archive_gaps::LocalWal;
+use crate::cluster::archive_gaps::LocalWal;
 use crate::postgres::PgError;
 use crate::sys::durable;
 use std::os::unix::fs::FileExt;

@@ -3,8 +3,8 @@
 use super::commands::{Archiving, Transfer};
 use super::directory::{self, Disk};
 use crate::cluster::archive::{ArchiveOffer, ArchiveRecord, ArchiveReport, WalFile, WalRange};
+use crate::cluster::archive_gaps::{self, LocalWal, Primary};
 use crate::cluster::{Cluster, ControlState, NodeStatus};
-use crate::ha::archive_gaps::{self, LocalWal, Primary};
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::data_dir::controldata::ControlFile;

@@ -1,4 +1,4 @@
-//! The local work that keeps the WAL archive complete. `ha::archive_gaps` has the rules.
+//! The local work that keeps the WAL archive complete. `cluster::archive_gaps` has the rules.
 
 mod commands;
 mod directory;
