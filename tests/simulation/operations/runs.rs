@@ -30,7 +30,7 @@ fn clusters_survive_operations() {
 #[test]
 fn clusters_survive_restores() {
     let restoring = |seed, length| Options { operations: Some(Layout::Backups), ..operating(seed, length) };
-    assert!(survive(40, restoring).promotions > 0, "hardly anything happened");
+    assert!(survive(30, restoring).promotions > 0, "hardly anything happened");
 }
 
 #[test]

@@ -4,12 +4,18 @@ use crate::cluster::{DataDir, Operation, SavedRestore};
 use crate::ha::cycle::{Cycle, Maybe, Step, describe};
 use crate::ha::rules::operation::{hold, write};
 use crate::ha::{Command, Outcome};
+use crate::types::SystemId;
 
 /// `Some`: nothing else may be done in this cycle.
 pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
     let facts = &cycle.view.server.facts;
     // A standby cluster has copied the file from its source.
     let saved = facts.upgrade_files.as_ref().and_then(|it| it.restore.as_ref()).filter(|_| !cycle.in_standby_cluster());
+    // The DCS is older than an upgrade too, whose record must correct `initialize` first.
+    let own = cycle.facts.system_id.or_else(|| SystemId::parse(&saved?.restored.as_ref()?.system_id));
+    if own.zip(cycle.cluster.system_id()).is_some_and(|(own, stored)| own != stored) {
+        return Ok(None);
+    }
     let stored = cycle.cluster.operation.clone();
     if saved.is_some_and(|saved| is_dcs_behind(cycle, saved)) {
         return correct_dcs(cycle).map(Some);
