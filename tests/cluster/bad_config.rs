@@ -50,7 +50,7 @@ fn a_reload_does_not_end_a_start(cluster: &mut Cluster) {
     let index = cluster.prepare(NodeOptions::new(number).with(away));
     let node = &mut cluster.nodes[index];
     let config = std::fs::read_to_string(&node.config_file).unwrap();
-    std::fs::write(&node.config_file, config + "\n" + &"# a comment\n".repeat(1_000_000)).unwrap();
+    std::fs::write(&node.config_file, config + "\n" + &"# a comment that is read slowly\n".repeat(200_000)).unwrap();
     node.start();
     let status = format!("/proc/{}/status", node.agent.pid());
     let is_held = || {
