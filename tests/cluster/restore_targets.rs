@@ -30,7 +30,8 @@ fn later_timelines_and_withdrawn_logins_stay_out_of_a_restore() {
     first.sql("INSERT INTO t VALUES (2)").unwrap();
     cluster.wait("the row", 30, || second.sql("SELECT sum(n) FROM t").is_ok_and(|sum| sum == "3"));
     ctl(&cluster, &["switchover", "--force"]);
-    cluster.wait_streaming(0, 90);
+    cluster.wait("the new primary", 60, || cluster.leader() == Some(1));
+    cluster.wait_streaming(1, 90);
     first.sql("SELECT pg_wal_replay_pause()").unwrap();
     second.sql("ALTER ROLE app NOLOGIN; INSERT INTO t VALUES (4)").unwrap();
 
