@@ -70,7 +70,11 @@ pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let Some(text) = (if quorum_is_active(cycle) {
         sync_quorum::list_to_promote_with(cycle)?
     } else if mode(cycle) == SynchronousMode::Quorum {
-        Some(names::any_of(usize::from(strict), &NameSet::default(), version, filler(cycle)))
+        // A former standby cluster has no key, and without one any standby could take over after the first commits.
+        let is_switching = cycle.cluster.running_operation().is_some_and(|operation| operation.switch().is_some());
+        let (needs_key, key) = (is_switching || cycle.role == crate::cluster::Role::StandbyLeader, alone(cycle));
+        let may_go_on = !needs_key || write(cycle, key)?;
+        may_go_on.then(|| names::any_of(usize::from(strict), &NameSet::default(), version, filler(cycle)))
     } else {
         let kept = kept_standbys(cycle);
         others_may_take_over |= !kept.is_empty();
