@@ -72,6 +72,7 @@ pub(super) fn settings(
         watchdog: sections::watchdog(&root.section("watchdog")),
         log: sections::log(&root.section("log")),
         proxy: clients::proxy(&root.section("proxy")),
+        vip: clients::vip(&root.section("vip")),
         pgbouncer: clients::pgbouncer(&root.section("pgbouncer")),
         webhook: clients::webhook(&root.section("webhook")),
         backup: super::backup::Backup::default(),

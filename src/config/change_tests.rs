@@ -91,7 +91,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     differing!(words, before, same, Settings {
         "agent": scope namespace name site citus;
         "new": bootstrap;
-        "reload": ctl tags watchdog log proxy pgbouncer webhook membership backup;
+        "reload": ctl tags watchdog log proxy vip pgbouncer webhook membership backup;
         "done above": restapi global store postgresql;
     });
     words
@@ -151,6 +151,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "webhook.url" => json!("https://other/hook"),
         "webhook.format" => json!("slack"),
         "proxy.max_lag" => json!("1MB"),
+        "vip.address" => json!("10.0.0.100"),
         "log.mode" => json!("0600"),
         "log.dir" => json!("/other"),
         "restapi.auth" | "ctl.auth" => json!("other:x"),

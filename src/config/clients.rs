@@ -1,11 +1,12 @@
-//! `proxy`, `pgbouncer` and `webhook` as typed settings.
+//! `proxy`, `vip`, `pgbouncer` and `webhook` as typed settings.
 
 use super::loose::{Bytes, Words};
 use super::reader::Section;
-use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings, Webhook, WebhookFormat};
+use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings, Vip, Webhook, WebhookFormat};
 use crate::types::address::{UrlParts, is_one_host, split_host_port};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
+use std::net::IpAddr;
 use std::time::Duration;
 
 const MAX_HEADERS: usize = 100;
@@ -50,6 +51,19 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         section.problem("proxy_protocol", "PostgreSQL cannot read the header: set proxy.use_proxy_address, too");
     }
     proxy
+}
+
+pub(super) fn vip(section: &Section<'_>) -> Vip {
+    let text = |key| section.text(key).filter(|text| !text.is_empty());
+    let address = text("address").and_then(|text| {
+        let address = text.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+        let address = address.filter(|ip| !ip.is_unspecified() && !ip.is_multicast());
+        if address.is_none() {
+            section.problem("address", &format!("expected one IP address, such as 10.0.0.100, but got \"{text}\""));
+        }
+        address
+    });
+    Vip { address, interface: text("interface") }
 }
 
 pub(super) fn webhook(section: &Section<'_>) -> Webhook {
@@ -131,7 +145,7 @@ pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
 
 /// Only two different, specific IP addresses are known not to overlap.
 fn may_overlap(one: &str, other: &str) -> bool {
-    let specific = |host: &str| host.trim().parse::<std::net::IpAddr>().ok().filter(|ip| !ip.is_unspecified());
+    let specific = |host: &str| host.trim().parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
     specific(one).zip(specific(other)).is_none_or(|(one, other)| one == other)
 }
 
@@ -175,7 +189,7 @@ fn consoles(section: &Section<'_>) -> Vec<(String, u16)> {
     let hosts = section.get::<Words>("host").map(|words| words.0).filter(|hosts| !hosts.is_empty());
     let mut consoles = Vec::new();
     for host in hosts.unwrap_or_else(|| vec![section.text_or_default("host")]) {
-        let address = if host.starts_with('/') || host.parse::<std::net::IpAddr>().is_ok() {
+        let address = if host.starts_with('/') || host.parse::<IpAddr>().is_ok() {
             Some((host.clone(), port))
         } else {
             split_host_port(&host, port).filter(|(host, _)| is_one_host(host))
@@ -220,6 +234,7 @@ mod tests {
             (json!({"proxy": {"replica_listen": "localhost:8008"}}), "restapi.listen already uses port"),
             (json!({"proxy": {"primary_listen": "*:1", "replica_listen": "*:1"}}), "primary_listen already uses port"),
             (json!({"proxy": {"primary_listen": "*:1", "proxy_protocol": "v2"}}), "use_proxy_address"),
+            (json!({"vip": {"address": "10.0.0.100/24"}}), "one IP address"),
             (json!({"proxy": {"max_lag": -1}}), "0 or more"),
             (json!({"proxy": {"balance": "random"}}), "least_connections"),
             (json!({"pgbouncer": {"databases": {"a": ""}}}), "databases_file is missing"),

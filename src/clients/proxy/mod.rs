@@ -1,6 +1,7 @@
 //! The agent's own endpoint: a port that leads to the primary, and one that spreads over the replicas.
 
 mod balance;
+mod listeners;
 mod protocol;
 mod session;
 mod shared;
@@ -10,23 +11,18 @@ mod tests;
 use super::metrics::{LIMIT, LISTENING, SERVERS};
 use super::routes::Routes;
 use crate::clock::Clock;
-use crate::types::address::join;
 use balance::{Port, SPARE_CLIENTS};
 use futures_util::future::join_all;
+use listeners::{BIND_RETRY, Endpoint, Listeners};
 use rustix::process::{Resource, getrlimit};
 use shared::{OnDrop, Shared};
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// All clients come back at once after a failover. The kernel caps this at `net.core.somaxconn`.
-const BACKLOG: u32 = 4096;
-/// Between two attempts to open a port, and the time for one.
-const BIND_RETRY: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the ports that the settings name, as long as there are routes. Must be called within a `LocalSet`.
@@ -65,46 +61,13 @@ async fn follow_routes(shared: &Shared) {
     }
 }
 
-/// The sockets of one port.
-#[derive(Default)]
-struct Listeners {
-    address: Option<(String, u16)>,
-    sockets: Vec<TcpListener>,
-}
-
-impl Listeners {
-    async fn open(address: Option<(String, u16)>) -> io::Result<Self> {
-        let Some((host, port)) = address.clone() else { return Ok(Self::default()) };
-        // The host may be a name.
-        let bound = tokio::task::spawn_blocking(move || crate::api::bind_all(&host, port, BACKLOG));
-        let sockets = timeout(BIND_RETRY, bound).await???.into_iter().map(TcpListener::from_std);
-        Ok(Self { address, sockets: sockets.collect::<io::Result<_>>()? })
-    }
-
-    /// Moves to another address, or stays at the present one if that fails.
-    async fn move_to(&mut self, wanted: Option<(String, u16)>) -> io::Result<()> {
-        let same_port = self.address.as_ref().zip(wanted.as_ref()).is_some_and(|(old, new)| old.1 == new.1);
-        match Self::open(wanted.clone()).await {
-            Err(error) if same_port && error.kind() == io::ErrorKind::AddrInUse => {}
-            other => return other.map(|opened| *self = opened),
-        }
-        // The current sockets may conflict with the new address.
-        let former = std::mem::take(self).address;
-        let moved = Self::open(wanted).await.map(|opened| *self = opened);
-        if moved.is_err() {
-            *self = Self::open(former).await?;
-        }
-        moved
-    }
-}
-
 /// Keeps a port open at its configured address. A port that cannot be opened is no reason to leave PostgreSQL without an agent.
 async fn listen(shared: &Rc<Shared>, port: Port) {
     let (mut routes, mut listeners, mut reported) = (shared.routes.clone(), Listeners::default(), None);
     loop {
-        let wanted = port.listen(&shared.settings().proxy).cloned();
+        let wanted = Endpoint::of(port, &routes.borrow());
         if wanted != listeners.address {
-            let address = wanted.as_ref().map_or_else(|| "closed".to_owned(), |(host, port)| join(host, *port));
+            let address = wanted.as_ref().map_or_else(|| "closed".to_owned(), Endpoint::to_string);
             match listeners.move_to(wanted.clone()).await {
                 Ok(()) => tracing::info!("proxy: the {} port is {address}", port.name()),
                 Err(_) if reported == wanted => {}
@@ -120,7 +83,7 @@ async fn listen(shared: &Rc<Shared>, port: Port) {
         reported.clone_from(&wanted);
         let accepting = join_all(listeners.sockets.iter().map(|socket| accept(shared, port, socket)));
         tokio::select! {
-            changed = routes.wait_for(|now| port.listen(&now.settings.proxy) != wanted.as_ref()) => {
+            changed = routes.wait_for(|now| Endpoint::of(port, now) != wanted) => {
                 if changed.is_err() {
                     return;
                 }

@@ -9,6 +9,7 @@ use crate::types::Mono;
 use std::collections::{BTreeSet, HashMap};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 const STARTUP: &[u8] = b"\0\0\0\x10\0\x03\0\0user\0u\0\0";
 const SSL: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 /// The DCS sections follow these.
 const FIRST: [&str; 7] = ["scope", "namespace", "name", "log", "restapi", "ctl", "citus"];
-const LAST: [&str; 5] = ["postgresql", "proxy", "pgbouncer", "watchdog", "tags"];
+const LAST: [&str; 6] = ["postgresql", "proxy", "vip", "pgbouncer", "watchdog", "tags"];
 /// These keys come first in `bootstrap.dcs`.
 const TIMES: [&str; 3] = ["loop_wait", "retry_timeout", "ttl"];
 

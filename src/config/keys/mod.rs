@@ -20,6 +20,7 @@ pub mod restapi;
 mod root;
 mod row;
 pub mod tags;
+pub mod vip;
 pub mod watchdog;
 pub mod webhook;
 pub mod zookeeper;

@@ -57,6 +57,7 @@ pub const ROOT: &[Key] = &[
     key("postgresql", Rule::Section(postgresql::KEYS), "").required(),
     key("watchdog", Rule::Section(watchdog::KEYS), "").checked().protects(),
     key("proxy", Rule::Section(proxy::KEYS), "").checked(),
+    key("vip", Rule::Section(super::vip::KEYS), "").checked(),
     key("pgbouncer", Rule::Section(pgbouncer::KEYS), "").checked(),
     key("pgbackrest", Rule::Section(super::backup::LOCAL), "").checked(),
     key("webhook", Rule::Section(super::webhook::KEYS), "").checked(),

@@ -3,6 +3,7 @@
 use super::Secret;
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -51,6 +52,13 @@ pub enum ProxyProtocol {
     V1,
     /// The binary header.
     V2,
+}
+
+/// `vip`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Vip {
+    pub address: Option<IpAddr>,
+    pub interface: Option<String>,
 }
 
 /// `pgbouncer`.

@@ -7,7 +7,7 @@ mod clients;
 mod global;
 mod postgresql;
 
-pub use clients::{Balance, PgBouncer, Proxy, ProxyProtocol};
+pub use clients::{Balance, PgBouncer, Proxy, ProxyProtocol, Vip};
 pub use global::{CrossSite, Global, STRICT_PLACEHOLDER_NAME, SynchronousMode, Timing};
 pub use postgresql::{Bootstrap, ByRole, CustomMethod, PgRole, PgUser, Postgresql, RoleSettings};
 
@@ -39,6 +39,7 @@ pub struct Settings {
     pub citus: Option<Citus>,
     pub watchdog: Watchdog,
     pub proxy: Proxy,
+    pub vip: Vip,
     pub pgbouncer: Option<PgBouncer>,
     pub webhook: Webhook,
     pub backup: super::backup::Backup,
