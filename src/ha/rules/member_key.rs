@@ -71,9 +71,10 @@ fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) 
     data.receive_lsn = status.receive_lsn.filter(|lsn| lsn.0 > 0);
     data.replication_state = replication_state(cycle, status).map(str::to_owned);
     let received = status.receiver.as_ref().map(|r| r.timeline).filter(|t| t.0 > 0);
-    let control = || status.control_timeline.filter(|_| cycle.role == Role::StandbyLeader);
+    // The control file lags by a restartpoint.
+    let control = status.control_timeline.filter(|_| cycle.role == Role::StandbyLeader);
     let known = cycle.memory.last_timeline.filter(|t| t.0 > 0);
-    let timeline: Option<Timeline> = received.or_else(control).or(known);
+    let timeline: Option<Timeline> = received.or(control.max(known));
     if timeline.is_some() {
         cycle.memory.last_timeline = timeline;
     }

@@ -196,12 +196,13 @@ fn change_recovery(cycle: &mut Cycle<'_>, whom: Option<Box<Upstream>>, role: Rol
 }
 
 /// Without a WAL receiver, only a replication connection reveals the timeline. It is opened when the known timeline
-/// differs from the leader's.
+/// differs from the leader's, and on a standby leader that has restored the history file of a later one.
 fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     let receiving = |s: &crate::cluster::NodeStatus| s.receiver.as_ref().is_some_and(|r| r.timeline.0 > 0);
     let silent = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
     let known = cycle.memory.last_timeline;
-    !silent && (known.is_none() || known != cycle.facts.leader_timeline)
+    let has_newer_history = cycle.facts.has_lock && known < cycle.view.server.facts.newest_timeline;
+    !silent && (known.is_none() || has_newer_history || known != cycle.facts.leader_timeline)
 }
 
 /// The local timeline, if the leader is on a later one.

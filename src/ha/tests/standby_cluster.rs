@@ -287,3 +287,13 @@ fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
     let text = "starting as a standby leader because i had the session lock";
     does(crashed, world(), text, Some(JobKind::Follow));
 }
+
+#[test]
+fn a_leader_that_is_fed_by_an_archive_publishes_the_timeline_that_it_replays() {
+    let view = leading().change(|v| {
+        v.status.as_mut().unwrap().receiver = None;
+        (v.memory.last_timeline, v.server.facts.newest_timeline) = (Some(Timeline(1)), Some(Timeline(2)));
+    });
+    let course = run(&view, &world().change(|w| w.own_timeline = Some(2)));
+    assert_eq!(course.member_key().unwrap().timeline, Some(Timeline(2)));
+}
