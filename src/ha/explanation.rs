@@ -44,7 +44,7 @@ pub struct Past {
 impl Past {
     #[must_use]
     pub fn new(at: Wall, rule: &Rule, sentence: String) -> Self {
-        Self { at, rule: rule_name(rule), sentence }
+        Self { at, rule: rule_name(rule), sentence: corrected(rule, sentence) }
     }
 }
 
@@ -64,7 +64,7 @@ impl Explanation {
             since: same.map_or(view.wall, |same| same.at),
             since_is_known: complete || !before.is_empty(),
             rule,
-            sentence: finish.sentence.clone(),
+            sentence: corrected(&finish.rule, finish.sentence.clone()),
             doing,
             why,
             facts: facts(view, finish),
@@ -72,6 +72,11 @@ impl Explanation {
             before,
         }
     }
+}
+
+/// The log line, unless Patroni's wording reports something that has not happened.
+fn corrected(rule: &Rule, sentence: String) -> String {
+    if let Rule::RewindPending(leader) = rule { format!("waiting to run pg_rewind from {leader}") } else { sentence }
 }
 
 /// The first of each run of equal rules.

@@ -92,6 +92,8 @@ fn rules_with_parts_have_a_reason_too() {
         Rule::DataDirInaccessible(text()),
         Rule::SystemIdMismatch(SystemId(1), SystemId(2)),
         Rule::Rewinding(text()),
+        Rule::RewindPending(text()),
+        Rule::CheckingPgRewind,
         Rule::RaceBackoff(7),
         Rule::DemotingFor(text()),
         Rule::Replica(text()),

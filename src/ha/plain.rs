@@ -17,7 +17,9 @@ pub(super) fn plain(rule: &Rule) -> (String, String) {
         Rule::SystemIdMismatch(own, cluster) => {
             (doing, format!("its data directory has system identifier {own}, but the cluster has {cluster}"))
         }
-        Rule::Rewinding(leader) => (doing, format!("it has diverged from the leader {leader}")),
+        Rule::Rewinding(leader) | Rule::RewindPending(leader) => {
+            (doing, format!("it has diverged from the leader {leader}"))
+        }
         Rule::RaceBackoff(left) => {
             (doing, format!("WAL may still be arriving; it waits up to {left} s more (primary_race_backoff)"))
         }
@@ -88,7 +90,9 @@ fn doing(rule: &Rule) -> &'static str {
         Rule::StartingReadOnly | Rule::StartingSecondary => "is starting PostgreSQL as a standby",
         Rule::StartingStandbyLeader => "is starting PostgreSQL as the standby leader",
         Rule::StartingBehindRemote => "is starting PostgreSQL as a standby of the remote cluster",
-        Rule::Rewinding(_) => "is running or waiting to run pg_rewind",
+        Rule::Rewinding(_) => "is running pg_rewind",
+        Rule::RewindPending(_) => "is waiting to run pg_rewind",
+        Rule::CheckingPgRewind => "is checking whether pg_rewind can be executed",
         Rule::ReinitializingDiverged | Rule::ReinitializingMissingWal => "is being reinitialized",
         Rule::RemovingData => "is removing its data directory",
         Rule::RaceBackoff(_) => "is delaying the leader race",
@@ -142,7 +146,9 @@ fn why(rule: &Rule) -> &'static str {
         Rule::PausedReleasedNotRunning => "the cluster is paused, and PostgreSQL is not running",
         Rule::PausedNotRunning => "the cluster is paused, and PostgreSQL is not running",
         Rule::ReleasedAfterFailedStart | Rule::FailedStart => "PostgreSQL could not be started",
-        Rule::FailedOverAfterCrash => "PostgreSQL crashed, and primary_start_timeout is 0",
+        Rule::FailedOverAfterCrash => {
+            "PostgreSQL crashed, and primary_start_timeout is 0 or its recovery exceeds maximum_wal_on_crash_recovery"
+        }
         Rule::StartingPrimary => "PostgreSQL exited, and the member still holds the leader lock",
         Rule::CrashRecovery => "PostgreSQL crashed, and its data must be consistent before a rewind",
         Rule::StartingReadOnly => "it holds the leader lock and must finish recovery before the promotion",
@@ -151,6 +157,7 @@ fn why(rule: &Rule) -> &'static str {
         Rule::StartingBehindRemote => "the standby cluster has no leader",
         Rule::ReinitializingDiverged => "it has diverged, and remove_data_directory_on_diverged_timelines is on",
         Rule::ReinitializingMissingWal => "required WAL was removed, and remove_data_directory_on_missing_wal is on",
+        Rule::CheckingPgRewind => "its server may have diverged from the leader",
         Rule::RemovingData => "pg_rewind failed, and a remove_data_directory_on_* setting is on",
         Rule::AcquiredLock => "it acquired the leader lock, and PostgreSQL is already a primary",
         Rule::Promoted => "it won the leader race",

@@ -122,6 +122,10 @@ pub enum Rule {
     StartingBehindRemote,
     /// pg_rewind from this leader.
     Rewinding(String),
+    /// pg_rewind from this leader is needed, but cannot start yet. Patroni logs the same as for `Rewinding`.
+    RewindPending(String),
+    /// It is not known yet whether pg_rewind can be executed.
+    CheckingPgRewind,
     /// The data directory is reinitialized because it has diverged.
     ReinitializingDiverged,
     /// The data directory is reinitialized because the WAL that it needs has been removed.

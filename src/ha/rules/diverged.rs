@@ -31,7 +31,7 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.view.global.remove_data_directory_on_diverged_timelines && !cycle.in_standby_cluster() {
         if !twin && cycle.view.global.use_pg_rewind && cycle.view.server.pg_rewind_works.is_none() {
             cycle.info("Waiting for the check of whether pg_rewind can be executed");
-            return Ok(Some(Rule::Rewinding(to_leader.name)));
+            return Ok(Some(Rule::CheckingPgRewind));
         }
         return copy_anew(cycle);
     }
@@ -98,12 +98,11 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
 pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Rule> {
     let (server, global) = (&cycle.view.server, &cycle.view.global);
     let is_unknown = global.use_pg_rewind && cycle.facts.rewindable && server.pg_rewind_works.is_none();
-    let leader =
-        cycle.facts.leader.clone().filter(|_| is_unknown && !cycle.facts.has_lock && !server.facts.recovery_files)?;
+    cycle.facts.leader.as_ref().filter(|_| is_unknown && !cycle.facts.has_lock && !server.facts.recovery_files)?;
     let until = Some(server.state_since + global.retry_timeout).filter(|until| *until > cycle.view.now)?;
     cycle.info("Waiting for the check of whether pg_rewind can be executed");
     cycle.wake_at(until);
-    Some(Rule::Rewinding(leader))
+    Some(Rule::CheckingPgRewind)
 }
 
 fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -> Result<(), Stop> {
@@ -282,11 +281,11 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
     let ready = |m: &Member| m.data.role == Some(Role::Primary) && m.data.checkpoint_after_promote != Some(false);
     if !leader.is_none_or(ready) {
         cycle.info(format!("Waiting for checkpoint on {name} before rewind"));
-        return Ok(Some(Rule::Rewinding(name)));
+        return Ok(Some(Rule::RewindPending(name)));
     }
     if let Some(moment) = too_early(cycle) {
         cycle.wake_at(moment);
-        return Ok(Some(Rule::Rewinding(name)));
+        return Ok(Some(Rule::RewindPending(name)));
     }
     let job = Job::Rewind { upstream: Box::new(to_leader) };
     let refused = cycle.start(&format!("running pg_rewind from {name}"), job)?.err();

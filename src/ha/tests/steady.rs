@@ -395,7 +395,7 @@ fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
             v.server.pg_rewind_works = works;
         })
     };
-    assert_eq!(says(unknown(None), diverged(), "running pg_rewind from b").job(), None);
+    assert_eq!(says(unknown(None), diverged(), "checking whether pg_rewind can be executed").job(), None);
     does(unknown(Some(false)), diverged(), "reinitializing due to diverged timelines", Some(JobKind::Reinitialize));
     // in a standby cluster a divergence from the remote server never discards data
     let elsewhere = behind().change(|v| {
