@@ -53,6 +53,8 @@ pub(super) fn read(
             .filter(|bytes| *bytes > 0),
         max_timelines_history: u32::try_from(reader.integer("max_timelines_history")).unwrap_or(0),
         primary_start_timeout: seconds(reader.integer("primary_start_timeout")),
+        maximum_wal_on_crash_recovery: Some(reader.integer("maximum_wal_on_crash_recovery").unsigned_abs())
+            .filter(|bytes| *bytes > 0),
         primary_stop_timeout: (stop_timeout > 0).then(|| seconds(stop_timeout)),
         check_timeline: reader.switch("check_timeline"),
         pause: reader.switch("pause"),

@@ -47,6 +47,23 @@ fn with_primary_start_timeout_zero_another_member_takes_over() {
 }
 
 #[apply(system_test)]
+fn a_primary_with_much_wal_to_replay_fails_over_to_its_synchronous_standby() {
+    let cluster = Cluster::with_members("crash-wal", 2);
+    let old = cluster.leader().unwrap();
+    let settings = json!({"synchronous_mode": "quorum", "maximum_wal_on_crash_recovery": "2MB"});
+    assert_eq!(cluster.nodes[old].send("PATCH", "/config", &settings).code, 200);
+    cluster.wait("a quorum standby", 30, || cluster.nodes[1 - old].get("/quorum").code == 200);
+    cluster.nodes[old].sql("CREATE TABLE t AS SELECT generate_series(1, 100000)").unwrap();
+    cluster.wait("the replay", 30, || cluster.nodes[1 - old].sql("SELECT FROM t LIMIT 1").is_ok());
+    cluster.wait_cycles(old, 2);
+    cluster.nodes[old].sql("INSERT INTO t VALUES (0)").unwrap();
+    cluster.nodes[old].kill_postmaster();
+    let new = cluster.wait_other_leader(old, 20);
+    cluster.wait_streaming(1, 60);
+    assert_eq!(cluster.nodes[new].sql("SELECT count(*) FROM t").unwrap(), "100001");
+}
+
+#[apply(system_test)]
 #[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn agent_and_postmaster_killed() {
     let mut cluster = Cluster::with_members("kill9", 3);

@@ -69,6 +69,13 @@ pub const KEYS: &[Key] = &[
     .checked()
     .also(&["master_stop_timeout"])
     .default("0"),
+    key(
+        "maximum_wal_on_crash_recovery",
+        bytes(0),
+        "in a synchronous mode, fail over if a crashed primary has this much more WAL to replay than its standbys, \
+         such as 256MB; 0: never",
+    )
+    .default("0"),
     key("check_timeline", FLAG, "promote a member only if it is known to be on the latest timeline").default("false"),
     key("pause", FLAG, "maintenance mode; set by `patronictl pause`").default("false"),
     key(

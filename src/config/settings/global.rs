@@ -25,6 +25,9 @@ pub struct Global {
     /// 0 keeps all entries.
     pub max_timelines_history: u32,
     pub primary_start_timeout: Duration,
+    /// In bytes; `None` when 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maximum_wal_on_crash_recovery: Option<u64>,
     /// `None` when 0.
     pub primary_stop_timeout: Option<Duration>,
     pub check_timeline: bool,

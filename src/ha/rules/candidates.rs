@@ -1,6 +1,7 @@
 //! The lock holder's use of the election: whether another member can take over.
 
 use super::{election_log, poll};
+use crate::cluster::PeerStatus;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::election::{Election, Occasion, Request, elect};
 use crate::types::Lsn;
@@ -13,6 +14,11 @@ pub(super) fn request<'c>(cycle: &'c Cycle<'_>) -> Option<Request<'c>> {
 
 /// Whether another member could take over. With `reached` it must have received this position.
 pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<bool, Stop> {
+    Ok(survey(cycle, reached)?.is_some())
+}
+
+/// The members' responses, if one of them could take over.
+pub(super) fn survey(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<Option<Vec<PeerStatus>>, Stop> {
     let (cluster, global) = (Arc::clone(&cycle.cluster), &cycle.view.global);
     let request = Request::due(&cluster, global, cycle.view.wall);
     let mut members = poll::members(cycle);
@@ -22,5 +28,6 @@ pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<bool
     let election = Election { cluster: &cluster, global, answers: &answers, request, occasion };
     let result = elect(&election);
     election_log::handover(cycle, &election, &result);
-    Ok(!result.winners().is_empty())
+    let exists = !result.winners().is_empty();
+    Ok(exists.then_some(answers))
 }

@@ -18,6 +18,7 @@ mod jobs;
 mod leader;
 mod lock;
 mod long_action;
+mod long_recovery;
 mod member_key;
 mod missing_wal;
 mod operation;

@@ -1,6 +1,6 @@
 //! Starts a server that is down.
 
-use super::{attachment, candidates, demote, diverged, restored};
+use super::{attachment, candidates, demote, diverged, long_recovery, restored};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -56,6 +56,11 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.info("Primary crashed. Failing over.");
         demote::begin(cycle, DemoteMode::Immediate)?;
         return Ok(Some(Rule::FailedOverAfterCrash));
+    }
+    if lease.is_some()
+        && let Some(rule) = long_recovery::rule(cycle)?
+    {
+        return Ok(Some(rule));
     }
     log_control_data(cycle);
     if let Some(moment) = diverged::too_early(cycle).filter(|_| !diverged::is_at_issue(cycle)) {

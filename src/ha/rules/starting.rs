@@ -1,6 +1,6 @@
 //! The cycle while the server is starting.
 
-use super::{candidates, demote, failover, leader};
+use super::{candidates, demote, failover, leader, long_recovery};
 use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
@@ -34,6 +34,11 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
             return Ok(Some(Rule::StartTimedOut));
         }
         return Ok(Some(Rule::StartTimedOutAlone));
+    }
+    // After the crash of a backend, the postmaster runs the recovery. Later, most of it may be done.
+    let has_just_begun = cycle.view.now.since(cycle.view.server.state_since) <= cycle.view.global.ttl;
+    if has_just_begun && let Some(rule) = long_recovery::rule(cycle)? {
+        return Ok(Some(rule));
     }
     if let Some(rule) = failover::from_leader(cycle)? {
         return Ok(Some(rule));

@@ -53,6 +53,37 @@ fn fail_over_first_when_told_so() {
 }
 
 #[test]
+fn a_long_crash_recovery_is_avoided_only_if_all_synchronous_standbys_are_faster() {
+    use crate::config::settings::SynchronousMode;
+    // Redo begins at 900.
+    let with = |view: View, standbys: &[&str]| {
+        let view = view.cluster_with(|cluster| {
+            (cluster.status.optime, cluster.sync.leader) = (Some(Lsn(1000)), Some("a".into()));
+            cluster.sync.sync_standby = standbys.iter().map(|name| (*name).into()).collect();
+        });
+        view.change(|v| {
+            (v.global.synchronous_mode, v.global.maximum_wal_on_crash_recovery) = (SynchronousMode::Quorum, Some(50));
+        })
+    };
+    let fails_over = |view: View, replayed| {
+        let world = world().peer(PeerStatus { replayed: Lsn(replayed), ..peer("b", 1000) });
+        run(&view, &world).finish.rule == Rule::FailedOverAfterCrash
+    };
+    let down = || with(crashed(S::InProduction), &["b"]);
+    assert!(fails_over(down(), 1000) && !fails_over(down(), 940));
+    assert!(!fails_over(with(crashed(S::InProduction).member("c", 1000), &["b", "c"]), 1000));
+    assert!(!fails_over(with(crashed(S::InProduction), &[]), 1000));
+    assert!(!fails_over(with(crashed(S::ShutDown), &["b"]), 1000));
+    assert!(!fails_over(down().paused(), 1000));
+    assert!(!fails_over(down().change(|v| v.global.synchronous_mode = SynchronousMode::Off), 1000));
+    for limit in [None, Some(100)] {
+        assert!(!fails_over(down().change(|v| v.global.maximum_wal_on_crash_recovery = limit), 1000));
+    }
+    let recovering = |since| with(view().primary().member("b", 1000).leader("a").starting(since), &["b"]);
+    assert!(fails_over(recovering(1), 1000) && !fails_over(recovering(60), 1000));
+}
+
+#[test]
 fn without_a_renewed_lock_nothing_starts_as_a_primary() {
     let lost = || {
         world().change(|w| {
@@ -168,6 +199,8 @@ fn a_failed_rewind_follows_the_settings() {
     // the leader was unreachable: retry after a delay
     let again = failed(JobResult::TryAgain("gone".to_owned())).change(|v| v.memory.rewind = RewindState::Need);
     let course = says(again, world(), "running pg_rewind from b");
+    let shown = crate::ha::explanation::Past::new(view().wall, &course.finish.rule, course.sentence().to_owned());
+    assert_eq!(shown.sentence, "waiting to run pg_rewind from b");
     assert_eq!(course.finish.wake_in, Some(secs(1)));
     // also when pg_rewind has been switched off since: it never ran
     let switched_off = failed(JobResult::TryAgain("gone".to_owned())).change(|v| {

@@ -1,0 +1,41 @@
+//! Fails over after a crash if a synchronous standby would accept writes sooner than the primary.
+
+use super::{candidates, demote};
+use crate::cluster::{ControlState, Role};
+use crate::config::settings::SynchronousMode;
+use crate::ha::Rule;
+use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::memory::DemoteMode;
+
+/// The bytes of WAL that crash recovery of this primary has to replay, up to its last published position.
+fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
+    let facts = &cycle.view.server.facts;
+    let control = facts.control.as_ref().filter(|_| cycle.role == Role::Primary && !facts.recovery_files)?;
+    let has_crashed = matches!(control.state, ControlState::InProduction | ControlState::InCrashRecovery);
+    cycle.cluster.status.optime?.0.checked_sub(control.redo_lsn.0).filter(|_| has_crashed)
+}
+
+/// For the holder of a renewed lock, whose server is down or has just begun its recovery.
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+    let (global, sync) = (&cycle.view.global, &cycle.cluster.sync);
+    let is_synchronous = global.synchronous_mode != SynchronousMode::Off
+        && sync.leader.as_deref() == Some(cycle.me())
+        && !sync.sync_standby.is_empty()
+        && !cycle.in_standby_cluster();
+    let limit = global.maximum_wal_on_crash_recovery.filter(|_| is_synchronous);
+    let Some((own, limit)) = own_backlog(cycle).zip(limit).filter(|(own, limit)| own > limit) else { return Ok(None) };
+    let Some(answers) = candidates::survey(cycle, None)? else { return Ok(None) };
+    let end = cycle.cluster.status.optime.unwrap_or_default();
+    // Any of them may win, and the election may need the votes of all.
+    let is_faster = |name: &String| {
+        let standby = answers.iter().find(|peer| peer.name.eq_ignore_ascii_case(name) && peer.replayed.0 > 0);
+        standby.is_some_and(|peer| end.0.saturating_sub(peer.replayed.0) < own - limit)
+    };
+    if !cycle.cluster.sync.sync_standby.iter().all(is_faster) {
+        return Ok(None);
+    }
+    cycle.info(format!("Crash recovery would replay {} MB of WAL (maximum_wal_on_crash_recovery)", own >> 20));
+    cycle.info("Primary crashed. Failing over.");
+    demote::begin(cycle, DemoteMode::Immediate)?;
+    Ok(Some(Rule::FailedOverAfterCrash))
+}
