@@ -309,6 +309,7 @@ paths:
                   scope: {type: string}
                   time: {type: string, format: date-time, description: The agent's clock}
                   store_seconds: {type: number, nullable: true, description: Duration of a DCS read in seconds; null if it failed}
+                  store: {type: string, description: The type of the DCS}
                   store_slowest_seconds: {type: number, nullable: true, description: Duration in seconds of the slowest DCS request in the last one to two hours}
                   watchdog_required: {type: boolean}
                   watchdog_failed: {type: boolean}
@@ -344,6 +345,7 @@ paths:
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
                   dropped_parameters: {type: array, items: {type: string}, description: Parameters that the agent has left out or limited}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
+                  memory: {type: integer, description: Bytes of memory of the host or container}
                   wal_bytes: {type: integer, nullable: true}
                   max_wal_size: {type: integer, nullable: true, description: Bytes}
                   archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}

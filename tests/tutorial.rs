@@ -5,7 +5,9 @@
 //! With `--nocapture` they print a transcript, from which the pages can be updated.
 
 mod backups;
+mod defaults;
 mod lab;
+mod lease;
 mod membership;
 mod page;
 

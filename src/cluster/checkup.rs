@@ -13,6 +13,9 @@ pub struct Checkup {
     /// Duration of the slowest DCS request in the last one to two hours, in seconds.
     #[serde(default)]
     pub store_slowest_seconds: Option<f64>,
+    /// The type of the DCS, such as `etcd3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
     /// `watchdog.mode` is `required`.
     pub watchdog_required: bool,
     /// A required watchdog cannot be used.
@@ -29,6 +32,9 @@ pub struct Checkup {
 pub struct ServerCheckup {
     /// The file systems that hold data and WAL.
     pub disks: Vec<Disk>,
+    /// The memory of the host or container, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<u64>,
     /// Certificates that the agent and the server use.
     pub certificates: Vec<CertificateFile>,
     pub slots: Vec<SlotUse>,

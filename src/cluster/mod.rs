@@ -9,6 +9,7 @@ mod checkup;
 mod citus;
 mod client_uri;
 mod conn_url;
+pub mod defaults;
 mod dynamic;
 mod failover;
 mod failsafe;

@@ -42,12 +42,12 @@ fn checkup() -> Checkup {
     Checkup {
         time: wall(),
         store_seconds: Some(0.01),
+        store: None,
         store_slowest_seconds: None,
         watchdog_required: false,
         watchdog_unstoppable: false,
         watchdog_failed: false,
         server: ServerCheckup {
-            dropped_parameters: Vec::new(),
             disks: vec![Disk { holds: "data and WAL".into(), path: "/d".into(), total: 100 * GB, free: 50 * GB }],
             wal_bytes: Some(GB / 2),
             max_wal_size: Some(GB),

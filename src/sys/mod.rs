@@ -9,6 +9,7 @@ pub mod guarding;
 pub mod hangup;
 pub mod init;
 mod interfaces;
+mod memory;
 pub mod notify;
 mod owner;
 mod pidfd;
@@ -21,6 +22,7 @@ pub mod watchdog;
 pub use alarm::Alarm;
 pub use file_mask::start_with_umask;
 pub use interfaces::interfaces;
+pub use memory::memory;
 pub use pidfd::{Process, readable};
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,

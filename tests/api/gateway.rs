@@ -81,6 +81,7 @@ impl Fake {
             checkup: Checkup {
                 time: clock.wall(),
                 store_seconds: Some(0.01),
+                store: None,
                 store_slowest_seconds: None,
                 watchdog_required: false,
                 watchdog_unstoppable: false,

@@ -84,7 +84,7 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     lab.power_off("db3");
     lab.replace("db2");
     run(&lab, "db2", &format!("pg_dropcluster --stop {} main; echo {secret} >/root/secrets", lab.major));
-    let init = "patroni init --name prod --from-backup /mnt/backups";
+    let init = "patroni init --name prod --ttl 20 --from-backup /mnt/backups";
     assert!(run(&lab, "db2", &format!("! {init}")).contains("passphrase"));
     run(&lab, "db2", &format!("{init} --secrets-file /root/secrets"));
     write(&lab, "INSERT INTO orders VALUES (8)");
@@ -97,7 +97,7 @@ fn create(lab: &mut Lab) -> String {
         lab.install(host);
         run(lab, host, &format!("pg_dropcluster --stop {} main", lab.major));
     }
-    let join = format!("patroni join db1 {}", token_in(&run(lab, "db1", "patroni init --name prod")).unwrap());
+    let join = format!("patroni join db1 {}", token_in(&run(lab, "db1", "patroni init --name prod --ttl 20")).unwrap());
     run(lab, "db2", &join);
     run(lab, "db1", "sudo -u postgres psql -c \"CREATE USER app SUPERUSER PASSWORD 'app'\"");
     write(lab, "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)");

@@ -11,7 +11,7 @@ const FILES: &str =
 
 impl Lab {
     /// Runs a command as root, and returns its output.
-    fn ok(&mut self, host: &str, command: &str) -> String {
+    pub(super) fn ok(&mut self, host: &str, command: &str) -> String {
         self.power_on(host);
         let (succeeded, output) = self.run(host, "root", command);
         eprint!("{host}# {command}\n{output}");
@@ -19,7 +19,7 @@ impl Lab {
         output
     }
 
-    fn refused(&mut self, host: &str, command: &str, reason: &str) {
+    pub(super) fn refused(&mut self, host: &str, command: &str, reason: &str) {
         self.power_on(host);
         let (succeeded, output) = self.run(host, "root", command);
         eprint!("{host}# {command}\n{output}");
@@ -27,7 +27,7 @@ impl Lab {
     }
 
     /// Repeats a command until it succeeds.
-    fn until(&self, host: &str, command: &str) -> String {
+    pub(super) fn until(&self, host: &str, command: &str) -> String {
         let end = Instant::now() + TIMEOUT;
         loop {
             match self.run(host, "root", command) {
@@ -39,7 +39,7 @@ impl Lab {
     }
 
     /// Waits for a leader other than `except`, with this many streaming standbys.
-    fn leader(&self, host: &str, except: &str, standbys: usize) -> String {
+    pub(super) fn leader(&self, host: &str, except: &str, standbys: usize) -> String {
         let script = format!(
             "patronictl list -f tsv 2>/dev/null >/tmp/list; test $(grep -c streaming /tmp/list) = {standbys}
             grep -P '\\tLeader\\trunning' /tmp/list | cut -f2 | grep -vx '{except}'"
@@ -47,7 +47,7 @@ impl Lab {
         self.until(host, &script).trim().to_owned()
     }
 
-    fn copy(&mut self, from: &str, file: &str, to: &str, target: &str) {
+    pub(super) fn copy(&mut self, from: &str, file: &str, to: &str, target: &str) {
         let (succeeded, content) = self.run(from, "root", &format!("cat {file}"));
         assert!(succeeded, "{content}");
         self.power_on(to);
@@ -55,9 +55,8 @@ impl Lab {
     }
 
     /// Runs SQL as the superuser on a member's own server.
-    fn sql(&mut self, host: &str, sql: &str) -> String {
-        let socket = "-p $(sed -n 4p /var/lib/postgresql/prod/data/postmaster.pid)";
-        self.ok(host, &format!("cd /; runuser -u postgres -- psql {socket} -Atc \"{sql}\"")).trim().to_owned()
+    pub(super) fn sql(&mut self, host: &str, sql: &str) -> String {
+        self.ok(host, &format!("cd /; runuser -u postgres -- psql -Atc \"{sql}\"")).trim().to_owned()
     }
 
     fn join_command(&mut self, member: &str) -> String {
@@ -65,7 +64,7 @@ impl Lab {
     }
 
     /// Waits until `doctor` has no finding. The grades of a busy or nearly full test machine do not count.
-    fn is_healthy(&self, host: &str) {
+    pub(super) fn is_healthy(&self, host: &str) {
         let own = "a DCS read takes|free of";
         let script = format!(
             "patronictl doctor >/tmp/doctor || true; cat /tmp/doctor; grep -q '^OK .*certificate' /tmp/doctor
@@ -241,6 +240,7 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
         ("--address 10.0.0.1 --bin-dir /bin", "has no postgres"),
         ("--address 10.0.0.1 --dcs-url etcd3://10.0.0.1", "the DCS cannot be read"),
         ("--address 10.0.0.1 --locale xx_XX", "is not installed"),
+        ("--address 10.0.0.1 --dcs-url consul://10.0.0.1 --ttl 6", "choose 20 or more"),
         ("--member 'a b'", "use up to 63 letters"),
     ] {
         lab.refused("db1", &format!("patroni init --name prod {options}"), reason);
@@ -251,7 +251,7 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
     assert_eq!(lab.ok("db1", FILES), untouched);
     // A run that was interrupted before its last file.
     lab.ok("db1", "umask 077; patroni init --name prod --address 10.0.0.1 --no-start; rm /etc/patroni/patroni.yml");
-    let token = token_in(&lab.ok("db1", "patroni init --name prod --address 10.0.0.1")).unwrap();
+    let token = token_in(&lab.ok("db1", "patroni init --name prod --address 10.0.0.1 --ttl 20")).unwrap();
     assert!(lab.ok("db1", "patroni init --name prod").contains("already"));
     lab.refused("db1", "patroni init --name other", "is a member of prod");
     lab.ok("db1", &format!("! grep -r {} {DIR}", token.split('.').nth(1).unwrap()));
@@ -353,6 +353,7 @@ fn repair_two_hosts(lab: &mut Lab) {
 fn a_distant_cluster_survives_a_new_authority_and_a_standby_that_returns_too_late() {
     let lab = &mut Lab::new();
     follow_readme(lab);
+    lab.ok("db1", "patronictl edit-config --force -s ttl=20 -s loop_wait=5 -s retry_timeout=7");
     lab.ok("db1", "patronictl edit-config --force -p max_slot_wal_keep_size=32MB -p wal_keep_size=16MB");
     lab.ok("db3", "systemctl stop patroni");
     for number in 0..6 {
@@ -396,7 +397,7 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     );
     lab.ok("db1", &psql("CREATE TABLE t AS SELECT 7; SELECT pg_create_physical_replication_slot('backup')"));
     let before = lab.ok("db1", &psql(kept));
-    let output = lab.ok("db1", "patroni init --name prod --adopt");
+    let output = lab.ok("db1", "patroni init --name prod --adopt --ttl 20");
     assert!(output.contains("pg_hba needs rules") && output.contains("keep connecting to 10.0.0.1:5432"));
     let token = token_in(&output).unwrap();
     assert!(lab.ok("db1", "runuser -u nobody -- patronictl list").contains("try sudo"));
@@ -469,7 +470,7 @@ fn an_existing_dcs_and_own_certificates_are_used() {
         )
     };
     let own = "--cert-file /etc/own/crt --key-file /etc/own/key --ca-file /etc/own/ca.crt";
-    let init = format!("patroni init --name prod --dcs-url etcd3://10.0.0.11,10.0.0.12 {own}");
+    let init = format!("patroni init --name prod --dcs-url etcd3://10.0.0.11,10.0.0.12 --ttl 20 {own}");
     lab.refused("db1", &format!("{}\n{init}", issue("10.0.0.9")), "must be issued by the cluster's CA for 10.0.0.1");
     let token = token_in(&lab.ok("db1", &format!("{}\n{init}", issue("10.0.0.1")))).unwrap();
     lab.ok("db2", &issue("10.0.0.2"));

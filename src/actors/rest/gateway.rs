@@ -294,6 +294,7 @@ impl Gateway for RestGateway {
         let snapshot = self.snapshot();
         Checkup {
             store_seconds,
+            store: Some(snapshot.settings.store.name().to_owned()),
             store_slowest_seconds: crate::dcs::measured::slowest_recent(self.clock.mono()),
             watchdog_required: snapshot.settings.watchdog.mode == WatchdogMode::Required,
             watchdog_failed: snapshot.watchdog_failed,

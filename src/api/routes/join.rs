@@ -5,6 +5,7 @@ use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
 use crate::api::call::Body;
 use crate::cluster::Cluster;
+use crate::cluster::defaults::sizes_in;
 use crate::cluster::membership::{Membership, WAL_LIMIT};
 use crate::dcs::DcsError;
 use crate::membership::join::{self, Applicant, Description, Reception, Request, Step};
@@ -112,9 +113,10 @@ fn authorized<'c>(call: &Call<'_>, cluster: &'c Cluster, token: &str) -> Result<
 fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: u32) -> Description {
     let settings = &call.snapshot.settings;
     let running = membership.servers().filter(|(name, _)| cluster.member(name).is_some_and(|it| it.is_running()));
-    let limit = cluster.config.as_ref().and_then(|it| it.data.get("postgresql")?.get("parameters")?.get(WAL_LIMIT));
+    let mut sizes = cluster.config.as_ref().map(|config| sizes_in(&config.data)).unwrap_or_default();
     Description {
-        wal_limit: limit.and_then(|limit| crate::config::loose::parse_int(limit, Some("MB"))?.try_into().ok()),
+        wal_limit: sizes.remove(WAL_LIMIT),
+        sizes,
         scope: settings.scope.clone(),
         namespace: settings.namespace.clone(),
         major,

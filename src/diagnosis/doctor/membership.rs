@@ -1,11 +1,11 @@
 //! The `membership` key of a cluster that `patroni init` created.
 
 use super::{ClusterReport, Findings, Grade};
-use crate::cluster::membership::{Membership, WAL_LIMIT, wal_limit};
+use crate::cluster::membership::Membership;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let Some(membership) = report.cluster.enrolled() else { return };
-    retained_wal(report, out);
+    super::defaults::examine(report, membership, out);
     voters(report, membership, out);
     if let Some(advice) = membership.witness_advice() {
         out.add(Grade::Warning, "membership", None, "the embedded store has two voters", advice);
@@ -18,23 +18,6 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         let advice = format!("Start its agent. If the host is lost, run `patronictl member remove {name}`.");
         out.add(Grade::Warning, "membership", Some(name), "it has joined, but its agent is not running", &advice);
     }
-}
-
-/// Any value in the dynamic configuration is the operator's choice, also -1.
-fn retained_wal(report: &ClusterReport<'_>, out: &mut Findings) {
-    let config = report.cluster.config.as_ref();
-    if config.and_then(|it| it.data.get("postgresql")?.get("parameters")?.get(WAL_LIMIT)).is_some() {
-        return;
-    }
-    let unlimited = report.members.iter().filter(|member| member.setting(WAL_LIMIT) == Some("-1"));
-    let disks = unlimited.filter_map(|member| member.checkup.as_ref()).flat_map(|checkup| &checkup.server.disks);
-    let limits = disks.filter(|disk| disk.holds.contains("WAL")).map(|disk| wal_limit(disk.total, disk.free));
-    let Some(limit) = limits.min() else { return };
-    let advice = format!(
-        "Run `patronictl edit-config -p {WAL_LIMIT}={limit}MB -s postgresql.remove_data_directory_on_missing_wal=true`. \
-         The limit applies to your own slots too; -1 accepts the risk."
-    );
-    out.add(Grade::Warning, "membership", None, "the WAL for an absent standby can fill the disks", &advice);
 }
 
 /// Replaces the advice for voters that are down: `raft remove` would leave a member's certificate valid.

@@ -4,6 +4,7 @@ mod absent;
 mod archive;
 mod backups;
 mod dcs;
+mod defaults;
 mod leases;
 mod machines;
 mod members;

@@ -104,7 +104,8 @@ pub async fn look(
     let major = instance.major_version().map(PgVersion::number);
     let registration = debian::registration(&instance.data_dir(), &instance.config_dir());
     let debian_warning = registration.filter(|it| major.is_some_and(|major| major != it.major)).map(|it| it.warning());
-    let mut found = ServerCheckup { dropped_parameters, debian_warning, ..ServerCheckup::default() };
+    let mut found =
+        ServerCheckup { dropped_parameters, debian_warning, memory: crate::sys::memory(), ..ServerCheckup::default() };
     let asked = tokio::time::timeout(SQL_TIMEOUT, ask(instance, &mut found)).await;
     let late = || SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
     if let Err(error) = asked.unwrap_or_else(|_| Err(late())) {

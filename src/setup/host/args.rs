@@ -23,6 +23,9 @@ pub struct InitArguments {
     /// A further host name or address that clients connect to, for the certificates; may be repeated
     #[arg(long, value_name = "HOST", value_parser = host, conflicts_with = "cert_file")]
     pub alt_name: Vec<String>,
+    /// Seconds until a lost leader is replaced. Raise it for slow disks or networks. Default: 6 with the embedded store or etcd3, otherwise 20
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(3..=3600))]
+    pub ttl: Option<u32>,
     /// Use this DCS instead of the embedded store, such as etcd3://10.0.0.11,10.0.0.12,10.0.0.13
     #[arg(long, value_name = "URL", conflicts_with = "raft_port")]
     pub dcs_url: Option<String>,

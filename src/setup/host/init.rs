@@ -6,15 +6,18 @@ use super::from_backup::{self, Source};
 use super::machine::Machine;
 use super::network::{self, Reserved};
 use super::service::Service;
+use super::sizing::{Capacity, merge};
 use super::template::{ExternalDcs, Template};
 use super::wait::{BUDGET, Observer};
-use super::{block_on, files, programs, say, text};
+use super::{block_on, default_server, files, programs, say, text};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
+use crate::cluster::defaults::{self, KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, USUAL_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
 use crate::config::backup::DISCARD;
 use crate::config::{CtlConfig, environment, yaml};
 use crate::dcs;
+use crate::ha::{WatchdogReport, short_leases};
 use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
 use crate::membership::{self, MembershipError, OwnFiles, Secrets, Stage, State, authority_file, pki};
 use crate::types::digest::random_hex;
@@ -42,6 +45,7 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
         None => create(args, &machine, &service)?,
     };
     let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
+    default_server::select(&machine, &state);
     service.start()?;
     if args.host.no_start {
         say("Then get a token for the other hosts with `patronictl token create`.");
@@ -65,6 +69,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     let address = args.host.address.clone().map_or_else(network::own_address, Ok)?;
     let own = machine.own_files(&address)?;
     let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
+    let timing = timing(args.ttl, dcs.as_ref().map_or("raft", |dcs| &dcs.name))?;
     if let Some(dcs) = &dcs
         && !read_cluster(machine, dcs, &args.name)?.is_empty()
     {
@@ -74,8 +79,8 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     let source = Source::examine(&args.backup, machine)?;
     let reserved = Reserved::new(&args.host, &address, dcs.is_none())?;
     let ports = reserved.with_server(&args.host, adopted.as_ref().map(|server| server.port))?.release();
-    let (postgresql, bootstrap, data_dir) = match &adopted {
-        Some(server) => (server.local.clone(), json!({"dcs": dynamic(&server.dynamic)}), None),
+    let (postgresql, shared, mut bootstrap, data_dir) = match &adopted {
+        Some(server) => (server.local.clone(), server.dynamic.clone(), json!({}), None),
         None => {
             programs::check_locale(&args.locale)?;
             let (found, data_dir) =
@@ -86,15 +91,21 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
             let shared = json!({"postgresql": {"pg_hba": PG_HBA, "parameters": parameters}});
             let initdb = json!(["data-checksums", {"encoding": "UTF8"}, {"locale": args.locale}]);
             let local = json!({"data_dir": data_dir, "bin_dir": found.bin_dir});
-            (local, json!({"initdb": initdb, "dcs": dynamic(&shared)}), Some(data_dir))
+            (local, shared, json!({"initdb": initdb}), Some(data_dir))
         }
     };
-    let bootstrap = super::wal_limit::for_cluster(bootstrap, &postgresql);
+    let (capacity, mut dynamic) = (Capacity::of_host(&postgresql), dynamic(&timing, &shared));
+    if adopted.is_none() && source.is_none() {
+        capacity.size(&mut dynamic);
+    }
+    capacity.limit_wal(&mut dynamic);
+    merge(&mut bootstrap, &json!({"dcs": dynamic}));
     let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
     let mut template = template.with_server(machine, &address, &ports, &postgresql).with_bootstrap(&bootstrap);
     if args.host.dry_run {
         let new = data_dir.iter().map(|dir| format!("create a database in {}", dir.display()));
-        let steps: Vec<String> = new.chain(adopted.iter().flat_map(Adopted::steps)).chain(service.steps()).collect();
+        let steps = new.chain(adopted.iter().flat_map(Adopted::steps)).chain(default_server::step(machine, &ports));
+        let steps: Vec<String> = steps.chain(service.steps()).collect();
         files::preview(machine, &template, &steps);
         return Ok(None);
     }
@@ -109,20 +120,42 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         template.set_config_dir(server.prepare(machine)?);
     }
     if let Some(source) = &source {
-        let dynamic = source.restore(machine, &state, &postgresql, bootstrap.get("dcs").unwrap_or(&Value::Null))?;
+        let mut dynamic = source.restore(machine, &state, &postgresql, &dynamic)?;
+        let mut lowered = json!({});
+        capacity.fit(&mut lowered, &dynamic.as_object().map(sizes_in).unwrap_or_default(), "the new cluster");
+        merge(&mut dynamic, &json!({"postgresql": lowered}));
+        // The timing of the backup suited another DCS and other hosts.
+        merge(&mut dynamic, &timing);
         template.set_bootstrap(json!({"dcs": dynamic}));
     }
     files::save_config(machine, &template)?;
     Ok(Some(state))
 }
 
+/// The dynamic keys for `--ttl` on this type of DCS.
+fn timing(ttl: Option<u32>, store: &str) -> Result<Value, String> {
+    let ttl = match (ttl, short_leases::own_obstacle(store, &WatchdogReport::default())) {
+        (Some(ttl), Some(reason)) if ttl < USUAL_TTL => {
+            return Err(format!("--ttl {ttl} needs short leases, and {reason}; choose {USUAL_TTL} or more"));
+        }
+        (Some(ttl), _) => ttl,
+        (None, Some(_)) => USUAL_TTL,
+        (None, None) => SHORT_TTL,
+    };
+    Ok(Value::from_iter(defaults::timing(ttl)))
+}
+
 /// The first dynamic configuration.
-fn dynamic(shared: &Value) -> Value {
-    let mut tree = json!({"ttl": 20, "loop_wait": 5, "retry_timeout": 7, "synchronous_mode": "quorum",
-        "postgresql": {"use_pg_rewind": true, "basebackup": {"checkpoint": "fast"}}});
-    if let (Some(tree), Some(shared)) = (tree.as_object_mut(), shared.as_object()) {
-        crate::config::patch(tree, shared);
-    }
+fn dynamic(timing: &Value, shared: &Value) -> Value {
+    let mut tree = timing.clone();
+    let postgresql = json!({"use_pg_rewind": true, "basebackup": {"checkpoint": "fast"},
+        "parameters": Value::from_iter(KEEPALIVES)});
+    merge(
+        &mut tree,
+        &json!({"failsafe_mode": true, "synchronous_mode": "quorum",
+        RECOVERY_LIMIT.0: RECOVERY_LIMIT.1, "postgresql": postgresql}),
+    );
+    merge(&mut tree, shared);
     tree
 }
 

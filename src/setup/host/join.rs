@@ -4,11 +4,12 @@ use super::args::JoinArguments;
 use super::machine::{Machine, PENDING_KEY};
 use super::network::{self, Reserved};
 use super::service::{self, Service};
+use super::sizing::Capacity;
 use super::template::{ExternalDcs, Template};
 use super::wait::Observer;
-use super::{block_on, files, init, programs, say, text};
+use super::{block_on, default_server, files, init, programs, say, text};
 use crate::clock::Clock;
-use crate::cluster::membership::API_PORT;
+use crate::cluster::membership::{API_PORT, WAL_LIMIT};
 use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
 use crate::membership::token::JoinToken;
 use crate::membership::{self, Stage, State, authority_file, pki};
@@ -46,6 +47,7 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
         None => enroll(args, &mut machine, &Peer::verify(&args.peer, token)?, &service)?,
     };
     let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
+    default_server::select(&machine, &state);
     service.start()?;
     if args.host.no_start {
         return Ok(());
@@ -189,12 +191,15 @@ fn enroll(
         if let Some(section) = postgresql.as_object_mut().filter(|_| cluster.adopted) {
             section.insert("custom_conf".to_owned(), json!("/dev/null"));
         }
-        super::wal_limit::for_host(&mut postgresql, cluster.wal_limit);
+        let mut sizes = cluster.sizes.clone();
+        sizes.extend(cluster.wal_limit.map(|limit| (WAL_LIMIT.to_owned(), limit)));
+        Capacity::of_host(&postgresql).fit(&mut postgresql, &sizes, "its configuration file");
         template = template.with_server(machine, &address, &ports, &postgresql);
     }
     if args.host.dry_run {
         let copy = server.iter().map(|(_, data_dir)| format!("copy the database to {}", data_dir.display()));
-        files::preview(machine, &template, &copy.chain(service.steps()).collect::<Vec<_>>());
+        let steps = copy.chain(default_server::step(machine, &ports)).chain(service.steps());
+        files::preview(machine, &template, &steps.collect::<Vec<_>>());
         return Ok(None);
     }
     service::create_user(machine)?;

@@ -3,6 +3,7 @@
 
 mod adopt;
 mod args;
+mod default_server;
 mod files;
 mod from_backup;
 mod init;
@@ -13,9 +14,9 @@ mod programs;
 mod release;
 pub mod repair;
 mod service;
+mod sizing;
 mod template;
 mod wait;
-mod wal_limit;
 
 pub use args::{InitArguments, JoinArguments};
 

@@ -3,7 +3,6 @@
 use super::args::HostArguments;
 use super::say;
 use crate::cluster::membership::Ports;
-use crate::postgres::configuration::conf_file;
 use crate::setup::system::resolve;
 use crate::types::address::join;
 use std::io::{ErrorKind, IsTerminal as _};
@@ -82,16 +81,14 @@ impl Reserved {
             (None, Some(port)) if has_socket(port) => return Err(in_use(port, "--port")),
             (None, Some(port)) => self.take(port, "--port")?,
             (None, None) => {
-                let configured = debian_ports();
+                let configured = super::default_server::debian_ports();
                 let mut unused =
                     (POSTGRES_PORT..POSTGRES_PORT + 100).filter(|p| !configured.contains(p) && !has_socket(*p));
                 unused.find_map(|port| self.take(port, "--port").ok()).ok_or_else(|| in_use(POSTGRES_PORT, "--port"))?
             }
         };
         if running.or(args.port).is_none() && port != POSTGRES_PORT {
-            say(format!(
-                "Port {POSTGRES_PORT} belongs to another server, which is left alone. This one uses {port}: `psql -p {port}`."
-            ));
+            say(format!("Port {POSTGRES_PORT} belongs to another server, which is left alone. This one uses {port}."));
         }
         self.ports.postgres = Some(port);
         Ok(self)
@@ -120,14 +117,6 @@ fn in_use(port: u16, option: &str) -> String {
 fn has_socket(port: u16) -> bool {
     let listens = |dir: &&str| std::os::unix::net::UnixStream::connect(format!("{dir}/.s.PGSQL.{port}")).is_ok();
     crate::postgres::connection::SOCKET_DIRS.iter().any(listens)
-}
-
-/// The ports of Debian's clusters, which may be stopped now but start at boot.
-fn debian_ports() -> Vec<u16> {
-    let below = |dir: std::path::PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
-    let files = below("/etc/postgresql".into()).flat_map(below).map(|cluster| cluster.join("postgresql.conf"));
-    let settings = files.filter_map(|file| std::fs::read_to_string(file).ok()).flat_map(|text| conf_file::parse(&text));
-    settings.filter(|(name, _)| name == "port").filter_map(|(_, port)| port.parse().ok()).collect()
 }
 
 #[cfg(test)]

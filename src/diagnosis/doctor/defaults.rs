@@ -1,0 +1,55 @@
+//! The defaults of `patroni init` that a cluster from an earlier version lacks. Any value in the dynamic configuration
+//! is the operator's choice.
+
+use super::{ClusterReport, Findings, Grade};
+use crate::cluster::ServerCheckup;
+use crate::cluster::defaults::{KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, memory_sizes, timing, wal_sizes};
+use crate::cluster::membership::{Membership, WAL_LIMIT, wal_limit};
+use crate::ha::{WatchdogReport, short_leases};
+
+pub(super) fn examine(report: &ClusterReport<'_>, membership: &Membership, out: &mut Findings) {
+    let Some(config) = report.cluster.config.as_ref() else { return };
+    let lacks = |key: &str| !config.data.contains_key(key);
+    let lacks_parameter =
+        |name: &str| config.data.get("postgresql").and_then(|it| it.get("parameters")?.get(name)).is_none();
+    let mut advise = |text: &str, options: Vec<String>, note: &str| {
+        let advice = format!("Run `patronictl edit-config {}`. {note}", options.join(" "));
+        out.add(Grade::Warning, "membership", None, text, &advice);
+    };
+    let servers = || report.members.iter().filter_map(|member| member.checkup.as_ref()).map(|checkup| &checkup.server);
+    let is_unlimited = |server: &&ServerCheckup| server.settings.get(WAL_LIMIT).is_some_and(|value| value == "-1");
+    if let Some(limit) = least_wal_limit(servers().filter(is_unlimited)).filter(|_| lacks_parameter(WAL_LIMIT)) {
+        let options = format!("-p {WAL_LIMIT}={limit}MB -s postgresql.remove_data_directory_on_missing_wal=true");
+        let note = "The limit applies to your own slots too; -1 accepts the risk.";
+        advise("the WAL for an absent standby can fill the disks", vec![options], note);
+    }
+    let mut options = Vec::new();
+    let store = report.members.iter().find_map(|member| member.checkup.as_ref()?.store.as_deref()).unwrap_or_default();
+    if lacks("short_leases") && short_leases::own_obstacle(store, &WatchdogReport::default()).is_none() {
+        options.extend(timing(SHORT_TTL).map(|(key, value)| format!("-s {key}={value}")));
+    }
+    let keys = [("failsafe_mode", "true"), RECOVERY_LIMIT].into_iter().filter(|(key, _)| lacks(key));
+    options.extend(keys.map(|(key, value)| format!("-s {key}={value}")));
+    if !options.is_empty() {
+        let note = "To keep the present behaviour, set the new keys to false or 0.";
+        advise("a failure blocks writes for longer than in a new cluster", options, note);
+    }
+    if KEEPALIVES.iter().all(|(name, _)| lacks_parameter(name)) {
+        let options = KEEPALIVES.iter().map(|(name, value)| format!("-p {name}={value}")).collect();
+        advise("the sessions of a lost host can keep their locks for hours", options, "0 keeps the system's default.");
+    }
+    // The smallest host decides, so all must have responded.
+    let memory: Vec<u64> = servers().filter_map(|server| server.memory).collect();
+    let is_unsized = !membership.adopted && lacks_parameter("shared_buffers");
+    if let Some(least) = memory.iter().min().filter(|_| is_unsized && memory.len() == membership.servers().count()) {
+        let sizes = memory_sizes(*least).into_iter().chain(least_wal_limit(servers()).into_iter().flat_map(wal_sizes));
+        let options = sizes.filter(|(name, _)| lacks_parameter(name)).map(|(name, size)| format!("-p {name}={size}MB"));
+        let note = "shared_buffers takes effect with `patronictl restart CLUSTER --rolling`.";
+        advise("the memory parameters are not sized for the hosts", options.collect(), note);
+    }
+}
+
+fn least_wal_limit<'a>(servers: impl Iterator<Item = &'a ServerCheckup>) -> Option<u64> {
+    let disks = servers.flat_map(|server| &server.disks).filter(|disk| disk.holds.contains("WAL"));
+    disks.map(|disk| wal_limit(disk.total, disk.free)).min()
+}

@@ -1,0 +1,45 @@
+//! The measurement behind the default `ttl` of `patroni init`.
+
+use crate::tutorial::lab::Lab;
+use crate::tutorial::page::token_in;
+use std::time::{Duration, Instant};
+
+const CLIENT: &str = "PGUSER=app PGPASSWORD=secret PGDATABASE=postgres PGPORT=5000";
+
+/// Fails if the load demotes the primary. Then prints the write downtime after the loss of the leader's host.
+#[apply(system_test)]
+#[needs(Request, Hosts)]
+fn saturating_load_causes_no_failover() {
+    let ttl = std::env::var("PATRONI_FAULTS_TTL").map(|ttl| format!("--ttl {ttl}")).unwrap_or_default();
+    let minutes: u64 = std::env::var("PATRONI_FAULTS_MINUTES").map_or(20, |text| text.parse().unwrap());
+    let lab = &mut Lab::new();
+    ["db1", "db2", "db3"].into_iter().for_each(|host| lab.install(host));
+    // /opt is on the disk of TMPDIR.
+    let disk = "--dir /opt/state --data-dir /opt/data";
+    let token = token_in(&lab.ok("db1", &format!("patroni init --name prod {disk} {ttl}"))).unwrap();
+    for host in ["db2", "db3"] {
+        lab.ok(host, &format!("patroni join db1 {token} {disk}"));
+    }
+    lab.sql("db1", "CREATE ROLE app LOGIN PASSWORD 'secret'; GRANT CREATE ON SCHEMA public TO app");
+    lab.ok("db1", &format!("export {CLIENT}; pgbench -h db1 -iqs 10"));
+    let seconds = minutes * 60;
+    let writer = "while dd if=/dev/zero of=/opt/load bs=1M count=512 conv=fsync; do :; done";
+    lab.ok("db1", &format!("setsid timeout {seconds} sh -c '{writer}' </dev/null >/dev/null 2>&1 &"));
+    lab.ok("db1", &format!("setsid pgbench -h db1 -c 32 -j 2 -T {seconds} </dev/null >/tmp/pgbench 2>&1 &"));
+    for elapsed in (0..seconds).step_by(10) {
+        std::thread::sleep(Duration::from_secs(10));
+        let (has_errors, _) = lab.run("db1", "root", "grep -q error /tmp/pgbench");
+        assert!(!has_errors, "{}sessions ended after {elapsed} s", lab.logs());
+    }
+    println!("{}", lab.until("db1", "grep ^tps /tmp/pgbench; cat /proc/loadavg"));
+    for _ in 0..3 {
+        let leader = lab.leader("db1", "", 2);
+        let other = if leader == "db2" { "db3" } else { "db2" };
+        lab.until(other, "patronictl list | grep -c 'Quorum Standby' | grep -qx 2");
+        let started = Instant::now();
+        lab.power_off(&leader);
+        lab.until(other, &format!("{CLIENT} psql -h {other} -c 'INSERT INTO pgbench_history DEFAULT VALUES'"));
+        println!("Writes resumed {:.1} s after the loss of {leader}", started.elapsed().as_secs_f64());
+        lab.power_on(&leader);
+    }
+}
