@@ -344,6 +344,10 @@ paths:
                         wal_status: {type: string, nullable: true}
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
                   dropped_parameters: {type: array, items: {type: string}, description: Parameters that the agent has left out or limited}
+                  proxy_hba_gaps:
+                    type: array
+                    description: The pg_hba rules that the member's proxy cannot apply; absent without a proxy
+                    items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}}}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   memory: {type: integer, description: Bytes of memory of the host or container}
                   wal_bytes: {type: integer, nullable: true}

@@ -8,6 +8,7 @@ use crate::clients::{self, Clients};
 use crate::clock::Clock;
 use crate::cluster::{Member, PgState};
 use crate::config::Settings;
+use crate::config::hba::Gap;
 use actix::{Actor, Context, Handler, Message, Recipient, ResponseFuture};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -35,6 +36,11 @@ pub struct PausePoolsBy(pub Recipient<PauseAllPools>);
 #[derive(Debug, Message)]
 #[rtype(result = "Result<(), String>")]
 pub struct PausePools(pub String);
+
+/// Asks for the pg_hba rules that the proxy cannot apply.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<Vec<Gap>>")]
+pub struct AskHbaGaps;
 
 /// The agent is exiting. Completes when the pools are resumed, or after a few seconds.
 #[derive(Debug, Message)]
@@ -136,6 +142,14 @@ impl Handler<PausePools> for ClientManager {
 
     fn handle(&mut self, message: PausePools, _: &mut Self::Context) -> Self::Result {
         Box::pin(pause_own(self.clients.clone(), message.0))
+    }
+}
+
+impl Handler<AskHbaGaps> for ClientManager {
+    type Result = Option<Vec<Gap>>;
+
+    fn handle(&mut self, _: AskHbaGaps, _: &mut Self::Context) -> Self::Result {
+        self.clients.as_ref()?.hba_gaps()
     }
 }
 

@@ -3,6 +3,7 @@
 //! Both follow the same routes, which are derived from the agent's snapshots. They run on a separate thread, so no
 //! client can delay a cycle. The thread exists only once one of the two is configured.
 
+mod access;
 mod metrics;
 mod pgbouncer;
 mod proxy;
@@ -10,20 +11,24 @@ mod remote;
 mod report;
 mod router;
 mod routes;
+mod view;
 
 pub use pgbouncer::{RESUMER_COMMAND, run_resumer};
 
 use crate::api::Snapshot;
 use crate::clock::Clock;
 use crate::config::Settings;
+use crate::config::hba::Gap;
 use crate::net::HttpOptions;
+use access::Access;
 use pgbouncer::Pools;
 use router::Router;
-use routes::{Handover, Routes};
+use routes::Handover;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
+use view::{ClientSettings, Input, View};
 
 /// An agent that exits during a handover waits this long for the next primary, and again for the pools to be resumed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +40,7 @@ const BLOCKING_THREADS: usize = 8;
 /// Whether the settings ask for the thread.
 #[must_use]
 pub fn is_wanted(settings: &Settings) -> bool {
-    settings.proxy.is_on() || pgbouncer::local(settings).is_some()
+    settings.proxy.is_on() || pgbouncer::local(&settings.pgbouncer).is_some()
 }
 
 /// A handle of the thread.
@@ -45,6 +50,7 @@ pub struct Clients {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     handover: watch::Sender<Option<Handover>>,
     pools: watch::Sender<Pools>,
+    access: watch::Sender<Access>,
 }
 
 impl Clients {
@@ -58,7 +64,13 @@ impl Clients {
         http: fn(&Settings) -> HttpOptions,
     ) -> std::io::Result<Self> {
         metrics::describe();
-        let clients = Self { clock, snapshots, handover: watch::Sender::default(), pools: watch::Sender::default() };
+        let clients = Self {
+            clock,
+            snapshots,
+            handover: watch::Sender::default(),
+            pools: watch::Sender::default(),
+            access: watch::Sender::default(),
+        };
         let own = clients.clone();
         std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
             loop {
@@ -77,13 +89,14 @@ impl Clients {
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS)
             .build()?;
-        let (publisher, routes) = watch::channel(Routes::empty(Arc::clone(&self.snapshots.borrow().settings)));
+        let inputs = watch::Sender::new(self.input(http));
         let recheck = Arc::new(Notify::new());
-        let router =
-            Router::new(self.clock.clone(), self.snapshots.clone(), self.handover.subscribe(), publisher, http);
+        let (router, routes) = Router::new(self.clock.clone(), inputs.subscribe());
         let local = tokio::task::LocalSet::new();
         // Separate tasks, so that client traffic does not poll them.
         let tasks = [
+            local.spawn_local(access::follow(self.clock.clone(), self.snapshots.clone(), self.access.clone())),
+            local.spawn_local(self.clone().feed(inputs, http)),
             local.spawn_local(router.run(Arc::clone(&recheck))),
             local.spawn_local(proxy::serve(self.clock.clone(), routes.clone(), recheck)),
             local.spawn_local(pgbouncer::manage(routes, self.pools.clone())),
@@ -92,12 +105,52 @@ impl Clients {
         Ok(())
     }
 
+    fn input(&self, http: fn(&Settings) -> HttpOptions) -> Input {
+        // The order matters: the snapshot must not be older than the handover.
+        let handover = self.handover.borrow().clone();
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let settings =
+            ClientSettings::of(&snapshot.settings, http(&snapshot.settings), self.access.borrow().policies.clone());
+        Input { settings: Arc::new(settings), view: Arc::new(View::of(&snapshot, handover)), orphaned_at: None }
+    }
+
+    /// Publishes the input of the routers whenever it changes.
+    async fn feed(mut self, inputs: watch::Sender<Input>, http: fn(&Settings) -> HttpOptions) {
+        let (mut handover, mut access) = (self.handover.subscribe(), self.access.subscribe());
+        loop {
+            let (new, old) = (self.input(http), inputs.borrow().clone());
+            if new.settings != old.settings {
+                inputs.send_replace(new);
+            } else if new.view != old.view {
+                inputs.send_replace(Input { view: new.view, ..old });
+            }
+            tokio::select! {
+                Ok(()) = self.snapshots.changed() => {}
+                _ = handover.changed() => {}
+                _ = access.changed() => {}
+            }
+        }
+    }
+
+    /// The pg_hba rules that the proxy cannot apply. `None` unless a proxy connects to the servers.
+    #[must_use]
+    pub fn hba_gaps(&self) -> Option<Vec<Gap>> {
+        let (settings, access) = (Arc::clone(&self.snapshots.borrow().settings), self.access.borrow());
+        let effect = if access.policies.is_some() { "keeps the previous rules" } else { "admits no remote client" };
+        let error =
+            access.error.iter().map(|error| Gap { text: format!("the proxy {effect}: {error}"), needs_tls: false });
+        (settings.proxy.is_on() && !settings.proxy.use_proxy_address)
+            .then(|| error.chain(access.gaps.clone()).collect())
+    }
+
     /// Pauses this member's pools because `leader` is about to stop. They are resumed without a further call.
     ///
     /// # Errors
     /// PgBouncer cannot be reached, or transactions are still open after `pause_timeout`.
     pub async fn pause_pools(&self, leader: String) -> Result<(), String> {
-        let Some(config) = pgbouncer::local(&self.snapshots.borrow().settings).cloned() else { return Ok(()) };
+        let Some(config) = pgbouncer::local(&self.snapshots.borrow().settings.pgbouncer).cloned() else {
+            return Ok(());
+        };
         let since = self.clock.mono();
         let until = since + config.pause_timeout + config.resume_timeout;
         let mut pools = self.pools.subscribe();

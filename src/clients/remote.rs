@@ -1,8 +1,7 @@
 //! The primary of another cluster as a destination: the one that a standby cluster with `api_urls` follows. No DCS names
 //! it, so its members are polled. Pure.
 
-use crate::cluster::operation::{RemoteServer, Side, Switch, SwitchStep};
-use crate::config::Global;
+use crate::cluster::operation::RemoteServer;
 use crate::types::{Mono, address};
 use serde_json::Value;
 use std::time::Duration;
@@ -29,15 +28,8 @@ pub fn name(server: &RemoteServer) -> String {
 }
 
 impl Remote {
-    /// The source of a switch looks for the next primary before its own configuration has changed.
-    pub fn configure(&mut self, global: &Global, switch: Option<&Switch>) {
-        use SwitchStep::{Follow, Stop, Stopped};
-        let stopping = switch.filter(|it| it.side == Side::Source && matches!(it.step, Stop | Stopped | Follow));
-        let configured = global.standby_cluster.iter().flat_map(|it| it.addresses().into_iter().zip(&it.api_urls));
-        self.servers = match stopping {
-            Some(switch) => switch.other.servers.clone(),
-            None => configured.map(|((host, port), url)| RemoteServer { host, port, api_url: url.clone() }).collect(),
-        };
+    pub fn configure(&mut self, servers: Vec<RemoteServer>) {
+        self.servers = servers;
         self.leader.take_if(|claim| self.servers.iter().all(|server| name(server) != claim.name));
     }
 

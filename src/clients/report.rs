@@ -3,8 +3,10 @@
 use crate::api::Snapshot;
 use crate::cluster::{MemberData, MemberTags, PgState};
 use crate::types::{Lsn, Mono};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+pub const STREAMING: &str = "streaming";
 
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -16,24 +18,42 @@ pub struct Report {
     pub data: MemberData,
 }
 
-impl Report {
-    /// The report of this member.
-    pub fn own(snapshot: &Snapshot, now: Mono) -> Self {
+/// The state of this member, and how long it is valid.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Own {
+    data: MemberData,
+    status_until: Option<Mono>,
+    pub lease_until: Option<Mono>,
+}
+
+impl Own {
+    pub fn of(snapshot: &Snapshot) -> Self {
         // Each cycle renews the status, unless the agent hangs, for example on the disk of the data directory.
         let max_age = snapshot.settings.global.loop_wait + snapshot.settings.global.retry_timeout;
-        let status = snapshot.status.as_ref().filter(|(_, at)| now.since(*at) < max_age).map(|(status, _)| status);
+        let (status, status_until) = snapshot.status.as_ref().map(|(status, at)| (&**status, *at + max_age)).unzip();
         let data = MemberData {
             role: Some(snapshot.server.role),
             state: Some(snapshot.server.state),
             tags: MemberTags(snapshot.settings.tags.clone()),
             xlog_location: status.map(|status| status.position()),
             replay_lsn: status.and_then(|status| status.replay_lsn),
-            replication_fault: snapshot.fault_with(status.map(AsRef::as_ref)),
+            replication_state: status.filter(|status| status.is_streaming()).map(|_| STREAMING.to_owned()),
+            replication_fault: snapshot.fault_with(status),
             ..MemberData::default()
         };
-        Self { at: now, leads: snapshot.lease_until.is_some_and(|until| until > now), data }
+        Self { data, status_until, lease_until: snapshot.lease_until }
     }
 
+    pub fn report(&self, now: Mono) -> Report {
+        let mut data = self.data.clone();
+        if self.status_until.is_none_or(|until| until <= now) {
+            (data.xlog_location, data.replay_lsn) = (None, None);
+        }
+        Report { at: now, leads: self.lease_until.is_some_and(|until| until > now), data }
+    }
+}
+
+impl Report {
     /// Parses a response to GET /leader. `None` if it is from another member, which may have taken over the address.
     pub fn parse(code: u16, body: &Value, scope: &str, name: &str, at: Mono) -> Option<Self> {
         if body.pointer("/patroni/scope")? != scope || body.pointer("/patroni/name")? != name {
@@ -48,6 +68,7 @@ impl Report {
             tags: MemberTags(body.get("tags").and_then(Value::as_object).cloned().unwrap_or_default()),
             xlog_location: position("/xlog/location"),
             replay_lsn: position("/xlog/replayed_location"),
+            replication_state: body.get("replication_state").and_then(Value::as_str).map(str::to_owned),
             replication_fault: body.get("replication_fault").and_then(|fault| Deserialize::deserialize(fault).ok()),
             ..MemberData::default()
         };

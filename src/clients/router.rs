@@ -1,15 +1,14 @@
 //! Keeps the routes current.
 //!
-//! While the DCS names a running primary, snapshots are enough. Otherwise members are polled with GET /leader, because
+//! While the DCS names a running primary, the agent's view is enough. Otherwise members are polled with GET /leader, because
 //! a changed member key wakes no cycle, the DCS may be unreachable, and Python Patroni announces nothing.
 
 use super::remote;
 use super::report::Report;
 use super::routes::{Handover, Knowledge, Routes};
-use crate::api::Snapshot;
+use super::view::{ClientSettings, Input};
 use crate::clock::Clock;
-use crate::config::Settings;
-use crate::net::{HttpClient, HttpOptions, HttpRequest};
+use crate::net::{HttpClient, HttpRequest};
 use crate::types::Mono;
 use crate::types::address::UrlParts;
 use futures_util::StreamExt;
@@ -35,13 +34,12 @@ type Answer = (String, Mono, Option<(u16, serde_json::Value)>);
 
 pub struct Router {
     clock: Clock,
-    snapshots: watch::Receiver<Arc<Snapshot>>,
-    /// The last handover announced, and the last one processed.
-    announced: watch::Receiver<Option<Handover>>,
+    inputs: watch::Receiver<Input>,
+    settings: Arc<ClientSettings>,
+    /// The last handover that was processed.
     taken: Option<Handover>,
     routes: watch::Sender<Routes>,
     knowledge: Knowledge,
-    http_options: fn(&Settings) -> HttpOptions,
     /// Built for the first request after a reload.
     http: Option<Rc<HttpClient>>,
     /// When the routes last changed.
@@ -54,43 +52,38 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(
-        clock: Clock,
-        snapshots: watch::Receiver<Arc<Snapshot>>,
-        announced: watch::Receiver<Option<Handover>>,
-        routes: watch::Sender<Routes>,
-        http_options: fn(&Settings) -> HttpOptions,
-    ) -> Self {
-        let now = clock.mono();
-        let knowledge = Knowledge::new(Arc::clone(&snapshots.borrow()), now);
-        Self {
+    /// Returns the router and the routes that it publishes.
+    pub fn new(clock: Clock, inputs: watch::Receiver<Input>) -> (Self, watch::Receiver<Routes>) {
+        let (now, settings) = (clock.mono(), Arc::clone(&inputs.borrow().settings));
+        let (routes, published) = watch::channel(Routes::empty(Arc::clone(&settings)));
+        let router = Self {
             clock,
-            snapshots,
-            announced,
+            inputs,
+            settings,
             taken: None,
             routes,
-            knowledge,
-            http_options,
+            knowledge: Knowledge::default(),
             http: None,
             changed_at: now,
             recheck_at: None,
             asked_at: HashMap::new(),
             awaited: HashSet::new(),
             answers: FuturesUnordered::new(),
-        }
+        };
+        (router, published)
     }
 
     /// Runs forever. `recheck` is notified when a client finds no server.
     pub async fn run(mut self, recheck: Arc<Notify>) {
         loop {
             let routes = self.update();
-            let next_question = if super::is_wanted(&routes.settings) { self.ask_who_is_due(&routes) } else { None };
+            let is_wanted = self.settings.proxy.is_on() || super::pgbouncer::local(&self.settings.pgbouncer).is_some();
+            let next_question = if is_wanted { self.ask_who_is_due(&routes) } else { None };
             let known = &self.knowledge;
-            let ends = [known.snapshot.lease_until, routes.handover.map(|h| h.until), Some(known.silent_from())];
+            let ends = [known.view.own.lease_until, routes.handover.map(|h| h.until), Some(known.silent_from())];
             let next = ends.into_iter().chain([next_question]).flatten().filter(|at| *at > known.now).min();
             tokio::select! {
-                Ok(()) = self.snapshots.changed() => {}
-                Ok(()) = self.announced.changed() => {}
+                Ok(()) = self.inputs.changed() => {}
                 () = recheck.notified() => self.recheck_at = Some(self.clock.mono()),
                 Some(answer) = self.answers.next() => self.hear(answer),
                 () = tokio::time::sleep(next.map_or(LONGEST_PAUSE, |at| at.since(known.now))) => {}
@@ -102,26 +95,25 @@ impl Router {
         self.awaited.remove(&name);
         let (Some((code, body)), known) = (answer, &mut self.knowledge) else { return };
         if known.remote.servers.iter().any(|server| remote::name(server) == name) {
-            let system_id = known.snapshot.cluster.as_ref().and_then(|(cluster, _)| cluster.initialize.as_deref());
+            let system_id = known.view.initialize.as_deref();
             known.remote.hear(&name, (code, &body), system_id, at);
-        } else if let Some(report) = Report::parse(code, &body, &known.snapshot.settings.scope, &name, at) {
+        } else if let Some(report) = Report::parse(code, &body, &self.settings.scope, &name, at) {
             known.reports.insert(name, report);
         }
     }
 
     /// Derives the routes, and publishes them if they have changed.
     fn update(&mut self) -> Routes {
-        // The order matters: the snapshot must not be older than the handover.
-        let announced = self.announced.borrow_and_update().clone();
-        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+        let input = self.inputs.borrow_and_update().clone();
+        let announced = input.view.handover.clone();
         if announced != self.taken {
             self.knowledge.handover.clone_from(&announced);
             self.taken = announced;
         }
-        if !Arc::ptr_eq(&snapshot.settings, &self.knowledge.snapshot.settings) {
-            self.http = None;
+        if !Arc::ptr_eq(&input.settings, &self.settings) {
+            (self.http, self.settings) = (None, Arc::clone(&input.settings));
         }
-        let routes = self.knowledge.advance(snapshot, self.clock.mono());
+        let routes = self.knowledge.advance(input, self.clock.mono());
         if routes != *self.routes.borrow() {
             self.changed_at = self.knowledge.now;
             self.asked_at.retain(|name, _| routes.members.iter().any(|member| member.name == *name));
@@ -167,8 +159,8 @@ impl Router {
     fn ask(&mut self, name: String, api_url: &str) {
         let Some(api) = UrlParts::of(api_url) else { return };
         let url = format!("{}://{}/leader", api.scheme, api.address);
-        let (settings, now) = (Arc::clone(&self.knowledge.snapshot.settings), self.knowledge.now);
-        let http = Rc::clone(self.http.get_or_insert_with(|| Rc::new(HttpClient::new((self.http_options)(&settings)))));
+        let now = self.knowledge.now;
+        let http = Rc::clone(self.http.get_or_insert_with(|| Rc::new(HttpClient::new(self.settings.http.clone()))));
         self.asked_at.insert(name.clone(), now);
         self.awaited.insert(name.clone());
         self.answers.push(Box::pin(async move {

@@ -1,21 +1,24 @@
 //! Routes as the replica `b` derives them. At first `a` leads, and `c` is another replica.
 
 use super::*;
+use crate::api::Snapshot;
 use crate::api::fixture::{self, NOW};
 use crate::cluster::{Cluster, ReplicationFault};
+use crate::config::Settings;
 use serde_json::json;
 
 struct Case {
     snapshot: Snapshot,
     knowledge: Knowledge,
     now: Mono,
+    orphaned_at: Option<Mono>,
 }
 
 impl Case {
     fn new() -> Self {
         let mut snapshot = fixture::standby_snapshot();
         snapshot.status = None;
-        let mut case = Self { knowledge: Knowledge::new(Arc::new(snapshot.clone()), NOW), snapshot, now: NOW };
+        let mut case = Self { knowledge: Knowledge::default(), orphaned_at: None, snapshot, now: NOW };
         let mut third = Member { name: "c".into(), ..case.read().members[1].clone() };
         third.data.replay_lsn = Some(Lsn(4000));
         case.read().members.push(third);
@@ -47,7 +50,9 @@ impl Case {
     }
 
     fn routes(&mut self) -> Routes {
-        self.knowledge.advance(Arc::new(self.snapshot.clone()), self.now)
+        let settings = Arc::new(ClientSettings::of(&self.snapshot.settings, Default::default(), None));
+        let view = Arc::new(View::of(&self.snapshot, None));
+        self.knowledge.advance(Input { settings, view, orphaned_at: self.orphaned_at }, self.now)
     }
 
     /// In brackets: it keeps its sessions and gets no new ones.
@@ -213,4 +218,51 @@ fn a_standby_cluster_with_api_urls_leads_to_the_remote_primary() {
     assert_eq!(hear("x", 503, "primary", "7", 0), "(remote x:5432)");
     assert_eq!(hear("y", 200, "primary", "7", 0), "remote y:5432");
     assert_eq!(hear("y", 503, "replica", "7", 0), "()");
+}
+
+#[test]
+fn a_member_that_is_cut_off_serves_no_readers() {
+    let rows: [(&str, Change, usize); 5] = [
+        ("nobody answers", |_| (), 0),
+        ("only another standby answers", |c| _ = c.hear("c", 503, "replica", "running"), 0),
+        ("the leader answers", |c| _ = c.hear("a", 200, "primary", "running"), 1),
+        ("the leader was demoted", |c| _ = c.hear("a", 503, "replica", "running"), 1),
+        ("the lag is unknown", |c| c.hear("a", 200, "primary", "unknown").settings().proxy.max_lag = Some(1 << 40), 0),
+    ];
+    for (what, change, count) in rows {
+        let mut case = Case::new();
+        case.snapshot.status = Some((Arc::new(fixture::standby_status()), case.after(30).now));
+        change(&mut case);
+        assert_eq!(case.routes().replicas.len(), count, "{what}");
+    }
+    assert_eq!(Case::new().after(30).routes().stale, ["a", "b", "c"]);
+}
+
+#[test]
+fn a_standby_that_gets_no_wal_loses_its_readers() {
+    let mut case = Case::new();
+    let mut is_stale = |seconds, state: &str, position| {
+        let data = &mut case.after(seconds).read().members[2].data;
+        (data.replication_state, data.replay_lsn) = (Some(state.to_owned()), Some(Lsn(position)));
+        case.routes().stale.contains(&"c".to_owned())
+    };
+    assert!(!is_stale(0, "", 4000) && !is_stale(29, "", 4000) && is_stale(1, "", 4000));
+    assert!(!is_stale(1, "in archive recovery", 4001) && !is_stale(99, "streaming", 4001));
+    assert!(!is_stale(1, "", 5000) && !is_stale(99, "", 5000), "it has all WAL");
+}
+
+#[test]
+fn without_an_agent_the_own_server_leads_until_its_lease_ends_or_another_member_leads() {
+    for is_paused in [false, true] {
+        let orphan = || {
+            let mut case = Case { snapshot: fixture::snapshot(), orphaned_at: Some(NOW), ..Case::new() };
+            case.settings().global.pause = is_paused;
+            assert!(case.after(1).leader() == "a" && !case.knowledge.store_agrees());
+            case
+        };
+        assert_eq!(orphan().after(29).leader(), if is_paused { "a" } else { "()" });
+        let mut case = orphan();
+        assert_eq!(case.hear("b", 200, "primary", "running").leader(), "b");
+        assert_eq!(case.after(1).hear("b", 503, "replica", "running").leader(), "()");
+    }
 }

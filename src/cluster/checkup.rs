@@ -61,6 +61,9 @@ pub struct ServerCheckup {
     /// Set if Debian's tools have the data directory registered under another major version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub debian_warning: Option<String>,
+    /// The pg_hba rules that this member's proxy cannot apply; `None` without a proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_hba_gaps: Option<Vec<crate::config::hba::Gap>>,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
 }

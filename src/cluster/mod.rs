@@ -143,6 +143,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The hosts of the servers. With a `membership` key, also those that are down.
+    #[must_use]
+    pub fn server_hosts(&self) -> std::collections::BTreeSet<String> {
+        let enrolled =
+            self.enrolled().into_iter().flat_map(|it| it.servers().map(|(_, server)| server.address.clone()));
+        let running = self.members.iter().filter_map(|member| host_and_port(member.data.conn_url.as_deref()?).0);
+        enrolled.chain(running).collect()
+    }
+
     /// The `membership` key, if it is valid.
     #[must_use]
     pub fn enrolled(&self) -> Option<&membership::Membership> {

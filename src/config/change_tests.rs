@@ -151,6 +151,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "webhook.url" => json!("https://other/hook"),
         "webhook.format" => json!("slack"),
         "proxy.max_lag" => json!("1MB"),
+        "proxy.allowlist" => json!(["10.0.0.0/8"]),
         "vip.address" => json!("10.0.0.100"),
         "log.mode" => json!("0600"),
         "log.dir" => json!("/other"),

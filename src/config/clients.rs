@@ -1,5 +1,6 @@
 //! `proxy`, `vip`, `pgbouncer` and `webhook` as typed settings.
 
+use super::hba::{Network, Unlisted};
 use super::loose::{Bytes, Words};
 use super::reader::Section;
 use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings, Vip, Webhook, WebhookFormat};
@@ -29,6 +30,22 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
             None
         }
     };
+    let unlisted_clients = match section.text_or_default("unlisted_clients").as_str() {
+        "auto" => Unlisted::Auto,
+        "admit" => Unlisted::Admit,
+        "refuse" => Unlisted::Refuse,
+        other => {
+            section.problem("unlisted_clients", &format!("'{other}' is not one of auto, admit, refuse"));
+            Unlisted::Refuse
+        }
+    };
+    let network = |text: &String| {
+        let network = Network::parse(text.trim());
+        if network.is_none() {
+            section.problem("allowlist", &format!("'{text}' is not an IP address or a network such as 10.0.0.0/24"));
+        }
+        network
+    };
     let max_lag = section.get::<Bytes>("max_lag").and_then(|Bytes(lag)| {
         u64::try_from(lag).inspect_err(|_| section.problem("max_lag", "must be 0 or more")).ok()
     });
@@ -43,6 +60,8 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         balance,
         prefer_own_site: section.flag("prefer_own_site"),
         fallback_to_primary: section.flag("fallback_to_primary"),
+        allowlist: section.get::<Words>("allowlist").unwrap_or_default().0.iter().filter_map(network).collect(),
+        unlisted_clients,
         allow_loopback: section.flag("allow_loopback"),
         use_proxy_address: section.flag("use_proxy_address"),
         proxy_protocol,
@@ -138,7 +157,7 @@ pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
     let lines = postgresql.pg_hba.iter().flatten().chain(settings.bootstrap.iter().flat_map(|b| &b.pg_hba));
     for line in lines.filter(|line| proxy.is_on() && trusts_address(line, proxy.allow_loopback)) {
         section.warn(format!(
-            "pg_hba has \"{line}\": if that covers a member's address, every client of its proxy gets in without a password"
+            "pg_hba has \"{line}\": if that covers a member's address, its proxy refuses the clients that it does not cover"
         ));
     }
 }
@@ -235,6 +254,7 @@ mod tests {
             (json!({"proxy": {"primary_listen": "*:1", "replica_listen": "*:1"}}), "primary_listen already uses port"),
             (json!({"proxy": {"primary_listen": "*:1", "proxy_protocol": "v2"}}), "use_proxy_address"),
             (json!({"vip": {"address": "10.0.0.100/24"}}), "one IP address"),
+            (json!({"proxy": {"allowlist": ["app1"]}}), "not an IP address"),
             (json!({"proxy": {"max_lag": -1}}), "0 or more"),
             (json!({"proxy": {"balance": "random"}}), "least_connections"),
             (json!({"pgbouncer": {"databases": {"a": ""}}}), "databases_file is missing"),

@@ -15,6 +15,7 @@ mod error;
 mod fixed;
 pub mod generate;
 mod global;
+pub mod hba;
 pub mod keys;
 mod known;
 mod layers;

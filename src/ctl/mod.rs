@@ -13,6 +13,7 @@ mod diff;
 mod edit;
 mod error;
 mod groups;
+mod hba_check;
 mod log;
 mod member_args;
 mod operation_args;

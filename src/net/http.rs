@@ -64,7 +64,7 @@ pub enum HttpError {
 }
 
 /// The settings that all requests of a client share.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct HttpOptions {
     pub tls: ClientTls,
     /// User and password, sent with every request.

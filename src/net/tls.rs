@@ -32,7 +32,7 @@ pub enum TlsError {
 }
 
 /// A certificate (chain) and its key.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct KeyPair {
     /// A PEM file with the certificate, followed by those of its issuers.
     pub cert: PathBuf,
@@ -43,7 +43,7 @@ pub struct KeyPair {
 }
 
 /// How a server's certificate is verified.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Verify {
     /// Any certificate is accepted.
     None,
@@ -54,7 +54,7 @@ pub enum Verify {
     Full,
 }
 
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ClientTls {
     /// `None` uses the system's CAs.
     pub ca_file: Option<PathBuf>,

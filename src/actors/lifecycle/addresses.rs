@@ -192,6 +192,7 @@ impl Addresses {
             checkup: helpers.monitor.clone().recipient(),
             peers: helpers.peers.clone().recipient(),
             pools: clients.clone().recipient(),
+            hba_gaps: clients.clone().recipient(),
             probe: supervisor.clone().recipient(),
             reload: config.clone().recipient(),
             groups: helpers.citus.as_ref().map(|manager| manager.clone().recipient()),

@@ -4,7 +4,7 @@ use super::member_client::MemberClient;
 use super::recovery_progress;
 use super::shared_reads::SharedReads;
 use crate::actors::citus::{HearWorker, ReadGroups};
-use crate::actors::client_manager::PausePools;
+use crate::actors::client_manager::{AskHbaGaps, PausePools};
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{ReadStore, StoreWrite, WriteStore};
@@ -79,6 +79,7 @@ pub struct Lines {
     pub peers: Recipient<AskPeers>,
     pub reload: Recipient<ReloadLocal>,
     pub pools: Recipient<PausePools>,
+    pub hba_gaps: Recipient<AskHbaGaps>,
     /// Supervisor: logins to another cluster.
     pub probe: Recipient<ProbeServers>,
     /// Citus manager, in a Citus cluster.
@@ -289,8 +290,10 @@ impl Gateway for RestGateway {
         };
         let (answer, found) = oneshot::channel();
         self.lines().checkup.do_send(AskCheckup { answer });
-        let (store_seconds, server) = tokio::join!(store, within(CHECKUP_TIMEOUT, found));
+        let gaps = tokio::time::timeout(CHECKUP_TIMEOUT, self.lines().hba_gaps.send(AskHbaGaps));
+        let (store_seconds, server, gaps) = tokio::join!(store, within(CHECKUP_TIMEOUT, found), gaps);
         let late = || vec!["machine and server: the checks timed out".to_owned()];
+        let server = server.unwrap_or_else(|| ServerCheckup { missing: late(), ..ServerCheckup::default() });
         let snapshot = self.snapshot();
         Checkup {
             store_seconds,
@@ -300,7 +303,7 @@ impl Gateway for RestGateway {
             watchdog_failed: snapshot.watchdog_failed,
             watchdog_unstoppable: snapshot.settings.watchdog.mode != WatchdogMode::Off
                 && Standing::of(&snapshot.settings.watchdog.device).unstoppable,
-            server: server.unwrap_or_else(|| ServerCheckup { missing: late(), ..ServerCheckup::default() }),
+            server: ServerCheckup { proxy_hba_gaps: gaps.ok().and_then(Result::ok).flatten(), ..server },
             time: self.clock.wall(),
         }
     }

@@ -13,7 +13,6 @@ pub use resumer::{RESUMER_COMMAND, run_resumer};
 
 use super::metrics::{IN_SYNC, PAUSES};
 use super::routes::{Handover, Routes, Server};
-use crate::config::Settings;
 use crate::config::settings::PgBouncer;
 use futures_util::future::join_all;
 use pause::Pause;
@@ -28,8 +27,8 @@ pub const PAUSE_TIMED_OUT: &str = "PAUSE has not finished within pgbouncer.pause
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The PgBouncer of this member, if it has one.
-pub fn local(settings: &Settings) -> Option<&PgBouncer> {
-    settings.pgbouncer.as_ref().filter(|config| !config.databases.is_empty())
+pub fn local(section: &Option<PgBouncer>) -> Option<&PgBouncer> {
+    section.as_ref().filter(|config| !config.databases.is_empty())
 }
 
 struct Manager {
@@ -43,7 +42,7 @@ struct Manager {
 
 /// Runs as long as there are routes.
 pub async fn manage(routes: watch::Receiver<Routes>, pools: watch::Sender<Pools>) {
-    let inherited = local(&routes.borrow().settings).cloned();
+    let inherited = local(&routes.borrow().settings.pgbouncer).cloned();
     let pause = Pause::new(pools, inherited.as_ref());
     let mut manager = Manager { routes, pause, primary: None, processes: Vec::new(), last_error: None };
     // The previous agent may have died during a handover, which may still be in progress.
@@ -53,7 +52,7 @@ pub async fn manage(routes: watch::Receiver<Routes>, pools: watch::Sender<Pools>
     }
     loop {
         let now = manager.routes.borrow_and_update().clone();
-        if let Some((handover, config)) = now.handover.as_ref().zip(local(&now.settings)) {
+        if let Some((handover, config)) = now.handover.as_ref().zip(local(&now.settings.pgbouncer)) {
             manager.pause(handover, config).await;
             continue;
         }
@@ -94,7 +93,7 @@ impl Manager {
     /// Points the pools to the primary and resumes them. They are resumed even where the file cannot be written or loaded.
     async fn update(&mut self, routes: &Routes) {
         self.primary = routes.primary().cloned().or(self.primary.take());
-        let config = local(&routes.settings);
+        let config = local(&routes.settings.pgbouncer);
         let is_gone = |process: &mut Process| config.is_none_or(|config| !config.consoles.contains(&process.address));
         let gone: Vec<Process> = self.processes.extract_if(.., is_gone).collect();
         let error = match config {

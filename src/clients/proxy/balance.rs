@@ -66,6 +66,7 @@ impl Port {
         let fits = match self {
             Self::Primary => leads,
             Self::Replica if leads => proxy.fallback_to_primary,
+            Self::Replica if routes.stale.iter().any(|name| name == member) => false,
             Self::Replica => routes.members.iter().any(|known| known.name == member),
         };
         fits && self.listen(proxy).is_some()

@@ -1,5 +1,6 @@
 //! The agent's own endpoint: a port that leads to the primary, and one that spreads over the replicas.
 
+mod admission;
 mod balance;
 mod listeners;
 mod protocol;

@@ -1,5 +1,6 @@
 //! The messages that the proxy parses or builds: a client's first packets, an error, and the PROXY header.
 
+use crate::config::hba::{Login, Transport};
 use crate::config::settings::ProxyProtocol;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,6 +13,8 @@ pub const DECLINED: &[u8] = b"N";
 
 /// The maximum size of a startup packet in PostgreSQL.
 const LONGEST_PACKET: usize = 10_004;
+/// The server truncates longer names.
+const LONGEST_NAME: usize = 63;
 const TLS_HANDSHAKE: u8 = 0x16;
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
@@ -55,6 +58,44 @@ impl Packet {
         };
         Ok(Self { kind, bytes: [&head, rest.as_slice()].concat() })
     }
+
+    /// The transport of the session, if the server accepts this packet.
+    pub fn transport(&self) -> Transport {
+        match self.kind {
+            Kind::Startup | Kind::Cancel => Transport::Plain,
+            Kind::EncryptionRequest if self.bytes.get(4..8) == Some(&GSSENC_REQUEST.to_be_bytes()) => Transport::Gss,
+            Kind::EncryptionRequest | Kind::DirectTls => Transport::Tls,
+        }
+    }
+
+    /// The login of a startup packet of protocol 3, as the server reads it. `None` if that is not certain.
+    pub fn login(&self) -> Option<Login<'_>> {
+        let (Kind::Startup, [_, _, _, _, 0, 3, _, _, parameters @ ..]) = (self.kind, self.bytes.as_slice()) else {
+            return None;
+        };
+        let (mut user, mut database, mut replication): (&[u8], &[u8], Option<&[u8]>) = (b"", b"", None);
+        let mut words = parameters.split(|byte| *byte == 0);
+        while let Some(name) = words.next().filter(|name| !name.is_empty()) {
+            match (name, words.next()?) {
+                (b"user", value) => user = value,
+                (b"database", value) => database = value,
+                (b"replication", _) if replication.is_some() => return None,
+                (b"replication", value) => replication = Some(value),
+                _ => {}
+            }
+        }
+        let is_physical = match replication.unwrap_or(b"0").to_ascii_lowercase().as_slice() {
+            [b't' | b'y' | b'1', ..] | b"on" => true,
+            [b'f' | b'n' | b'0', ..] | b"of" | b"off" | b"database" => false,
+            _ => return None,
+        };
+        let database = if database.is_empty() { user } else { database };
+        // Invalid bytes in the rules become U+FFFD, so a name with that character must not match them.
+        let [user, database] = [user, database].map(|name| {
+            str::from_utf8(name.get(..LONGEST_NAME).unwrap_or(name)).ok().filter(|it| !it.contains('\u{fffd}'))
+        });
+        Some(Login { user: user?, database: if is_physical { None } else { Some(database?) } })
+    }
 }
 
 /// An ErrorResponse of severity FATAL.
@@ -84,9 +125,14 @@ pub fn is_decisive(kind: Kind, answer: &[u8]) -> bool {
         // Of a direct handshake only the first bytes have been sent.
         (Kind::DirectTls, _) => true,
         _ if answer.len() > LONGEST_PACKET => true,
-        (Kind::Startup, error @ [b'E', ..]) => message_size(error).is_some_and(|size| size <= error.len()),
+        (Kind::Startup, first @ [b'E' | b'R', ..]) => message_size(first).is_some_and(|size| size <= first.len()),
         (_, rest) => !rest.is_empty(),
     }
+}
+
+/// Whether a server's first response is AuthenticationOk.
+pub fn is_trusted(answer: &[u8]) -> bool {
+    after_negotiation(answer).starts_with(b"R\0\0\0\x08\0\0\0\0")
 }
 
 /// Whether a server's first response reports that it is starting or stopping.

@@ -1,10 +1,12 @@
 //! One client: find it a server, then relay bytes until either side ends or the server loses its role.
 
+use super::admission::Attempt;
 use super::balance::{Port, gains_loopback};
 use super::protocol::{self, CANNOT_CONNECT_NOW, DECLINED, Kind, Packet};
 use super::shared::{Choice, OnDrop, Shared, set_options};
 use crate::clients::metrics::{BYTES, ENDED, WAITING};
 use crate::clients::routes::Server;
+use crate::config::hba::{Hop, Refusal};
 use futures_util::future::join_all;
 use std::io;
 use std::net::SocketAddr;
@@ -36,6 +38,10 @@ enum End {
     Evicted,
     Limit,
     Loopback,
+    Allowlist,
+    Rules(Refusal),
+    /// The login cannot be compared with the rules.
+    Unreadable,
     /// With the last error.
     NoServer(String),
 }
@@ -50,6 +56,8 @@ impl End {
             Self::Evicted => "evicted",
             Self::Limit => "limit",
             Self::Loopback => "loopback",
+            Self::Allowlist => "allowlist",
+            Self::Rules(_) | Self::Unreadable => "pg_hba",
             Self::NoServer(_) => "no_server",
         }
     }
@@ -61,6 +69,9 @@ impl End {
         match self {
             Self::Limit => Some(("53300", "too many clients for proxy.max_connections".to_owned())),
             Self::Loopback => Some(("28000", loopback.to_owned())),
+            Self::Allowlist => Some(("28000", "this address is not in proxy.allowlist".to_owned())),
+            Self::Rules(_) => Some(("28000", "pg_hba.conf rejects this client".to_owned())),
+            Self::Unreadable => Some(("28000", "expected protocol 3, with user and database in UTF-8".to_owned())),
             Self::NoServer(_) => Some((CANNOT_CONNECT_NOW, format!("no {} within proxy.wait_timeout", port.name()))),
             Self::Closed | Self::Cut | Self::Cancel | Self::Abandoned | Self::Evicted => None,
         }
@@ -89,7 +100,11 @@ impl<'a> Session<'a> {
         set_options(&self.client)?;
         let (shared, mut place, mut backend) = (self.shared, None, None);
         let Some(first) = shared.silent.unless_evicted(self.packet()).await else { return Ok(End::Evicted) };
-        let mut first = Some(first?);
+        let first = first?;
+        if !self.is_in_allowlist() {
+            return Ok(self.refuse(first, End::Allowlist).await);
+        }
+        let mut first = Some(first);
         for _ in 0..MOST_PACKETS {
             let packet = match first.take() {
                 Some(packet) => packet,
@@ -102,6 +117,16 @@ impl<'a> Session<'a> {
             let found = if place.is_some() { self.find_server(&packet, backend.take()).await } else { Err(End::Limit) };
             let (found, answer) = match found {
                 Ok(found) => found,
+                // After a rejection by the server, libpq would try the next transport, which can have other rules.
+                Err(end @ End::Rules(Refusal::Rule(_) | Refusal::Unlisted))
+                    if packet.kind == Kind::EncryptionRequest =>
+                {
+                    self.log_refusal(&end);
+                    self.client.write_all(DECLINED).await?;
+                    let Ok(next) = self.packet().await else { return Ok(end) };
+                    first = Some(next);
+                    continue;
+                }
                 Err(end) => return Ok(self.refuse(packet, end).await),
             };
             self.client.write_all(&answer).await?;
@@ -136,8 +161,8 @@ impl<'a> Session<'a> {
                     offered = self.offer(packet, &choice.server, stream) => offered,
                 };
                 match offered {
-                    Ok(Some((stream, answer))) => return Ok(((choice, stream), answer)),
-                    Ok(None) => return Err(End::Loopback),
+                    Ok(Ok((stream, answer))) => return Ok(((choice, stream), answer)),
+                    Ok(Err(end)) => return Err(end),
                     Err(error) => reason = format!("{}: {error}", choice.server.name),
                 }
                 choice.failed();
@@ -170,13 +195,13 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Sends the packet to a server and reads its first response. `None`: this client must not reach it over loopback.
+    /// Sends the packet to a server and reads its first response. The inner error refuses the client.
     async fn offer(
         &self,
         packet: &Packet,
         server: &Server,
         open: Option<TcpStream>,
-    ) -> io::Result<Option<(TcpStream, Vec<u8>)>> {
+    ) -> io::Result<Result<(TcpStream, Vec<u8>), End>> {
         let settings = self.shared.settings();
         let proxy = &settings.proxy;
         let mut stream = match open {
@@ -184,7 +209,13 @@ impl<'a> Session<'a> {
             None => self.connect(server).await?,
         };
         if !proxy.allow_loopback && gains_loopback(self.address.ip(), stream.local_addr()?.ip()) {
-            return Ok(None);
+            return Ok(Err(End::Loopback));
+        }
+        // The rules for encrypted connections do not matter if the server declines encryption.
+        if packet.kind != Kind::EncryptionRequest
+            && let Some(end) = self.check_rules(packet, server, &stream, false)?
+        {
+            return Ok(Err(end));
         }
         let mut answer = Vec::with_capacity(1024);
         let exchange = async {
@@ -205,7 +236,45 @@ impl<'a> Session<'a> {
         if protocol::cannot_connect_now(&answer) {
             return Err(io::Error::other("the server is starting or stopping"));
         }
-        Ok(Some((stream, answer)))
+        let is_trusted = protocol::is_trusted(&answer);
+        let is_encrypted = packet.kind == Kind::EncryptionRequest && answer != DECLINED;
+        if (is_trusted || is_encrypted)
+            && let Some(end) = self.check_rules(packet, server, &stream, is_trusted)?
+        {
+            return Ok(Err(end));
+        }
+        Ok(Ok((stream, answer)))
+    }
+
+    fn is_in_allowlist(&self) -> bool {
+        let allowlist = &self.shared.settings().proxy.allowlist;
+        allowlist.is_empty() || allowlist.iter().any(|network| network.contains(self.address.ip()))
+    }
+
+    /// The refusal by pg_hba, if any. While the rules are unknown, the error makes the client wait.
+    fn check_rules(
+        &self,
+        packet: &Packet,
+        to: &Server,
+        stream: &TcpStream,
+        is_trusted: bool,
+    ) -> io::Result<Option<End>> {
+        let addresses = [self.address, self.client.local_addr()?, stream.local_addr()?, stream.peer_addr()?];
+        let [client, listener, source, server] = addresses.map(|address| address.ip().to_canonical());
+        // A client on this host could connect from the proxy's address by itself.
+        let is_local = client == source || (client == listener || client.is_loopback()) && !source.is_loopback();
+        let routes = self.shared.routes.borrow();
+        if is_local || routes.settings.proxy.use_proxy_address {
+            return Ok(None);
+        }
+        let unknown = || io::Error::other("the pg_hba rules are not known; see patronictl doctor");
+        let policies = routes.settings.policies.as_ref().ok_or_else(unknown)?;
+        let (hop, login) = (Hop { client, source, server, transport: packet.transport() }, packet.login());
+        let attempt = Attempt { hop, login, is_to_leader: routes.leader_name() == Some(&to.name), is_trusted };
+        if packet.kind == Kind::Startup && login.is_none() {
+            return Ok(Some(End::Unreadable));
+        }
+        Ok(self.shared.admission.check(policies, &attempt).err().map(End::Rules))
     }
 
     async fn connect(&self, server: &Server) -> io::Result<TcpStream> {
@@ -245,13 +314,23 @@ impl<'a> Session<'a> {
             packet = next;
         }
         match packet.kind {
-            Kind::Cancel => return self.cancel(&packet).await,
+            Kind::Cancel if self.is_in_allowlist() => return self.cancel(&packet).await,
             Kind::Startup => drop(self.client.write_all(&protocol::fatal(code, &text)).await),
-            Kind::EncryptionRequest | Kind::DirectTls => {}
+            Kind::Cancel | Kind::EncryptionRequest | Kind::DirectTls => {}
         }
-        let detail = if let End::NoServer(reason) = &end { format!(" ({reason})") } else { String::new() };
-        self.shared.warn(&format!("refused {}: {text}{detail}", self.address));
+        self.log_refusal(&end);
         end
+    }
+
+    /// Only the log has the details, because the client is not authenticated.
+    fn log_refusal(&self, end: &End) {
+        let Some((_, text)) = end.refusal(self.port) else { return };
+        let detail = match end {
+            End::NoServer(reason) => format!(" ({reason})"),
+            End::Rules(reason) => format!(" ({reason})"),
+            _ => String::new(),
+        };
+        self.shared.warn(&format!("refused {}: {text}{detail}", self.address));
     }
 
     async fn relay(&mut self, (choice, mut server): Backend<'a>) -> End {

@@ -1,10 +1,11 @@
 //! The state that the proxy's connections share: routes, counts, and the means to connect to servers.
 
+use super::admission::Admission;
 use super::balance::{self, Port, Usage};
 use crate::clients::metrics::{CONNECT_FAILURES, CONNECTIONS};
 use crate::clients::routes::{Routes, Server};
+use crate::clients::view::ClientSettings;
 use crate::clock::Clock;
-use crate::config::Settings;
 use crate::net::{Failures, Names, Silent};
 use crate::types::Mono;
 use rustix::net::sockopt;
@@ -44,6 +45,7 @@ pub struct Shared {
     /// Clients whose first packet has not come yet.
     pub silent: Silent,
     pub cancels: Semaphore,
+    pub admission: Admission,
     sessions: Cell<usize>,
     usage: RefCell<HashMap<String, Usage>>,
     names: Names,
@@ -62,13 +64,14 @@ impl Shared {
             room: Notify::new(),
             silent: Silent::default(),
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
+            admission: Admission::default(),
             sessions: Cell::new(0),
             usage: RefCell::default(),
             warned_at: Cell::new(None),
         }
     }
 
-    pub fn settings(&self) -> Arc<Settings> {
+    pub fn settings(&self) -> Arc<ClientSettings> {
         Arc::clone(&self.routes.borrow().settings)
     }
 
@@ -164,11 +167,12 @@ impl Drop for Choice<'_> {
     }
 }
 
-/// Sessions have no idle timeout, so keepalives free the slot of a vanished peer within a minute.
+/// Sessions have no idle timeout, so keepalives end that of a vanished peer, and its locks, after 11 s.
+/// `TCP_USER_TIMEOUT` is not set, because it also ends a session whose peer merely stops reading.
 pub fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
-    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(10))?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(5))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(2))?;
     Ok(sockopt::set_tcp_keepcnt(stream, 3)?)
 }

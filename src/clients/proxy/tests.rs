@@ -3,7 +3,10 @@
 use super::balance::{Usage, choose, descriptors_for, session_limit};
 use super::protocol::{fatal, proxy_header};
 use super::*;
+use crate::clients::access::Policies;
 use crate::clients::routes::Server;
+use crate::clients::view::ClientSettings;
+use crate::config::hba::{self, Login, Network, Policy, Unlisted};
 use crate::config::settings::{Balance, Proxy, ProxyProtocol};
 use crate::types::Mono;
 use std::collections::{BTreeSet, HashMap};
@@ -14,19 +17,23 @@ use tokio::time::timeout;
 const STARTUP: &[u8] = b"\0\0\0\x10\0\x03\0\0user\0u\0\0";
 const SSL: &[u8] = b"\0\0\0\x08\x04\xd2\x16\x2f";
 const CANCEL: &[u8] = b"\0\0\0\x10\x04\xd2\x16\x2epid_key_";
+const RULES: &str = "host all all 192.0.2.2/32 reject\nhostssl all all 192.0.2.3/32 reject\nhost all all all md5";
 
 /// `a` leads, `b` and `c` are replicas, and all are at one port.
 fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
     let address = Some(("127.0.0.1".to_owned(), port));
     let server =
         |name: &str| Server { name: name.to_owned(), address: address.clone(), proxy_address: None, site: None };
-    let settings = Arc::new(crate::test_settings::settings(|settings| {
+    let settings = crate::test_settings::settings(|settings| {
         (settings.proxy.primary_listen, settings.proxy.replica_listen) = (address.clone(), address.clone());
         settings.proxy.connect_timeout = Duration::from_secs(60);
         change(&mut settings.proxy);
-    }));
+    });
+    let policy = Policy::new(hba::rules(RULES).unwrap(), Unlisted::Auto, &BTreeSet::new());
+    let policies = Arc::new(Policies { leader: policy.clone(), replica: policy });
+    let settings = Arc::new(ClientSettings::of(&settings, Default::default(), Some(policies)));
     let (members, replicas) = (["a", "b", "c"].map(server).into(), ["b", "c"].map(server).into());
-    Routes { settings, members, leader: Some(server("a")), ready: true, replicas, handover: None, is_held: false }
+    Routes { members, leader: Some(server("a")), ready: true, replicas, ..Routes::empty(settings) }
 }
 
 /// Runs one session of a client that claims this address. The script plays the client and the servers.
@@ -221,5 +228,61 @@ fn the_replica_port_can_prefer_its_own_site() {
         let usage = HashMap::from([("c".to_owned(), busy)]);
         let chosen = choose(Port::Replica, &routes, &usage, [10, 0, 0, 1].into(), Mono::default());
         assert_eq!(chosen.unwrap().name, wanted);
+    }
+}
+
+#[tokio::test]
+async fn the_rules_apply_to_the_address_of_the_client() {
+    const TRUSTED: &[u8] = b"R\0\0\0\x08\0\0\0\0";
+    let rejected = String::from_utf8(fatal("28000", "pg_hba.conf rejects this client")).unwrap();
+    // The client, its packets, what the server gets and answers on each connection, and what the client gets.
+    type Exchange = (&'static [u8], &'static [u8]);
+    let rows: [(_, _, Vec<Exchange>, _); 5] = [
+        ("192.0.2.2:1", vec![SSL, STARTUP], vec![(SSL, b"S"), (b"", b"")], format!("N{rejected}")),
+        ("192.0.2.2:1", vec![b"\x16\x03\x01hello"], vec![(b"", b"")], String::new()),
+        ("192.0.2.3:1", vec![SSL, STARTUP], vec![(SSL, b"S"), (STARTUP, b"R")], "NR".to_owned()),
+        ("192.0.2.1:1", vec![SSL], vec![(SSL, b"S")], "S".to_owned()),
+        ("192.0.2.1:1", vec![STARTUP], vec![(STARTUP, TRUSTED)], rejected),
+    ];
+    for (from, packets, exchanges, expected) in rows {
+        let script = async |mut client: TcpStream, servers| {
+            client.write_all(&packets.concat()).await.unwrap();
+            for (request, response) in exchanges {
+                let mut server = answer(&servers, request, response).await;
+                server.shutdown().await.unwrap();
+                assert_eq!(rest(server).await, "");
+            }
+            assert_eq!(rest(client).await, expected);
+        };
+        play(Port::Primary, from, |proxy| proxy.allow_loopback = true, script).await;
+    }
+}
+
+#[tokio::test]
+async fn only_clients_in_the_allowlist_reach_a_server() {
+    for (from, expected) in [("127.0.1.1:1", "proxy.allowlist"), ("127.0.0.9:1", "R")] {
+        let script = async |mut client: TcpStream, servers| {
+            client.write_all(STARTUP).await.unwrap();
+            if expected == "R" {
+                answer(&servers, STARTUP, b"R").await;
+            }
+            assert!(rest(client).await.contains(expected));
+        };
+        play(Port::Primary, from, |proxy| proxy.allowlist.extend(Network::parse("127.0.0.0/24")), script).await;
+    }
+}
+
+#[test]
+fn a_login_is_read_as_the_server_reads_it() {
+    let long = "u".repeat(63);
+    for (parameters, expected) in [
+        ("user a database ".to_owned(), Some(("a", Some("a")))),
+        ("user a options user user b database d replication database".to_owned(), Some(("b", Some("d")))),
+        (format!("user {long}x replication Yes"), Some((&long, None))),
+        ("user a replication database replication on".to_owned(), None),
+    ] {
+        let bytes = format!("\0\0\0\0\0\x03\0\0{}\0\0", parameters.replace(' ', "\0")).into_bytes();
+        let packet = protocol::Packet { kind: protocol::Kind::Startup, bytes };
+        assert_eq!(packet.login(), expected.map(|(user, database)| Login { user, database }), "{parameters}");
     }
 }

@@ -1,6 +1,6 @@
 //! `proxy`: the agent's own endpoint for clients.
 
-use super::row::rule::{Check, DICTIONARY, FLAG, Rule, Spelling, between, bytes, one_of, spelled};
+use super::row::rule::{Check, DICTIONARY, FLAG, Rule, Spelling, TEXTS, between, bytes, one_of, spelled};
 use super::row::{Form, Key, key};
 
 const LISTEN: Rule = Rule::Check(Check::Listen);
@@ -46,6 +46,19 @@ pub const KEYS: &[Key] = &[
         .env()
         .checked()
         .default("false"),
+    key("allowlist", TEXTS, "clients that may use the proxy; any client if unset")
+        .env()
+        .checked()
+        .protects()
+        .values("addresses, networks"),
+    key(
+        "unlisted_clients",
+        one_of(&["auto", "admit", "refuse"]),
+        "whether a client that no `pg_hba` rule names may use the members' rules; `auto`: if only members have rules",
+    )
+    .env()
+    .checked()
+    .default("auto"),
     key("allow_loopback", FLAG, "allow remote clients to reach a server over loopback, which `pg_hba` often trusts")
         .env()
         .checked()

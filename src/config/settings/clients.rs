@@ -1,14 +1,16 @@
 //! How clients reach the cluster: `proxy` and `pgbouncer`.
 
 use super::Secret;
+use crate::config::hba::{Network, Unlisted};
 use indexmap::IndexMap;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// `proxy`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Proxy {
     /// Host and port.
     pub primary_listen: Option<(String, u16)>,
@@ -23,6 +25,9 @@ pub struct Proxy {
     pub balance: Balance,
     pub prefer_own_site: bool,
     pub fallback_to_primary: bool,
+    /// Empty: every address.
+    pub allowlist: Vec<Network>,
+    pub unlisted_clients: Unlisted,
     pub allow_loopback: bool,
     pub use_proxy_address: bool,
     pub proxy_protocol: Option<ProxyProtocol>,
@@ -37,7 +42,7 @@ impl Proxy {
 }
 
 /// `proxy.balance`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Balance {
     /// The replica with the fewest connections.
     LeastConnections,
@@ -46,7 +51,7 @@ pub enum Balance {
 }
 
 /// `proxy.proxy_protocol`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProxyProtocol {
     /// The text header.
     V1,
@@ -55,7 +60,7 @@ pub enum ProxyProtocol {
 }
 
 /// `vip`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vip {
     pub address: Option<IpAddr>,
     pub interface: Option<String>,

@@ -5,7 +5,7 @@ use crate::ctl::args::EditConfig;
 use crate::ctl::context::{Context, store_error};
 use crate::ctl::output::ReportFormat;
 use crate::ctl::report_args::ShowConfig;
-use crate::ctl::{CtlError, ask, config_check, diff, edit, pairs};
+use crate::ctl::{CtlError, ask, config_check, diff, edit, hba_check, pairs};
 use crate::dcs::DcsError;
 use crate::sys::find_program;
 use crate::sys::terminal::Foreign;
@@ -91,7 +91,8 @@ async fn check(
     if !restarts.is_empty() {
         tracing::warn!("A restart is needed for {restarts}: run patronictl restart --rolling --pending afterwards");
     }
-    config_check::problems(before, after, version)
+    [config_check::problems(before, after, version), hba_check::problems(context, cluster, before, after).await]
+        .concat()
 }
 
 /// The configuration with the command-line changes applied; `None` if no option changes it.

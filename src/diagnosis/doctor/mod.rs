@@ -5,6 +5,7 @@ mod archive;
 mod backups;
 mod dcs;
 mod defaults;
+mod hba;
 mod leases;
 mod machines;
 mod members;
@@ -173,6 +174,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     backups::examine(report, &mut findings);
     dcs::examine(&report.dcs, &mut findings);
     membership::examine(report, &mut findings);
+    hba::examine(report, &mut findings);
     leases::examine(report, &mut findings);
     sites::examine(report, &mut findings);
     settings::examine(report, &mut findings);

@@ -1,0 +1,157 @@
+//! The syntax of pg_hba.conf.
+
+use super::{Address, Name, Network, Rule, Transport};
+
+const METHODS: &str = "trust reject scram-sha-256 md5 password gss sspi ident ldap radius cert pam bsd oauth";
+
+/// A line that concerns TCP connections.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Entry {
+    Rule(Rule),
+    Include(String),
+    IncludeIfExists(String),
+    IncludeDir(String),
+}
+
+#[derive(Default)]
+struct Token {
+    text: String,
+    /// A quoted word is never a keyword.
+    is_quoted: bool,
+}
+
+/// The items of a comma-separated list.
+type Field = Vec<Token>;
+
+/// Parses the text of a file.
+///
+/// # Errors
+/// A line is not understood. The message does not quote it, because it can contain a password.
+pub fn entries(text: &str) -> Result<Vec<Entry>, String> {
+    let (mut entries, mut joined) = (Vec::new(), String::new());
+    for (index, line) in text.lines().chain([""]).enumerate() {
+        if let Some(start) = line.strip_suffix('\\') {
+            joined += start;
+            continue;
+        }
+        let fields = fields(&(std::mem::take(&mut joined) + line));
+        if fields.first().is_some_and(|kind| word(kind) != Some("local")) {
+            entries.push(entry(&fields).ok_or_else(|| format!("line {} is not a valid rule", index + 1))?);
+        }
+    }
+    Ok(entries)
+}
+
+/// The rules of a text, without those of included files.
+///
+/// # Errors
+/// See [`entries`].
+pub fn rules(text: &str) -> Result<Vec<Rule>, String> {
+    let rule = |entry| if let Entry::Rule(rule) = entry { Some(rule) } else { None };
+    Ok(entries(text)?.into_iter().filter_map(rule).collect())
+}
+
+fn fields(line: &str) -> Vec<Field> {
+    let (mut fields, mut field, mut token) = (Vec::new(), Field::new(), None::<Token>);
+    let (mut characters, mut in_quotes) = (line.chars().peekable(), false);
+    while let Some(character) = characters.next() {
+        match character {
+            '"' if in_quotes && characters.next_if_eq(&'"').is_some() => token.get_or_insert_default().text.push('"'),
+            '"' => {
+                in_quotes = !in_quotes;
+                token.get_or_insert(Token { text: String::new(), is_quoted: true });
+            }
+            '#' if !in_quotes => break,
+            ',' if !in_quotes => field.extend(token.take()),
+            // White space after a comma does not end the list.
+            ' ' | '\t' | '\r' if !in_quotes => {
+                if let Some(token) = token.take() {
+                    field.push(token);
+                    fields.push(std::mem::take(&mut field));
+                }
+            }
+            other => token.get_or_insert_default().text.push(other),
+        }
+    }
+    field.extend(token);
+    fields.extend((!field.is_empty()).then_some(field));
+    fields
+}
+
+fn word(field: &Field) -> Option<&str> {
+    if let [token] = field.as_slice() { Some(&token.text) } else { None }
+}
+
+fn entry(fields: &[Field]) -> Option<Entry> {
+    let [kind, path] = fields else { return rule(fields).map(Entry::Rule) };
+    let path = word(path)?.to_owned();
+    match word(kind)? {
+        "include" => Some(Entry::Include(path)),
+        "include_if_exists" => Some(Entry::IncludeIfExists(path)),
+        "include_dir" => Some(Entry::IncludeDir(path)),
+        _ => None,
+    }
+}
+
+fn rule(fields: &[Field]) -> Option<Rule> {
+    use Transport::{Gss, Plain, Tls};
+    let [kind, databases, users, rest @ ..] = fields else { return None };
+    let transports = match word(kind)? {
+        "host" => vec![Plain, Tls, Gss],
+        "hostssl" => vec![Tls],
+        "hostnossl" => vec![Plain, Gss],
+        "hostgssenc" => vec![Gss],
+        "hostnogssenc" => vec![Plain, Tls],
+        _ => return None,
+    };
+    let mut rest = rest.iter();
+    let address = address(&mut rest)?;
+    let method = word(rest.next()?).filter(|method| METHODS.split(' ').any(|known| known == *method))?.to_owned();
+    let shown = |token: &Token| if token.is_quoted { format!("\"{}\"", token.text) } else { token.text.clone() };
+    let list = |field: &Field| field.iter().map(shown).collect::<Vec<_>>().join(",");
+    let text = fields.iter().take(fields.len() - rest.len()).map(list).collect::<Vec<_>>().join(" ");
+    let mut options: Vec<String> = rest.flatten().map(|token| token.text.clone()).collect();
+    options.sort();
+    let (databases, users) = (databases.iter().map(database).collect(), users.iter().map(user).collect());
+    let has_valid_options = options.iter().all(|option| option.contains('='));
+    has_valid_options.then_some(Rule { text, transports, databases, users, address, method, options })
+}
+
+/// Takes one field, or two for an address with a mask.
+fn address<'a>(fields: &mut impl Iterator<Item = &'a Field>) -> Option<Address> {
+    let [Token { text, is_quoted }] = fields.next()?.as_slice() else { return None };
+    if let Ok(base) = text.parse() {
+        return Network::masked(base, word(fields.next()?)?.parse().ok()?).map(Address::Network);
+    }
+    Some(match (text.as_str(), is_quoted) {
+        ("all", false) => Address::All,
+        ("samehost", false) => Address::SameHost,
+        ("samenet", false) => Address::Unknown,
+        _ if text.starts_with(['.', '@']) => Address::Unknown,
+        // The C library also accepts rare forms such as 10.1/16.
+        _ if text.contains('/') => Network::parse(text).map_or(Address::Unknown, Address::Network),
+        _ => Address::Host(text.clone(), None),
+    })
+}
+
+fn name(token: &Token) -> Name {
+    match (token.text.as_str(), token.is_quoted) {
+        ("all", false) => Name::All,
+        (text, false) if text.starts_with('@') => Name::File,
+        (text, _) if text.starts_with('/') => Name::Pattern,
+        (text, _) => Name::Is(text.to_owned()),
+    }
+}
+
+fn database(token: &Token) -> Name {
+    match (token.text.as_str(), token.is_quoted) {
+        ("replication", false) => Name::Replication,
+        ("sameuser", false) => Name::SameUser,
+        ("samerole" | "samegroup", false) => Name::Pattern,
+        _ => name(token),
+    }
+}
+
+fn user(token: &Token) -> Name {
+    if token.text.starts_with('+') && !token.is_quoted { Name::Pattern } else { name(token) }
+}

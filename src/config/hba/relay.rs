@@ -1,0 +1,240 @@
+//! Behind a proxy, the server chooses a rule by the proxy's address. This compares that rule with the one that the
+//! client's own address would get.
+
+use super::{Address, Login, Match, Name, Network, Rule, Transport};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+/// Stand for all names and addresses that no rule mentions.
+const OTHER_USER: &str = "\0user";
+const OTHER_DATABASE: &str = "\0database";
+const OTHER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
+
+/// `proxy.unlisted_clients`: whether a client without a rule of its own may use the members' rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unlisted {
+    /// Only if the rules admit nobody but the members.
+    Auto,
+    Admit,
+    Refuse,
+}
+
+/// A connection through the proxy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Hop {
+    pub client: IpAddr,
+    /// The address that the server sees.
+    pub source: IpAddr,
+    pub server: IpAddr,
+    pub transport: Transport,
+}
+
+/// Why a client must not reach the server. The texts are rules.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("\"{0}\" could admit it as a member, without a password")]
+    Passwordless(String),
+    #[error("its own address gets \"{0}\"")]
+    Rule(String),
+    #[error("no rule names its own address; add one, or set proxy.unlisted_clients")]
+    Unlisted,
+}
+
+/// A rule that does not have its usual effect on clients of the proxy.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Gap {
+    pub text: String,
+    /// It concerns only encrypted connections.
+    pub needs_tls: bool,
+}
+
+/// The rules of one server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    rules: Vec<Rule>,
+    admits_unlisted: bool,
+}
+
+/// A rule, and whether it covers the addresses of the client and of the proxy.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    rule: &'a Rule,
+    client: Match,
+    source: Match,
+}
+
+/// A way in which the server may admit a client.
+struct Outcome<'a> {
+    /// The rule for the client's own address.
+    own: Option<&'a Rule>,
+    applied: &'a Rule,
+}
+
+impl Policy {
+    /// `members` are the known addresses of the cluster's servers.
+    #[must_use]
+    pub fn new(rules: Vec<Rule>, unlisted: Unlisted, members: &BTreeSet<IpAddr>) -> Self {
+        let admits_unlisted = match unlisted {
+            Unlisted::Auto => admits_only(&rules, members),
+            Unlisted::Admit => true,
+            Unlisted::Refuse => false,
+        };
+        Self { rules, admits_unlisted }
+    }
+
+    /// Decides on a client. `login` is `None` if encryption hides it. A client that the server rejects by itself passes.
+    ///
+    /// # Errors
+    /// The client could get in without a password, or could get in only against the rules for its own address.
+    pub fn check(&self, hop: Hop, login: Option<Login<'_>>) -> Result<(), Refusal> {
+        self.unenforced(hop, login).map(drop)
+    }
+
+    /// Whether the client's own address may get a `trust` rule.
+    #[must_use]
+    pub fn may_trust(&self, hop: Hop, login: Option<Login<'_>>) -> bool {
+        self.outcomes(Hop { source: hop.client, ..hop }, login).iter().any(|it| it.applied.method == "trust")
+    }
+
+    /// For a client that passes, the ways in which it may still evade the rules for its own address.
+    fn unenforced(&self, hop: Hop, login: Option<Login<'_>>) -> Result<Vec<Outcome<'_>>, Refusal> {
+        if hop.client == hop.source {
+            return Ok(Vec::new());
+        }
+        let (right, wrong): (Vec<_>, Vec<_>) = self.outcomes(hop, login).into_iter().partition(|it| self.allows(it));
+        if let Some(lent) = wrong.iter().find(|it| it.applied.is_passwordless()) {
+            return Err(Refusal::Passwordless(lent.applied.text.clone()));
+        }
+        // The members' replication rules often cover every address, which would disable all other rules under TLS.
+        let is_incidental =
+            |it: &Outcome<'_>| login.is_none() && it.applied.is_for_servers() && it.own == Some(it.applied);
+        if wrong.is_empty() || !right.iter().all(is_incidental) {
+            return Ok(wrong);
+        }
+        Err(wrong.iter().find_map(|it| it.own).map_or(Refusal::Unlisted, |own| Refusal::Rule(own.text.clone())))
+    }
+
+    fn allows(&self, outcome: &Outcome<'_>) -> bool {
+        let rejects_the_rest = |rule: &Rule| {
+            rule.rejects() && rule.address.is_everything() && rule.users == [Name::All] && rule.databases == [Name::All]
+        };
+        match outcome.own {
+            Some(own) if !rejects_the_rest(own) => outcome.applied.satisfies(own),
+            _ => self.admits_unlisted && !outcome.applied.is_passwordless(),
+        }
+    }
+
+    fn outcomes<'a>(&'a self, hop: Hop, login: Option<Login<'_>>) -> Vec<Outcome<'a>> {
+        let candidate = |rule: &'a Rule| {
+            let [client, source] = [hop.client, hop.source].map(|address| rule.address.matches(address, hop.server));
+            let applies = rule.transports.contains(&hop.transport) && client.max(source) != Match::No;
+            applies.then_some(Candidate { rule, client, source })
+        };
+        let candidates: Vec<_> = self.rules.iter().filter_map(candidate).collect();
+        if let Some(login) = login {
+            return outcomes_of(&candidates, login);
+        }
+        let mut users = names(candidates.iter().flat_map(|it| &it.rule.users));
+        if candidates.iter().any(|it| it.rule.databases.contains(&Name::SameUser)) {
+            users.extend(names(candidates.iter().flat_map(|it| &it.rule.databases)));
+        }
+        let mut outcomes = Vec::new();
+        for user in users.into_iter().chain([OTHER_USER]) {
+            let own: Vec<_> = candidates.iter().filter(|it| it.rule.matches_user(user) != Match::No).copied().collect();
+            let databases = names(own.iter().flat_map(|it| &it.rule.databases));
+            for database in databases.into_iter().chain([user, OTHER_DATABASE]).map(Some).chain([None]) {
+                outcomes.extend(outcomes_of(&own, Login { user, database }));
+            }
+        }
+        outcomes
+    }
+
+    /// The rules that the proxy at `source` cannot apply. It tries the ends of every network that the rules or the
+    /// allowlist name.
+    #[must_use]
+    pub fn gaps(&self, source: IpAddr, allowlist: &[Network]) -> BTreeSet<Gap> {
+        let mut clients: BTreeSet<IpAddr> = allowlist.iter().flat_map(Network::ends).chain([OTHER_ADDRESS]).collect();
+        for rule in &self.rules {
+            match &rule.address {
+                Address::Network(network) if !network.is_everything() => clients.extend(network.ends()),
+                other => clients.extend(other.of_host().unwrap_or_default()),
+            }
+        }
+        clients.retain(|client| client.is_loopback() == source.is_loopback());
+        clients.retain(|client| allowlist.is_empty() || allowlist.iter().any(|network| network.contains(*client)));
+        let mut gaps = BTreeSet::new();
+        for (client, transport) in clients.into_iter().flat_map(|it| [(it, Transport::Tls), (it, Transport::Plain)]) {
+            match self.unenforced(Hop { client, source, server: source, transport }, None) {
+                Ok(wrong) => {
+                    gaps.extend(wrong.iter().map(gap).filter(|gap| transport == Transport::Tls || !gap.needs_tls));
+                }
+                Err(Refusal::Passwordless(rule)) => {
+                    let text = format!(
+                        "\"{rule}\" needs no password and covers a member, so the proxy refuses other clients that \
+                         could get it, and with TLS all of them"
+                    );
+                    gaps.insert(Gap { text, needs_tls: false });
+                }
+                Err(Refusal::Rule(_) | Refusal::Unlisted) => {}
+            }
+        }
+        gaps
+    }
+}
+
+fn gap(outcome: &Outcome<'_>) -> Gap {
+    let is_unknown = |rule: &Rule| {
+        matches!(rule.address, Address::Unknown | Address::Host(_, None))
+            || rule.users.iter().chain(&rule.databases).any(|name| matches!(name, Name::Pattern | Name::File))
+    };
+    let needs_tls = !is_unknown(outcome.applied) && !outcome.own.is_some_and(is_unknown);
+    let reason = if needs_tls { "TLS hides the user and the database" } else { "only the server can tell who matches" };
+    let text = match outcome.own {
+        Some(own) => format!("\"{}\" does not hold through the proxy, because {reason}", own.text),
+        None => format!("\"{}\" also admits other addresses through the proxy, because {reason}", outcome.applied.text),
+    };
+    Gap { text, needs_tls }
+}
+
+fn names<'a>(list: impl Iterator<Item = &'a Name>) -> BTreeSet<&'a str> {
+    list.filter_map(|name| if let Name::Is(name) = name { Some(name.as_str()) } else { None }).collect()
+}
+
+/// Walks the rules for both addresses at once. Where a rule may or may not match, it follows both cases.
+fn outcomes_of<'a>(candidates: &[Candidate<'a>], login: Login<'_>) -> Vec<Outcome<'a>> {
+    let advance = |found: Option<usize>, covers: Match, index: usize| match (found, covers) {
+        (Some(_), _) | (None, Match::No) => [found; 2],
+        (None, Match::Maybe) => [None, Some(index)],
+        (None, Match::Yes) => [Some(index); 2],
+    };
+    let mut cases = BTreeSet::from([(None, None)]);
+    for (index, candidate) in candidates.iter().enumerate() {
+        let before = match candidate.rule.matches(login) {
+            Match::No => continue,
+            Match::Maybe => cases.clone(),
+            Match::Yes => std::mem::take(&mut cases),
+        };
+        for (own, applied) in before {
+            for own in advance(own, candidate.client, index) {
+                cases.extend(advance(applied, candidate.source, index).map(|applied| (own, applied)));
+            }
+        }
+    }
+    let rule = |index: Option<usize>| Some(candidates.get(index?)?.rule);
+    let outcomes =
+        cases.into_iter().filter_map(|(own, applied)| Some(Outcome { own: rule(own), applied: rule(applied)? }));
+    outcomes.filter(|outcome| !outcome.applied.rejects()).collect()
+}
+
+/// Whether every rule for applications names a member or loopback. The DCS forgets a member that is down, so a host
+/// with a replication rule of its own counts as one too.
+fn admits_only(rules: &[Rule], members: &BTreeSet<IpAddr>) -> bool {
+    let admitting = || rules.iter().filter(|rule| !rule.rejects());
+    let replicating = admitting().filter(|rule| rule.databases.contains(&Name::Replication));
+    let replicating: Vec<IpAddr> = replicating.filter_map(|rule| rule.address.of_host()).flatten().collect();
+    let is_member =
+        |address: &IpAddr| address.is_loopback() || members.contains(address) || replicating.contains(address);
+    let names_member = |rule: &Rule| rule.address.of_host().is_some_and(|addresses| addresses.iter().all(is_member));
+    admitting().all(|rule| rule.is_for_servers() || names_member(rule))
+}
