@@ -57,8 +57,9 @@ impl Template {
         self.0.extend([
             ("The REST API and the page at /ui.", json!({"restapi": {"listen": at(ports.api), "connect_address": at(ports.api)}})),
             (
-                "Clients connect to these ports on any member.",
-                json!({"proxy": {"primary_listen": at(ports.proxy_primary), "replica_listen": at(ports.proxy_replica)}}),
+                "Clients connect to these ports on any member. With `source`, a cancel request inside TLS finds its replica.",
+                json!({"proxy": {"primary_listen": at(ports.proxy_primary), "replica_listen": at(ports.proxy_replica),
+                    "balance": "source"}}),
             ),
             ("Set parameters and pg_hba for all members with `patronictl edit-config`.", json!({"postgresql": section})),
         ]);
