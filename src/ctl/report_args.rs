@@ -39,6 +39,9 @@ pub struct Dsn {
     /// Print a URI for applications instead. It names all members, and leads to the primary or to --role
     #[arg(long)]
     pub uri: bool,
+    /// Like --uri, but with the syntax, timeouts and keepalives of this driver
+    #[arg(long)]
+    pub driver: Option<crate::cluster::Driver>,
 }
 
 #[derive(Debug, Args)]

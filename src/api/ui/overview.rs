@@ -3,7 +3,9 @@
 //! Fields are picked one by one: connection strings and the values of parameters may hold passwords.
 
 use super::origin;
-use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus, Target, client_uri};
+use crate::cluster::{
+    Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, Target, client_uri, connection_string,
+};
 use crate::config::Global;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
@@ -14,6 +16,7 @@ use crate::ha::forecast::{Succession, succession};
 use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
 use crate::ha::sync::{appearance, names};
 use crate::types::{Lsn, Wall};
+use clap::ValueEnum;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,11 +67,16 @@ pub fn group(
     }
     let view = ClusterView::of(cluster);
     let shown = |view| member(view, cluster, &statuses, &report.succession, position, now);
+    let for_driver = |driver: &Driver| {
+        let string = connection_string(cluster, Target::Primary, *driver)?;
+        Some(json!({"name": driver.to_possible_value()?.get_name(), "string": string, "note": driver.note()}))
+    };
     json!({
         "group": number,
         "leader": cluster.leader_name(),
         "position": position.0,
         "uri": client_uri(cluster, Target::Primary),
+        "drivers": Driver::value_variants().iter().filter_map(for_driver).collect::<Vec<_>>(),
         "paused": view.pause,
         "ttl": crate::ha::short_leases::ttl_in_force(report.cluster, &report.global).as_secs(),
         "loop_wait": report.global.loop_wait.as_secs(),

@@ -1,6 +1,6 @@
 //! `patronictl dsn`.
 
-use crate::cluster::{Target, client_uri, host_and_port};
+use crate::cluster::{Driver, Target, connection_string, host_and_port};
 use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;
@@ -9,7 +9,7 @@ use crate::ctl::select::{self, RoleChoice};
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    if args.uri {
+    if args.uri || args.driver.is_some() {
         return uri(context, args, &name).await;
     }
     let clusters = context.load_all(&name).await?;
@@ -24,14 +24,18 @@ pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> 
 
 async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), CtlError> {
     if args.member.is_some() {
-        return Err(CtlError::Usage("--uri names all members; omit --member".to_owned()));
+        return Err(CtlError::Usage("--uri and --driver name all members; omit --member".to_owned()));
     }
     let target = match args.role {
         None | Some(RoleChoice::Leader | RoleChoice::Primary) => Target::Primary,
         Some(RoleChoice::Replica | RoleChoice::Standby | RoleChoice::StandbyLeader) => Target::Standby,
         Some(RoleChoice::Any) => Target::Any,
     };
-    let uri = client_uri(&context.load(name).await?, target);
+    let driver = args.driver.unwrap_or(Driver::Libpq);
+    let uri = connection_string(&context.load(name).await?, target, driver);
     context.console.line(&uri.ok_or_else(|| CtlError::message("Can not find a suitable member"))?);
+    if let Some(note) = driver.note() {
+        context.console.complain(note);
+    }
     Ok(())
 }

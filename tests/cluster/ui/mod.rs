@@ -49,6 +49,7 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     browser.see("#curves", " MB");
     browser.see("#curves", "Lowest lease");
     browser.see(".uri", "target_session_attrs=read-write");
+    browser.see(".drivers", "Connection strings by driver");
     browser.check_layout("ui", "light");
 
     cluster.nodes[0].kill_agent();

@@ -221,6 +221,8 @@ function renderCluster(state) {
       planned && h('aside', {}, banner('unknown', `A switchover to ${planned.to ?? 'the best candidate'} is scheduled for ${planned.at}.`)),
       tiles(group), siteTiles(group), backupTiles(group, state.time),
       group.uri && h('p.muted.uri', {}, 'Connection string: ', h('code', {}, group.uri)),
+      group.drivers?.length > 0 && h('details.drivers', {}, h('summary', {}, 'Connection strings by driver'),
+        group.drivers.map(({ name, string, note }) => h('p.muted.uri', {}, `${name}: `, h('code', {}, string), note && [h('br', {}), note]))),
       h('div.columns', {}, topology(group), findings(group)));
   }));
   [...$('groups').children].forEach((section, index) => {
