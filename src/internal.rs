@@ -1,5 +1,5 @@
 //! Internal modes that only the program itself starts: the guard, the release of a dead agent's leader lock, the
-//! report of a stop by the guard, the PgBouncer resumer, and the demo's cleaner.
+//! report of a stop by the guard, the proxy, the PgBouncer resumer, and the demo's cleaner.
 
 use anyhow::Context;
 use patroni::clients;
@@ -37,6 +37,8 @@ pub fn run() -> Option<ExitCode> {
         release_leader(words.next(), words.next())
     } else if first == REPORT_COMMAND {
         report_fencing(words.next())
+    } else if first == clients::PROXY_COMMAND {
+        clients::run_proxy(&words.next().unwrap_or_default().to_string_lossy()).map_err(Into::into)
     } else if first == clients::RESUMER_COMMAND {
         clients::run_resumer().map_err(Into::into)
     } else if first == demo::CLEANER_COMMAND {

@@ -42,10 +42,10 @@ pub struct PausePools(pub String);
 #[rtype(result = "Option<Vec<Gap>>")]
 pub struct AskHbaGaps;
 
-/// The agent is exiting. Completes when the pools are resumed, or after a few seconds.
+/// The agent is exiting. Completes when the pools are resumed and the proxy knows, or after a few seconds.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct ReleasePools;
+pub struct ReleaseClients(pub clients::Exit);
 
 pub struct ClientManager {
     clock: Clock,
@@ -153,14 +153,14 @@ impl Handler<AskHbaGaps> for ClientManager {
     }
 }
 
-impl Handler<ReleasePools> for ClientManager {
+impl Handler<ReleaseClients> for ClientManager {
     type Result = ResponseFuture<()>;
 
-    fn handle(&mut self, _: ReleasePools, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, message: ReleaseClients, _: &mut Self::Context) -> Self::Result {
         let clients = self.clients.clone();
         Box::pin(async move {
             if let Some(clients) = clients {
-                clients.finish().await;
+                clients.finish(message.0).await;
             }
         })
     }

@@ -1,11 +1,12 @@
 //! How clients reach the cluster: the agent's own endpoint (`proxy`) and the local PgBouncer (`pgbouncer`).
 //!
-//! Both follow the same routes, which are derived from the agent's snapshots. They run on a separate thread, so no
-//! client can delay a cycle. The thread exists only once one of the two is configured.
+//! Both derive their routes from the agent's snapshots. The proxy is a separate process. A thread of the agent supervises
+//! it and manages PgBouncer; it exists only once one of the two is configured.
 
 mod access;
 mod metrics;
 mod pgbouncer;
+mod process;
 mod proxy;
 mod remote;
 mod report;
@@ -14,6 +15,7 @@ mod routes;
 mod view;
 
 pub use pgbouncer::{RESUMER_COMMAND, run_resumer};
+pub use process::{Exit, PROXY_COMMAND, run_proxy};
 
 use crate::api::Snapshot;
 use crate::clock::Clock;
@@ -26,7 +28,7 @@ use router::Router;
 use routes::Handover;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use view::{ClientSettings, Input, View};
 
@@ -51,6 +53,7 @@ pub struct Clients {
     handover: watch::Sender<Option<Handover>>,
     pools: watch::Sender<Pools>,
     access: watch::Sender<Access>,
+    exit: watch::Sender<Option<Exit>>,
 }
 
 impl Clients {
@@ -70,6 +73,7 @@ impl Clients {
             handover: watch::Sender::default(),
             pools: watch::Sender::default(),
             access: watch::Sender::default(),
+            exit: watch::Sender::default(),
         };
         let own = clients.clone();
         std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
@@ -89,20 +93,27 @@ impl Clients {
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS)
             .build()?;
-        let inputs = watch::Sender::new(self.input(http));
-        let recheck = Arc::new(Notify::new());
-        let (router, routes) = Router::new(self.clock.clone(), inputs.subscribe());
+        let inputs = watch::Sender::new(Input { view: Arc::default(), ..self.input(http) });
+        let name = process::socket_name(&self.snapshots.borrow().settings);
         let local = tokio::task::LocalSet::new();
-        // Separate tasks, so that client traffic does not poll them.
         let tasks = [
             local.spawn_local(access::follow(self.clock.clone(), self.snapshots.clone(), self.access.clone())),
+            local.spawn_local(process::supervise(name, inputs.subscribe(), self.exit.subscribe())),
+            local.spawn_local(self.clone().manage_pools(inputs.subscribe())),
             local.spawn_local(self.clone().feed(inputs, http)),
-            local.spawn_local(router.run(Arc::clone(&recheck))),
-            local.spawn_local(proxy::serve(self.clock.clone(), routes.clone(), recheck)),
-            local.spawn_local(pgbouncer::manage(routes, self.pools.clone())),
         ];
         local.block_on(&runtime, futures_util::future::try_join_all(tasks))?;
         Ok(())
+    }
+
+    async fn manage_pools(self, mut inputs: watch::Receiver<Input>) {
+        // The proxy has its own router, so this one runs only for PgBouncer.
+        let (router, routes) = Router::new(self.clock, inputs.clone());
+        let route = async {
+            drop(inputs.wait_for(|now| pgbouncer::local(&now.settings.pgbouncer).is_some()).await);
+            router.run(Arc::default()).await;
+        };
+        tokio::join!(route, pgbouncer::manage(routes, self.pools));
     }
 
     fn input(&self, http: fn(&Settings) -> HttpOptions) -> Input {
@@ -117,6 +128,8 @@ impl Clients {
     /// Publishes the input of the routers whenever it changes.
     async fn feed(mut self, inputs: watch::Sender<Input>, http: fn(&Settings) -> HttpOptions) {
         let (mut handover, mut access) = (self.handover.subscribe(), self.access.subscribe());
+        // A starting agent does not know its server's role yet, and a running proxy would cut sessions for that.
+        drop(self.snapshots.wait_for(|now| now.cluster.is_some() && (!now.cycle_open || now.status.is_some())).await);
         loop {
             let (new, old) = (self.input(http), inputs.borrow().clone());
             if new.settings != old.settings {
@@ -162,12 +175,15 @@ impl Clients {
     }
 
     /// Called when the agent exits. Paused pools get a moment to follow the next primary, and are resumed in any case.
-    pub async fn finish(&self) {
+    /// Then the proxy is told.
+    pub async fn finish(&self, exit: Exit) {
         let mut pools = self.pools.subscribe();
         drop(timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await);
         self.handover.send_replace(None);
         if timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await.is_err() {
             tracing::error!("PgBouncer may still be paused: start the agent again, or run RESUME on its console");
         }
+        self.exit.send_replace(Some(exit));
+        drop(timeout(EXIT_TIMEOUT, self.exit.closed()).await);
     }
 }

@@ -119,6 +119,8 @@ impl Router {
             self.asked_at.retain(|name, _| routes.members.iter().any(|member| member.name == *name));
             let before = self.routes.send_replace(routes.clone());
             match routes.primary() {
+                // Only the agent's router knows `pgbouncer`. That of the proxy logs the same.
+                _ if self.settings.pgbouncer.is_some() && self.settings.proxy.is_on() => {}
                 primary if primary == before.primary() => {}
                 Some(primary) => tracing::info!("Clients are routed to {}", primary.name),
                 None => tracing::info!("No primary accepts new clients"),

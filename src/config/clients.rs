@@ -55,6 +55,7 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         max_connections: number(section, "max_connections"),
         wait_timeout: Duration::from_secs(number(section, "wait_timeout")),
         connect_timeout: Duration::from_secs(number(section, "connect_timeout")),
+        agent_timeout: Duration::from_secs(number(section, "agent_timeout")),
         max_lag,
         replica_tags: section.section("replica_tags").maps().0,
         balance,

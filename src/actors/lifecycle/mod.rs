@@ -10,12 +10,13 @@ mod unique_name;
 pub use addresses::StoreFactory;
 pub use start::{Blueprint, LocalChange, StartError, run};
 
-use super::client_manager::ReleasePools;
+use super::client_manager::ReleaseClients;
 use super::config_store::{Flush, ReloadLocal};
 use super::coordinator::{AgentDone, CheckActors, StopAgent};
 use super::messages::{ConfirmReload, LocalReread, SettingsChanged};
 use super::rest::server::StopRest;
 use crate::api::Snapshot;
+use crate::clients::Exit;
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::sys::notify;
@@ -43,8 +44,10 @@ const BROKEN: i32 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub enum Signal {
-    /// SIGTERM or SIGINT.
+    /// SIGTERM.
     Stop,
+    /// SIGINT: the same, and the proxy does not wait for another agent.
+    StopAll,
     /// SIGHUP.
     Reload,
 }
@@ -59,6 +62,7 @@ pub struct Lifecycle {
     /// Receives the exit code.
     end: Option<oneshot::Sender<i32>>,
     stopping: bool,
+    exit: Exit,
     lost: bool,
     /// The timer of the next periodic check.
     next_look: Option<SpawnHandle>,
@@ -79,6 +83,7 @@ impl Lifecycle {
             snapshots,
             end: Some(end),
             stopping: false,
+            exit: Exit::MayReturn,
             lost: false,
             next_look: None,
             waited: Duration::ZERO,
@@ -181,13 +186,16 @@ impl Handler<Signal> for Lifecycle {
     type Result = ();
 
     fn handle(&mut self, msg: Signal, _ctx: &mut Self::Context) {
+        if msg == Signal::StopAll {
+            self.exit = Exit::Final;
+        }
         match msg {
             Signal::Reload => {
                 notify::reloading(Clock::monotonic_micros());
                 self.addresses.config.do_send(ReloadLocal);
             }
-            Signal::Stop if self.stopping => tracing::info!("Patroni is already shutting down"),
-            Signal::Stop => {
+            Signal::Stop | Signal::StopAll if self.stopping => tracing::info!("Patroni is already shutting down"),
+            Signal::Stop | Signal::StopAll => {
                 self.stopping = true;
                 notify::stopping();
                 // Stop the REST API first, so that health checks stop routing clients to this member.
@@ -241,7 +249,7 @@ impl Handler<AgentDone> for Lifecycle {
         // The member key is not deleted: until it expires, it shows this member as stopped.
         let (done, gone) = oneshot::channel();
         self.addresses.rest.do_send(StopRest { done });
-        let released = self.addresses.clients.send(ReleasePools);
+        let released = self.addresses.clients.send(ReleaseClients(self.exit));
         let (done, saved) = oneshot::channel();
         self.addresses.config.do_send(Flush(done));
         let incidents = self.addresses.incidents.clone();

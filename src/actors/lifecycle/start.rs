@@ -132,7 +132,7 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
         tokio::select! {
             code = &mut ended => return code.map_err(|_| StartError::Lifecycle),
             _ = terminate.recv() => lifecycle.do_send(Signal::Stop),
-            _ = interrupt.recv() => lifecycle.do_send(Signal::Stop),
+            _ = interrupt.recv() => lifecycle.do_send(Signal::StopAll),
             _ = hangup.recv() => lifecycle.do_send(Signal::Reload),
         }
     }
@@ -352,7 +352,7 @@ fn membership_host(addresses: &Addresses) -> Option<membership::Agent> {
         config: addresses.config.clone().recipient(),
         services: lifecycle.clone().recipient(),
         coordinator: addresses.coordinator.clone().recipient(),
-        stop: Rc::new(move || lifecycle.do_send(Signal::Stop)),
+        stop: Rc::new(move || lifecycle.do_send(Signal::StopAll)),
         must_reload: false.into(),
     })
 }

@@ -8,8 +8,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Descriptors that the proxy leaves to the rest of the agent. The REST API alone may take 512.
-const AGENT_DESCRIPTORS: usize = 768;
+/// Descriptors for listeners, name lookups and requests to members.
+const OTHER_DESCRIPTORS: usize = 128;
 /// Clients that are accepted beyond the limit, to receive an error or to have their cancel request forwarded.
 pub const SPARE_CLIENTS: usize = 32;
 /// Connections to servers that carry cancel requests at one time.
@@ -19,7 +19,7 @@ const AVOID: Duration = Duration::from_secs(5);
 
 /// The descriptors that the process needs for this number of sessions.
 pub fn descriptors_for(sessions: usize) -> usize {
-    AGENT_DESCRIPTORS + SPARE_CLIENTS + CANCEL_CONNECTIONS + 2 * sessions
+    OTHER_DESCRIPTORS + SPARE_CLIENTS + CANCEL_CONNECTIONS + 2 * sessions
 }
 
 /// How many sessions there may be in a process with this limit of descriptors.

@@ -16,7 +16,7 @@ const BACKLOG: u32 = 4096;
 pub const BIND_RETRY: Duration = Duration::from_secs(5);
 
 /// Where a port listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Endpoint {
     host: String,
     port: u16,

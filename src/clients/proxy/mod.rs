@@ -1,4 +1,4 @@
-//! The agent's own endpoint: a port that leads to the primary, and one that spreads over the replicas.
+//! The proxy: a port that leads to the primary, and one that spreads over the replicas.
 
 mod admission;
 mod balance;
@@ -9,27 +9,26 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
+pub use listeners::{Endpoint, Listeners};
+pub use shared::Shared;
+
 use super::metrics::{LIMIT, LISTENING, SERVERS};
-use super::routes::Routes;
-use crate::clock::Clock;
 use balance::{Port, SPARE_CLIENTS};
 use futures_util::future::join_all;
-use listeners::{BIND_RETRY, Endpoint, Listeners};
+use listeners::BIND_RETRY;
 use rustix::process::{Resource, getrlimit};
-use shared::{OnDrop, Shared};
+use shared::OnDrop;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the ports that the settings name, as long as there are routes. Must be called within a `LocalSet`.
-pub async fn serve(clock: Clock, routes: watch::Receiver<Routes>, recheck: Arc<Notify>) {
-    let shared = Rc::new(Shared::new(clock, routes, recheck));
-    tokio::join!(follow_routes(&shared), listen(&shared, Port::Primary), listen(&shared, Port::Replica));
+/// Dropping the future ends no session.
+pub async fn serve(shared: &Rc<Shared>, [primary, replica]: &mut [Listeners; 2]) {
+    tokio::join!(biased; follow_routes(shared), listen(shared, Port::Primary, primary), listen(shared, Port::Replica, replica));
 }
 
 /// Keeps the limit and the gauges current.
@@ -62,9 +61,9 @@ async fn follow_routes(shared: &Shared) {
     }
 }
 
-/// Keeps a port open at its configured address. A port that cannot be opened is no reason to leave PostgreSQL without an agent.
-async fn listen(shared: &Rc<Shared>, port: Port) {
-    let (mut routes, mut listeners, mut reported) = (shared.routes.clone(), Listeners::default(), None);
+/// Keeps a port open at its configured address.
+async fn listen(shared: &Rc<Shared>, port: Port, listeners: &mut Listeners) {
+    let (mut routes, mut reported) = (shared.routes.clone(), None);
     loop {
         let wanted = Endpoint::of(port, &routes.borrow());
         if wanted != listeners.address {

@@ -47,6 +47,8 @@ pub struct Shared {
     pub cancels: Semaphore,
     pub admission: Admission,
     sessions: Cell<usize>,
+    /// When the last session ended.
+    used_at: Cell<Mono>,
     usage: RefCell<HashMap<String, Usage>>,
     names: Names,
     warned_at: Cell<Option<Mono>>,
@@ -66,6 +68,7 @@ impl Shared {
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
             admission: Admission::default(),
             sessions: Cell::new(0),
+            used_at: Cell::default(),
             usage: RefCell::default(),
             warned_at: Cell::new(None),
         }
@@ -79,8 +82,15 @@ impl Shared {
     pub fn admit(&self) -> Option<impl Sized> {
         (self.sessions.get() < self.limit.get()).then(|| {
             self.sessions.update(|count| count + 1);
-            OnDrop(|| self.sessions.update(|count| count - 1))
+            OnDrop(|| {
+                self.sessions.update(|count| count - 1);
+                self.used_at.set(self.clock.mono());
+            })
         })
+    }
+
+    pub fn is_unused_for(&self, time: Duration) -> bool {
+        self.sessions.get() == 0 && self.clock.mono().since(self.used_at.get()) >= time
     }
 
     /// Chooses a server. It counts as used from now on, so that clients that arrive together are spread.

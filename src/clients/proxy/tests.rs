@@ -4,14 +4,17 @@ use super::balance::{Usage, choose, descriptors_for, session_limit};
 use super::protocol::{fatal, proxy_header};
 use super::*;
 use crate::clients::access::Policies;
-use crate::clients::routes::Server;
+use crate::clients::routes::{Routes, Server};
 use crate::clients::view::ClientSettings;
+use crate::clock::Clock;
 use crate::config::hba::{self, Login, Network, Policy, Unlisted};
 use crate::config::settings::{Balance, Proxy, ProxyProtocol};
 use crate::types::Mono;
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 const STARTUP: &[u8] = b"\0\0\0\x10\0\x03\0\0user\0u\0\0";
@@ -188,8 +191,8 @@ fn headers_of_the_proxy_protocol() {
 }
 
 #[test]
-fn the_limit_leaves_descriptors_to_the_agent() {
-    for (files, limit) in [(256, 0), (1024, 100), (descriptors_for(1000) - 1, 999), (usize::MAX, 1000)] {
+fn the_limit_leaves_descriptors_for_other_uses() {
+    for (files, limit) in [(128, 0), (1024, 420), (descriptors_for(1000) - 1, 999), (usize::MAX, 1000)] {
         assert_eq!(session_limit(1000, files), limit);
     }
 }

@@ -20,6 +20,10 @@ pub const KEYS: &[Key] = &[
         .env()
         .checked()
         .default("3"),
+    key("agent_timeout", between(0, 86_400), "seconds for which the proxy keeps running without an agent")
+        .env()
+        .checked()
+        .default("60"),
     key("max_lag", spelled(bytes(0), Spelling::Unit), "a replica with more replay lag receives no new connections")
         .env_as(Form::Text)
         .checked()

@@ -19,6 +19,7 @@ pub struct Proxy {
     pub max_connections: usize,
     pub wait_timeout: Duration,
     pub connect_timeout: Duration,
+    pub agent_timeout: Duration,
     /// In bytes.
     pub max_lag: Option<u64>,
     pub replica_tags: Map<String, Value>,

@@ -2,7 +2,7 @@
 
 use super::{Background, lose_host, psql, query, reached, reload, wait_metric};
 use crate::cluster::harness::{Cluster, NodeOptions, Way, shell};
-use crate::common::process::free_ports;
+use crate::common::process::{self, free_ports};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
@@ -11,6 +11,11 @@ const DB: &str = "postgres";
 
 fn local(port: u16) -> String {
     format!("127.0.0.1:{port}")
+}
+
+fn proxies(cluster: &Cluster) -> Vec<u32> {
+    let is_proxy = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it == "pg-proxy\n");
+    process::processes_below(&cluster.dir).into_iter().filter(is_proxy).collect()
 }
 
 #[apply(system_test)]
@@ -108,7 +113,8 @@ fn reloads_and_limits() {
     sleeper.ends_with(&cluster, "canceling statement");
 
     // Clients beyond the limit take no descriptors.
-    let descriptors = || shell(&cluster.dir, &format!("ls /proc/{}/fd", node.agent.pid())).1.lines().count();
+    let [proxy] = proxies(&cluster).try_into().unwrap();
+    let descriptors = || shell(&cluster.dir, &format!("ls /proc/{proxy}/fd")).1.lines().count();
     let before = descriptors();
     let silent: Vec<_> = (0..300).map(|_| TcpStream::connect(local(ports[0])).unwrap()).collect();
     cluster.wait("some to be accepted", 20, || descriptors() > before + 20);
@@ -132,4 +138,74 @@ fn reloads_and_limits() {
     reload(node, &json!({"proxy": null}));
     moved.ends_with(&cluster, "connection to server was lost");
     cluster.wait("closed ports", 20, || ports.iter().all(|port| TcpStream::connect(local(*port)).is_err()));
+    cluster.wait("the end of the process", 20, || proxies(&cluster).is_empty());
+}
+
+#[apply(system_test)]
+#[needs(Etcd)]
+fn the_proxy_outlives_its_agent() {
+    let (mut cluster, port) = (Cluster::with_members("proxy-process", 2), free_ports(1)[0]);
+    let proxy = json!({"primary_listen": local(port), "agent_timeout": 600});
+    cluster.add(NodeOptions::new(2).with(json!({"proxy": proxy, "tags": {"nofailover": true}})));
+    cluster.wait_streaming(2, 60);
+    reload(&cluster.nodes[0], &json!({"watchdog": {"mode": "off"}}));
+    let (mut sleeper, backend) = Background::sleeper(&cluster, port, DB);
+    let first = proxies(&cluster);
+
+    // The same binary keeps the process.
+    cluster.nodes[2].stop();
+    assert_eq!(reached(&cluster, port, DB), Ok(0));
+    cluster.nodes[2].start();
+    wait_metric(&cluster, 2, "proxy_connections", "postgres-0", 1);
+    assert_eq!(proxies(&cluster), first);
+
+    // Another binary takes over the listener, and refuses no connection meanwhile.
+    let upgraded = cluster.dir.join("bin/upgraded");
+    std::fs::copy(&cluster.nodes[2].program, &upgraded).unwrap();
+    cluster.nodes[2].program = upgraded;
+    let listener = |cluster: &Cluster| shell(&cluster.dir, &format!("ss -Hlte sport = {port} | grep -o 'ino:[0-9]*'"));
+    let before = listener(&cluster);
+    cluster.nodes[2].kill_agent();
+    cluster.nodes[2].start();
+    cluster.wait("the successor", 40, || {
+        assert_eq!(reached(&cluster, port, DB), Ok(0));
+        cluster.nodes[2].log().contains("exits with its last session")
+    });
+    assert_eq!((listener(&cluster), proxies(&cluster).len(), sleeper.program.ended()), ((0, before.1), 2, None));
+    wait_metric(&cluster, 2, "proxy_listening", "primary", 1);
+
+    // Without an agent, both processes leave a primary that is frozen.
+    cluster.nodes[2].kill_agent();
+    lose_host(&mut cluster, 0, backend);
+    sleeper.ends_with(&cluster, "connection to server was lost");
+    assert_eq!(reached(&cluster, port, DB), Ok(1));
+    cluster.wait("the end of the retired process", 20, || proxies(&cluster).len() == 1);
+
+    cluster.nodes[2].start();
+    wait_metric(&cluster, 2, "proxy_listening", "primary", 1);
+    process::kill("KILL", proxies(&cluster)[0]);
+    cluster.wait("a new process", 20, || reached(&cluster, port, DB) == Ok(1));
+    let sleeper = Background::start(&cluster, psql(port, DB, "SELECT pg_sleep(600)"));
+    let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    cluster.wait("the session", 20, || query(port, DB, sleeps) == "1");
+    cluster.nodes[2].agent.signal("INT");
+    sleeper.ends_with(&cluster, "connection to server was lost");
+    cluster.wait("no process", 20, || proxies(&cluster).is_empty());
+}
+
+#[apply(system_test)]
+#[needs(Full)]
+fn a_proxy_that_is_frozen_or_abandoned_ends() {
+    let (mut cluster, port) = (Cluster::with_members("proxy-ends", 1), free_ports(1)[0]);
+    reload(&cluster.nodes[0], &json!({"proxy": {"primary_listen": local(port), "agent_timeout": 600}}));
+    wait_metric(&cluster, 0, "proxy_listening", "primary", 1);
+    process::kill("STOP", proxies(&cluster)[0]);
+    cluster.wait("a new process", 30, || reached(&cluster, port, DB) == Ok(0));
+    cluster.nodes[0].stop();
+    cluster.wait("the end of an unused proxy", 10, || proxies(&cluster).is_empty());
+    cluster.nodes[0].env.push(("PATRONI_PROXY_AGENT_TIMEOUT".to_owned(), "1".to_owned()));
+    cluster.nodes[0].start();
+    wait_metric(&cluster, 0, "proxy_listening", "primary", 1);
+    cluster.nodes[0].kill_agent();
+    cluster.wait("the timeout", 10, || proxies(&cluster).is_empty());
 }

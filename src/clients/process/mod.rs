@@ -1,0 +1,14 @@
+//! The proxy as a process of its own, which keeps its sessions while the agent restarts.
+//!
+//! Each proxy listens on a control socket. An agent connects to all of its member's, sends them its view, and receives
+//! their log lines and metrics. If none runs the agent's binary, it starts a successor, which takes over the listeners.
+//! The retired proxy exits with its last session.
+
+mod channel;
+mod run;
+mod supervise;
+mod telemetry;
+
+pub use channel::{Exit, socket_name};
+pub use run::{PROXY_COMMAND, run_proxy};
+pub use supervise::supervise;
