@@ -23,6 +23,7 @@ test: ## Also check the documentation, and run the simulation and the tests on r
 
 test-full: ## Also run 20,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
 	@scripts/install-deps
+	@scripts/install-deps drivers
 	@scripts/test-full $(PART)
 
 test-image: ## Test the images, the compose demos and the Debian package on a Docker engine

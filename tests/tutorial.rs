@@ -6,6 +6,7 @@
 
 mod backups;
 mod defaults;
+mod drivers;
 mod lab;
 mod lease;
 mod membership;

@@ -1,0 +1,141 @@
+//! Real drivers on db5 use the strings of `patronictl dsn` for a cluster on db1 to db3.
+
+use super::lab::{Lab, TIMEOUT};
+use super::page::token_in;
+use std::time::{Duration, Instant};
+
+/// Each command inserts rows in one session.
+const WRITERS: [(&str, &str); 4] = [
+    ("psql", "psql -Xq -f writer.sql"),
+    ("psycopg", "/usr/bin/python3 writer.py psycopg"),
+    ("asyncpg", "/usr/bin/python3 writer.py asyncpg"),
+    ("jdbc", "java -cp .:/usr/share/java/postgresql.jar Writer"),
+];
+const FILES: [(&str, &str); 3] = [
+    ("writer.sql", "INSERT INTO t VALUES ('psql') \\watch 0.2\n"),
+    ("writer.py", include_str!("drivers/writer.py")),
+    ("Writer.java", include_str!("drivers/Writer.java")),
+];
+/// What `systemctl restart` does.
+const RESTART: &str =
+    "kill -s $(sed -n 's/^RestartKillSignal=//p' /etc/systemd/system/patroni.service) $(cat /run/patroni.pid)
+    while systemctl is-active patroni >/dev/null; do sleep 0.1; done; systemctl start patroni";
+
+fn ok(lab: &Lab, host: &str, command: &str) -> String {
+    let (succeeded, output) = lab.run(host, "root", command);
+    assert!(succeeded, "{host}: {command}\n{output}{}", lab.logs());
+    output.trim().to_owned()
+}
+
+fn until(lab: &Lab, host: &str, command: &str) {
+    let end = Instant::now() + TIMEOUT;
+    while let (false, output) = lab.run(host, "root", command) {
+        assert!(Instant::now() < end, "{host}: {command}\n{output}{}{}", ok(lab, "db5", "tail *.log"), lab.logs());
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
+
+fn sql(text: &str) -> String {
+    format!(
+        "cd /; runuser -u postgres -- psql -p $(sed -n 4p /var/lib/postgresql/prod/data/postmaster.pid) -Atc \"{text}\""
+    )
+}
+
+/// Waits until every driver has written again, and checks how many errors each has had in all.
+fn all_write(lab: &Lab, leader: &str, errors: usize) {
+    ok(lab, leader, &sql("DELETE FROM t"));
+    until(lab, leader, &format!("{} | grep -x {}", sql("SELECT count(DISTINCT driver) FROM t"), WRITERS.len()));
+    for (driver, _) in WRITERS {
+        let log = ok(lab, "db5", &format!("cat {driver}.log"));
+        assert_eq!(log.matches("FAILED").count(), errors, "{driver}: {log}{}", lab.logs());
+    }
+}
+
+fn start_writers(lab: &Lab) {
+    ok(
+        lab,
+        "db1",
+        &sql("CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE TABLE t (driver text); GRANT ALL ON t TO app"),
+    );
+    let authority = ok(lab, "db1", "cat /var/lib/postgresql/patroni/ca.crt") + "\n";
+    for (name, content) in FILES.into_iter().chain([(".postgresql/root.crt", authority.as_str())]) {
+        ok(lab, "db5", &format!("mkdir -p .postgresql; cat >{name} <<'EOF'\n{content}EOF"));
+    }
+    ok(lab, "db5", "javac Writer.java; export PGUSER=app PGPASSWORD=secret");
+    for (driver, command) in WRITERS {
+        let string = ok(lab, "db1", &format!("patronictl dsn --driver {driver} 2>/dev/null"));
+        let repeat = format!("while :; do {command} '{string}' >/dev/null; echo FAILED; sleep 0.2; done");
+        ok(lab, "db5", &format!("setsid bash -c \"{repeat}\" >{driver}.log 2>&1 &"));
+    }
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+#[real_time]
+fn drivers_continue_through_a_switchover_restarts_and_a_lost_host() {
+    let mut lab = Lab::new();
+    ["db1", "db2", "db3", "db5"].into_iter().for_each(|host| lab.install(host));
+    let token = token_in(&ok(&lab, "db1", "patroni init --name prod")).unwrap();
+    for host in ["db2", "db3"] {
+        ok(&lab, host, &format!("patroni join db1 {token}"));
+    }
+    start_writers(&lab);
+    all_write(&lab, "db1", 0);
+
+    // The sessions end, and the next connections wait at the proxy of db1.
+    let is_complete = "test $(patronictl list | grep -c 'Quorum Standby.*streaming') = 2";
+    until(&lab, "db1", "patronictl switchover --candidate db2 --force | grep Successfully");
+    until(&lab, "db2", is_complete);
+    all_write(&lab, "db2", 1);
+    let sources = sql("SELECT DISTINCT client_addr FROM pg_stat_activity WHERE usename = 'app'");
+    assert_eq!(ok(&lab, "db2", &sources), "10.0.0.1");
+
+    ok(&lab, "db1", RESTART);
+    until(&lab, "db1", &format!("patroni health /etc/patroni/patroni.yml; {is_complete}"));
+    all_write(&lab, "db2", 1);
+
+    // The manual's upgrade of the agents.
+    ok(&lab, "db2", "patronictl pause --wait");
+    for host in ["db2", "db1"] {
+        ok(
+            &lab,
+            host,
+            &format!(
+                "cp --remove-destination /opt/built/patroni /usr/local/bin/
+            sed -i s,/opt/built,/usr/local/bin, /etc/systemd/system/patroni.service; {RESTART}"
+            ),
+        );
+        until(&lab, host, &format!("patroni health /etc/patroni/patroni.yml; {is_complete}"));
+    }
+    until(&lab, "db1", "grep 'exits with its last session' /var/log/patroni.log");
+    ok(&lab, "db2", "patronictl resume --wait");
+    all_write(&lab, "db2", 1);
+
+    let lost_at = Instant::now();
+    lab.power_off("db1");
+    for (driver, _) in WRITERS {
+        until(&lab, "db5", &format!("test $(grep -c FAILED {driver}.log) -ge 2"));
+        println!("{driver} has noticed the lost host after {:.1} s", lost_at.elapsed().as_secs_f64());
+    }
+    assert!(lost_at.elapsed() < Duration::from_secs(25));
+    all_write(&lab, "db2", 2);
+    rules_hold_or_are_named(&lab);
+}
+
+fn rules_hold_or_are_named(lab: &Lab) {
+    let edit = |rule: &str| {
+        let rules = format!("[local all all peer, {rule}, hostssl all all all scram-sha-256]");
+        ok(lab, "db2", &format!("patronictl edit-config -q --force --set 'postgresql.pg_hba={rules}'"))
+    };
+    let login = "psql 'host=db3 port=5000 dbname=postgres' -c ''";
+    let is_refused = format!("({login} 2>&1 || true) | grep 'Patroni proxy: pg_hba.conf rejects'");
+    assert_eq!(edit("host all all 10.0.0.5/32 reject"), "Configuration changed");
+    until(lab, "db5", &is_refused);
+    for (rule, result) in
+        [("host all postgres 10.0.0.5/32 reject", login), ("host all all 10.0.0.0/30 trust", &is_refused)]
+    {
+        assert!(edit(rule).contains(rule));
+        until(lab, "db2", &format!("(patronictl doctor || true) | grep 'WARNING.*pg_hba of db3.*{rule}'"));
+        until(lab, "db5", result);
+    }
+}
