@@ -25,12 +25,11 @@ use crate::net::HttpOptions;
 use access::Access;
 use pgbouncer::Pools;
 use router::Router;
-use routes::Handover;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use view::{ClientSettings, Input, View};
+use view::{ClientSettings, Handover, Input, View};
 
 /// An agent that exits during a handover waits this long for the next primary, and again for the pools to be resumed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

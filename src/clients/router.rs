@@ -5,8 +5,8 @@
 
 use super::remote;
 use super::report::Report;
-use super::routes::{Handover, Knowledge, Routes};
-use super::view::{ClientSettings, Input};
+use super::routes::{Knowledge, Routes};
+use super::view::{ClientSettings, Handover, Input};
 use crate::clock::Clock;
 use crate::net::{HttpClient, HttpRequest};
 use crate::types::Mono;

@@ -2,7 +2,7 @@
 
 use super::remote::{self, Remote};
 use super::report::{Report, STREAMING};
-use super::view::{ClientSettings, Input, RunningOperation, View};
+use super::view::{ClientSettings, Handover, Input, RunningOperation, View};
 use crate::cluster::operation::{RemoteServer, Side};
 use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
 use crate::config::python;
@@ -47,16 +47,6 @@ impl Server {
 /// A host comes from the DCS and goes into PgBouncer's configuration.
 fn is_plain(host: &str) -> bool {
     host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))
-}
-
-/// A planned stop of the primary, for which pools are paused.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Handover {
-    /// The member that stops.
-    pub leader: String,
-    pub since: Mono,
-    /// The handover is abandoned at this time.
-    pub until: Mono,
 }
 
 /// The servers that clients are routed to.

@@ -2,7 +2,6 @@
 
 use super::access::Policies;
 use super::report::Own;
-use super::routes::Handover;
 use crate::api::Snapshot;
 use crate::cluster::operation::{RemoteServer, Side, SwitchStep};
 use crate::cluster::{Member, Operation};
@@ -51,6 +50,16 @@ impl ClientSettings {
             policies,
         }
     }
+}
+
+/// A planned stop of the primary, for which pools are paused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// The member that stops.
+    pub leader: String,
+    pub since: Mono,
+    /// The handover is abandoned at this time.
+    pub until: Mono,
 }
 
 /// The cluster as the agent knows it. Proxies of other versions read it too, so fields may only be added.

@@ -12,7 +12,8 @@ pub use pause::Pools;
 pub use resumer::{RESUMER_COMMAND, run_resumer};
 
 use super::metrics::{IN_SYNC, PAUSES};
-use super::routes::{Handover, Routes, Server};
+use super::routes::{Routes, Server};
+use super::view::Handover;
 use crate::config::settings::PgBouncer;
 use futures_util::future::join_all;
 use pause::Pause;
