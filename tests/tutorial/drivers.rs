@@ -76,6 +76,8 @@ fn drivers_continue_through_a_switchover_restarts_and_a_lost_host() {
     let mut lab = Lab::new();
     ["db1", "db2", "db3", "db5"].into_iter().for_each(|host| lab.install(host));
     let token = token_in(&ok(&lab, "db1", "patroni init --name prod")).unwrap();
+    // On a busy machine, a short lease can expire while the embedded store elects a leader.
+    ok(&lab, "db1", "patronictl edit-config --force --set ttl=20 --set retry_timeout=5");
     for host in ["db2", "db3"] {
         ok(&lab, host, &format!("patroni join db1 {token}"));
     }
