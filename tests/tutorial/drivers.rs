@@ -118,8 +118,9 @@ fn drivers_continue_through_a_switchover_restarts_and_a_lost_host() {
     for (driver, _) in WRITERS {
         until(&lab, "db5", &format!("test $(grep -c FAILED {driver}.log) -ge 2"));
         println!("{driver} has noticed the lost host after {:.1} s", lost_at.elapsed().as_secs_f64());
+        // With TLS, JDBC takes twice its socketTimeout.
+        assert!(lost_at.elapsed() < Duration::from_secs(if driver == "jdbc" { 40 } else { 25 }));
     }
-    assert!(lost_at.elapsed() < Duration::from_secs(25));
     all_write(&lab, "db2", 2);
     rules_hold_or_are_named(&lab);
 }
