@@ -18,6 +18,10 @@ const EVERYTHING: &str = "tls.existingSecret=tls,siteFromZone=true,monitoring.po
     synchronous.strict=true,synchronous.count=2,postgresql.parameters.max_connections=200";
 
 fn helm(arguments: &[&str]) -> Result<String, String> {
+    helm_without_secret(&[arguments, &["--set", "passwords.existingSecret=demo"]].concat())
+}
+
+fn helm_without_secret(arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new("helm");
     command.args(arguments).arg("deploy/helm").current_dir(env!("CARGO_MANIFEST_DIR")).env("KUBECONFIG", "/dev/null");
     let output = command.args(["--kube-version", "1.34.0", "--namespace", "default"]).output().unwrap();
@@ -40,7 +44,7 @@ fn every_variant_fits_the_api_and_the_agent() {
     for options in [
         ["--set", "members=3"],
         ["--set", EVERYTHING],
-        ["--set", "store=endpoints,endpointSlice=false,networkPolicy.enabled=false,passwords.existingSecret=own"],
+        ["--set", "store=endpoints,endpointSlice=false,networkPolicy.enabled=false"],
         ["--values", "deploy/helm/examples/pgbackrest.yaml"],
     ] {
         helm(&[&["lint", "--strict"], &options[..]].concat()).unwrap_or_else(|error| panic!("{error}"));
@@ -62,7 +66,6 @@ fn the_defaults_are_secure() {
     assert!(patroni::dcs::kubernetes::KubernetesSettings::of(&settings.store).endpoint_slice);
     let primary = all.iter().find(|object| object["kind"] == "Service" && object["metadata"]["name"] == "demo");
     assert_eq!(primary.unwrap()["spec"]["selector"], Value::Null);
-    assert_ne!(of_kind(&all, "Secret")["data"], of_kind(&render(&[]), "Secret")["data"]);
     for kind in ["StatefulSet", "Job"] {
         let pod = &of_kind(&all, kind)["spec"]["template"]["spec"];
         let restricted = json!({
@@ -93,7 +96,7 @@ fn options_reach_the_agent_and_prometheus() {
     assert!(settings.restapi.api_url().starts_with("https://"));
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus/patroni.rules.yml");
     let rules = yaml::load(&std::fs::read_to_string(rules).unwrap(), "rules").unwrap();
-    assert_eq!(of_kind(&all, "PrometheusRule")["spec"], rules);
+    assert_eq!(of_kind(&all, "PrometheusRule")["spec"], rules, "copy the rules to deploy/helm/files");
     assert_eq!(of_kind(&all, "PodMonitor")["spec"]["podMetricsEndpoints"][0]["scheme"], "https");
 }
 
@@ -158,6 +161,22 @@ fn mistakes_are_refused_by_key() {
     }
 }
 
+#[apply(system_test)]
+#[needs(Helm)]
+fn a_render_without_a_cluster_generates_no_passwords() {
+    let error = helm_without_secret(&["template", "demo"]).unwrap_err();
+    assert!(error.contains("set passwords.existingSecret"), "{error}");
+    assert_eq!(render(&[]), render(&[]));
+}
+
+/// A link would break a copy of the chart.
+#[apply(system_test)]
+fn the_chart_has_no_symbolic_links() {
+    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm");
+    let found = Command::new("find").arg(chart).args(["-type", "l"]).output().unwrap();
+    assert!(found.status.success() && found.stdout.is_empty(), "{found:?}");
+}
+
 /// Makes an object comparable: parses the agent's configuration, and keys the variables by name.
 fn comparable(mut object: Value) -> Value {
     if let Some(file) = object.pointer_mut("/data/patroni.yml") {
@@ -191,7 +210,7 @@ fn the_plain_manifests_match_the_chart() {
         "/dcs/synchronous_node_count: 1",
     ];
     let values = "store=endpoints,endpointSlice=false,networkPolicy.enabled=false,failsafeMode=false,\
-                  synchronous.mode=off,passwords.existingSecret=demo";
+                  synchronous.mode=off";
     let by_name = |objects: Vec<Value>| -> Value {
         let shared =
             objects.into_iter().filter(|o| !matches!(o["kind"].as_str(), Some("Kustomization" | "Secret" | "Job")));
