@@ -30,6 +30,7 @@ mod simulation {
     pub mod operations;
     pub mod operator;
     pub mod outage;
+    pub mod pods;
     pub mod prediction;
     pub mod promise;
     pub mod protocol;

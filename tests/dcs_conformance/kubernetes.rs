@@ -3,6 +3,7 @@
 //! A process has only one `KUBECONFIG`, so tests on the mock run in a second process.
 
 mod history;
+mod lost_nodes;
 mod services;
 mod side;
 

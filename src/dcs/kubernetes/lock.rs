@@ -137,6 +137,7 @@ impl KubernetesStore {
         }
         *locked(&self.tenure) = Tenure { acquired: Some(acquired.to_owned()), lease: ttl };
         self.point_slice(member, acquired);
+        self.expire_members(member, answer.sent + ttl);
         Ok(Written::Done(Lease { until: answer.sent + ttl }))
     }
 
@@ -216,7 +217,7 @@ impl KubernetesStore {
         locked(&self.observed).end(*locked(&self.ttl))
     }
 
-    fn now(&self) -> String {
+    pub(super) fn now(&self) -> String {
         self.caller.clock().wall().strftime("%Y-%m-%dT%H:%M:%S%.6f+00:00").to_string()
     }
 }

@@ -10,6 +10,7 @@ mod caller;
 mod connector;
 mod events;
 mod exchange;
+mod expiry;
 mod groups;
 mod history;
 mod lock;
@@ -74,6 +75,7 @@ struct KubernetesStore {
     wants_service: Mutex<bool>,
     slice: Slice,
     events: Events,
+    expiry: expiry::Expiry,
 }
 
 /// Creates the client without connecting.
@@ -94,6 +96,7 @@ pub(super) fn connect(
     Ok(Box::new(KubernetesStore {
         slice: Slice::new(Arc::clone(&caller), cluster, lock_path, &labels),
         events: Events::of(role.name()),
+        expiry: expiry::Expiry::default(),
         keys: place.keys(),
         scope: place.scope.to_owned(),
         member: match role {
@@ -283,7 +286,7 @@ impl KeyValueStore for KubernetesStore {
         self.touch_pod(member, value, budget).await.map(|()| 0)
     }
 
-    /// The member key exists as long as the pod does.
+    /// The member key stays until the pod is deleted or the leader expires it.
     async fn end_session(&self, _: Duration) -> Result<(), DcsError> {
         Ok(())
     }

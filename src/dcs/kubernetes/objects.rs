@@ -81,6 +81,16 @@ pub struct Port {
 pub(super) struct PodStatus {
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
+    #[serde(deserialize_with = "or_null")]
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(super) struct Condition {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub status: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -108,6 +118,11 @@ impl Metadata {
 impl Object {
     pub(super) fn version(&self) -> u64 {
         self.metadata.version()
+    }
+
+    /// Whether a pod is ready. `None` if Kubernetes has not reported that.
+    pub(super) fn readiness(&self) -> Option<bool> {
+        self.status.conditions.iter().find(|it| it.kind == "Ready").map(|ready| ready.status == "True")
     }
 
     pub(super) fn annotation(&self, name: &str) -> Option<&str> {

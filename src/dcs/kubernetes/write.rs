@@ -46,9 +46,18 @@ impl KubernetesStore {
         let _turn = if place == ObjectKind::Leader { Some(self.turn(left()).await?) } else { None };
         let mut present = locked(&self.state).object(place).cloned();
         let leads = place == ObjectKind::Leader && self.holds(present.as_ref());
+        // A former leader's map could admit a member that the present leader does not ask for consent.
+        if name == "failsafe" && !leads && locked(&self.tenure).acquired.is_some() {
+            return Err(changed_by_other(name));
+        }
         let mut perhaps_done = false;
         for _ in 0..TURNS {
             let mut wanted = annotations(name, Some(text));
+            // Python Patroni takes the lock in a newer version than its election has read if the record is the same.
+            // A changed record stops a member that has just left the map.
+            if name == "failsafe" && leads {
+                wanted.insert("renewTime".to_owned(), self.now().into());
+            }
             let is_basis =
                 |object: &&Object| !matches!(expect, Expect::Version(version) if version.0 != object.version());
             let rewrites =

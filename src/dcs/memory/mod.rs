@@ -52,6 +52,11 @@ impl MemoryStore {
         Self { shared: Arc::new(shared) }
     }
 
+    /// From now on, member keys outlive their sessions, as on Kubernetes.
+    pub fn keep_member_keys(&self) {
+        self.shared.state().keeps_member_keys = true;
+    }
+
     /// Opens a session for a member. A second session with the same name acts as another process of that member.
     #[must_use]
     pub fn session(&self, keys: &Keys, name: &str, ttl: Duration) -> KeyValueDcs {

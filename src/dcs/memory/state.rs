@@ -39,6 +39,7 @@ pub(super) struct State {
     leases: HashMap<u64, LeaseRecord>,
     last_lease: u64,
     pub log: VecDeque<Logged>,
+    pub keeps_member_keys: bool,
 }
 
 impl State {
@@ -75,7 +76,9 @@ impl State {
         let bound: Vec<String> =
             self.entries.iter().filter(|(_, e)| e.lease == lease && lease != 0).map(|(k, _)| k.clone()).collect();
         for key in bound {
-            self.delete(&key, by);
+            if !(self.keeps_member_keys && key.contains("/members/")) {
+                self.delete(&key, by);
+            }
         }
     }
 

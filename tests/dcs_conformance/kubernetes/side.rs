@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-const SCOPE: &str = "db";
+pub(super) const SCOPE: &str = "db";
 const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Long enough for the background tasks to do what they must not.
 const SETTLE: Duration = Duration::from_millis(500);
 
-fn on_mock(test: impl AsyncFnOnce(KubernetesBench)) {
+pub(super) fn on_mock(test: impl AsyncFnOnce(KubernetesBench)) {
     on_api_server(async { test(KubernetesBench::new(true).await).await });
 }
 
-async fn until<T: PartialEq + std::fmt::Debug>(expected: T, read: impl AsyncFn() -> T) {
+pub(super) async fn until<T: PartialEq + std::fmt::Debug>(expected: T, read: impl AsyncFn() -> T) {
     for _ in 0..1000 {
         if read().await == expected {
             return;
@@ -40,14 +40,14 @@ impl KubernetesBench {
     }
 
     /// The member `a` has the address 10.0.0.1, `b` 10.0.0.2, and so on.
-    async fn member(&self, name: &str, has_slice: bool) -> Arc<dyn Dcs> {
+    pub(super) async fn member(&self, name: &str, has_slice: bool) -> Arc<dyn Dcs> {
         self.put(&format!("/service/{SCOPE}/members/{name}"), "{}").await;
         let address = format!("10.0.0.{}", name.as_bytes()[0] - b'a' + 1);
         let settings = self.with_keys(name, &json!({"endpoint_slice": has_slice, "pod_ip": address}));
         patroni::dcs::connect(&settings, Clock::system()).unwrap()
     }
 
-    async fn change(&self, method: &str, path: &str, body: Value) {
+    pub(super) async fn change(&self, method: &str, path: &str, body: Value) {
         ask(&self.client, &self.namespace(SCOPE), method, path, body).await.unwrap();
     }
 
@@ -62,7 +62,7 @@ impl KubernetesBench {
     }
 
     /// Frees the lock without its holder's knowledge.
-    async fn depose(&self) {
+    pub(super) async fn depose(&self) {
         self.delete(&format!("/service/{SCOPE}/leader")).await;
     }
 
@@ -76,7 +76,7 @@ impl KubernetesBench {
     }
 }
 
-async fn lead(dcs: &dyn Dcs) {
+pub(super) async fn lead(dcs: &dyn Dcs) {
     dcs.load(BUDGET).await.unwrap();
     dcs.load_now(BUDGET).await.unwrap();
     dcs.acquire_leader(BUDGET).await.unwrap();
