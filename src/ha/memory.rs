@@ -219,6 +219,9 @@ pub struct RaceMemory {
     pub no_catch_up_until: Option<Mono>,
     /// The newest timeline that any member reported in the last election.
     pub newest_seen: Option<Timeline>,
+    /// A read of the DCS has failed since the last one that showed a leader.
+    #[serde(default)]
+    pub has_missed_reads: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

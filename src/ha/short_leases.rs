@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// DCS types that can expire a lease after a few seconds, and in which a late renewal cannot shorten a longer lease
 /// that was granted after it.
-const STORES: [&str; 2] = ["etcd3", "raft"];
+const STORES: [&str; 3] = ["etcd3", "kubernetes", "raft"];
 
 /// Why this member does not support short leases, if so.
 #[must_use]
@@ -51,7 +51,8 @@ mod tests {
         for (store, watchdog, other_supports, expected) in [
             ("etcd3", guard, true, ""),
             ("raft", off, true, ""),
-            ("consul", guard, true, "they require the DCS to be etcd3 or raft, not consul"),
+            ("kubernetes", guard, true, ""),
+            ("consul", guard, true, "they require the DCS to be etcd3 or kubernetes or raft, not consul"),
             ("etcd3", device, true, "this member does not use the guard (watchdog.driver: guard)"),
             ("etcd3", guard, false, "member b does not support them"),
         ] {

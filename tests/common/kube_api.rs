@@ -262,6 +262,9 @@ async fn serve(request: HttpRequest, body: Bytes, shared: Data<Shared>) -> HttpR
             _ => return refuse(&Refusal(404, "NotFound", path)),
         };
         if query.contains_key("watch") {
+            if let Err(refusal) = admit(&shared, &method, "watches").await {
+                return refuse(&refusal);
+            }
             return watch(&shared, resource, &query);
         }
         let kind = resource.split('/').next_back().unwrap_or_default().to_owned();

@@ -203,7 +203,7 @@ impl KubernetesStore {
                 || self.write_request(ObjectKind::Leader, nobody.clone(), Some(object.version()), subsets.clone());
             let answer = self.caller.ask(Effect::Write, Retries::Budget, left(), &[], &request).await?;
             if self.take_answer(&answer)?.is_some() {
-                self.slice.empty(object, left()).await;
+                self.leave_slice(object, left()).await;
                 return Ok(Release::Done);
             }
             perhaps_done |= answer.perhaps_done_before;

@@ -65,7 +65,7 @@ struct KubernetesStore {
     observed: Arc<Mutex<Observed>>,
     bells: Arc<Bells>,
     watches: Mutex<Vec<AbortHandle>>,
-    ttl: Mutex<Duration>,
+    ttl: Arc<Mutex<Duration>>,
     tenure: Mutex<Tenure>,
     basis: Basis,
     leader_writes: LeaderWrites,
@@ -115,7 +115,7 @@ pub(super) fn connect(
         observed: Arc::default(),
         bells: Arc::default(),
         watches: Mutex::default(),
-        ttl: Mutex::new(place.ttl),
+        ttl: Arc::new(Mutex::new(place.ttl)),
         tenure: Mutex::default(),
         basis: Mutex::default(),
         leader_writes: LeaderWrites::default(),
@@ -171,6 +171,7 @@ impl KubernetesStore {
                 state: Arc::clone(&self.state),
                 observed: Arc::clone(&self.observed),
                 bells: Arc::clone(&self.bells),
+                ttl: Arc::clone(&self.ttl),
             };
             watches.push(tokio::spawn(watch.keep()).abort_handle());
         }
@@ -246,7 +247,16 @@ impl KeyValueStore for KubernetesStore {
         }
         let left = countdown(self.caller.clock(), budget);
         self.caller.refresh_endpoints();
-        self.wait_for_watches(left()).await?;
+        // A watch may take longer to reopen than a short lease can wait. It usually opens first, which saves the lists.
+        let without_watches = async {
+            tokio::time::sleep(budget / 8).await;
+            self.read_now(left()).await
+        };
+        tokio::select! {
+            biased;
+            opened = self.wait_for_watches(left()) => opened?,
+            Ok(entries) = without_watches => return Ok(entries),
+        }
         // A member must not race with a stale `sync`: the last leader may have changed it after the last watch event.
         if self.is_free() {
             self.list(Resource::Objects, left()).await?;

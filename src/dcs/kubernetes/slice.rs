@@ -9,7 +9,7 @@ use super::caller::Caller;
 use super::exchange::{Failure, Request};
 use super::objects::{Object, Port};
 use super::{KubernetesStore, segment};
-use crate::dcs::locked;
+use crate::dcs::{countdown, locked};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +26,8 @@ const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that emptying the slice may add to a release. The next leader overwrites the slice anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a release waits for a successor before it empties the slice.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the leader checks that no other client has changed or deleted the slice.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_PAUSE: Duration = Duration::from_millis(50);
@@ -135,10 +137,7 @@ impl Slice {
 
     /// Empties the slice after this version of the lock was released. The write is awaited, because the process may be
     /// about to exit.
-    pub(super) async fn empty(&self, lock: &Object, budget: Duration) {
-        if !self.is_enabled && !is_marked(Some(lock)) {
-            return;
-        }
+    async fn empty(&self, lock: &Object, budget: Duration) {
         let acquired = lock.annotation("acquireTime").unwrap_or_default().to_owned();
         let target = Target { leader: None, acquired, endpoint: None };
         let ended = timeout(budget.min(RELEASE_TIMEOUT), self.writer.step(&target)).await;
@@ -161,6 +160,18 @@ fn is_marked(lock: Option<&Object>) -> bool {
 }
 
 impl KubernetesStore {
+    /// Call after this version of the lock was released. The slice is left to a prompt successor: kube-proxy limits the
+    /// rate of its updates, so an empty slice would delay the new address by its `minSyncPeriod`.
+    pub(super) async fn leave_slice(&self, lock: &Object, budget: Duration) {
+        if !self.slice.is_enabled && !is_marked(Some(lock)) {
+            return;
+        }
+        let left = countdown(self.caller.clock(), budget);
+        if !self.sees_holder_within(SUCCESSOR_TIMEOUT.min(budget / 2)).await {
+            self.slice.empty(lock, left()).await;
+        }
+    }
+
     /// Call after each write of the lock. Returns immediately.
     pub(super) fn point_slice(&self, member: &str, acquired: &str) {
         if !self.slice.is_left_over.swap(false, Ordering::Relaxed) && !self.slice.is_enabled {

@@ -3,6 +3,7 @@
 use super::objects::{List, Object, ObjectKind, value};
 use crate::dcs::wake::Change;
 use crate::types::Mono;
+use crate::types::lease::scaled;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -72,8 +73,8 @@ impl Cache {
     }
 
     /// Whether the watch has stalled. See [`SILENT_AFTER`].
-    pub(super) fn is_silent(&self, now: Mono) -> bool {
-        self.is_kept && self.awaited.is_some_and(|(_, since)| now.since(since) > SILENT_AFTER)
+    pub(super) fn is_silent(&self, now: Mono, ttl: Duration) -> bool {
+        self.is_kept && self.awaited.is_some_and(|(_, since)| now.since(since) > scaled(SILENT_AFTER, ttl))
     }
 
     fn advance(&mut self, version: u64) {

@@ -10,6 +10,7 @@ use crate::dcs::kubernetes::caller::{BODY_LIMIT, Caller};
 use crate::dcs::{DcsError, locked};
 use crate::net::http::full_text;
 use crate::sys::Alarm;
+use crate::types::lease::scaled;
 use http_body_util::BodyExt;
 use kube::api::WatchEvent;
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,7 @@ pub(super) struct Watch {
     pub state: Arc<Mutex<State>>,
     pub observed: Arc<Mutex<Observed>>,
     pub bells: Arc<Bells>,
+    pub ttl: Arc<Mutex<Duration>>,
 }
 
 /// Notifications between the watches and the client.
@@ -109,7 +111,7 @@ impl Watch {
                 pause = Duration::ZERO;
             }
             sleep(pause).await;
-            pause = (pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
+            pause = (pause * 2).min(scaled(MAX_PAUSE, *locked(&self.ttl))).max(MIN_PAUSE);
         }
     }
 
@@ -185,13 +187,27 @@ impl KubernetesStore {
     }
 
     fn is_kept(&self) -> bool {
-        let now = self.caller.clock().mono();
+        let (now, ttl) = (self.caller.clock().mono(), *locked(&self.ttl));
         let mut state = locked(&self.state);
-        if state.pods.is_silent(now) || state.objects.is_silent(now) {
+        if state.pods.is_silent(now, ttl) || state.objects.is_silent(now, ttl) {
             (state.pods.is_kept, state.objects.is_kept) = (false, false);
             self.bells.silent.notify_waiters();
         }
         state.pods.is_kept && state.objects.is_kept
+    }
+
+    /// Whether the watch shows a holder of the lock within this time.
+    pub(super) async fn sees_holder_within(&self, time: Duration) -> bool {
+        let waiting = async {
+            loop {
+                let told = self.bells.told.notified();
+                if locked(&self.observed).holder().is_some() {
+                    return;
+                }
+                told.await;
+            }
+        };
+        self.is_kept() && timeout(time, waiting).await.is_ok()
     }
 
     /// Returns on a relevant unread change, or when the lock expires.

@@ -60,16 +60,27 @@ pub(super) fn former_leader<'c>(cycle: &'c Cycle<'_>) -> Option<&'c Member> {
     cycle.memory.last_led.as_ref()?.leader_member()
 }
 
+/// Whether the former leader is probably down, and is not waited for: it had a guard, and it lost the lock while this
+/// member could reach the DCS.
+fn is_lost(cycle: &Cycle<'_>, former: &Member) -> bool {
+    if former.data.guard != Some(GuardState::Armed) || cycle.cluster.member(cycle.me()).is_none() {
+        return false;
+    }
+    let Some(present) = cycle.cluster.member(former.name.as_str()) else { return true };
+    // On Kubernetes a member key does not expire with the lock. A leader that is down leaves it as it was.
+    if cycle.view.me.store != "kubernetes" || !cycle.facts.unlocked || cycle.memory.race.has_missed_reads {
+        return false;
+    }
+    let is_requested = cycle.cluster.failover.as_ref().is_some_and(|key| !key.is_empty());
+    present.data == former.data && !is_requested
+}
+
 /// Asks the members for their status. The answers come in the same order.
 pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerStatus>, Stop> {
     if members.is_empty() {
         return Ok(Vec::new());
     }
-    // A guarded leader whose member key expired with the lock, while mine did not, is probably down: it is not waited
-    // for.
-    let has_key = |name: &str| cycle.cluster.member(name).is_some();
-    let is_lost = |former: &&Member| former.data.guard == Some(GuardState::Armed) && !has_key(former.name.as_str());
-    let lost = former_leader(cycle).filter(is_lost).filter(|_| has_key(cycle.me()));
+    let lost = former_leader(cycle).filter(|former| is_lost(cycle, former));
     let address = |m: &Member| (m.name.as_str().to_owned(), m.data.api_url.clone().unwrap_or_default());
     let mut asked: Vec<_> = members.iter().map(address).collect();
     let command = match members.iter().position(|member| lost.is_some_and(|lost| lost.name == member.name)) {

@@ -28,6 +28,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.memory.unfenced_primary = None;
     if !cycle.facts.unlocked {
         cycle.memory.race.since = None;
+        cycle.memory.race.has_missed_reads = false;
         return Ok(None);
     }
     if let Some(left) = backoff(cycle) {

@@ -12,6 +12,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     match &cycle.view.cluster {
         Ok(_) => Ok(None),
         Err(failure) => {
+            cycle.memory.race.has_missed_reads = true;
             cycle.log(Level::Error, format!("Error communicating with DCS: {}", failure.reason));
             step_down(cycle).map(Some)
         }

@@ -123,6 +123,36 @@ fn the_leader_restores_a_deleted_slice_and_a_deposed_one_does_not() {
     });
 }
 
+#[apply(system_test)]
+#[needs(KubernetesMock)]
+#[real_time]
+fn a_switchover_does_not_empty_the_slice() {
+    on_mock(async |bench| {
+        let (a, b) = (bench.member("a", true).await, bench.member("b", true).await);
+        lead(&*a).await;
+        until("10.0.0.1".to_owned(), async || bench.routed().await).await;
+        let take_over = async {
+            until(true, async || b.load(BUDGET).await.unwrap().is_unlocked()).await;
+            tokio::time::sleep(SETTLE / 4).await;
+            assert_eq!(bench.routed().await, "10.0.0.1");
+            lead(&*b).await;
+        };
+        tokio::join!(a.release_leader(BUDGET), take_over).0.unwrap();
+        until("10.0.0.2".to_owned(), async || bench.routed().await).await;
+    });
+}
+
+#[apply(system_test)]
+#[needs(KubernetesMock)]
+fn a_cycle_needs_no_watch() {
+    on_mock(async |bench| {
+        order("forbid/watches").await;
+        let a = bench.member("a", false).await;
+        lead(&*a).await;
+        assert!(!a.load(BUDGET).await.unwrap().is_unlocked());
+    });
+}
+
 /// The slice has the address of `b` from its first tenure when `b` returns, and must be rewritten nevertheless.
 #[apply(system_test)]
 #[needs(KubernetesMock)]
