@@ -46,6 +46,7 @@ const BLOCKING_THREADS: usize = 4;
     `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
     `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
     `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
+    `patroni rollout` replaces the outdated pods of a cluster on Kubernetes; see `patroni rollout --help`.\n\
     `patroni test-webhook [CONFIGFILE]` sends a test message to the webhook.\n\
     `patroni aws`, `patroni barman` and `patroni wale_restore` are programs for callbacks and replica creation; each has a --help."
 )]
@@ -123,6 +124,10 @@ fn main() -> ExitCode {
     }
     if first == "test-webhook" {
         return ExitCode::from(patroni::actors::incidents::WebhookTest::parse_from(std::env::args_os().skip(1)).run());
+    }
+    if first == "rollout" {
+        let ended = dcs::kubernetes::Rollout::parse_from(std::env::args_os().skip(1)).run(|state| eprintln!("{state}"));
+        return ended.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS);
     }
     if first == "health" {
         let arguments = HealthArguments::parse_from(std::env::args_os().skip(1));

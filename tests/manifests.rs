@@ -2,7 +2,7 @@
 
 mod chart;
 
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -53,6 +53,7 @@ fn lost(path: &str, given: &Value, typed: &Value) -> Vec<String> {
 fn fits_its_kind(name: &str, manifest: &Value) {
     match manifest["kind"].as_str().unwrap() {
         "StatefulSet" => fits::<StatefulSet>(name, manifest),
+        "Deployment" => fits::<Deployment>(name, manifest),
         "Service" => fits::<Service>(name, manifest),
         "ServiceAccount" => fits::<ServiceAccount>(name, manifest),
         "Secret" => fits::<Secret>(name, manifest),
@@ -153,6 +154,7 @@ fn each_group_of_the_citus_variant_has_one_number() {
         let patch = yaml::load(group["patches"][0]["patch"].as_str().unwrap(), "patch").unwrap();
         let variables = &patch["spec"]["template"]["spec"]["containers"][0]["env"];
         assert_eq!(group["nameSuffix"], format!("-{number}"));
+        assert!(group["patches"][1]["patch"].as_str().unwrap().contains(&format!("demo-{number}")));
         assert_eq!(group["labels"][0]["pairs"]["citus-group"], number.to_string());
         assert_eq!(variables[0]["name"], "PATRONI_CITUS_GROUP");
         assert_eq!(variables[0]["value"], number.to_string());

@@ -116,6 +116,10 @@ store: configmaps
 # Only `store: endpoints` works without it.
 endpointSlice: true
 
+# What replaces outdated pods. "patroni": one more small pod, which waits until all other members are ready.
+# "kubernetes": the rolling update of the StatefulSet, which can stop the only healthy member.
+rollout: patroni
+
 # The time for a fast shutdown with its checkpoint. Processes that remain after it are killed.
 terminationGracePeriodSeconds: 120
 

@@ -7,6 +7,7 @@ resources:
 - rbac.yaml
 - services.yaml
 - statefulset.yaml
+- rollout.yaml
 - secret.yaml
 images:
 # The image of this repository's Dockerfile, in a registry that your cluster can pull from.

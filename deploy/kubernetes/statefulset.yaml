@@ -9,6 +9,8 @@ spec:
   serviceName: demo-members
   # Members start in parallel and elect a leader.
   podManagementPolicy: Parallel
+  # The pod of rollout.yaml replaces outdated pods, because RollingUpdate can stop the only healthy member.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {application: patroni, cluster-name: demo}
   template:

@@ -66,7 +66,7 @@ fn the_defaults_are_secure() {
     assert!(patroni::dcs::kubernetes::KubernetesSettings::of(&settings.store).endpoint_slice);
     let primary = all.iter().find(|object| object["kind"] == "Service" && object["metadata"]["name"] == "demo");
     assert_eq!(primary.unwrap()["spec"]["selector"], Value::Null);
-    for kind in ["StatefulSet", "Job"] {
+    for kind in ["StatefulSet", "Job", "Deployment"] {
         let pod = &of_kind(&all, kind)["spec"]["template"]["spec"];
         let restricted = json!({
             "enableServiceLinks": false,

@@ -12,9 +12,8 @@ labels: {{ include "patroni.selector" . }}
 {{ .Values.passwords.existingSecret | default .Release.Name | quote }}
 {{- end }}
 
-{{/* The fields that the members' pods share with the configuration job's. */}}
+{{/* The fields that all pods share. */}}
 {{- define "patroni.pod" -}}
-serviceAccountName: {{ .Release.Name | quote }}
 # The variables of a service named patroni-... would be read as settings.
 enableServiceLinks: false
 securityContext:

@@ -14,6 +14,7 @@ spec:
   activeDeadlineSeconds: 280
   template:
     spec:
+      serviceAccountName: {{ .Release.Name | quote }}
       {{- include "patroni.pod" . | nindent 6 }}
       restartPolicy: Never
       containers:

@@ -10,6 +10,10 @@ spec:
   serviceName: {{ .Release.Name }}-members
   # Members start in parallel and elect a leader.
   podManagementPolicy: Parallel
+  {{- if ne .Values.rollout "kubernetes" }}
+  # The pod of rollout.yaml replaces outdated pods, because RollingUpdate can stop the only healthy member.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  {{- end }}
   selector:
     matchLabels: {{ $selector }}
   template:
@@ -18,6 +22,7 @@ spec:
       # A change of the local configuration restarts the pods. The dynamic one is applied without a restart.
       annotations: {{ merge (dict "checksum/configuration" (include "patroni.local" . | fromYaml | toJson | sha256sum)) .Values.podAnnotations | toJson }}
     spec:
+      serviceAccountName: {{ .Release.Name | quote }}
       {{- include "patroni.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       affinity:

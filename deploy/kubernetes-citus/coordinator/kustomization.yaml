@@ -12,6 +12,8 @@ labels:
   fields:
   - {kind: Service, path: spec/selector}
   - {kind: PodDisruptionBudget, path: spec/selector/matchLabels}
+  - {kind: Deployment, path: spec/selector/matchLabels}
+  - {kind: Deployment, path: spec/template/metadata/labels}
   - {kind: StatefulSet, path: spec/selector/matchLabels}
   - {kind: StatefulSet, path: spec/template/metadata/labels}
   - {kind: StatefulSet, path: spec/volumeClaimTemplates/metadata/labels}
@@ -33,3 +35,5 @@ patches:
             env:
             - {name: PATRONI_CITUS_GROUP, value: "0"}
             - {name: PATRONI_CITUS_DATABASE, value: citus}
+- target: {kind: Deployment}
+  patch: '[{"op": "replace", "path": "/spec/template/spec/containers/0/args", "value": ["demo-0"]}]'
