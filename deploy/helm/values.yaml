@@ -36,7 +36,7 @@ synchronous:
 failsafeMode: true
 
 postgresql:
-  # Server parameters, such as `work_mem: 16MB`.
+  # Server parameters, such as `work_mem: 16MB`. In a new cluster, max_slot_wal_keep_size defaults to a quarter of storage.size.
   parameters: {}
   # Lines of pg_hba.conf that precede the chart's own. A change restarts the pods.
   pgHba: []
@@ -63,10 +63,8 @@ backup:
   retention: 14d
 
 # Further keys of the dynamic configuration. The values above take precedence.
+# A new cluster in failsafe mode gets short_leases, ttl 10, loop_wait 2 and retry_timeout 4, unless one of them is set here.
 dynamicConfiguration:
-  ttl: 30
-  loop_wait: 10
-  retry_timeout: 10
   maximum_lag_on_failover: 1048576
   postgresql:
     use_pg_rewind: true
@@ -113,7 +111,8 @@ monitoring:
 store: configmaps
 
 # The leader writes the EndpointSlice of its service, so clients follow it without the controller manager.
-# Only `store: endpoints` works without it.
+# With false and `store: configmaps`, the service selects the leader by its label, and the role `admin` of a namespace
+# is enough to install the chart. With that store, this value cannot change after the installation.
 endpointSlice: true
 
 # What replaces outdated pods. "patroni": one more small pod, which waits until all other members are ready.

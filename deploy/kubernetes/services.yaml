@@ -1,3 +1,5 @@
+# Deleting a service deletes its Endpoints, which hold the cluster's state. Keep the services as long as the volumes.
+#
 # demo: the primary. It has no selector: the leader writes its own address into the Endpoints of this name.
 # (With ConfigMaps add the selector of demo-replicas with `role: primary`.)
 apiVersion: v1

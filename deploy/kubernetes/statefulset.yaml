@@ -128,6 +128,9 @@ data:
         postgresql:
           use_pg_rewind: true
           use_slots: true
+          # A quarter of the volume. A standby that falls further behind is copied again.
+          parameters: {max_slot_wal_keep_size: 2560MB}
+          remove_data_directory_on_missing_wal: true
       initdb:
       - encoding: UTF8
       - data-checksums

@@ -44,6 +44,7 @@ fn every_variant_fits_the_api_and_the_agent() {
     for options in [
         ["--set", "members=3"],
         ["--set", EVERYTHING],
+        ["--set", "endpointSlice=false,rollout=kubernetes"],
         ["--set", "store=endpoints,endpointSlice=false,networkPolicy.enabled=false"],
         ["--values", "deploy/helm/examples/pgbackrest.yaml"],
     ] {
@@ -147,7 +148,7 @@ fn mistakes_are_refused_by_key() {
         ("dynamicConfiguration.synchronous_mode=false", "synchronous_mode"),
         ("networkPolicy.clients[0].podSelector.app=a", "app"),
         ("synchronous.strict=true,members=1", "set members to 2 or more"),
-        ("endpointSlice=false", "needs store: endpoints"),
+        ("dynamicConfiguration.ttl=10", "short_leases"),
         ("monitoring.podMonitor=true", "networkPolicy.restApi"),
         ("backup.repo=s3://key:secret@bucket", "repo"),
         ("backup.retention=14", "retention"),
@@ -167,6 +168,39 @@ fn a_render_without_a_cluster_generates_no_passwords() {
     let error = helm_without_secret(&["template", "demo"]).unwrap_err();
     assert!(error.contains("set passwords.existingSecret"), "{error}");
     assert_eq!(render(&[]), render(&[]));
+}
+
+#[apply(system_test)]
+#[needs(Helm)]
+fn only_a_new_cluster_gets_a_short_lease_and_a_limit_for_slots() {
+    for (values, ttl, limit) in [
+        ("members=3", json!(10), "2560MB"),
+        ("failsafeMode=false,storage.size=1.5Ti", Value::Null, "393216MB"),
+        ("dynamicConfiguration.loop_wait=5,storage.size=500M", Value::Null, "119MB"),
+        ("postgresql.parameters.max_slot_wal_keep_size=1GB", json!(10), "1GB"),
+    ] {
+        let file = comparable(of_kind(&render(&["--set", values]), "ConfigMap").clone());
+        let dcs = &file["data"]["patroni.yml"]["bootstrap"]["dcs"];
+        assert_eq!(dcs["ttl"], ttl, "{values}");
+        assert_eq!(dcs["postgresql"]["parameters"]["max_slot_wal_keep_size"], limit);
+    }
+    let job = of_kind(&render(&[]), "Job").to_string();
+    assert!(!job.contains("short_leases") && !job.contains("max_slot_wal_keep_size"), "{job}");
+}
+
+#[apply(system_test)]
+#[needs(Helm)]
+fn services_keep_the_state_or_need_no_special_rights() {
+    let service = |all: &[Value], name: &str| {
+        all.iter().find(|it| it["kind"] == "Service" && it["metadata"]["name"] == name).unwrap().clone()
+    };
+    let all = render(&["--set", "store=endpoints"]);
+    for name in ["demo", "demo-config", "demo-sync", "demo-failover"] {
+        assert_eq!(service(&all, name)["metadata"]["annotations"]["helm.sh/resource-policy"], "keep", "{name}");
+    }
+    let all = render(&["--set", "endpointSlice=false"]);
+    assert_eq!(service(&all, "demo")["spec"]["selector"]["role"], "primary");
+    assert!(!all.iter().any(|it| it["rules"].to_string().contains("endpoint")));
 }
 
 /// A link would break a copy of the chart.
@@ -202,6 +236,7 @@ fn the_plain_manifests_match_the_chart() {
         "/env/PATRONI_RESTAPI_USERNAME/",
         "/env/PATRONI_RESTAPI_PASSWORD/",
         "/dcs/set_by_helm/",
+        "/annotations/helm.sh/resource-policy",
         // Defaults that the chart spells out.
         "/httpGet/scheme: \"HTTP\"",
         "/dcs/failsafe_mode: false",
@@ -210,7 +245,8 @@ fn the_plain_manifests_match_the_chart() {
         "/dcs/synchronous_node_count: 1",
     ];
     let values = "store=endpoints,endpointSlice=false,networkPolicy.enabled=false,failsafeMode=false,\
-                  synchronous.mode=off";
+                  synchronous.mode=off,dynamicConfiguration.ttl=30,dynamicConfiguration.loop_wait=10,\
+                  dynamicConfiguration.retry_timeout=10";
     let by_name = |objects: Vec<Value>| -> Value {
         let shared =
             objects.into_iter().filter(|o| !matches!(o["kind"].as_str(), Some("Kustomization" | "Secret" | "Job")));

@@ -84,6 +84,34 @@ securityContext:
 {{- toJson $config }}
 {{- end }}
 
+{{/* The dynamic configuration of a new cluster, as JSON. Upgrades neither set nor remove the keys that this adds. */}}
+{{- define "patroni.bootstrap" -}}
+{{- $config := include "patroni.dynamic" . | fromJson }}
+{{- if and .Values.failsafeMode (not (pick $config "short_leases" "ttl" "loop_wait" "retry_timeout")) }}
+{{- $config = merge $config (dict "short_leases" true "ttl" 10 "loop_wait" 2 "retry_timeout" 4) }}
+{{- end }}
+{{- $parameters := $config.postgresql.parameters | default dict }}
+{{- if not (hasKey $parameters "max_slot_wal_keep_size") }}
+{{- $_ := set $config.postgresql "parameters" (set $parameters "max_slot_wal_keep_size" (include "patroni.slotLimit" .)) }}
+{{- end }}
+{{- if not (hasKey $config.postgresql "remove_data_directory_on_missing_wal") }}
+{{- $_ := set $config.postgresql "remove_data_directory_on_missing_wal" true }}
+{{- end }}
+{{- toJson $config }}
+{{- end }}
+
+{{/* A quarter of the volume. */}}
+{{- define "patroni.slotLimit" -}}
+{{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $size := .Values.storage.size }}
+{{- divf (mulf (regexFind "^[0-9.]+" $size) (get $units (regexFind "[MGT]i?$" $size))) 4 1048576 | int }}MB
+{{- end }}
+
+{{/* Not empty if the primary's service selects the leader by its label. */}}
+{{- define "patroni.selectsLeader" -}}
+{{- if and (eq .Values.store "configmaps") (not .Values.endpointSlice) }}true{{ end }}
+{{- end }}
+
 {{/* The dotted paths of all values in a mapping, separated by spaces. The argument is a prefix and the mapping. */}}
 {{- define "patroni.paths" -}}
 {{- $prefix := first . }}

@@ -4,8 +4,9 @@
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$" $name) }}
 {{- fail "the release name must begin with a letter, and have at most 50 lower-case letters, digits and hyphens" }}
 {{- end }}
-{{- if and (eq .Values.store "configmaps") (not .Values.endpointSlice) }}
-{{- fail "endpointSlice: false needs store: endpoints" }}
+{{- $dynamic := .Values.dynamicConfiguration }}
+{{- if and (not $dynamic.short_leases) (or (lt (int ($dynamic.ttl | default 20)) 20) (lt (int ($dynamic.retry_timeout | default 3)) 3)) }}
+{{- fail "a ttl below 20 or a retry_timeout below 3 needs dynamicConfiguration.short_leases: true" }}
 {{- end }}
 {{- if and .Values.synchronous.strict (has (toString .Values.synchronous.mode) (list "off" "false")) }}
 {{- fail "synchronous.strict needs synchronous.mode quorum or on" }}
@@ -44,8 +45,22 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* After `helm uninstall`, the volumes need the state that was kept with them. */}}
+{{- $other := lookup "v1" (ternary "ConfigMap" "Endpoints" $isEndpoints) .Release.Namespace (printf "%s-config" $name) }}
+{{- if and (not $running) (dig "metadata" "annotations" "initialize" "" $other) }}
+{{- $changes = true }}
+{{- end }}
 {{- if $changes }}
 {{- fail (printf "store cannot change in an existing cluster: set it to %s" (ternary "configmaps" "endpoints" $isEndpoints)) }}
+{{- end }}
+
+{{- /* The slice of the former mode would remain, and send clients to a former leader. */}}
+{{- if not $isEndpoints }}
+{{- $hasSelector := dig "spec" "selector" dict (lookup "v1" "Service" .Release.Namespace $name) }}
+{{- $hasSlice := lookup "discovery.k8s.io/v1" "EndpointSlice" .Release.Namespace (printf "%s-leader" $name) }}
+{{- if ternary $hasSelector $hasSlice .Values.endpointSlice }}
+{{- fail (printf "endpointSlice cannot change in an existing cluster with store: configmaps: set it to %t, or uninstall the release and delete the EndpointSlice %s-leader first" (not .Values.endpointSlice) $name) }}
+{{- end }}
 {{- end }}
 
 {{- /* If the leader and its synchronous standbys are removed together, no other member may take over. */}}

@@ -8,7 +8,7 @@ metadata:
 data:
   patroni.yml: |
     bootstrap:
-      dcs: {{ include "patroni.dynamic" . }}
+      dcs: {{ include "patroni.bootstrap" . }}
       initdb:
       - encoding: UTF8
       - data-checksums

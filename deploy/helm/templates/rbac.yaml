@@ -25,6 +25,7 @@ rules:
 - apiGroups: [""]
   resources: [events]
   verbs: [create]
+{{- if not (include "patroni.selectsLeader" .) }}
 # Also needed after endpointSlice is turned off, to empty the slice.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
@@ -33,6 +34,7 @@ rules:
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices/restricted]
   verbs: [create]
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

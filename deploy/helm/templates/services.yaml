@@ -1,10 +1,17 @@
-# The primary. There is no selector, because a failed leader keeps its role label. The leader writes its own address.
+# The primary. Without a selector, the leader writes its own address.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name | quote }}
   {{- include "patroni.metadata" . | nindent 2 }}
+  {{- if eq .Values.store "endpoints" }}
+  # Deleting a service deletes its Endpoints, which hold the cluster's state.
+  annotations: {helm.sh/resource-policy: keep}
+  {{- end }}
 spec:
+  {{- if include "patroni.selectsLeader" . }}
+  selector: {application: patroni, cluster-name: {{ .Release.Name | quote }}, role: primary}
+  {{- end }}
   ports:
   - {name: postgresql, port: 5432, targetPort: 5432}
 ---
@@ -41,6 +48,7 @@ kind: Service
 metadata:
   name: {{ $.Release.Name }}-{{ . }}
   {{- include "patroni.metadata" $ | nindent 2 }}
+  annotations: {helm.sh/resource-policy: keep}
 spec:
   clusterIP: None
 {{- end }}
