@@ -104,7 +104,9 @@ impl Check {
             // A Service that selects by role would send clients to the former leader until its pod is not ready.
             self.remove_role(pod, json!({})).await;
         } else if self.has_expired(pod).await && self.remove_role(pod, json!({"annotations": {"status": null}})).await {
-            tracing::warn!("The key of member {name} has expired: its pod is not ready, and its REST API is unreachable");
+            tracing::warn!(
+                "The key of member {name} has expired: its pod is not ready, and its REST API is unreachable"
+            );
         }
     }
 

@@ -188,8 +188,10 @@ impl Rollout {
         let labels: Vec<String> = labels.map(|(name, value)| format!("{name}={}", text(value))).collect();
         let path = format!("{}?labelSelector={}", self.pods_path(), segment(&labels.join(",")));
         let list: Value = caller.fetch(&path, REQUEST_TIMEOUT).await?.unwrap_or_default();
-        let is_owned = |pod: &&Value| items(&pod["metadata"]["ownerReferences"]).any(|it| it["uid"] == set["metadata"]["uid"]);
-        let pods: Vec<Pod> = items(&list["items"]).filter(is_owned).map(|pod| Pod::of(pod, &status["updateRevision"])).collect();
+        let is_owned =
+            |pod: &&Value| items(&pod["metadata"]["ownerReferences"]).any(|it| it["uid"] == set["metadata"]["uid"]);
+        let pods: Vec<Pod> =
+            items(&list["items"]).filter(is_owned).map(|pod| Pod::of(pod, &status["updateRevision"])).collect();
         Ok(next_step(&pods, spec["replicas"].as_u64().unwrap_or(1)))
     }
 

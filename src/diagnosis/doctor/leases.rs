@@ -10,8 +10,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let short = report.global.short_leases;
     for member in report.members.iter().filter(|m| short.is_some() && m.member.data.short_leases.is_none()) {
         let text = format!("the member does not support short_leases, so ttl is {}", report.global.ttl.as_secs());
-        let advice =
-            "Short leases require this agent version, etcd3, kubernetes or raft, and no watchdog device. Otherwise turn them off.";
+        let advice = "Short leases require this agent version, etcd3, kubernetes or raft, and no watchdog device. Otherwise turn them off.";
         out.add(Grade::Warning, "ttl", Some(member.name()), text, advice);
     }
     let requests = report.members.iter().filter_map(|m| m.checkup.as_ref()?.store_slowest_seconds);

@@ -410,7 +410,9 @@ fn a_leader_that_is_lost_with_its_keys_is_not_waited_for() {
     let course = wins(race(cluster()), world().peer(peer("b", 900)).peer(peer("c", 900)));
     assert_eq!(lost(&course), Some((2, "gone".to_owned())));
     // On Kubernetes its key stays. After an outage of the DCS, an expired lock says nothing about the leader.
-    for (store, has_missed_reads, is_lost) in [("kubernetes", false, true), ("kubernetes", true, false), ("etcd3", false, false)] {
+    for (store, has_missed_reads, is_lost) in
+        [("kubernetes", false, true), ("kubernetes", true, false), ("etcd3", false, false)]
+    {
         let members = led(Some(GuardState::Armed)).unwrap().members.clone();
         let mut view = race(cluster().cluster_with(|c| c.members = members));
         (view.me.store, view.memory.race.has_missed_reads) = (store.into(), has_missed_reads);
