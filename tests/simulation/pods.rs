@@ -3,12 +3,13 @@
 use super::checked_rules::checked;
 use super::checker::check;
 use super::faults::Fault;
-use super::life::{Cluster, GuardLife, HEAL_BOUND, Options, Outcome, STEP, StoreClients, on_paused_clock};
+use super::life::{BUDGET, Cluster, GuardLife, HEAL_BOUND, Options, Outcome, STEP, StoreClients, on_paused_clock};
 use super::world::World;
 use patroni::cluster::Keys;
 use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
+use serde_json::Map;
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,8 +53,13 @@ fn run(seed: u64, decide: fn(&View) -> Round, removal: Removal) -> Outcome {
         cluster.heal("bootstrap", HEAL_BOUND * 2).await;
         if seed % 2 == 1 {
             cluster.short_ttl.set(Some(10));
-            cluster.write_config().await;
         }
+        cluster.write_config().await;
+        // Only the map may keep the standby from taking over, as in an idle cluster.
+        let mut config = Map::clone(&cluster.operator.load(BUDGET).await.unwrap().config.as_ref().unwrap().data);
+        config.insert("maximum_lag_on_failover".to_owned(), u32::MAX.into());
+        cluster.world.lock().published.maximum_lag = Some(u32::MAX.into());
+        cluster.operator.write_config(&config, None, BUDGET).await.unwrap();
         cluster.cut_off_standby(removal, |name| store.delete(&keys.member(name))).await;
         steps.abort();
         cluster.outcome()
@@ -114,7 +120,7 @@ fn the_checker_sees_a_member_that_never_expires_and_one_that_ignores_the_map() {
     }
     for (outcome, text) in [
         (run(0, checked, Removal::Never), "stepped down"),
-        (run(0, ignores_map, Removal::LongBeforeOutage), "was left in the lead"),
+        (run(0, ignores_map, Removal::LongBeforeOutage), "two servers accept writes"),
     ] {
         assert!(outcome.violations.iter().any(|it| it.contains(text)), "{text}: {:#?}", outcome.violations);
     }

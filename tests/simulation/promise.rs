@@ -231,8 +231,8 @@ impl Inner {
         if self.is_diverged(at) {
             self.violate(now, format!("{what}, which has diverged from the published timeline"));
         }
-        let lag = self.lag(at);
-        if self.promise.level == Level::BoundedLoss && lag > MAXIMUM_LAG && !self.published.loss_accepted {
+        let (lag, allowed) = (self.lag(at), self.published.maximum_lag.unwrap_or(MAXIMUM_LAG));
+        if self.promise.level == Level::BoundedLoss && lag > allowed && !self.published.loss_accepted {
             let text =
                 format!("loss exceeds maximum_lag_on_failover: {what}, without {lag} bytes of the published WAL");
             self.violate(now, text);

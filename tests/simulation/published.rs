@@ -12,6 +12,8 @@ pub struct Published {
     optime: Option<Position>,
     /// A manual failover took place after `optime` was written.
     pub loss_accepted: bool,
+    /// `maximum_lag_on_failover`, if the operator has changed it.
+    pub maximum_lag: Option<u64>,
     pub confirmed: Option<Position>,
     pub sync_leader: Option<usize>,
     pub sync_standbys: Vec<usize>,
