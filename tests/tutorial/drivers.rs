@@ -62,6 +62,7 @@ fn start_writers(lab: &Lab) {
         ok(lab, "db5", &format!("mkdir -p .postgresql; cat >{name} <<'EOF'\n{content}EOF"));
     }
     ok(lab, "db5", "javac Writer.java; export PGUSER=app PGPASSWORD=secret");
+    ok(lab, "db5", "export PYTHONPATH=/var/cache/patroni-test/drivers");
     for (driver, command) in WRITERS {
         let string = ok(lab, "db1", &format!("patronictl dsn --driver {driver} 2>/dev/null"));
         let repeat = format!("while :; do {command} '{string}' >/dev/null; echo FAILED; sleep 0.2; done");
