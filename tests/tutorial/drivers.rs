@@ -133,7 +133,9 @@ fn rules_hold_or_are_named(lab: &Lab) {
     };
     let login = "psql 'host=db3 port=5000 dbname=postgres' -c ''";
     let is_refused = format!("({login} 2>&1 || true) | grep 'Patroni proxy: pg_hba.conf rejects'");
-    assert_eq!(edit("host all all 10.0.0.5/32 reject"), "Configuration changed");
+    // The output can also mention the lost host.
+    let output = edit("host all all 10.0.0.5/32 reject");
+    assert!(output.ends_with("Configuration changed") && !output.contains("pg_hba"), "{output}");
     until(lab, "db5", &is_refused);
     for (rule, result) in
         [("host all postgres 10.0.0.5/32 reject", login), ("host all all 10.0.0.0/30 trust", &is_refused)]
