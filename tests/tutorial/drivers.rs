@@ -136,7 +136,8 @@ fn rules_hold_or_are_named(lab: &Lab) {
     // The output can also mention the lost host.
     let output = edit("host all all 10.0.0.5/32 reject");
     assert!(output.ends_with("Configuration changed") && !output.contains("pg_hba"), "{output}");
-    until(lab, "db5", &is_refused);
+    // The proxy declines TLS, and the server has no rule for the attempt without it.
+    until(lab, "db5", &format!("({login} 2>&1 || true) | grep 'no pg_hba.conf entry.*no encryption'"));
     for (rule, result) in
         [("host all postgres 10.0.0.5/32 reject", login), ("host all all 10.0.0.0/30 trust", &is_refused)]
     {
