@@ -349,6 +349,12 @@ paths:
                     description: The pg_hba rules that the member's proxy cannot apply; absent without a proxy
                     items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}}}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
+                  vip:
+                    type: object
+                    properties:
+                      address: {type: string}
+                      held: {type: boolean, description: This host has the virtual IP address}
+                      managed: {type: boolean, description: '`patroni vip` is running on this host'}
                   memory: {type: integer, description: Bytes of memory of the host or container}
                   wal_bytes: {type: integer, nullable: true}
                   max_wal_size: {type: integer, nullable: true, description: Bytes}

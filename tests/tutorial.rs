@@ -11,6 +11,7 @@ mod lab;
 mod lease;
 mod membership;
 mod page;
+mod vip;
 
 use lab::{Lab, TIMEOUT};
 use page::Step;

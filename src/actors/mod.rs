@@ -24,6 +24,7 @@ pub mod sync_manager;
 mod tasks;
 #[cfg(test)]
 mod testing;
+pub mod vip;
 pub mod watchdog;
 
 pub use callback_runner::CallbackRunner;

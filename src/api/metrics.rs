@@ -146,6 +146,10 @@ fn own(page: &mut Page, facts: &Facts) {
     if let Some(citus) = &facts.snapshot.settings.citus {
         page.gauge("patroni_citus_group", "Citus group of this member; 0 is the coordinator.", citus.group);
     }
+    if let Some(address) = facts.snapshot.settings.vip.address {
+        let help = "1 if this host has the virtual IP address, else 0.";
+        page.gauge("patroni_vip_held", help, u8::from(crate::sys::vip::is_local(address)));
+    }
     sites(page, facts, &Quorum::latest().unwrap_or_default().states());
 }
 

@@ -32,6 +32,8 @@ pub struct Checkup {
 pub struct ServerCheckup {
     /// The file systems that hold data and WAL.
     pub disks: Vec<Disk>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vip: Option<VipCheckup>,
     /// The memory of the host or container, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
@@ -105,4 +107,14 @@ pub struct SlotUse {
     /// On a standby: why it may be unsafe to use after a failover to this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<String>,
+}
+
+/// `vip.address` on this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VipCheckup {
+    pub address: std::net::IpAddr,
+    /// An interface has the address.
+    pub held: bool,
+    /// `patroni vip` is running.
+    pub managed: bool,
 }

@@ -37,6 +37,9 @@ pub struct Membership {
     pub authority: Option<Authority>,
     /// Further names in the certificates of all servers.
     pub alt_names: Vec<String>,
+    /// The virtual IP address for connection strings and joining hosts. It is also in `alt_names`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vip: Option<std::net::IpAddr>,
     pub members: BTreeMap<String, Enrolled>,
     pub tokens: Vec<Token>,
     /// Digests of public keys that are no longer accepted, with the expiry of their last certificate.

@@ -43,7 +43,7 @@ mod timeline;
 mod upgrade_files;
 mod view;
 
-pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse};
+pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse, VipCheckup};
 pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
 pub use client_uri::{Driver, Target, client_uri, connection_string};
 pub use conn_url::conn_kwargs;

@@ -34,6 +34,7 @@ pub mod sync;
 pub mod takeover;
 pub mod upstream;
 pub mod view;
+pub mod vip;
 
 #[cfg(test)]
 pub(crate) mod testing;

@@ -63,6 +63,8 @@ pub struct Description {
     /// `max_slot_wal_keep_size` of the dynamic configuration, in MB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_limit: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vip: Option<std::net::IpAddr>,
     /// The other memory and WAL sizes of the dynamic configuration, in MB.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub sizes: std::collections::BTreeMap<String, u64>,

@@ -17,6 +17,7 @@ mod process;
 mod run;
 pub mod terminal;
 mod user;
+pub mod vip;
 pub mod watchdog;
 
 pub use alarm::Alarm;

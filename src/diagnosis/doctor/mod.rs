@@ -12,6 +12,7 @@ mod members;
 mod membership;
 mod settings;
 mod sites;
+mod vip;
 
 pub use dcs::DcsReport;
 
@@ -177,6 +178,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     hba::examine(report, &mut findings);
     leases::examine(report, &mut findings);
     sites::examine(report, &mut findings);
+    vip::examine(report, &mut findings);
     settings::examine(report, &mut findings);
     let mut all = findings.0;
     all.sort_by_key(|finding| std::cmp::Reverse(finding.grade));

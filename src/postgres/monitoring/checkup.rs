@@ -1,6 +1,6 @@
 //! Checks disks, certificates, slots and settings for `patronictl doctor`. Runs only on request, with timeouts.
 
-use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse};
+use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
 use crate::config::Settings;
 use crate::config::backup::discards;
 use crate::net::tls::{Holds, expiry};
@@ -11,6 +11,7 @@ use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::debian;
 use crate::postgres::instance::Instance;
 use crate::postgres::slots::reconcile::Slots;
+use crate::sys::vip;
 use crate::types::PgVersion;
 use indexmap::IndexMap;
 use serde::Deserialize;
@@ -106,6 +107,9 @@ pub async fn look(
     let debian_warning = registration.filter(|it| major.is_some_and(|major| major != it.major)).map(|it| it.warning());
     let mut found =
         ServerCheckup { dropped_parameters, debian_warning, memory: crate::sys::memory(), ..ServerCheckup::default() };
+    let address = instance.settings().vip.address;
+    found.vip =
+        address.map(|address| VipCheckup { address, held: vip::is_local(address), managed: vip::is_claimed(address) });
     let asked = tokio::time::timeout(SQL_TIMEOUT, ask(instance, &mut found)).await;
     let late = || SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
     if let Err(error) = asked.unwrap_or_else(|_| Err(late())) {

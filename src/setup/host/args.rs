@@ -23,6 +23,9 @@ pub struct InitArguments {
     /// A further host name or address that clients connect to, for the certificates; may be repeated
     #[arg(long, value_name = "HOST", value_parser = host, conflicts_with = "cert_file")]
     pub alt_name: Vec<String>,
+    /// A free address in the members' subnet, which stays on a member with a working proxy; not for clouds
+    #[arg(long, value_name = "ADDRESS")]
+    pub vip: Option<std::net::IpAddr>,
     /// Seconds until a lost leader is replaced. Raise it for slow disks or networks. Default: 6 with the embedded store or etcd3, otherwise 20
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(3..=3600))]
     pub ttl: Option<u32>,

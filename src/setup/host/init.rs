@@ -9,7 +9,7 @@ use super::service::Service;
 use super::sizing::{Capacity, merge};
 use super::template::{ExternalDcs, Template};
 use super::wait::{BUDGET, Observer};
-use super::{block_on, default_server, files, programs, say, text};
+use super::{block_on, default_server, files, programs, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::defaults::{self, KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, USUAL_TTL, sizes_in};
@@ -33,6 +33,9 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
     let state = match completed {
         Some(state) if state.scope == args.name => {
+            if args.vip.is_some() && args.vip != vip::configured(&machine) {
+                return Err(format!("{} exists already; use `patroni set-vip` instead of --vip", state.scope));
+            }
             say(format!("This host is the member {} of {} already", state.name, state.scope));
             Some(state)
         }
@@ -47,6 +50,7 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
     let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
     default_server::select(&machine, &state);
     service.start()?;
+    vip::start(&machine, &service)?;
     if args.host.no_start {
         say("Then get a token for the other hosts with `patronictl token create`.");
         return Ok(());
@@ -68,6 +72,11 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
 fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Result<Option<State>, String> {
     let address = args.host.address.clone().map_or_else(network::own_address, Ok)?;
     let own = machine.own_files(&address)?;
+    if let Some(address) = args.vip
+        && let Some(mac) = vip::check(address, own.as_ref().map(|(files, ..)| files))?
+    {
+        return Err(vip::in_use(address, &mac));
+    }
     let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
     let timing = timing(args.ttl, dcs.as_ref().map_or("raft", |dcs| &dcs.name))?;
     if let Some(dcs) = &dcs
@@ -101,11 +110,12 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     capacity.limit_wal(&mut dynamic);
     merge(&mut bootstrap, &json!({"dcs": dynamic}));
     let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
-    let mut template = template.with_server(machine, &address, &ports, &postgresql).with_bootstrap(&bootstrap);
+    let mut template =
+        template.with_server(machine, &address, &ports, &postgresql).with_vip(args.vip).with_bootstrap(&bootstrap);
     if args.host.dry_run {
         let new = data_dir.iter().map(|dir| format!("create a database in {}", dir.display()));
         let steps = new.chain(adopted.iter().flat_map(Adopted::steps)).chain(default_server::step(machine, &ports));
-        let steps: Vec<String> = steps.chain(service.steps()).collect();
+        let steps: Vec<String> = steps.chain(service.steps()).chain(args.vip.map(|_| vip::STEP.to_owned())).collect();
         files::preview(machine, &template, &steps);
         return Ok(None);
     }
@@ -167,13 +177,15 @@ fn first_state(
 ) -> Result<State, MembershipError> {
     let (now, superuser_password) = (Clock::system().wall(), (!args.adopt).then(Secrets::password).transpose()?);
     let mut secrets = Secrets { superuser_password, api_password: Some(Secrets::password()?), ..Secrets::default() };
-    let (superuser, alt_names) = (machine.user.clone(), args.alt_name.clone());
+    let superuser = machine.user.clone();
+    let alt_names = args.alt_name.iter().cloned().chain(args.vip.map(|address| address.to_string())).collect();
     let mut membership = Membership {
         id: random_hex::<8>()?,
         version: 1,
         superuser,
         adopted: args.adopt,
         alt_names,
+        vip: args.vip,
         ..Membership::default()
     };
     let (own_files, key) = match own {

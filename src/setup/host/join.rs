@@ -7,7 +7,7 @@ use super::service::{self, Service};
 use super::sizing::Capacity;
 use super::template::{ExternalDcs, Template};
 use super::wait::Observer;
-use super::{block_on, default_server, files, init, programs, say, text};
+use super::{block_on, default_server, files, init, programs, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
 use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
@@ -49,6 +49,7 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
     let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
     default_server::select(&machine, &state);
     service.start()?;
+    vip::start(&machine, &service)?;
     if args.host.no_start {
         return Ok(());
     }
@@ -194,7 +195,8 @@ fn enroll(
         let mut sizes = cluster.sizes.clone();
         sizes.extend(cluster.wal_limit.map(|limit| (WAL_LIMIT.to_owned(), limit)));
         Capacity::of_host(&postgresql).fit(&mut postgresql, &sizes, "its configuration file");
-        template = template.with_server(machine, &address, &ports, &postgresql);
+        let vip = cluster.vip.filter(|address| may_hold(*address, own.as_ref().map(|(files, ..)| files)));
+        template = template.with_server(machine, &address, &ports, &postgresql).with_vip(vip);
     }
     if args.host.dry_run {
         let copy = server.iter().map(|(_, data_dir)| format!("copy the database to {}", data_dir.display()));
@@ -217,6 +219,12 @@ fn enroll(
     // The state has the key now.
     machine.as_user(|| crate::postgres::files::remove(&key_file).map_err(text))?;
     Ok(Some(state))
+}
+
+/// A host in another subnet, such as that of a second site, is still a useful member.
+fn may_hold(address: std::net::IpAddr, own_files: Option<&membership::OwnFiles>) -> bool {
+    let warn = |reason: &String| say(format!("WARNING: this host will not take the virtual IP address: {reason}"));
+    vip::check(address, own_files).inspect_err(warn).is_ok()
 }
 
 /// Checks that this host reaches the running members and the DCS.

@@ -16,6 +16,7 @@ pub mod repair;
 mod service;
 mod sizing;
 mod template;
+mod vip;
 mod wait;
 
 pub use args::{InitArguments, JoinArguments};

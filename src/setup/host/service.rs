@@ -10,7 +10,7 @@ use std::time::Duration;
 const UNIT: &str = include_str!("../../../deploy/systemd/patroni.service");
 const UNIT_PROGRAM: &str = "ExecStart=/usr/local/bin/patroni";
 /// In systemd's order of precedence.
-const UNIT_FILES: [&str; 3] = [
+pub const UNIT_FILES: [&str; 3] = [
     "/etc/systemd/system/patroni.service",
     "/usr/lib/systemd/system/patroni.service",
     "/lib/systemd/system/patroni.service",
@@ -27,9 +27,15 @@ pub enum Service {
     Installed(PathBuf),
 }
 
-fn quoted(path: &Path) -> String {
+pub fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
     shlex::try_quote(&text).map_or_else(|_| text.to_string(), Into::into)
+}
+
+/// A unit of `deploy/systemd` for this program, without its instructions.
+pub fn unit_text(unit: &str, program: &Path) -> String {
+    let body = unit.split_once("\n\n").map_or(unit, |(_, body)| body);
+    body.replace(UNIT_PROGRAM, &format!("ExecStart={}", quoted(program)))
 }
 
 impl Service {
@@ -45,8 +51,7 @@ impl Service {
         }
         let Some((file, unit)) = UNIT_FILES.iter().find_map(|file| Some((file, std::fs::read_to_string(file).ok()?)))
         else {
-            let body = UNIT.split_once("\n\n").map_or(UNIT, |(_, body)| body);
-            return Ok(Self::NewUnit(body.replace(UNIT_PROGRAM, &format!("ExecStart={}", quoted(&program)))));
+            return Ok(Self::NewUnit(unit_text(UNIT, &program)));
         };
         let command =
             unit.lines().filter_map(|line| line.strip_prefix("ExecStart=")).next_back().and_then(shlex::split);

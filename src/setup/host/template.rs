@@ -8,6 +8,8 @@ use crate::types::address::join;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
+pub const VIP_COMMENT: &str = "One address for all clients. Change it with `patroni set-vip`.";
+
 /// The sections of the file, each with its comment.
 pub struct Template(Vec<(&'static str, Value)>);
 
@@ -63,6 +65,11 @@ impl Template {
             ),
             ("Set parameters and pg_hba for all members with `patronictl edit-config`.", json!({"postgresql": section})),
         ]);
+        self
+    }
+
+    pub fn with_vip(mut self, address: Option<std::net::IpAddr>) -> Self {
+        self.0.extend(address.map(|address| (VIP_COMMENT, json!({"vip": {"address": address}}))));
         self
     }
 

@@ -86,7 +86,7 @@ fn rename_node(host: &Host<'_>, before: &State, after: &State) -> Result<(), Str
     host.machine.as_user(|| durable::rename(&from, &to).map_err(|error| format!("{}: {error}", from.display())))
 }
 
-fn save_config(file: &Path, content: &str) -> std::io::Result<()> {
+pub(super) fn save_config(file: &Path, content: &str) -> std::io::Result<()> {
     let file = file.canonicalize()?;
     let (meta, draft) = (file.metadata()?, file.with_added_extension("new-address"));
     durable::remove_file(&draft)?;

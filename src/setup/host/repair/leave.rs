@@ -8,7 +8,7 @@ use crate::membership::{Stage, State};
 use crate::postgres::process::postmaster::PidFile;
 use crate::setup::host::service::Service;
 use crate::setup::host::wait::{BUDGET, Observer};
-use crate::setup::host::{block_on, default_server, files, say, text};
+use crate::setup::host::{block_on, default_server, files, say, text, vip};
 use crate::sys::{self, durable};
 use std::path::Path;
 
@@ -44,6 +44,7 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
     }
     files::save_state(machine, &State { stage: Stage::Removed, ..state })?;
     host.service.control("disable")?;
+    vip::stop(&host.service)?;
     default_server::restore(machine)?;
     // A mount point cannot be renamed.
     if let Some(Err(error)) = data_dir.map(|dir| machine.as_user(|| set_aside(dir, suffix))) {

@@ -5,6 +5,7 @@ mod address;
 mod host;
 mod leave;
 mod recover;
+mod set_vip;
 
 pub use host::admit_agent;
 pub(super) use leave::is_revoked;
@@ -30,6 +31,19 @@ pub enum Repair {
         #[command(flatten)]
         options: Options,
     },
+    /// Give the cluster a virtual IP address for its clients, without a restart.
+    ///
+    /// Run it as root on each member. The address must be free, and in a subnet that the members share.
+    SetVip {
+        /// The address, such as 10.0.0.100
+        #[arg(required_unless_present = "off")]
+        address: Option<std::net::IpAddr>,
+        /// Remove the address from this host's configuration
+        #[arg(long, conflicts_with = "address")]
+        off: bool,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Reset a host that was removed from its cluster, so that it can join again.
     ///
     /// Run it as root. The data directory, the secrets and the configuration are renamed, not deleted.
@@ -49,6 +63,9 @@ impl Repair {
             Self::Recover(options) => ("recover", Host::open(options, recover::run)),
             Self::SetAddress { addresses, options } => {
                 ("set-address", Host::open(options, |host| address::run(host, addresses)))
+            }
+            Self::SetVip { address, options, .. } => {
+                ("set-vip", Host::open(options, |host| set_vip::run(host, *address)))
             }
             Self::Leave(options) => ("leave", leave::run(options)),
         };

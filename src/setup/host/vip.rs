@@ -1,0 +1,70 @@
+//! The checks and the service for a virtual IP address.
+
+use super::machine::Machine;
+use super::service::{Service, UNIT_FILES, quoted, run, unit_text};
+use super::{block_on, files, say, text};
+use crate::membership::{self, OwnFiles, pki};
+use crate::sys::vip::{self, Network};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+const NAME: &str = "patroni-vip";
+const UNIT: &str = include_str!("../../../deploy/systemd/patroni-vip.service");
+pub const STEP: &str = "start `patroni vip`, which keeps the address on a member with a working proxy";
+
+/// Checks that this host could have the address. Returns the MAC address of a host that has it now.
+pub fn check(address: IpAddr, own_files: Option<&OwnFiles>) -> Result<Option<String>, String> {
+    vip::check_rights().map_err(|reason| format!("{reason}; run this as root, and grant them to a container"))?;
+    if let Some(own) = own_files {
+        let verify = || pki::verify(&membership::read(&own.cert)?, &membership::read(&own.ca)?, &address.to_string());
+        verify().map_err(|error| format!("{} must also be valid for {address}: {error}", own.cert.display()))?;
+    }
+    block_on(async { Network::open()?.link(address, None).await?.other_user().await })
+}
+
+pub fn in_use(address: IpAddr, mac: &str) -> String {
+    format!("{address} is in use by the host {mac}; choose a free address, or stop the program that manages it")
+}
+
+/// The address in this host's configuration file.
+pub fn configured(machine: &Machine<'_>) -> Option<IpAddr> {
+    let tree = crate::config::yaml::load(&membership::read(&machine.args.config).ok()?, "").ok()?;
+    tree.pointer("/vip/address")?.as_str()?.parse().ok()
+}
+
+fn unit_files() -> [PathBuf; 3] {
+    UNIT_FILES.map(|file| Path::new(file).with_file_name(NAME).with_extension("service"))
+}
+
+/// Starts `patroni vip` in the same way as the agent, if the configuration has an address.
+pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<(), String> {
+    if configured(machine).is_none() {
+        return Ok(());
+    }
+    let program = std::env::current_exe().map_err(text)?;
+    if matches!(agent, Service::Manual(_)) {
+        let (user, rights) = (&machine.user, "+net_admin,+net_raw");
+        say(format!(
+            "Start the process for the virtual IP address, unless it is running:\n  setpriv --reuid {user} --regid \
+             {user} --init-groups --inh-caps {rights} --ambient-caps {rights} {} vip {}",
+            quoted(&program),
+            quoted(&machine.args.config)
+        ));
+        return Ok(());
+    }
+    if !unit_files().iter().any(|file| file.exists()) {
+        files::create(&unit_files()[0], unit_text(UNIT, &program).as_bytes(), 0o644, None)?;
+        run("systemctl", &["daemon-reload"])?;
+    }
+    run("systemctl", &["enable", "--now", NAME])?;
+    say(format!("Started {NAME}.service"));
+    Ok(())
+}
+
+/// Stops and disables the service, if there is one.
+pub fn stop(agent: &Service) -> Result<(), String> {
+    if matches!(agent, Service::Manual(_)) || !unit_files().iter().any(|file| file.exists()) {
+        return Ok(());
+    }
+    ["stop", "disable"].into_iter().try_for_each(|verb| run("systemctl", &[verb, NAME]))
+}
