@@ -258,6 +258,14 @@ pub struct ControlData {
     pub lines: Arc<[(String, String)]>,
 }
 
+impl ControlData {
+    /// The size of a WAL segment in bytes.
+    #[must_use]
+    pub fn segment_size(&self) -> Option<u64> {
+        self.lines.iter().find(|(label, _)| label == "Bytes per WAL segment")?.1.parse().ok()
+    }
+}
+
 /// What is found at the path of the data directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DataDir {

@@ -89,6 +89,18 @@ pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
     activity::io_of_tree(child(postmaster, is_startup)?.pid)
 }
 
+/// The segment that the startup process has failed to find. `None` while it replays WAL or runs `restore_command`.
+pub(super) async fn awaited_segment(postmaster: Postmaster) -> Option<String> {
+    let look = || {
+        let startup = child(postmaster, is_startup).filter(|startup| sys::children_of(startup.pid).is_empty())?;
+        Some(sys::command_line(startup.pid)?.split_once("waiting for ")?.1.trim().to_owned())
+    };
+    // The title is the same just before and after a `restore_command` that succeeds.
+    let first = look()?;
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    look().filter(|second| *second == first)
+}
+
 /// Waits until the WAL receiver has exited. Returns `false` at once if there is none.
 pub(super) async fn receiver_exited(postmaster: Postmaster) -> bool {
     let is_receiver = |title: &str| title.contains(": walreceiver") || title.contains(": wal receiver process");

@@ -437,7 +437,10 @@ impl PostgresControl for Server {
     }
 
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
-        super::connection::wal_probe::is_removed(&self.connection, upstream, from).await
+        let startup = async {
+            Some((blockers::awaited_segment(postmaster::find(&self.instance)?).await?, self.control.read().await?))
+        };
+        super::connection::wal_probe::is_removed(&self.connection, startup, upstream, from).await
     }
 
     async fn record_end(&self, timeline: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {

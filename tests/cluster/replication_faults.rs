@@ -25,7 +25,21 @@ fn a_member_is_not_synchronous_while_another_standby_has_its_name() {
 
 #[apply(system_test)]
 fn a_standby_with_missing_wal_is_reported_and_copied_again_if_allowed() {
-    let mut cluster = Cluster::with_members("wal-gone", 2);
+    missing_wal("wal-gone", |_| {});
+}
+
+/// pg_rewind can leave a former primary without the WAL of the checkpoint at which its recovery begins.
+#[apply(system_test)]
+fn a_standby_that_lacks_the_wal_to_finish_its_start_is_copied_again_too() {
+    missing_wal("wal-gone-start", |wal_dir| {
+        let files = std::fs::read_dir(wal_dir).unwrap().map(|entry| entry.unwrap().path());
+        files.filter(|path| path.is_file()).for_each(|path| std::fs::remove_file(path).unwrap());
+    });
+}
+
+fn missing_wal(name: &str, change_own_wal: fn(&std::path::Path)) {
+    let mut cluster = Cluster::with_members(name, 2);
+    let data_dir = std::path::PathBuf::from(cluster.nodes[1].sql("SHOW data_directory").unwrap());
     let patch = |cluster: &Cluster, section| {
         assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"postgresql": section})).code, 200);
     };
@@ -39,6 +53,7 @@ fn a_standby_with_missing_wal_is_reported_and_copied_again_if_allowed() {
     for sql in ["INSERT INTO t VALUES (1)", "SELECT pg_switch_wal()", "CHECKPOINT"].repeat(4) {
         cluster.nodes[0].sql(sql).unwrap();
     }
+    change_own_wal(&data_dir.join("pg_wal"));
     cluster.nodes[1].start();
     let standby = &cluster.nodes[1];
     cluster.wait("the fault in the list", 40, || cluster.ctl(&["list"]).1.contains("missing WAL"));

@@ -27,7 +27,7 @@ pub fn look(snapshot: &Snapshot) -> Option<Progress> {
 /// the leader.
 fn progress(mut titles: impl Iterator<Item = String>, control: &ControlData, published: Lsn) -> Option<Progress> {
     let segment = titles.find_map(|title| Some(title.split_once("recovering ")?.1.trim().to_owned()))?;
-    let size = control.lines.iter().find(|(name, _)| name == "Bytes per WAL segment").and_then(|(_, n)| n.parse().ok());
+    let size = control.segment_size();
     let place = start_of(&segment, size.unwrap_or(DEFAULT_SEGMENT))?;
     let begin = control.redo_lsn;
     let end = control.min_recovery_lsn.max(published);

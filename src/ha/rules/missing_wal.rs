@@ -58,17 +58,27 @@ pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
 
 /// The upstream member and the local position, if that member is running and ahead while this standby is not streaming.
 fn stalled(cycle: &Cycle<'_>) -> Option<(Upstream, Lsn)> {
-    let status = cycle.view.status.as_ref().filter(|status| status.in_recovery && !status.replay_paused)?;
-    // `receive_lsn` is set by the first attempt to stream, to the start of the segment that is needed.
-    let has_tried = status.receive_lsn.is_some() && cycle.facts.version_at_least(100_000);
-    let streams = status.is_streaming();
-    if streams || !has_tried || cycle.job.is_some() || cycle.facts.has_lock || is_diverged(cycle) {
+    let position = waiting_position(cycle).filter(|_| cycle.facts.version_at_least(100_000))?;
+    if cycle.job.is_some() || cycle.facts.has_lock || is_diverged(cycle) {
         return None;
     }
     let whom = upstream::to_follow(cycle.view, &cycle.cluster).filter(|whom| whom.is_member)?;
     let data = &cycle.cluster.member(&whom.name)?.data;
-    let is_ahead = data.state == Some(PgState::Running) && data.xlog_location > Some(status.position());
-    is_ahead.then(|| (whom, status.position()))
+    let is_ahead = data.state == Some(PgState::Running) && data.xlog_location > Some(position);
+    is_ahead.then_some((whom, position))
+}
+
+/// The position of a standby that may be waiting for WAL.
+fn waiting_position(cycle: &Cycle<'_>) -> Option<Lsn> {
+    let Some(status) = &cycle.view.status else {
+        // After pg_rewind, the server accepts no connections until it has replayed all WAL since the last common checkpoint.
+        let facts = &cycle.view.server.facts;
+        let control = facts.control.as_ref().filter(|_| cycle.facts.starting && facts.recovery_files)?;
+        return control.min_recovery_lsn.0.checked_sub(1).map(Lsn);
+    };
+    // `receive_lsn` is set by the first attempt to stream, to the start of the segment that is needed.
+    let has_tried = status.in_recovery && status.receive_lsn.is_some();
+    (has_tried && !status.replay_paused && !status.is_streaming()).then(|| status.position())
 }
 
 fn is_diverged(cycle: &Cycle<'_>) -> bool {

@@ -3,9 +3,11 @@
 use super::local::{self, LocalConnection};
 use super::replication::{ReplicationSession, member_connection};
 use super::sql_error::{SqlError, Stage};
-use crate::cluster::Upstream;
+use crate::cluster::archive::WalFile;
+use crate::cluster::{ControlData, Upstream};
 use crate::postgres::PgError;
 use crate::postgres::data_dir::history;
+use crate::postgres::instance::Instance;
 use crate::types::{Lsn, Timeline};
 use std::time::Duration;
 
@@ -22,25 +24,57 @@ type Timelines = Vec<(Timeline, Lsn)>;
 
 /// Whether `upstream` has removed the WAL at `from`. It is an error if the standby is not waiting for WAL, or if `upstream`
 /// has another history or is not ahead. Needs PostgreSQL 10 or later.
-pub async fn is_removed(own: &LocalConnection, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
+///
+/// `startup` gives the segment that a standby which accepts no connections yet is waiting for, and its control data. That
+/// segment is checked instead, and `from` is the last byte before its minimum recovery point.
+pub async fn is_removed(
+    own: &LocalConnection,
+    startup: impl Future<Output = Option<(String, ControlData)>>,
+    upstream: &Upstream,
+    from: Lsn,
+) -> Result<bool, PgError> {
+    let (instance, unknown) = (own.instance(), |why: &str| SqlError::new(Stage::Statement, why));
+    let probe = async {
+        let ((my_id, mine), needed) = match own.query(WAITS_FOR_WAL).await {
+            Ok(rows) if rows.is_empty() => return Err(unknown("the standby is not waiting for WAL")),
+            Ok(_) => {
+                (identify(&mut ReplicationSession::open(&local::replication_conninfo(instance)).await?).await?, from)
+            }
+            Err(error) => {
+                startup.await.and_then(|(name, control)| from_files(instance, &name, &control, from)).ok_or(error)?
+            }
+        };
+        let mut conn = member_connection(instance, upstream, &instance.replication_user());
+        conn.shift_remove("dbname");
+        let mut session = ReplicationSession::open(&conn).await?;
+        let (its_id, its) = identify(&mut session).await?;
+        let continues = my_id == its_id && timeline_of(from, &mine, &its).is_some();
+        let found = its.iter().find(|(_, end)| continues && needed < *end);
+        let (timeline, _) = found.ok_or_else(|| unknown("the server has a different history or is not ahead"))?;
+        Ok(!session.sends_wal(*timeline, needed).await?)
+    };
     let late = |_| PgError::TimedOut(format!("{} did not respond to the WAL check in time", upstream.name));
-    Ok(tokio::time::timeout(TIMEOUT, probe(own, upstream, from)).await.map_err(late)??)
+    Ok(tokio::time::timeout(TIMEOUT, probe).await.map_err(late)??)
 }
 
-async fn probe(own: &LocalConnection, upstream: &Upstream, from: Lsn) -> Result<bool, SqlError> {
-    let unknown = |why: &str| SqlError::new(Stage::Statement, why);
-    if own.query(WAITS_FOR_WAL).await?.is_empty() {
-        return Err(unknown("the standby is not waiting for WAL"));
+/// The identity of a standby that cannot become consistent without this segment, and the start of the segment.
+fn from_files(
+    instance: &Instance,
+    segment: &str,
+    control: &ControlData,
+    from: Lsn,
+) -> Option<((String, Timelines), Lsn)> {
+    let (size, timeline) = (control.segment_size()?, control.min_recovery_timeline);
+    let number = WalFile::parse(segment, size)?.number;
+    let former = if timeline.0 > 1 { history::read(instance, timeline).ok()?.lines } else { Vec::new() };
+    let mine: Timelines = former.iter().map(|line| (line.timeline, line.lsn)).chain([(timeline, from)]).collect();
+    let has_file =
+        |&(timeline, _): &(Timeline, Lsn)| instance.wal_dir().join(WalFile { timeline, number }.name(size)).exists();
+    let start = Lsn(number.checked_mul(size)?);
+    if control.min_recovery_lsn.ahead_of(from) != 1 || start > from || mine.iter().any(has_file) {
+        return None;
     }
-    let instance = own.instance();
-    let (my_id, mine) = identify(&mut ReplicationSession::open(&local::replication_conninfo(instance)).await?).await?;
-    let mut conn = member_connection(instance, upstream, &instance.replication_user());
-    conn.shift_remove("dbname");
-    let mut session = ReplicationSession::open(&conn).await?;
-    let (its_id, its) = identify(&mut session).await?;
-    let timeline = timeline_of(from, &mine, &its).filter(|_| my_id == its_id);
-    let timeline = timeline.ok_or_else(|| unknown("the server has a different history or is not ahead"))?;
-    Ok(!session.sends_wal(timeline, from).await?)
+    Some(((control.system_id?.to_string(), mine), start))
 }
 
 async fn identify(session: &mut ReplicationSession) -> Result<(String, Timelines), SqlError> {
