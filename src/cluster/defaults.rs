@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// The `ttl` with a DCS that supports short leases. `docs/performance.md` has the measurement.
-pub const SHORT_TTL: u32 = 6;
+pub const SHORT_TTL: u32 = 8;
 /// The lowest `ttl` without short leases.
 pub const USUAL_TTL: u32 = 20;
 /// The dynamic key that lets a crashed primary hand over, and its value.
@@ -42,9 +42,10 @@ pub fn memory_sizes(bytes: u64) -> [(&'static str, u64); 4] {
 
 /// Parameters in MB for a disk on which a slot may retain `wal_limit` MB.
 #[must_use]
-pub fn wal_sizes(wal_limit: u64) -> [(&'static str, u64); 2] {
-    let most = (wal_limit / 2).clamp(64, 8 << 10);
-    [("max_wal_size", most), ("min_wal_size", (most / 8).max(32))]
+pub fn wal_sizes(wal_limit: u64) -> [(&'static str, u64); 3] {
+    let most = (wal_limit / 4).clamp(64, 4 << 10);
+    // A former primary needs the WAL since its last checkpoint to be rewound.
+    [("max_wal_size", most), ("min_wal_size", (most / 8).max(32)), ("wal_keep_size", most)]
 }
 
 /// The parameters of this dynamic configuration that depend on the size of a host, in MB.

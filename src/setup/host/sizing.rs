@@ -60,7 +60,7 @@ impl Capacity {
         // Operators choose up to 40% of the memory on purpose.
         let memory = self.memory.filter(|bytes| exceeds("shared_buffers", (bytes >> 20) * 45 / 100));
         let mut sizes: Sizes = memory.into_iter().flat_map(memory_sizes).collect();
-        sizes.extend(self.wal_limit.filter(|own| exceeds("max_wal_size", *own)).into_iter().flat_map(wal_sizes));
+        sizes.extend(self.wal_limit.filter(|own| exceeds("max_wal_size", own / 2)).into_iter().flat_map(wal_sizes));
         sizes.extend(self.wal_limit.filter(|own| exceeds(WAL_LIMIT, own * 3 / 2)).map(|own| (WAL_LIMIT, own)));
         sizes.retain(|(name, own)| exceeds(name, *own));
         merge(
@@ -121,6 +121,9 @@ mod tests {
         let memory = json!({"shared_buffers": "512MB", "effective_cache_size": "1536MB",
             "maintenance_work_mem": "128MB", "work_mem": "4MB"});
         assert_eq!(own(host(2, 20_000)), memory);
-        assert_eq!(own(host(24, 1024)), json!({"max_wal_size": "512MB", "min_wal_size": "64MB", WAL_LIMIT: "1024MB"}));
+        assert_eq!(
+            own(host(24, 1024)),
+            json!({"max_wal_size": "256MB", "min_wal_size": "32MB", "wal_keep_size": "256MB", WAL_LIMIT: "1024MB"})
+        );
     }
 }
