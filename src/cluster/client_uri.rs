@@ -100,13 +100,14 @@ fn hosts(cluster: &Cluster, target: Target, driver: Driver) -> Vec<String> {
     let is_single = driver == Driver::NodePg;
     let count = if is_single { 1 } else { usize::MAX };
     if let Some(membership) = cluster.enrolled() {
+        let vip = membership.vip.filter(|_| !is_single && target != Target::Any).map(|address| address.to_string());
         let servers = membership.servers().filter(|(name, _)| !is_single || cluster.member(name).is_some());
         let hosts = servers.filter_map(|(_, member)| {
             let proxy = if target == Target::Standby { member.ports.proxy_replica } else { member.ports.proxy_primary };
-            let host = member.names.last().filter(|_| is_single).unwrap_or(&member.address);
+            let host = member.names.last().filter(|_| is_single).or(vip.as_ref()).unwrap_or(&member.address);
             Some(join(host, proxy.filter(|_| target != Target::Any).or(member.ports.postgres)?))
         });
-        return hosts.take(count).collect();
+        return hosts.take(if vip.is_some() { 1 } else { count }).collect();
     }
     let members = cluster.members.iter().filter(|member| {
         let leads = cluster.leader_name() == Some(&member.name);

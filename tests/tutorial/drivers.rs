@@ -74,11 +74,22 @@ fn start_writers(lab: &Lab) {
 #[needs(Full, Hosts)]
 #[real_time]
 fn drivers_continue_through_a_switchover_restarts_and_a_lost_host() {
+    rules_hold_or_are_named(&switch_over_restart_and_lose_a_host(""));
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+#[real_time]
+fn drivers_continue_at_a_virtual_ip_address() {
+    let lab = switch_over_restart_and_lose_a_host("--vip 10.0.0.100");
+    assert!(ok(&lab, "db2", "patronictl dsn --uri 2>/dev/null").starts_with("postgresql://10.0.0.100:5000/"));
+}
+
+fn switch_over_restart_and_lose_a_host(options: &str) -> Lab {
     let mut lab = Lab::new();
     ["db1", "db2", "db3", "db5"].into_iter().for_each(|host| lab.install(host));
-    let token = token_in(&ok(&lab, "db1", "patroni init --name prod")).unwrap();
     // On a busy machine, a short lease can expire while the embedded store elects a leader.
-    ok(&lab, "db1", "patronictl edit-config --force --set ttl=20 --set retry_timeout=5");
+    let token = token_in(&ok(&lab, "db1", &format!("patroni init --name prod --ttl 20 {options}"))).unwrap();
     for host in ["db2", "db3"] {
         ok(&lab, host, &format!("patroni join db1 {token}"));
     }
@@ -114,8 +125,11 @@ fn drivers_continue_through_a_switchover_restarts_and_a_lost_host() {
     ok(&lab, "db2", "patronictl resume --wait");
     all_write(&lab, "db2", 1);
 
+    let uri = ok(&lab, "db2", "patronictl dsn --uri");
     let lost_at = Instant::now();
     lab.power_off("db1");
+    until(&lab, "db5", &format!("psql '{uri}&connect_timeout=2' -c ''"));
+    println!("A new connection has succeeded after {:.1} s", lost_at.elapsed().as_secs_f64());
     for (driver, _) in WRITERS {
         until(&lab, "db5", &format!("test $(grep -c FAILED {driver}.log) -ge 2"));
         println!("{driver} has noticed the lost host after {:.1} s", lost_at.elapsed().as_secs_f64());
@@ -123,7 +137,7 @@ fn drivers_continue_through_a_switchover_restarts_and_a_lost_host() {
         assert!(lost_at.elapsed() < Duration::from_secs(if driver == "jdbc" { 40 } else { 25 }));
     }
     all_write(&lab, "db2", 2);
-    rules_hold_or_are_named(&lab);
+    lab
 }
 
 fn rules_hold_or_are_named(lab: &Lab) {

@@ -10,10 +10,15 @@ fn holders(lab: &Lab, address: &str) -> Vec<&'static str> {
     HOSTS.into_iter().filter(|host| lab.run(host, "root", &format!("ip -o address | grep ' {address}/'")).0).collect()
 }
 
-/// Waits until a client can connect with a verified certificate, and returns the host with the address.
-fn serving(lab: &Lab, address: &str) -> &'static str {
+/// Waits until a client can connect with a verified certificate.
+fn connects(lab: &Lab, address: &str) {
     let target = format!("host={address} port=5000 sslmode=verify-full sslrootcert=ca.crt connect_timeout=2");
     lab.until("db5", &format!("psql '{target} user=app password=secret dbname=postgres' -c 'SELECT txid_current()'"));
+}
+
+/// The only host with the address.
+fn serving(lab: &Lab, address: &str) -> &'static str {
+    connects(lab, address);
     let holders = holders(lab, address);
     assert_eq!(holders.len(), 1, "{holders:?}");
     holders[0]
@@ -82,4 +87,20 @@ fn an_ipv4_address_with_etcd() {
 #[real_time]
 fn an_ipv6_address_with_the_embedded_store() {
     stays_on_one_working_proxy("", 2222, "fd00::");
+}
+
+#[apply(system_test)]
+#[needs(Hosts)]
+fn the_uri_of_a_new_cluster_has_its_address() {
+    let lab = &mut Lab::new();
+    ["db1", "db5"].into_iter().for_each(|host| lab.install(host));
+    lab.refused("db1", "patroni init --name prod --vip 10.0.0.5", "is in use by the host");
+    assert!(
+        lab.ok("db1", "patroni init --name prod --ttl 20 --vip 10.0.0.100").contains("postgresql://10.0.0.100:5000/")
+    );
+    lab.sql("db1", "CREATE ROLE app LOGIN PASSWORD 'secret'");
+    lab.copy("db1", "/var/lib/postgresql/patroni/ca.crt", "db5", "ca.crt");
+    connects(lab, "10.0.0.100");
+    lab.ok("db5", "curl -s --cacert ca.crt https://db1:8008/metrics | grep '^patroni_vip_held.* 1$'");
+    lab.ok("db1", "patroni leave --force; ! ip -o address | grep 10.0.0.100");
 }
