@@ -56,7 +56,7 @@ fn facts_say_what_the_decision_rested_on() {
     assert_eq!((told.get("paused"), told.get("position")), (Some(&json!(true)), Some(&json!(1000))));
     assert_eq!(told["asked_members"]["c"]["reachable"], false);
     assert!(!told.contains_key("watchdog") && !told.contains_key("nofailover"));
-    view.cluster = Err(StoreFailure { reason: "refused".to_owned() });
+    view.cluster = Err(StoreFailure { reason: "refused".to_owned(), is_revoked: false });
     view.status = None;
     let told = facts(&view, &end);
     assert_eq!((told.get("store"), told.get("answers")), (Some(&json!("refused")), Some(&json!(false))));

@@ -104,6 +104,9 @@ pub struct Me {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreFailure {
     pub reason: String,
+    /// A node of the embedded store says that this host was removed from the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_revoked: bool,
 }
 
 /// The supervisor's report about the server.

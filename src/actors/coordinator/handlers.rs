@@ -62,7 +62,10 @@ impl Handler<ClusterLoaded> for Coordinator {
             Err(_) => false,
         };
         if let Some(gather) = self.cycle.as_mut().and_then(super::OpenCycle::gather) {
-            gather.cluster = Some(msg.result.map_err(|error| StoreFailure { reason: error.to_string() }));
+            gather.cluster = Some(msg.result.map_err(|error| StoreFailure {
+                reason: error.to_string(),
+                is_revoked: crate::dcs::raft::is_revocation(&error),
+            }));
             gather.configured = !waits;
         }
         self.gathered(ctx);

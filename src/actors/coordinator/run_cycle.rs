@@ -458,7 +458,7 @@ fn silent_part(gather: &mut Gather, index: usize) {
     match index {
         LOAD => {
             let reason = "the DCS request timed out".to_owned();
-            gather.cluster = Some(Err(StoreFailure { reason }));
+            gather.cluster = Some(Err(StoreFailure { reason, is_revoked: false }));
             gather.configured = true;
         }
         OBSERVE => gather.server = Some(None),

@@ -103,5 +103,11 @@ pub(super) fn connect(
     Ok(Box::new(RaftStore::new(place.keys(), place.ttl, client, security, clock.clone())))
 }
 
+/// Whether the request failed because a node has revoked this host's key.
+#[must_use]
+pub fn is_revocation(error: &super::DcsError) -> bool {
+    matches!(error, super::DcsError::Refused(reason) if reason == REMOVED)
+}
+
 #[cfg(test)]
 mod wire_tests;

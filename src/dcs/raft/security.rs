@@ -18,7 +18,7 @@ use openssl::sign::Signer;
 use openssl::ssl::{Ssl, SslConnector, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -90,7 +90,8 @@ pub struct Security {
     key: Option<Key>,
     means: RwLock<Arc<Means>>,
     generation: AtomicU64,
-    has_logged_removal: AtomicBool,
+    /// The generation whose key a node has rejected as revoked.
+    rejected: AtomicU64,
 }
 
 struct Means {
@@ -112,7 +113,7 @@ impl Security {
             key,
             means: RwLock::new(Arc::new(Means::new(raft, key)?)),
             generation: AtomicU64::new(0),
-            has_logged_removal: AtomicBool::new(false),
+            rejected: AtomicU64::new(u64::MAX),
         })
     }
 
@@ -130,6 +131,11 @@ impl Security {
     /// Changes when the certificates are reread.
     pub(super) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    /// Whether a node has rejected the present key as revoked.
+    pub(super) fn is_removed(&self) -> bool {
+        self.rejected.load(Ordering::Acquire) == self.generation()
     }
 
     /// Takes the result of [`Stream::peer_key`].
@@ -152,6 +158,7 @@ impl Security {
 
     /// Authenticates an outgoing connection. The caller sets the deadline.
     pub(super) async fn connect(&self, tcp: TcpStream) -> Result<Frames, String> {
+        let generation = self.generation();
         let means = self.in_force();
         let Some(contexts) = &means.contexts else { return Ok(framed(Box::new(tcp))) };
         let wanted = self.wanted(&means);
@@ -168,7 +175,7 @@ impl Security {
             say(&mut frames, ours.to_vec()).await.map_err(|error| unlike(error.to_string()))?;
             let heard = hear(&mut frames, &theirs).await;
             let is_removed = heard.as_ref().is_err_and(|reason| reason == REMOVED);
-            if is_removed && !self.has_logged_removal.swap(true, Ordering::Relaxed) {
+            if is_removed && self.rejected.swap(generation, Ordering::AcqRel) != generation {
                 tracing::error!("A Raft node has rejected the connection: {REMOVED}");
             }
             heard.map_err(|reason| if is_removed { reason } else { unlike(reason) })?;

@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::protocol::{self, Action, Answer, Applied, Command, Item, Refusal, Request, SessionLife};
-use super::security::Security;
+use super::security::{REMOVED, Security};
 use super::settings::RaftSettings;
 use super::watcher::Watcher;
 use crate::clock::Clock;
@@ -77,9 +77,18 @@ impl RaftStore {
         self.session.load(Ordering::Acquire)
     }
 
+    /// After `patroni recover`, the lost hosts still accept each other. One rejection shows that the cluster has gone on
+    /// without this host.
+    async fn ask(&self, request: Request, retries: Retries, budget: Duration) -> Result<Answer, DcsError> {
+        if self.security.is_removed() {
+            return Err(DcsError::Refused(REMOVED.to_owned()));
+        }
+        self.client.ask(request, retries, budget).await
+    }
+
     /// Reads the store's revision and the keys with this prefix.
     async fn read(&self, prefix: String, budget: Duration) -> Result<(u64, Vec<Item>), DcsError> {
-        match self.client.ask(Request::Read { prefix }, Retries::Budget, budget).await? {
+        match self.ask(Request::Read { prefix }, Retries::Budget, budget).await? {
             Answer::Items { revision, items } => Ok((revision, items)),
             _ => Err(DcsError::Unreachable("unexpected response from Raft".to_owned())),
         }
@@ -98,7 +107,7 @@ impl RaftStore {
         let command = Command { id: fastrand::u64(1..), writer: self.writer, session, action };
         // Take the time before the first attempt: a retry may only return that attempt's result.
         let sent = self.clock.mono();
-        let Answer::Applied(applied) = self.client.ask(Request::Write(command), retries, budget).await? else {
+        let Answer::Applied(applied) = self.ask(Request::Write(command), retries, budget).await? else {
             return Err(DcsError::Unknown("unexpected response from Raft".to_owned()));
         };
         if renewal == Renewal::Yes {

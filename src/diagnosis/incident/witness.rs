@@ -392,7 +392,8 @@ mod tests {
 
     #[test]
     fn each_way_to_publish_an_earlier_position_is_noted() {
-        let view = View { cluster: Err(StoreFailure { reason: "timeout".to_owned() }), ..testing::view() };
+        let view =
+            View { cluster: Err(StoreFailure { reason: "timeout".to_owned(), is_revoked: false }), ..testing::view() };
         let (timeline, optime) = (Timeline(1), Some(Lsn(700)));
         let fact = Fact::Stopped { cause: Cause::Shutdown, timeline, requested_by: None };
         let notes = [Note { at: view.wall, member: view.me.name.clone(), fact }];

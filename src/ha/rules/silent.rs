@@ -69,11 +69,13 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
         slots::without_store(cycle)?;
         return Ok(Rule::StoreSilent);
     }
-    if failsafe::goes_on(cycle)? {
+    // The cluster that has removed this host can have another primary.
+    let is_revoked = cycle.view.cluster.as_ref().is_err_and(|failure| failure.is_revoked);
+    if !is_revoked && failsafe::goes_on(cycle)? {
         slots::without_store(cycle)?;
         return Ok(Rule::FailsafeLeader);
     }
-    if let Some(left) = lease_left(cycle) {
+    if !is_revoked && let Some(left) = lease_left(cycle) {
         cut_off::hold_commits(cycle);
         return Ok(Rule::LeaseOutlastsStore(left.as_secs()));
     }

@@ -267,7 +267,7 @@ impl View {
     }
 
     pub(in crate::ha) fn silent(mut self) -> Self {
-        self.cluster = Err(StoreFailure { reason: "no answer".to_owned() });
+        self.cluster = Err(StoreFailure { reason: "no answer".to_owned(), is_revoked: false });
         self
     }
 

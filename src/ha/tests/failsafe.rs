@@ -38,6 +38,12 @@ fn agree(names: &[&str]) -> World {
     world().change(|w| w.agree = names.iter().map(|name| ((*name).to_owned(), 950)).collect())
 }
 
+#[test]
+fn a_host_that_was_removed_does_not_go_on() {
+    says(alone(&["a"]), world(), GOES_ON);
+    says(alone(&["a"]).change(|v| v.cluster.as_mut().unwrap_err().is_revoked = true), world(), STEPS_DOWN);
+}
+
 fn called(view: View, by: &str, left: u64) -> View {
     let by = by.to_owned();
     view.change(|v| {

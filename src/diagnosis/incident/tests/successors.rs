@@ -108,7 +108,7 @@ fn facts(cycles: &str) -> Vec<Fact> {
                 view.server.facts.newest_timeline = Some(Timeline(2));
                 continue;
             }
-            '?' => Err(StoreFailure { reason: "timeout".to_owned() }),
+            '?' => Err(StoreFailure { reason: "timeout".to_owned(), is_revoked: false }),
             _ => Ok(Arc::new(cluster.clone())),
         };
         facts.extend(continuity.cycle(&view, &[observed(1, "b", 1)], cycle == '!').into_iter().map(|(_, fact)| fact));

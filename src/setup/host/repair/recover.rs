@@ -43,10 +43,8 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     remains.require_silence(&address)?;
     say(missing_commits(&remains.cluster, name));
     let lost = remains.lost.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-    say(
-        "WARNING: the other hosts must stay off. If they run and reach each other, they form a second cluster with its \
-         own primary. Before one returns to the network, run `patroni leave` on it or erase it.",
-    );
+    say("WARNING: the other hosts must stay off. One that is only cut off can still be a primary, and several can \
+         form a second cluster. Before one returns to the network, run `patroni leave` on it or erase it.");
     let steps = [
         "stop the agent and PostgreSQL".to_owned(),
         format!("remove the other hosts ({lost}), revoke their keys, and give the embedded store a new password"),
