@@ -9,12 +9,9 @@ pub const USUAL_TTL: u32 = 20;
 /// The dynamic key that lets a crashed primary hand over, and its value.
 pub const RECOVERY_LIMIT: (&str, &str) = ("maximum_wal_on_crash_recovery", "256MB");
 /// With these, a server ends the sessions of a lost host, and so releases their locks, within 15 s.
-pub const KEEPALIVES: [(&str, u32); 4] = [
-    ("tcp_keepalives_idle", 5),
-    ("tcp_keepalives_interval", 2),
-    ("tcp_keepalives_count", 3),
-    ("tcp_user_timeout", 12_000),
-];
+/// `tcp_user_timeout` would also end those of a client that reads slowly, such as `pg_dump` into a pipe.
+pub const KEEPALIVES: [(&str, u32); 3] =
+    [("tcp_keepalives_idle", 5), ("tcp_keepalives_interval", 2), ("tcp_keepalives_count", 3)];
 
 /// The dynamic keys for a lease of `ttl` seconds.
 #[must_use]

@@ -14,7 +14,7 @@ fn doctor_prints_the_commands_that_give_an_older_cluster_the_defaults() {
     lab.ok(
         "db1",
         "patronictl edit-config --force --set={short_leases,failsafe_mode,maximum_wal_on_crash_recovery}=null \
-        --pg={shared_buffers,work_mem,max_wal_size,tcp_user_timeout,tcp_keepalives_{idle,interval,count}}=null",
+        --pg={shared_buffers,work_mem,max_wal_size,tcp_keepalives_{idle,interval,count}}=null",
     );
     assert_ne!(lab.ok("db1", names), complete);
     let advice = "(patronictl doctor || true) | grep -o 'patronictl edit-config -[^`]*' | sort -u";

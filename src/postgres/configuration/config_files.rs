@@ -117,6 +117,8 @@ async fn compare_with_server(connection: &LocalConnection, parameters: &mut Para
             continue;
         }
         match rows.iter().find(|r| r.name.eq_ignore_ascii_case(name)) {
+            // A session on a Unix socket shows 0 for these.
+            Some(row) if row.name.starts_with("tcp_") && row.setting == "0" && row.sourcefile.is_some() => {}
             Some(row) if row.context != "internal" && !parameters::is_in_force(rows, row, value) => {
                 let old = readable(&row.setting, &row.vartype, row.unit.as_deref());
                 let restart = if row.context == "postmaster" { " (restart might be required)" } else { "" };
