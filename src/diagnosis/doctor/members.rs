@@ -149,7 +149,8 @@ fn replication_fault(
         ),
         ReplicationFault::Diverged => (
             "the standby has diverged: it has replayed WAL that is not in the cluster's history",
-            "Run `patronictl reinit` for it, or set use_pg_rewind or remove_data_directory_on_diverged_timelines.",
+            "Unless its log says that the data directory is kept, run `patronictl reinit` for it, or set use_pg_rewind \
+             or remove_data_directory_on_diverged_timelines.",
         ),
         ReplicationFault::MissingWal => (
             "the WAL that it needs has been removed from its upstream server",

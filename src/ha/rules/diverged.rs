@@ -178,12 +178,16 @@ fn may_rewind(cycle: &Cycle<'_>) -> bool {
 /// The local timeline, if this member may turn out to have the last copy of commits. It must then get no history file of
 /// the leader before their histories are compared: it would drop WAL, or no longer start.
 pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
-    let (limit, _) = cycle.cluster.timeline_key()?.unverified_until.filter(|_| !cycle.in_standby_cluster())?;
     let facts = &cycle.view.server.facts;
-    let control = facts.control.as_ref().filter(|_| !facts.backup_label)?;
+    let control = facts.control.as_ref().filter(|_| !facts.backup_label && !cycle.in_standby_cluster())?;
     let running = cycle.view.status.as_ref().and_then(|status| status.wal_end().timeline());
     let own = control.timeline.max(control.min_recovery_timeline).max(running.unwrap_or_default());
-    Some(own).filter(|own| *own <= limit)
+    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
+    let stored = cycle.cluster.operation.as_ref().and_then(|operation| operation.restored.as_ref());
+    let forgotten_restore = cycle.view.restored(&cycle.cluster).filter(|restored| Some(*restored) != stored);
+    let is_unverified = unverified_until.is_some_and(|(limit, _)| own <= limit)
+        || forgotten_restore.is_some_and(|restored| own >= restored.timeline);
+    is_unverified.then_some(own)
 }
 
 /// Whether this diverged member may have commits that the leader lacks only because the DCS had lost its keys.
