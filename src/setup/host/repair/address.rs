@@ -37,6 +37,9 @@ pub(super) fn run(host: &Host<'_>, given: &[(Option<String>, String)]) -> Result
     let content = edited(&membership::read(file).map_err(text)?, &old.address, &new.address, new.raft_address())
         .map_err(|reason| format!("{reason} in {}, and run this command again", file.display()))?;
     if planned != host.state || membership::read(file).map_err(text)? != content {
+        if host.state.membership.witness_advice().is_some() {
+            say("WARNING: the cluster has two voters, so it accepts no writes while this agent is stopped.");
+        }
         let steps = [
             "stop the agent and PostgreSQL; if this is the primary, another member takes over".to_owned(),
             format!("replace {} by {} in {} and in the list of members", old.address, new.address, file.display()),

@@ -33,6 +33,11 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
     check(host)?;
     let (machine, config, data_dir) = (&host.machine, &host.options.config, host.data_dir().filter(|dir| dir.exists()));
+    if data_dir
+        .is_some_and(|dir| !dir.join("standby.signal").exists() && machine.as_user(|| Ok(has_server(dir))) == Ok(true))
+    {
+        say("WARNING: PostgreSQL is running as a primary on this host, and can have commits that no other host has.");
+    }
     let mut steps = vec!["stop the agent and PostgreSQL, and disable the service".to_owned()];
     steps.extend(data_dir.into_iter().chain([machine.dir.as_path(), config.as_path()]).map(|it| renaming(it, suffix)));
     if !host.options.confirm(&steps)? {
@@ -49,6 +54,13 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
     // A mount point cannot be renamed.
     if let Some(Err(error)) = data_dir.map(|dir| machine.as_user(|| set_aside(dir, suffix))) {
         say(format!("WARNING: {error}. The data stays there, so give `patroni join` another --data-dir"));
+    }
+    // The incidents of the old cluster would spread to the next one.
+    for kind in ["history", "incidents"] {
+        let beside = |dir: &Path| Some(dir.with_file_name(format!(".{}.patroni.{kind}", dir.file_name()?.display())));
+        if let Some(file) = host.data_dir().and_then(beside).filter(|file| file.exists()) {
+            machine.as_user(|| set_aside(&file, suffix))?;
+        }
     }
     if let Service::Installed(link) = &host.service
         && link.read_link().is_ok_and(|target| target == *config)

@@ -2,6 +2,7 @@
 
 use super::host::{Host, check_address};
 use crate::clock::Clock;
+use crate::cluster::archive::WalFile;
 use crate::cluster::membership::Enrolled;
 use crate::cluster::operation::{OperationKind, OperationState};
 use crate::cluster::{Cluster, Failover, Keys, MemberTags, Operation, RawKey, Revision, Status};
@@ -15,6 +16,7 @@ use crate::types::address::join;
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 /// The store as this host last saw it.
@@ -39,7 +41,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
         return if is_wanted { finish(host, &remains.cluster) } else { Ok(()) };
     }
     // Before the refusal, so that the operator can compare survivors.
-    own_position(host).into_iter().for_each(say);
+    own_position(host).or_else(|| position_in_files(host)).into_iter().for_each(say);
     remains.require_silence(&address)?;
     say(missing_commits(&remains.cluster, name));
     let lost = remains.lost.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -100,6 +102,26 @@ fn own_position(host: &Host<'_>) -> Option<String> {
     let commit = xlog.get("replayed_timestamp").and_then(Value::as_str);
     let commit = commit.map(|time| format!("; its last replayed commit is from {time}")).unwrap_or_default();
     Some(format!("This host has WAL up to {}{timeline}{commit}.", Lsn(positions.into_iter().max()??)))
+}
+
+/// For a stopped server: the last page of WAL. A recycled segment has pages with older addresses.
+fn position_in_files(host: &Host<'_>) -> Option<String> {
+    const PAGE: u64 = 8192;
+    let last_page = |entry: std::fs::DirEntry| {
+        let (file, size) = (std::fs::File::open(entry.path()).ok()?, entry.metadata().ok()?.len());
+        let segment = WalFile::parse(entry.file_name().to_str()?, size).filter(|it| !it.is_history())?;
+        let start = segment.number.checked_mul(size)?;
+        let is_written = |page: &u64| {
+            let mut address = [0; 8];
+            file.read_exact_at(&mut address, page * PAGE + 8).is_ok()
+                && u64::from_ne_bytes(address) == start + page * PAGE
+        };
+        let written = (0..size / PAGE).collect::<Vec<_>>().partition_point(is_written) as u64;
+        Some((segment.timeline, Lsn(start + written.checked_sub(1)? * PAGE)))
+    };
+    let (timeline, lsn) =
+        std::fs::read_dir(host.data_dir()?.join("pg_wal")).ok()?.flatten().filter_map(last_page).max()?;
+    Some(format!("This host has WAL up to {lsn} on timeline {timeline}, and at most 8 kB more."))
 }
 
 fn missing_commits(cluster: &Cluster, me: &str) -> String {
