@@ -26,7 +26,13 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let started = context.clock.mono();
     let clusters = context.load_all(&name).await?;
-    let store = context.clock.mono().since(started);
+    let mut store = context.clock.mono().since(started);
+    // The first read includes the wait for a server that is down.
+    if store > Duration::from_millis(250) {
+        let started = context.clock.mono();
+        context.store(&name)?.load_now(context.budget()).await.map_err(|error| CtlError::message(error.to_string()))?;
+        store = context.clock.mono().since(started);
+    }
     if clusters.members().next().is_none() {
         // The members may be using another server, or refusing to start.
         context.store(&name)?.server_clusters(TIMEOUT).await.require_one().map_err(CtlError::message)?;

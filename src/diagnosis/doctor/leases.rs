@@ -18,6 +18,9 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let least = (slowest * TTL_PER_REQUEST).ceil().max(SHORTEST_TTL);
     let text = format!("the slowest recent DCS request took {slowest:.3} s, which allows a ttl of {least} or more");
     if short.is_some_and(|timing| timing.ttl.as_secs_f64() < least) {
+        if report.global.failsafe_mode {
+            return out.ok("ttl", None, format!("{text} without failsafe_mode"));
+        }
         out.add(Grade::Warning, "ttl", None, text, "Raise ttl and retry_timeout, or turn failsafe_mode on.");
     } else {
         out.ok("ttl", None, text);
