@@ -44,6 +44,17 @@ fn a_host_that_was_removed_does_not_go_on() {
     says(alone(&["a"]).change(|v| v.cluster.as_mut().unwrap_err().is_revoked = true), world(), STEPS_DOWN);
 }
 
+#[test]
+fn a_short_lease_outlasts_the_loss_of_the_standby_that_led_the_dcs() {
+    let rule = |ttl, renewal| {
+        let view = alone(&["a", "b", "c"]).lease(5).change(|v| v.global.ttl = secs(ttl));
+        run(&view, &agree(&["b"]).change(|w| w.renew = renewal)).finish.rule
+    };
+    assert_eq!([rule(8, None), rule(20, None)], [Rule::LeaseOutlastsStore(8), Rule::DemotedOffline]);
+    assert_eq!(rule(8, Some(Outcome::Conflict)), Rule::LostLockDemoted);
+    assert_eq!(rule(8, Some(Outcome::Unknown("late".to_owned()))), Rule::DemotedOffline);
+}
+
 fn called(view: View, by: &str, left: u64) -> View {
     let by = by.to_owned();
     view.change(|v| {
