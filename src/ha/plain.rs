@@ -146,9 +146,7 @@ fn why(rule: &Rule) -> &'static str {
         Rule::PausedReleasedNotRunning => "the cluster is paused, and PostgreSQL is not running",
         Rule::PausedNotRunning => "the cluster is paused, and PostgreSQL is not running",
         Rule::ReleasedAfterFailedStart | Rule::FailedStart => "PostgreSQL could not be started",
-        Rule::FailedOverAfterCrash => {
-            "PostgreSQL crashed, and primary_start_timeout is 0 or its recovery exceeds maximum_wal_on_crash_recovery"
-        }
+        Rule::FailedOverAfterCrash => "PostgreSQL crashed, and the settings prefer a failover to its recovery",
         Rule::StartingPrimary => "PostgreSQL exited, and the member still holds the leader lock",
         Rule::CrashRecovery => "PostgreSQL crashed, and its data must be consistent before a rewind",
         Rule::StartingReadOnly => "it holds the leader lock and must finish recovery before the promotion",

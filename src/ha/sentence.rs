@@ -32,6 +32,7 @@ fn text(rule: &Rule, me: &str) -> String {
             if *empty { "empty" } else { "not accessible" }
         ),
         Rule::DataDirInaccessible(error) => format!("data directory is not accessible: {error}"),
+        Rule::CheckingPgRewind => "checking whether pg_rewind can be executed".to_owned(),
         Rule::Rewinding(leader) | Rule::RewindPending(leader) => format!("running pg_rewind from {leader}"),
         Rule::ReinitializingMissingWal => "reinitializing due to missing WAL".to_owned(),
         Rule::Leader => format!("no action. I am ({me}), the leader with the lock"),
@@ -103,7 +104,6 @@ fn fixed(rule: &Rule) -> Option<&'static str> {
         Rule::PausedNotRunning => "postgres is not running",
         Rule::ReleasedAfterFailedStart => "removed leader key after trying and failing to start postgres",
         Rule::FailedStart => "failed to start postgres",
-        Rule::CheckingPgRewind => "checking whether pg_rewind can be executed",
         Rule::FailedOverAfterCrash => "stopped PostgreSQL to fail over after a crash",
         Rule::StartingPrimary => "starting primary after failure",
         Rule::CrashRecovery => "doing crash recovery in a single user mode",

@@ -1,7 +1,7 @@
 //! `patroni init --adopt`: reads a running standalone server, and prepares it for the agent.
 
+use super::default_server::POSTGRES_PORT;
 use super::machine::Machine;
-use super::network::POSTGRES_PORT;
 use super::{block_on, files, programs, release, say, text};
 use crate::config::parameters;
 use crate::config::settings::PgUser;

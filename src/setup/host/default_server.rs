@@ -2,7 +2,6 @@
 //! Debian's wrapper of the client programs takes its default from `user_clusters`.
 
 use super::machine::{Machine, is_root};
-use super::network::POSTGRES_PORT;
 use super::say;
 use crate::cluster::membership::Ports;
 use crate::config::membership::CONFIG_FILE;
@@ -12,6 +11,7 @@ use crate::sys::durable;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub const POSTGRES_PORT: u16 = 5432;
 const MAP: &str = "/etc/postgresql-common/user_clusters";
 const MARK: &str = "# the server of patroni";
 /// Objects that initdb creates have lower OIDs.

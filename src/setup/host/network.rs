@@ -1,6 +1,7 @@
 //! This host's address and ports.
 
 use super::args::HostArguments;
+use super::default_server::{POSTGRES_PORT, debian_ports};
 use super::say;
 use crate::cluster::membership::Ports;
 use crate::setup::system::resolve;
@@ -8,7 +9,6 @@ use crate::types::address::join;
 use std::io::{ErrorKind, IsTerminal as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
-pub const POSTGRES_PORT: u16 = 5432;
 /// Bridges of container engines and hypervisors, which other hosts cannot reach.
 const VIRTUAL: [&str; 6] = ["docker", "br-", "virbr", "cni", "podman", "lxcbr"];
 
@@ -81,7 +81,7 @@ impl Reserved {
             (None, Some(port)) if has_socket(port) => return Err(in_use(port, "--port")),
             (None, Some(port)) => self.take(port, "--port")?,
             (None, None) => {
-                let configured = super::default_server::debian_ports();
+                let configured = debian_ports();
                 let mut unused =
                     (POSTGRES_PORT..POSTGRES_PORT + 100).filter(|p| !configured.contains(p) && !has_socket(*p));
                 unused.find_map(|port| self.take(port, "--port").ok()).ok_or_else(|| in_use(POSTGRES_PORT, "--port"))?
