@@ -64,7 +64,7 @@ fn stays_on_one_working_proxy(options: &str, dcs_port: u16, prefix: &str) {
         "nft 'add table ip t; add chain t c {{ type filter hook output priority 0; }}; add rule t c tcp dport {dcs_port} drop'"
     );
     HOSTS.into_iter().for_each(|host| drop(lab.ok(host, &block)));
-    let stays = format!("for n in $(seq 75); do ip -o address | grep -q ' {address}/'; sleep 0.2; done");
+    let stays = format!("for n in $(seq 75); do ip -o address | grep ' {address}/' >/dev/null; sleep 0.2; done");
     lab.ok("db2", &stays);
     HOSTS.into_iter().for_each(|host| drop(lab.ok(host, "nft delete table ip t")));
     lab.ok("db2", &stays);
