@@ -40,6 +40,9 @@ metadata:
   name: demo-rollout
   labels: {application: patroni, cluster-name: demo}
 spec:
+  # The former pod stops at once, so no member is replaced if the new image cannot start. Recreate would wait for a lost node.
+  strategy:
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   # The pod does not have the cluster's labels, because it is not a member.
   selector:
     matchLabels: {patroni-rollout: demo}
