@@ -75,7 +75,7 @@ impl Lab {
 }
 
 /// Runs the commands of README.md as they are printed.
-fn follow_readme(lab: &mut Lab) {
+pub(super) fn follow_readme(lab: &mut Lab) {
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let commands: Vec<_> = readme.lines().filter_map(|line| line.trim().split_once("$ sudo patroni ")).collect();
     assert_eq!(commands.len(), 3);

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Next, Retries};
 use crate::dcs::{DcsError, locked};
 use crate::types::Mono;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 pub const NOT_RESPONDING: &str = "Raft is not responding properly";
 /// After a failure, the local node is tried last for this long.
 const DOUBT: Duration = Duration::from_secs(10);
+/// The local node needs no I/O to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(50);
 /// The duration of one watch request. It is shorter for a partner, which may fail silently.
 const OWN_WATCH: Duration = Duration::from_secs(300);
 const FAR_WATCH: Duration = Duration::from_secs(30);
@@ -46,6 +48,8 @@ pub struct Client {
     clock: Clock,
     /// When the local node last failed.
     failed: Mutex<Option<Mono>>,
+    /// The last term whose leader has ended the doubt about the local node.
+    trusted_term: AtomicU64,
 }
 
 impl Client {
@@ -59,7 +63,15 @@ impl Client {
         clock: Clock,
     ) -> Self {
         let current = AtomicUsize::new(start.checked_rem(partners.len()).unwrap_or(0));
-        Self { own, wire, partners: Mutex::new(partners), current, clock, failed: Mutex::default() }
+        Self {
+            own,
+            wire,
+            partners: Mutex::new(partners),
+            current,
+            clock,
+            failed: Mutex::default(),
+            trusted_term: AtomicU64::new(0),
+        }
     }
 
     /// Replaces the partners after a reload. Without a local node, `self_addr` is one of them.
@@ -72,14 +84,29 @@ impl Client {
         locked(&self.failed)
     }
 
+    fn is_in_doubt(&self) -> bool {
+        self.failed().is_some_and(|at| self.clock.mono().since(at) < DOUBT)
+    }
+
+    /// After an election the local node comes first again, because the next partner may be the lost leader.
+    async fn notice_election(&self) {
+        if self.is_in_doubt()
+            && let Ok(Answer::Status(status)) =
+                self.one_try(&Target::Own, Question::new(STATUS_TIMEOUT, Request::Status)).await
+            && status.leader.is_some()
+            && self.trusted_term.fetch_max(status.term, Ordering::Relaxed) < status.term
+        {
+            *self.failed() = None;
+        }
+    }
+
     /// The nodes in the order in which they are tried.
     fn places(&self) -> Vec<Target> {
         let partners = locked(&self.partners).clone();
         let (before, from) = partners.split_at(self.current.load(Ordering::Relaxed).min(partners.len()));
         let mut places: Vec<Target> = from.iter().chain(before).cloned().map(Target::Partner).collect();
         if self.own.is_some() {
-            let in_doubt = self.failed().is_some_and(|at| self.clock.mono().since(at) < DOUBT);
-            places.insert(if in_doubt { places.len() } else { 0 }, Target::Own);
+            places.insert(if self.is_in_doubt() { places.len() } else { 0 }, Target::Own);
         }
         places
     }
@@ -90,8 +117,10 @@ impl Client {
     /// # Errors
     /// Never `Conflict`. `Unknown` only for requests that change something.
     pub async fn ask(&self, request: Request, retries: Retries, budget: Duration) -> Result<Answer, DcsError> {
+        let started = self.clock.mono();
+        self.notice_election().await;
         let places = self.places();
-        let mut attempts = Attempts::new(self.clock.mono(), budget, places.len(), retries);
+        let mut attempts = Attempts::new(started, budget, places.len(), retries);
         let mut turns = places.iter().cycle();
         let changes = !matches!(request, Request::Read { .. } | Request::Status);
         let (mut lost, mut first, mut last) = (false, true, "no time left".to_owned());
