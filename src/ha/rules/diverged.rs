@@ -183,8 +183,12 @@ pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     let running = cycle.view.status.as_ref().and_then(|status| status.wal_end().timeline());
     let own = control.timeline.max(control.min_recovery_timeline).max(running.unwrap_or_default());
     let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
-    let stored = cycle.cluster.operation.as_ref().and_then(|operation| operation.restored.as_ref());
-    let forgotten_restore = cycle.view.restored(&cycle.cluster).filter(|restored| Some(*restored) != stored);
+    // The leader was elected while the DCS was older than the restore.
+    let forgotten_restore = cycle.view.restored(&cycle.cluster).filter(|restored| {
+        let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
+        let is_in_history = lines.any(|line| restored.history.last() == Some(&(line.timeline, line.lsn)));
+        cycle.cluster.timeline() > restored.timeline && !is_in_history
+    });
     let is_unverified = unverified_until.is_some_and(|(limit, _)| own <= limit)
         || forgotten_restore.is_some_and(|restored| own >= restored.timeline);
     is_unverified.then_some(own)
