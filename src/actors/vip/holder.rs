@@ -1,4 +1,4 @@
-//! Holds the address, or waits until it is free. The lease is the key `vip/leader` below the cluster's keys.
+//! Holds the address, or waits until it is free. The lease is the key `vip/ADDRESS/leader` below the cluster's keys.
 
 use super::probes;
 use crate::actors::peers::{PeerTransport, http};
@@ -54,7 +54,7 @@ enum State {
 impl Holder {
     pub fn new(address: IpAddr, settings: Arc<Settings>) -> anyhow::Result<Self> {
         let clock = Clock::system();
-        let below = Settings { scope: format!("{}/vip", settings.scope), ..Settings::clone(&settings) };
+        let below = Settings { scope: format!("{}/vip/{address}", settings.scope), ..Settings::clone(&settings) };
         Ok(Self {
             address,
             network: Network::open().map_err(std::io::Error::other)?,

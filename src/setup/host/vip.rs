@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 const NAME: &str = "patroni-vip";
+const START_SECONDS: u32 = 20;
 const UNIT: &str = include_str!("../../../deploy/systemd/patroni-vip.service");
 pub const STEP: &str = "start `patroni vip`, which keeps the address on a member with a working proxy";
 
@@ -38,9 +39,7 @@ fn unit_files() -> [PathBuf; 3] {
 
 /// Starts `patroni vip` in the same way as the agent, if the configuration has an address.
 pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<(), String> {
-    if configured(machine).is_none() {
-        return Ok(());
-    }
+    let Some(address) = configured(machine) else { return Ok(()) };
     let program = std::env::current_exe().map_err(text)?;
     if matches!(agent, Service::Manual(_)) {
         let (user, rights) = (&machine.user, "+net_admin,+net_raw");
@@ -57,8 +56,14 @@ pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<(), String> {
         run("systemctl", &["daemon-reload"])?;
     }
     run("systemctl", &["enable", "--now", NAME])?;
-    say(format!("Started {NAME}.service"));
-    Ok(())
+    for _ in 0..START_SECONDS * 10 {
+        if vip::is_claimed(address) {
+            say(format!("Started {NAME}.service"));
+            return Ok(());
+        }
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    Err(format!("{NAME}.service did not start; see `journalctl -u {NAME}`, and run this command again"))
 }
 
 /// Stops and disables the service, if there is one.
