@@ -157,7 +157,8 @@ fn warning(name: &str, rows: &[&ReplicationConnection]) -> String {
     format!(
         "A replication connection with application_name {name} does not belong to that member (connections: {}). \
          It could confirm commits in the member's place, so {name} is not used as a synchronous standby. \
-         Give the other standby another name; members of a standby cluster need names of their own",
+         Check that the agent of {name} can reach the DCS. \
+         Give any other standby another name; members of a standby cluster need names of their own",
         rows.iter().map(describe).collect::<Vec<_>>().join("; ")
     )
 }
