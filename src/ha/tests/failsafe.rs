@@ -41,7 +41,8 @@ fn agree(names: &[&str]) -> World {
 #[test]
 fn a_host_that_was_removed_does_not_go_on() {
     says(alone(&["a"]), world(), GOES_ON);
-    says(alone(&["a"]).change(|v| v.cluster.as_mut().unwrap_err().is_revoked = true), world(), STEPS_DOWN);
+    let removed = alone(&["a"]).change(|v| v.cluster.as_mut().unwrap_err().is_revoked = true);
+    does(removed, world(), STEPS_DOWN, Some(JobKind::Stop));
 }
 
 #[test]
