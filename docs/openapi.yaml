@@ -546,7 +546,7 @@ paths:
   /pgbouncer:
     post:
       tags: [operations]
-      summary: Pauses the PgBouncer pools until a primary is running; sent by a leader that is about to stop
+      summary: Pauses the PgBouncer pools and holds the sessions of the session port until a primary is running; sent by a leader that is about to stop
       requestBody:
         required: true
         content:
@@ -562,6 +562,36 @@ paths:
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {description: 'The pools are idle, or there are none'}
         '503': {description: 'The pools are not idle; the body gives the reason'}
+  /sessions:
+    get:
+      tags: [operations]
+      summary: The sessions of this member's session port
+      parameters:
+        - {name: check, in: query, description: Also find out why a switchover would close a session, schema: {type: boolean}}
+      responses:
+        '200':
+          description: The sessions
+          content:
+            application/json:
+              schema:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    client: {type: string}
+                    user: {type: string}
+                    database: {type: string}
+                    tls: {type: boolean}
+                    server: {type: string}
+                    pid: {type: integer}
+                    held: {type: boolean}
+                    moves: {type: integer}
+                    obstacle: {description: 'Null, or an object with reason and detail'}
+        '400': {description: The value of check is invalid}
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '404': {description: This member has no session port}
+        '504': {description: The proxy does not respond}
   /operation:
     get:
       tags: [operations]

@@ -44,6 +44,7 @@ const BLOCKING_THREADS: usize = 4;
     after_help = "`patroni init` creates a cluster on this host, and `patroni join` adds a host; see `patroni init --help`.\n\
     `patroni recover`, `patroni set-address` and `patroni leave` repair such a cluster; each has a --help.\n\
     `patroni set-vip` gives such a cluster one address for all clients, which `patroni vip` maintains.\n\
+    `patroni set-session-port` gives it a port whose sessions survive a switchover.\n\
     `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
     `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
     `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
@@ -120,7 +121,12 @@ fn main() -> ExitCode {
     if first == "join" {
         return ExitCode::from(setup::host::join(&setup::host::JoinArguments::parse_from(std::env::args_os().skip(1))));
     }
-    if first == "recover" || first == "set-address" || first == "set-vip" || first == "leave" {
+    if first == "recover"
+        || first == "set-address"
+        || first == "set-vip"
+        || first == "set-session-port"
+        || first == "leave"
+    {
         return ExitCode::from(setup::host::repair::Repair::parse().run());
     }
     if first == "vip" {

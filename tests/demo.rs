@@ -42,8 +42,12 @@ fn folder(test: &str) -> PathBuf {
 impl Demo {
     fn start(test: &str, options: &[&str]) -> Self {
         let tmp = folder(test);
+        Self::spawn(command(&tmp, options), tmp)
+    }
+
+    fn spawn(mut command: Command, tmp: PathBuf) -> Self {
         let errors = std::fs::File::create(tmp.join("errors")).unwrap();
-        let mut child = command(&tmp, options).stdout(Stdio::piped()).stderr(errors).spawn().unwrap();
+        let mut child = command.stdout(Stdio::piped()).stderr(errors).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
@@ -208,4 +212,18 @@ fn startup_errors_are_reported_at_once() {
     }
     assert_eq!(std::fs::read_dir(&tmp).unwrap().count(), 0);
     std::fs::remove_dir(&tmp).unwrap();
+}
+
+#[apply(system_test)]
+fn the_printed_session_port_works_and_is_cleaned_up() {
+    let (tmp, mut plain) = (folder("sessions"), Command::new(env!("CARGO_BIN_EXE_patroni")));
+    plain.args(command(&tmp, &["--nodes", "1"]).get_args().filter(|word| *word != "--json"));
+    plain.env("TMPDIR", &tmp).stdin(Stdio::null());
+    let mut demo = Demo::spawn(plain, tmp);
+    let mut lines = std::iter::from_fn(|| demo.lines.recv_timeout(Duration::from_secs(120)).ok());
+    let line = lines.find(|line| line.contains("survives a switchover")).unwrap();
+    let mut psql = Command::new("psql");
+    psql.args(["-XAtc", "SELECT current_user", line.split_whitespace().nth(1).unwrap()]);
+    assert_eq!(process::run(psql).1.trim(), "demo");
+    demo.stop();
 }

@@ -11,6 +11,7 @@ mod lab;
 mod lease;
 mod membership;
 mod page;
+mod sessions;
 mod vip;
 
 use lab::{Lab, TIMEOUT};

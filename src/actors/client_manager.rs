@@ -19,7 +19,7 @@ use tokio::time::timeout;
 /// The supervisor's new state reaches the snapshot within one message.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sent by the supervisor before a planned stop of the primary. Completes within `pgbouncer.pause_timeout`.
+/// Sent by the supervisor before a planned stop of the primary. Completes within [`clients::pause_timeout`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PauseAllPools {
@@ -32,7 +32,7 @@ pub struct PauseAllPools {
 #[rtype(result = "()")]
 pub struct PausePoolsBy(pub Recipient<PauseAllPools>);
 
-/// Sent by the REST API when the named leader is about to stop. Completes within `pgbouncer.pause_timeout`.
+/// Sent by the REST API when the named leader is about to stop. Completes within [`clients::pause_timeout`].
 #[derive(Debug, Message)]
 #[rtype(result = "Result<(), String>")]
 pub struct PausePools(pub String);
@@ -92,7 +92,7 @@ async fn pause_all(
 ) {
     let snapshot = Arc::clone(&snapshots.borrow());
     let me = snapshot.settings.name.as_str();
-    let Some((config, (cluster, _))) = snapshot.settings.pgbouncer.as_ref().zip(snapshot.cluster.as_ref()) else {
+    let Some((limit, (cluster, _))) = clients::pause_timeout(&snapshot.settings).zip(snapshot.cluster.as_ref()) else {
         return;
     };
     if cluster.leader_name().is_some_and(|leader| leader.as_str() != me) {
@@ -108,7 +108,7 @@ async fn pause_all(
         }
     };
     let others = cluster.members.iter().filter(|member| member.name != me).map(|member| async {
-        warn(member.name.as_str(), pause_member(transport.as_ref(), member, me, config.pause_timeout).await);
+        warn(member.name.as_str(), pause_member(transport.as_ref(), member, me, limit).await);
     });
     let (own, _) = tokio::join!(pause_own(own, me.to_owned()), join_all(others));
     warn(me, own);

@@ -30,6 +30,7 @@ pub use snapshot::Snapshot;
 
 use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
+use crate::cluster::sessions::{Listing, SessionInfo};
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, ServerProbe,
     WorkerEvent,
@@ -86,6 +87,11 @@ pub trait Gateway: Send + Sync {
     /// are not.
     async fn pause_pools(&self, _leader: String) -> Result<(), String> {
         Ok(())
+    }
+
+    /// The sessions of the session port. `None` if the proxy does not respond.
+    async fn sessions(&self, _listing: Listing) -> Option<Vec<SessionInfo>> {
+        Some(Vec::new())
     }
 
     /// Logs in to servers of another cluster, by host and port. `None` if the agent does not respond.

@@ -8,24 +8,30 @@ pub const SERVERS: &str = "patroni_proxy_servers";
 pub const ENDED: &str = "patroni_proxy_connections_total";
 pub const CONNECT_FAILURES: &str = "patroni_proxy_connect_failures_total";
 pub const BYTES: &str = "patroni_proxy_bytes_total";
+pub const SESSIONS: &str = "patroni_proxy_sessions";
+pub const SESSIONS_MOVED: &str = "patroni_proxy_sessions_moved_total";
+pub const SESSIONS_CLOSED: &str = "patroni_proxy_sessions_closed_total";
 pub const PAUSED: &str = "patroni_pgbouncer_paused";
 pub const IN_SYNC: &str = "patroni_pgbouncer_in_sync";
 pub const PAUSES: &str = "patroni_pgbouncer_pauses_total";
 
-const GAUGES: [(&str, &str); 7] = [
+const GAUGES: [(&str, &str); 8] = [
     (LISTENING, "1 if the proxy port is listening on its configured address, else 0."),
     (LIMIT, "Effective limit on the proxy's client connections."),
     (CONNECTIONS, "Open connections from the proxy to servers, by port and member."),
     (WAITING, "Clients that are waiting for a server, by port."),
     (SERVERS, "Servers that qualify for new connections, by port."),
+    (SESSIONS, "Clients of the session port."),
     (PAUSED, "1 while the agent holds the pools paused, else 0."),
     (IN_SYNC, "1 if the last update of PgBouncer succeeded, else 0."),
 ];
 
-const COUNTERS: [(&str, &str); 4] = [
+const COUNTERS: [(&str, &str); 6] = [
     (ENDED, "Closed client connections, by port and result."),
     (CONNECT_FAILURES, "Failed attempts to connect to a server, by member."),
     (BYTES, "Bytes relayed by port and direction."),
+    (SESSIONS_MOVED, "Sessions that have continued on the next primary."),
+    (SESSIONS_CLOSED, "Sessions that could not continue, by reason."),
     (PAUSES, "Pauses of the pools by result."),
 ];
 

@@ -12,6 +12,8 @@ mod remote;
 mod report;
 mod router;
 mod routes;
+mod session_options;
+pub mod sessions;
 mod view;
 
 pub use pgbouncer::{RESUMER_COMMAND, run_resumer};
@@ -19,11 +21,14 @@ pub use process::{Exit, PROXY_COMMAND, run_proxy};
 
 use crate::api::Snapshot;
 use crate::clock::Clock;
+use crate::cluster::sessions::{Listing, SessionInfo};
 use crate::config::Settings;
 use crate::config::hba::Gap;
 use crate::net::HttpOptions;
+use crate::types::Mono;
 use access::Access;
 use pgbouncer::Pools;
+use process::Question;
 use router::Router;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +38,8 @@ use view::{ClientSettings, Handover, Input, View};
 
 /// An agent that exits during a handover waits this long for the next primary, and again for the pools to be resumed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for a proxy's answer, and for the leader to stop, beyond `proxy.hold_timeout`.
+const MARGIN: Duration = Duration::from_secs(4);
 /// Between a panic on the thread and its next start.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Each name lookup takes a thread and a descriptor.
@@ -42,6 +49,31 @@ const BLOCKING_THREADS: usize = 8;
 #[must_use]
 pub fn is_wanted(settings: &Settings) -> bool {
     settings.proxy.is_on() || pgbouncer::local(&settings.pgbouncer).is_some()
+}
+
+/// How long a planned stop of the primary waits for clients. `None` if it is not announced.
+#[must_use]
+pub fn pause_timeout(settings: &Settings) -> Option<Duration> {
+    settings.pgbouncer.as_ref().map(|config| config.pause_timeout).max(hold_timeout(settings))
+}
+
+fn hold_timeout(settings: &Settings) -> Option<Duration> {
+    settings.proxy.session_listen.as_ref().map(|_| settings.proxy.hold_timeout)
+}
+
+/// The sessions of this member's session port. `None` if a proxy does not respond.
+pub async fn list_sessions(settings: &Settings, listing: Listing) -> Option<Vec<SessionInfo>> {
+    let (question, limit) = match listing {
+        Listing::Plain => (Question::List, MARGIN),
+        Listing::Checked => (Question::Check, settings.proxy.hold_timeout + MARGIN),
+    };
+    process::ask(&process::socket_name(settings), question, limit).await
+}
+
+async fn sessions_held(settings: &Settings, since: Mono) -> Result<(), String> {
+    let Some(limit) = hold_timeout(settings) else { return Ok(()) };
+    let answer = process::ask(&process::socket_name(settings), Question::Held(since), limit).await;
+    answer.map(drop).ok_or_else(|| "some sessions were not held within proxy.hold_timeout".to_owned())
 }
 
 /// A handle of the thread.
@@ -151,22 +183,29 @@ impl Clients {
         let effect = if access.policies.is_some() { "keeps the previous rules" } else { "admits no remote client" };
         let error =
             access.error.iter().map(|error| Gap { text: format!("the proxy {effect}: {error}"), needs_tls: false });
-        (settings.proxy.is_on() && !settings.proxy.use_proxy_address)
+        (settings.proxy.passes_through() && !settings.proxy.use_proxy_address)
             .then(|| error.chain(access.gaps.clone()).collect())
     }
 
-    /// Pauses this member's pools because `leader` is about to stop. They are resumed without a further call.
+    /// Pauses this member's pools and holds its sessions because `leader` is about to stop. They continue without a
+    /// further call.
     ///
     /// # Errors
-    /// PgBouncer cannot be reached, or transactions are still open after `pause_timeout`.
+    /// PgBouncer cannot be reached, or transactions are still open after [`pause_timeout`].
     pub async fn pause_pools(&self, leader: String) -> Result<(), String> {
-        let Some(config) = pgbouncer::local(&self.snapshots.borrow().settings.pgbouncer).cloned() else {
-            return Ok(());
-        };
-        let since = self.clock.mono();
-        let until = since + config.pause_timeout + config.resume_timeout;
+        let settings = Arc::clone(&self.snapshots.borrow().settings);
+        let for_pools = pgbouncer::local(&settings.pgbouncer).map(|it| it.pause_timeout + it.resume_timeout);
+        // Held sessions go on waiting for a primary after the handover, so it has to last only until the stop.
+        let for_sessions = hold_timeout(&settings).and(pause_timeout(&settings)).map(|limit| limit + MARGIN);
+        let (since, Some(length)) = (self.clock.mono(), for_pools.max(for_sessions)) else { return Ok(()) };
+        self.handover.send_replace(Some(Handover { leader, since, until: since + length }));
+        let (pools, sessions) = tokio::join!(self.pools_paused(&settings, since), sessions_held(&settings, since));
+        pools.and(sessions)
+    }
+
+    async fn pools_paused(&self, settings: &Settings, since: Mono) -> Result<(), String> {
+        let Some(config) = pgbouncer::local(&settings.pgbouncer) else { return Ok(()) };
         let mut pools = self.pools.subscribe();
-        self.handover.send_replace(Some(Handover { leader, since, until }));
         let answered = pools.wait_for(|pools| pools.last_pause.as_ref().is_some_and(|(at, _)| *at >= since));
         let answer =
             timeout(config.pause_timeout, answered).await.ok().and_then(|pools| pools.ok()?.last_pause.clone());

@@ -66,6 +66,8 @@ pub struct Routes {
     pub handover: Option<Handover>,
     /// An operation has stopped the primary, and clients wait for the next one beyond their usual timeouts.
     pub is_held: bool,
+    /// The next primary has an earlier state of the data.
+    pub is_restoring: bool,
 }
 
 impl Routes {
@@ -80,6 +82,7 @@ impl Routes {
             stale: Vec::new(),
             handover: None,
             is_held: false,
+            is_restoring: false,
         }
     }
 
@@ -158,6 +161,7 @@ impl Knowledge {
             stale,
             handover: self.handover.clone(),
             is_held,
+            is_restoring: self.view.operation.as_ref().is_some_and(|it| it.sets_data_back),
             settings,
         }
     }

@@ -2,6 +2,7 @@
 
 use super::access::Policies;
 use super::report::Own;
+use super::{session_options, sessions};
 use crate::api::Snapshot;
 use crate::cluster::operation::{RemoteServer, Side, SwitchStep};
 use crate::cluster::{Member, Operation};
@@ -35,6 +36,8 @@ pub struct ClientSettings {
     pub http: HttpOptions,
     /// `None` until the pg_hba rules have been read.
     pub policies: Option<Arc<Policies>>,
+    /// `None` without a session port.
+    pub sessions: Option<Arc<sessions::Options>>,
 }
 
 impl ClientSettings {
@@ -48,6 +51,7 @@ impl ClientSettings {
             pgbouncer: settings.pgbouncer.clone(),
             http,
             policies,
+            sessions: session_options::of(settings).map(Arc::new),
         }
     }
 }
@@ -89,6 +93,8 @@ pub struct View {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunningOperation {
     pub holds_clients: bool,
+    #[serde(default)]
+    pub sets_data_back: bool,
     /// This cluster's part in a switch between clusters.
     pub side: Option<Side>,
     /// The source of a switch looks for the next primary before its own configuration has changed.
@@ -101,7 +107,12 @@ impl RunningOperation {
         let switch = operation.switch();
         let stopping = switch.filter(|it| it.side == Side::Source && matches!(it.step, Stop | Stopped | Follow));
         let remote = stopping.map(|it| it.other.servers.clone());
-        Self { holds_clients: operation.holds_clients(), side: switch.map(|it| it.side), remote }
+        Self {
+            holds_clients: operation.holds_clients(),
+            sets_data_back: operation.sets_data_back(),
+            side: switch.map(|it| it.side),
+            remote,
+        }
     }
 }
 

@@ -7,6 +7,8 @@ use crate::types::address::join;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Primary,
+    /// The primary, through the session ports. Only a cluster from `patroni init` records them.
+    Sessions,
     /// A standby if there is one.
     Standby,
     Any,
@@ -72,7 +74,7 @@ pub fn connection_string(cluster: &Cluster, target: Target, driver: Driver) -> O
     let uses_proxy = cluster.enrolled().is_some() && target != Target::Any;
     let wait = if uses_proxy { PROXY_WAIT.div_ceil(hosts.len()).max(CONNECT_TIMEOUT) } else { CONNECT_TIMEOUT };
     let (attributes, server_type) = match target {
-        Target::Primary => ("target_session_attrs=read-write", "primary"),
+        Target::Primary | Target::Sessions => ("target_session_attrs=read-write", "primary"),
         Target::Standby => ("target_session_attrs=prefer-standby", "preferSecondary"),
         Target::Any => ("target_session_attrs=any", "any"),
     };
@@ -103,11 +105,18 @@ fn hosts(cluster: &Cluster, target: Target, driver: Driver) -> Vec<String> {
         let vip = membership.vip.filter(|_| !is_single && target != Target::Any).map(|address| address.to_string());
         let servers = membership.servers().filter(|(name, _)| !is_single || cluster.member(name).is_some());
         let hosts = servers.filter_map(|(_, member)| {
-            let proxy = if target == Target::Standby { member.ports.proxy_replica } else { member.ports.proxy_primary };
+            let proxy = match target {
+                Target::Standby => member.ports.proxy_replica,
+                Target::Sessions => Some(member.ports.proxy_session?),
+                Target::Primary | Target::Any => member.ports.proxy_primary,
+            };
             let host = member.names.last().filter(|_| is_single).or(vip.as_ref()).unwrap_or(&member.address);
             Some(join(host, proxy.filter(|_| target != Target::Any).or(member.ports.postgres)?))
         });
         return hosts.take(if vip.is_some() { 1 } else { count }).collect();
+    }
+    if target == Target::Sessions {
+        return Vec::new();
     }
     let members = cluster.members.iter().filter(|member| {
         let leads = cluster.leader_name() == Some(&member.name);

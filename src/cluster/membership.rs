@@ -84,6 +84,8 @@ pub struct Ports {
     pub raft: Option<u16>,
     pub proxy_primary: Option<u16>,
     pub proxy_replica: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_session: Option<u16>,
 }
 
 /// A certificate and the fields that the rules need.

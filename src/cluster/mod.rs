@@ -32,6 +32,7 @@ mod probe;
 mod progress;
 mod questions;
 mod schedule;
+pub mod sessions;
 mod sites;
 mod slot;
 mod slot_name;

@@ -150,6 +150,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "backup.encrypt" => json!(false),
         "webhook.url" => json!("https://other/hook"),
         "webhook.format" => json!("slack"),
+        "proxy.session_settings" => json!({"shop": ["app.tenant"]}),
         "proxy.max_lag" => json!("1MB"),
         "proxy.allowlist" => json!(["10.0.0.0/8"]),
         "vip.address" => json!("10.0.0.100"),

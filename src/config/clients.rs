@@ -7,6 +7,7 @@ use super::settings::{Balance, PgBouncer, Proxy, ProxyProtocol, Secret, Settings
 use crate::types::address::{UrlParts, is_one_host, split_host_port};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -52,6 +53,9 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
     let proxy = Proxy {
         primary_listen: listen(section, "primary_listen"),
         replica_listen: listen(section, "replica_listen"),
+        session_listen: listen(section, "session_listen"),
+        hold_timeout: Duration::from_secs(number(section, "hold_timeout")),
+        session_settings: session_settings(&section.section("session_settings")),
         max_connections: number(section, "max_connections"),
         wait_timeout: Duration::from_secs(number(section, "wait_timeout")),
         connect_timeout: Duration::from_secs(number(section, "connect_timeout")),
@@ -71,6 +75,20 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         section.problem("proxy_protocol", "PostgreSQL cannot read the header: set proxy.use_proxy_address, too");
     }
     proxy
+}
+
+fn session_settings(section: &Section<'_>) -> BTreeMap<String, Vec<String>> {
+    let is_valid =
+        |name: &str| name.contains('.') && name.chars().all(|c| c.is_ascii_alphanumeric() || "._$".contains(c));
+    let name = |value: &Value| value.as_str().filter(|name| is_valid(name)).map(str::to_ascii_lowercase);
+    let lists = section.entries().filter_map(|(database, list)| {
+        let names = list.as_array().and_then(|list| list.iter().map(name).collect());
+        if names.is_none() {
+            section.problem(database, "expected a list of custom settings, such as [app.tenant]");
+        }
+        Some((database.clone(), names?))
+    });
+    lists.collect()
 }
 
 pub(super) fn vip(section: &Section<'_>) -> Vip {
@@ -146,7 +164,11 @@ pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
     let (proxy, postgresql) = (&settings.proxy, &settings.postgresql);
     let mut taken = vec![("postgresql.listen", (postgresql.listen_addresses.clone(), postgresql.port))];
     taken.extend(split_host_port(&settings.restapi.listen, 0).map(|address| ("restapi.listen", address)));
-    for (key, address) in [("primary_listen", &proxy.primary_listen), ("replica_listen", &proxy.replica_listen)] {
+    for (key, address) in [
+        ("primary_listen", &proxy.primary_listen),
+        ("replica_listen", &proxy.replica_listen),
+        ("session_listen", &proxy.session_listen),
+    ] {
         let Some((host, port)) = address else { continue };
         let clash =
             taken.iter().find(|(_, (hosts, other))| other == port && hosts.split(',').any(|h| may_overlap(h, host)));
@@ -156,7 +178,7 @@ pub(super) fn check_proxy(section: &Section<'_>, settings: &Settings) {
         taken.push((key, (host.clone(), *port)));
     }
     let lines = postgresql.pg_hba.iter().flatten().chain(settings.bootstrap.iter().flat_map(|b| &b.pg_hba));
-    for line in lines.filter(|line| proxy.is_on() && trusts_address(line, proxy.allow_loopback)) {
+    for line in lines.filter(|line| proxy.passes_through() && trusts_address(line, proxy.allow_loopback)) {
         section.warn(format!(
             "pg_hba has \"{line}\": if that covers a member's address, its proxy refuses the clients that it does not cover"
         ));
@@ -256,6 +278,8 @@ mod tests {
             (json!({"proxy": {"primary_listen": "*:1", "proxy_protocol": "v2"}}), "use_proxy_address"),
             (json!({"vip": {"address": "10.0.0.100/24"}}), "one IP address"),
             (json!({"proxy": {"allowlist": ["app1"]}}), "not an IP address"),
+            (json!({"proxy": {"session_listen": "*:5432"}}), "postgresql.listen already uses port"),
+            (json!({"proxy": {"session_settings": {"shop": ["ctx.*"]}}}), "a list of custom settings"),
             (json!({"proxy": {"max_lag": -1}}), "0 or more"),
             (json!({"proxy": {"balance": "random"}}), "least_connections"),
             (json!({"pgbouncer": {"databases": {"a": ""}}}), "databases_file is missing"),

@@ -6,7 +6,7 @@ use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, SwitchCluster, Upgrade};
 use super::output::Format;
 use super::query_args::Query;
-use super::report_args::{Doctor, Dsn, Explain, History, Incidents, List, ShowConfig, Topology, Version};
+use super::report_args::{Doctor, Dsn, Explain, History, Incidents, List, Sessions, ShowConfig, Topology, Version};
 use super::select::RoleChoice;
 use super::usage;
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
@@ -149,6 +149,8 @@ pub enum Command {
     Resume(Pause),
     /// Replace the passwords or certificates of a cluster that `patroni init` created, without downtime
     Rotate(Rotate),
+    /// List the clients of the session port with their true addresses
+    Sessions(Sessions),
     /// Print the dynamic configuration
     ShowConfig(ShowConfig),
     /// Move the primary to a standby cluster without data loss; the old cluster follows it

@@ -27,6 +27,19 @@ pub struct Incidents {
 
 #[derive(Debug, Args)]
 #[allow(missing_docs)]
+pub struct Sessions {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// Also show why a switchover would close a session
+    #[arg(long)]
+    pub check: bool,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: Format,
+}
+
+#[derive(Debug, Args)]
+#[allow(missing_docs)]
 pub struct Dsn {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -42,6 +55,9 @@ pub struct Dsn {
     /// Like --uri, but with the syntax, timeouts and keepalives of this driver
     #[arg(long)]
     pub driver: Option<crate::cluster::Driver>,
+    /// Like --uri, but for the port whose sessions survive a switchover
+    #[arg(long, conflicts_with = "role")]
+    pub sessions: bool,
 }
 
 #[derive(Debug, Args)]

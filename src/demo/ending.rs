@@ -93,7 +93,7 @@ fn servers(data_dirs: &[PathBuf]) -> Vec<ProcessStat> {
     data_dirs.iter().flat_map(|data_dir| sys::server_processes(data_dir, "postgres", None)).collect()
 }
 
-/// Agents and guards.
+/// Agents, guards and proxies.
 fn agents(dir: &Path) -> Vec<ProcessStat> {
     let us = i32::try_from(std::process::id()).ok().and_then(sys::executable_name);
     programs(dir, &[us.as_deref().unwrap_or("patroni"), GUARD])
@@ -108,7 +108,11 @@ fn programs(dir: &Path, names: &[&str]) -> Vec<ProcessStat> {
             let words = sys::arguments(process.pid);
             let first = words.get(1).map(Vec::as_slice);
             let is_below = |word: &OsStr| Path::new(word).starts_with(dir);
-            words.iter().any(|word| is_below(OsStr::from_bytes(word)) || is_below(&unescape_argument(word)))
+            // A proxy has no path among its arguments.
+            let is_proxy =
+                first == Some(crate::clients::PROXY_COMMAND.as_bytes()) && sys::cwd_is(process.pid, &dir.join("data"));
+            (is_proxy
+                || words.iter().any(|word| is_below(OsStr::from_bytes(word)) || is_below(&unescape_argument(word))))
                 && first != Some(b"demo")
                 && first != Some(CLEANER_COMMAND.as_bytes())
         }

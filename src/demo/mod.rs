@@ -185,6 +185,7 @@ fn patronictl(program: &Path, workspace: &Workspace, plan: &Plan) -> Result<Stri
 }
 
 fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
+    let session = plan.session_url().map(|url| format!("  psql {url}  # survives a switchover\n")).unwrap_or_default();
     let api = first_api(plan);
     let login = if plan.has_login {
         format!("    (log in as {LOGIN}, password {LOGIN}, for the buttons)")
@@ -194,7 +195,7 @@ fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
     let repo = plan.data.join("backups").display().to_string();
     let repo = shlex::try_quote(&repo).unwrap_or_default();
     format!(
-        "\nConnect:\n  {api}/ui{login}\n  psql '{}'\n  {ctl} list\n  curl -s {api}/cluster\n\
+        "\nConnect:\n  {api}/ui{login}\n  psql '{}'\n{session}  {ctl} list\n  curl -s {api}/cluster\n\
          Enable backups, if pgBackRest is installed:\n  {ctl} backup enable --repo {repo}\n\
          Logs: {}/*.log. Ctrl-C stops everything.\n",
         plan.primary_url(),

@@ -43,6 +43,8 @@ pub struct Plan {
     pub bin_dir: PathBuf,
     pub members: Vec<Member>,
     pub store: Store,
+    /// The session port of each member. Scripts that read `--json` use none.
+    session_ports: Vec<u16>,
     mode: Mode,
     /// Whether the REST API has a login. Scripts that read `--json` send none.
     pub has_login: bool,
@@ -73,7 +75,9 @@ impl Plan {
                 Store::Raft((0..nodes).map(address).collect::<Result<_, _>>()?)
             }
         };
-        Ok(Self { data, bin_dir, members, store, mode: options.mode, has_login: !options.json })
+        let session_ports = members.iter().filter(|_| !options.json).map(|_| port(options.ports.postgres));
+        let session_ports = session_ports.collect::<Result<_, _>>()?;
+        Ok(Self { data, bin_dir, members, store, session_ports, mode: options.mode, has_login: !options.json })
     }
 
     /// The configuration of a member.
@@ -125,7 +129,28 @@ impl Plan {
             },
             "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
         });
+        if let Some(port) = self.session_ports.get(number) {
+            self.add_session_port(&mut config, *port);
+        }
         config
+    }
+
+    /// The session port admits nobody without a password, so it gets a user of its own.
+    fn add_session_port(&self, config: &mut Value, port: u16) {
+        let sql =
+            format!("SET password_encryption = 'scram-sha-256'; CREATE USER {LOGIN} SUPERUSER PASSWORD '{LOGIN}'");
+        let command = shlex::try_join([&*self.bin_dir.join("psql").to_string_lossy(), "-Xqc", &sql]);
+        config["bootstrap"]["post_bootstrap"] = json!(command.ok());
+        config["proxy"] = json!({"session_listen": format!("127.0.0.1:{port}")});
+        if let Some(rules) = config["postgresql"]["pg_hba"].as_array_mut() {
+            rules.insert(0, json!(format!("host all {LOGIN} 127.0.0.1/32 scram-sha-256")));
+        }
+    }
+
+    /// A libpq URL of a session port.
+    #[must_use]
+    pub fn session_url(&self) -> Option<String> {
+        self.session_ports.first().map(|port| format!("postgresql://{LOGIN}:{LOGIN}@127.0.0.1:{port}/postgres"))
     }
 
     /// The configuration of the Raft node without PostgreSQL, if any.

@@ -64,6 +64,8 @@ pub struct Description {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_limit: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_port: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vip: Option<std::net::IpAddr>,
     /// The other memory and WAL sizes of the dynamic configuration, in MB.
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]

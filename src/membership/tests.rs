@@ -15,8 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);
-const SERVER: Ports =
-    Ports { postgres: Some(5432), api: Some(8008), raft: Some(2222), proxy_primary: None, proxy_replica: None };
+const SERVER: Ports = Ports {
+    postgres: Some(5432),
+    api: Some(8008),
+    raft: Some(2222),
+    proxy_primary: None,
+    proxy_replica: None,
+    proxy_session: None,
+};
 
 fn applicant(number: usize, key: &str, now: Wall) -> Applicant {
     let (name, address) = (format!("db{number}"), format!("10.0.0.{number}"));

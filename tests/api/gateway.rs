@@ -6,6 +6,7 @@ use patroni::api::ui::history::Event;
 use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
 use patroni::cluster::backup::{Backup, Catalog, Window};
+use patroni::cluster::sessions::{Listing, SessionInfo};
 use patroni::cluster::{
     Checkup, Cluster, Failover, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
 };
@@ -99,6 +100,10 @@ impl Fake {
 
 #[async_trait]
 impl Gateway for Fake {
+    async fn sessions(&self, _: Listing) -> Option<Vec<SessionInfo>> {
+        self.with(|s| !s.write_fails).then(Vec::new)
+    }
+
     fn snapshot(&self) -> Arc<Snapshot> {
         Arc::new(self.with(|s| s.snapshot.clone()))
     }

@@ -180,6 +180,14 @@ fn agents() -> Vec<Arc<Fake>> {
             s.write_fails = changed;
         }));
     }
+    with_session_ports(agents)
+}
+
+/// All but the first get the port.
+fn with_session_ports(agents: Vec<Arc<Fake>>) -> Vec<Arc<Fake>> {
+    for fake in &agents[1..] {
+        fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).proxy.session_listen = Some(("*".to_owned(), 5002)));
+    }
     agents
 }
 
@@ -270,6 +278,7 @@ fn every_answer_is_described_and_every_description_is_true() {
     // Large bodies are handled alike on all routes. Slow bodies have their own test.
     let fake = super::join::founder(dirs[0].path());
     fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).global.failsafe_mode = true);
+    fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).proxy.session_listen = Some(("*".to_owned(), 5002)));
     let server = start(&fake);
     let mut unseen = Vec::new();
     for operation in &operations {
@@ -279,6 +288,9 @@ fn every_answer_is_described_and_every_description_is_true() {
                 let seen_here = seen.get(&name).is_some_and(|codes| codes.contains(&code));
                 match code {
                     408 => {}
+                    400 if operation.path == "/sessions" => {
+                        assert_eq!(send(server.addresses()[0], "GET", "/sessions?check=x", None, &[]).code, 400);
+                    }
                     413 => {
                         let head = format!("{} HTTP/1.1\r\nHost: x\r\nContent-Length: 5000000\r\n\r\n", name);
                         let reply = Reply::parse(&raw(server.addresses()[0], &head));

@@ -1,4 +1,4 @@
-"""A cluster in private namespaces on tmpfs, for tests/bench/proxy and tests/bench/pgbouncer.
+"""A cluster in private namespaces on tmpfs, for the benchmarks proxy, pgbouncer and sessions.
 
 Member N has PostgreSQL on port 5500 + N and its REST API on 8100 + N. Needs root, PostgreSQL, etcd, unshare and ip.
 """
@@ -118,7 +118,7 @@ def start_members(program, sections):
                 'listen': server, 'connect_address': server,
                 'data_dir': os.path.abspath(f'n{n}'), 'pgpass': os.path.abspath(f'pgpass{n}'),
                 'authentication': {'superuser': {'username': 'postgres'}, 'replication': {'username': 'replicator', 'password': 'x'}},
-                'pg_hba': ['host all,replication all 127.0.0.1/32 trust'],
+                'pg_hba': ['host all app 127.0.0.1/32 scram-sha-256', 'host all,replication all 127.0.0.1/32 trust'],
                 'basebackup': {'checkpoint': 'fast'},
                 'parameters': {'unix_socket_directories': os.getcwd()}},
             **more}

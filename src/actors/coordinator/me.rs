@@ -47,6 +47,7 @@ pub(super) fn with_ports(host: &HostReport, settings: &Settings) -> Box<HostRepo
         raft: None,
         proxy_primary: settings.proxy.primary_listen.as_ref().map(|(_, port)| *port),
         proxy_replica: settings.proxy.replica_listen.as_ref().map(|(_, port)| *port),
+        proxy_session: settings.proxy.session_listen.as_ref().map(|(_, port)| *port),
     };
     Box::new(HostReport { ports: Some(ports), ..host.clone() })
 }

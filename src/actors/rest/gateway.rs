@@ -15,9 +15,11 @@ use crate::actors::monitor::checkup::AskCheckup;
 use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
 use crate::api::ui::history::{Event, History, Latest};
 use crate::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
+use crate::clients;
 use crate::clock::Clock;
 use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
+use crate::cluster::sessions::{Listing, SessionInfo};
 use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
     ServerProbe, WorkerChange, WorkerEvent,
@@ -325,8 +327,12 @@ impl Gateway for RestGateway {
         }
     }
 
+    async fn sessions(&self, listing: Listing) -> Option<Vec<SessionInfo>> {
+        clients::list_sessions(&self.snapshot().settings, listing).await
+    }
+
     async fn pause_pools(&self, leader: String) -> Result<(), String> {
-        let limit = self.snapshot().settings.pgbouncer.as_ref().map(|config| config.pause_timeout).unwrap_or_default();
+        let limit = clients::pause_timeout(&self.snapshot().settings).unwrap_or_default();
         let answer = self.lines().pools.send(PausePools(leader));
         let answer = tokio::time::timeout(limit + HEAR_TIMEOUT, answer).await.ok().and_then(Result::ok);
         answer.unwrap_or_else(|| Err(SILENT_AGENT.to_owned()))

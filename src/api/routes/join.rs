@@ -117,6 +117,7 @@ fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: 
     Description {
         wal_limit: sizes.remove(WAL_LIMIT),
         sizes,
+        session_port: settings.proxy.session_listen.as_ref().map(|(_, port)| *port),
         vip: membership.vip,
         scope: settings.scope.clone(),
         namespace: settings.namespace.clone(),

@@ -10,6 +10,7 @@ mod operation;
 mod pgbouncer;
 mod reinitialize;
 mod restart;
+mod sessions;
 mod switch;
 mod switchover;
 mod table;
@@ -198,6 +199,7 @@ impl Call<'_> {
                 Ok(Reply::text(202, "reload scheduled"))
             }
             Route::Failsafe => failsafe::post(self, payload).await,
+            Route::Sessions => sessions::get(self).await,
             Route::PausePools => pgbouncer::post(self, payload).await,
             Route::Operation => Box::pin(operation::handle(self, payload)).await,
             Route::Join => Box::pin(join::handle(self, payload)).await,

@@ -48,6 +48,8 @@ pub enum Route {
     Failsafe,
     /// POST /pgbouncer
     PausePools,
+    /// GET /sessions
+    Sessions,
     /// POST /sigterm
     Sigterm,
     /// POST /citus, POST /mpp
@@ -86,7 +88,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the whole path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 42] = [
+pub const ROUTES: [(&str, &str, Route); 43] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -108,6 +110,7 @@ pub const ROUTES: [(&str, &str, Route); 42] = [
     ("POST", "reload", Route::Reload),
     ("POST", "failsafe", Route::Failsafe),
     ("POST", "pgbouncer", Route::PausePools),
+    ("GET", "sessions", Route::Sessions),
     ("POST", "sigterm", Route::Sigterm),
     ("POST", "citus", Route::WorkerEvent),
     ("POST", "mpp", Route::WorkerEvent),

@@ -25,6 +25,7 @@ pub const SLOTS: usize = 32;
 /// The first byte of a connection says who calls.
 pub const AGENT: u8 = b'A';
 pub const SUCCESSOR: u8 = b'S';
+pub const QUESTION: u8 = b'Q';
 const MOST_LISTENERS: usize = 64;
 
 /// Why the agent exits.
@@ -119,7 +120,7 @@ impl Writer {
 }
 
 /// Passes the sockets on, with the clients that wait in their backlogs.
-pub async fn send_listeners(stream: &UnixStream, ports: &[Listeners; 2]) -> io::Result<()> {
+pub async fn send_listeners(stream: &UnixStream, ports: &[Listeners; 3]) -> io::Result<()> {
     let layout = serde_json::to_vec(&ports.each_ref().map(|port| (&port.address, port.sockets.len())))?;
     let sockets: Vec<_> = ports.iter().flat_map(|port| &port.sockets).map(AsFd::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MOST_LISTENERS))];
@@ -132,7 +133,7 @@ pub async fn send_listeners(stream: &UnixStream, ports: &[Listeners; 2]) -> io::
 }
 
 /// Fails if the other proxy has no listeners to pass on.
-pub async fn receive_listeners(stream: &UnixStream) -> io::Result<[Listeners; 2]> {
+pub async fn receive_listeners(stream: &UnixStream) -> io::Result<[Listeners; 3]> {
     let mut layout = vec![0; 4096];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MOST_LISTENERS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -147,7 +148,9 @@ pub async fn receive_listeners(stream: &UnixStream) -> io::Result<[Listeners; 2]
             sockets = received.map(|socket| TcpListener::from_std(socket.into())).collect::<io::Result<_>>()?;
         }
     }
-    let layout: [(Option<Endpoint>, usize); 2] = serde_json::from_slice(&layout)?;
+    // Another version can have another number of ports.
+    let layout: Vec<(Option<Endpoint>, usize)> = serde_json::from_slice(&layout)?;
+    let layout = std::array::from_fn(|index| layout.get(index).cloned().unwrap_or_default());
     let mut sockets = sockets.into_iter();
     Ok(layout.map(|(address, count)| Listeners { address, sockets: sockets.by_ref().take(count).collect() }))
 }

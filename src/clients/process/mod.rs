@@ -5,10 +5,12 @@
 //! The retired proxy exits with its last session.
 
 mod channel;
+mod questions;
 mod run;
 mod supervise;
 mod telemetry;
 
 pub use channel::{Exit, socket_name};
+pub use questions::{Question, ask};
 pub use run::{PROXY_COMMAND, run_proxy};
 pub use supervise::supervise;

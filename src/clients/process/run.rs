@@ -1,6 +1,7 @@
 //! The proxy's side of the control socket, and the life of its process.
 
-use super::channel::{self, AGENT, Exit, Notice, Order, Reader, SLOTS, SUCCESSOR, Writer};
+use super::channel::{self, AGENT, Exit, Notice, Order, QUESTION, Reader, SLOTS, SUCCESSOR, Writer};
+use super::questions;
 use super::telemetry::{LogQueue, Meters};
 use crate::clients::metrics::{LIMIT, LISTENING, SERVERS};
 use crate::clients::proxy::{self, Listeners, Shared};
@@ -41,6 +42,7 @@ struct Process {
     clock: Clock,
     meters: Meters,
     inputs: OnceCell<watch::Sender<Input>>,
+    shared: OnceCell<Rc<Shared>>,
     /// Notified by the first input.
     informed: Notify,
     /// The last agent has exited on purpose.
@@ -64,6 +66,7 @@ pub fn run_proxy(name: &str) -> io::Result<()> {
         clock: Clock::system(),
         meters,
         inputs: OnceCell::new(),
+        shared: OnceCell::new(),
         informed: Notify::new(),
         has_agent_left: Cell::new(false),
         is_listening: Cell::new(false),
@@ -106,6 +109,11 @@ impl Process {
             }
             match timeout(CALL_TIMEOUT, stream.read_u8()).await {
                 Ok(Ok(AGENT)) => drop(agent.try_send(stream)),
+                Ok(Ok(QUESTION)) => {
+                    if let Some(shared) = self.shared.get() {
+                        spawn_local(questions::answer(Rc::clone(shared), stream));
+                    }
+                }
                 Ok(Ok(SUCCESSOR)) if self.is_listening.get() => drop(successor.try_send(stream)),
                 _ => {}
             }
@@ -163,6 +171,11 @@ impl Process {
         let (router, routes) = Router::new(self.clock.clone(), inputs.subscribe());
         let router = spawn_local(router.run(Arc::clone(&recheck)));
         let shared = Rc::new(Shared::new(self.clock.clone(), routes, recheck));
+        self.shared.get_or_init(|| Rc::clone(&shared));
+        let own = name.to_owned();
+        shared
+            .forward_cancel
+            .get_or_init(|| Box::new(move |key| Box::pin(questions::forward_cancel(own.clone(), key))));
         let work = async {
             let mut ports = inherit(name, slot).await;
             self.is_listening.set(true);
@@ -184,6 +197,7 @@ impl Process {
         tokio::select! {
             // Sessions must not outlive the router that would cut them.
             ended = router => ended?,
+            () = proxy::steer_sessions(&shared) => {}
             () = work => {}
             () = self.abandoned(inputs.subscribe(), &shared) => {}
         }
@@ -204,7 +218,7 @@ impl Process {
 }
 
 /// The listeners of the previous proxy, if there is one.
-async fn inherit(name: &str, own: usize) -> [Listeners; 2] {
+async fn inherit(name: &str, own: usize) -> [Listeners; 3] {
     for slot in (0..SLOTS).filter(|slot| *slot != own) {
         if let Some(stream) = channel::connect(name, slot, SUCCESSOR).await
             && let Ok(Ok(ports)) = timeout(CALL_TIMEOUT, channel::receive_listeners(&stream)).await

@@ -32,11 +32,12 @@ pub fn gains_loopback(client: IpAddr, source: IpAddr) -> bool {
     source.to_canonical().is_loopback() && !client.to_canonical().is_loopback()
 }
 
-/// One of the proxy's two ports.
+/// One of the proxy's ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     Primary,
     Replica,
+    Session,
 }
 
 impl Port {
@@ -44,6 +45,7 @@ impl Port {
         match self {
             Self::Primary => "primary",
             Self::Replica => "replica",
+            Self::Session => "session",
         }
     }
 
@@ -51,20 +53,21 @@ impl Port {
         match self {
             Self::Primary => proxy.primary_listen.as_ref(),
             Self::Replica => proxy.replica_listen.as_ref(),
+            Self::Session => proxy.session_listen.as_ref(),
         }
     }
 
     /// The servers for new connections.
     pub fn servers(self, routes: &Routes) -> impl Iterator<Item = &Server> {
         let replicas = routes.replicas.iter().filter(move |_| self == Self::Replica);
-        replicas.chain(routes.primary().filter(|_| self == Self::Primary || routes.settings.proxy.fallback_to_primary))
+        replicas.chain(routes.primary().filter(|_| self != Self::Replica || routes.settings.proxy.fallback_to_primary))
     }
 
     /// Whether sessions may stay on this member. Lag and tags only steer new connections.
     pub fn keeps(self, routes: &Routes, member: &str) -> bool {
         let (proxy, leads) = (&routes.settings.proxy, routes.leader_name() == Some(member));
         let fits = match self {
-            Self::Primary => leads,
+            Self::Primary | Self::Session => leads,
             Self::Replica if leads => proxy.fallback_to_primary,
             Self::Replica if routes.stale.iter().any(|name| name == member) => false,
             Self::Replica => routes.members.iter().any(|known| known.name == member),

@@ -1,15 +1,17 @@
-//! The proxy: a port that leads to the primary, and one that spreads over the replicas.
+//! The proxy: a port that leads to the primary, one that spreads over the replicas, and the session port.
 
 mod admission;
 mod balance;
 mod listeners;
 mod protocol;
 mod session;
+mod session_port;
 mod shared;
 #[cfg(test)]
 mod tests;
 
 pub use listeners::{Endpoint, Listeners};
+pub use session_port::steer_sessions;
 pub use shared::Shared;
 
 use super::metrics::{LIMIT, LISTENING, SERVERS};
@@ -27,8 +29,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the ports that the settings name, as long as there are routes. Must be called within a `LocalSet`.
 /// Dropping the future ends no session.
-pub async fn serve(shared: &Rc<Shared>, [primary, replica]: &mut [Listeners; 2]) {
-    tokio::join!(biased; follow_routes(shared), listen(shared, Port::Primary, primary), listen(shared, Port::Replica, replica));
+pub async fn serve(shared: &Rc<Shared>, [primary, replica, session]: &mut [Listeners; 3]) {
+    let ports = [(Port::Primary, primary), (Port::Replica, replica), (Port::Session, session)];
+    tokio::join!(biased; follow_routes(shared), join_all(ports.map(|(port, listeners)| listen(shared, port, listeners))));
 }
 
 /// Keeps the limit and the gauges current.
@@ -113,7 +116,12 @@ async fn accept(shared: &Rc<Shared>, port: Port, socket: &TcpListener) {
                         shared.clients.update(|count| count - 1);
                         shared.room.notify_waiters();
                     });
-                    session::serve(&shared, port, client, address).await;
+                    // A client outside the allowlist gets the refusal of the other ports, and no TLS handshake.
+                    if port == Port::Session && shared.is_in_allowlist(address.ip()) {
+                        Box::pin(session_port::serve(&shared, client, address)).await;
+                    } else {
+                        session::serve(&shared, port, client, address).await;
+                    }
                 });
             }
             Err(error) => {

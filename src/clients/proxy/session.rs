@@ -101,7 +101,7 @@ impl<'a> Session<'a> {
         let (shared, mut place, mut backend) = (self.shared, None, None);
         let Some(first) = shared.silent.unless_evicted(self.packet()).await else { return Ok(End::Evicted) };
         let first = first?;
-        if !self.is_in_allowlist() {
+        if !self.shared.is_in_allowlist(self.address.ip()) {
             return Ok(self.refuse(first, End::Allowlist).await);
         }
         let mut first = Some(first);
@@ -246,11 +246,6 @@ impl<'a> Session<'a> {
         Ok(Ok((stream, answer)))
     }
 
-    fn is_in_allowlist(&self) -> bool {
-        let allowlist = &self.shared.settings().proxy.allowlist;
-        allowlist.is_empty() || allowlist.iter().any(|network| network.contains(self.address.ip()))
-    }
-
     /// The refusal by pg_hba, if any. While the rules are unknown, the error makes the client wait.
     fn check_rules(
         &self,
@@ -314,7 +309,7 @@ impl<'a> Session<'a> {
             packet = next;
         }
         match packet.kind {
-            Kind::Cancel if self.is_in_allowlist() => return self.cancel(&packet).await,
+            Kind::Cancel if self.shared.is_in_allowlist(self.address.ip()) => return self.cancel(&packet).await,
             Kind::Startup => drop(self.client.write_all(&protocol::fatal(code, &text)).await),
             Kind::Cancel | Kind::EncryptionRequest | Kind::DirectTls => {}
         }

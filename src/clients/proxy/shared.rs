@@ -4,12 +4,15 @@ use super::admission::Admission;
 use super::balance::{self, Port, Usage};
 use crate::clients::metrics::{CONNECT_FAILURES, CONNECTIONS};
 use crate::clients::routes::{Routes, Server};
+use crate::clients::sessions::SessionPort;
+use crate::clients::sessions::protocol::startup::CancelKey;
 use crate::clients::view::ClientSettings;
 use crate::clock::Clock;
 use crate::net::{Failures, Names, Silent};
 use crate::types::Mono;
+use futures_util::future::LocalBoxFuture;
 use rustix::net::sockopt;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,6 +34,8 @@ impl<F: FnMut()> Drop for OnDrop<F> {
     }
 }
 
+type ForwardCancel = Box<dyn Fn(CancelKey) -> LocalBoxFuture<'static, ()>>;
+
 pub struct Shared {
     pub clock: Clock,
     pub routes: watch::Receiver<Routes>,
@@ -46,6 +51,9 @@ pub struct Shared {
     pub silent: Silent,
     pub cancels: Semaphore,
     pub admission: Admission,
+    pub session_port: SessionPort,
+    /// Reaches the member's other proxies.
+    pub forward_cancel: OnceCell<ForwardCancel>,
     sessions: Cell<usize>,
     /// When the last session ended.
     used_at: Cell<Mono>,
@@ -67,6 +75,8 @@ impl Shared {
             silent: Silent::default(),
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
             admission: Admission::default(),
+            session_port: SessionPort::default(),
+            forward_cancel: OnceCell::new(),
             sessions: Cell::new(0),
             used_at: Cell::default(),
             usage: RefCell::default(),
@@ -76,6 +86,11 @@ impl Shared {
 
     pub fn settings(&self) -> Arc<ClientSettings> {
         Arc::clone(&self.routes.borrow().settings)
+    }
+
+    pub fn is_in_allowlist(&self, client: IpAddr) -> bool {
+        let allowlist = &self.settings().proxy.allowlist;
+        allowlist.is_empty() || allowlist.iter().any(|network| network.contains(client))
     }
 
     /// Reserves a session slot, unless the limit is reached.
@@ -120,14 +135,24 @@ impl Shared {
         };
         let (host, port) =
             address.as_ref().ok_or_else(|| io::Error::other(format!("it has no usable postgresql.{key}")))?;
-        let addresses = match host.parse() {
+        self.connect_to(host, *port).await
+    }
+
+    pub async fn addresses(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        let mut addresses = match host.parse() {
             Ok(address) => vec![SocketAddr::new(address, 0)],
-            Err(_) => timeout(proxy.connect_timeout, self.names.clone().resolve(host.clone())).await??,
+            Err(_) => {
+                timeout(self.settings().proxy.connect_timeout, self.names.clone().resolve(host.to_owned())).await??
+            }
         };
+        addresses.iter_mut().for_each(|address| address.set_port(port));
+        Ok(addresses)
+    }
+
+    pub async fn connect_to(&self, host: &str, port: u16) -> io::Result<TcpStream> {
         let mut failures = Failures::default();
-        for mut address in addresses {
-            address.set_port(*port);
-            match timeout(proxy.connect_timeout, TcpStream::connect(address)).await {
+        for address in self.addresses(host, port).await? {
+            match timeout(self.settings().proxy.connect_timeout, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return set_options(&stream).map(|()| stream),
                 Ok(Err(failure)) => failures.add(failure),
                 Err(_) => failures.add(io::ErrorKind::TimedOut.into()),

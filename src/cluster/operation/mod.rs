@@ -215,6 +215,13 @@ impl Operation {
         self.is_running() && (is_upgrading || is_switching || is_restoring && self.delay().is_none())
     }
 
+    /// Whether the primary is being replaced by one with an earlier state of the data.
+    #[must_use]
+    pub fn sets_data_back(&self) -> bool {
+        let is_restoring = self.restore().is_some_and(|it| (RestoreStep::Stop..RestoreStep::Wait).contains(&it.step));
+        is_restoring || self.upgrade().is_some_and(|it| it.step == UpgradeStep::Rollback)
+    }
+
     /// What a switch or a restore is still waiting for after the timeout of its step.
     #[must_use]
     pub fn delay(&self) -> Option<&str> {

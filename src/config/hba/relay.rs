@@ -91,6 +91,32 @@ impl Policy {
         self.unenforced(hop, login).map(drop)
     }
 
+    /// Decides on a client that proves its password and nothing else.
+    ///
+    /// # Errors
+    /// A rule that may apply asks for more, or no rule applies for certain.
+    pub fn check_password(&self, hop: Hop, login: Login<'_>) -> Result<(), Refusal> {
+        for rule in self.rules.iter().filter(|rule| rule.transports.contains(&hop.transport)) {
+            let covers = match (&rule.address, rule.address.matches(hop.client, hop.server)) {
+                // The server can have further addresses.
+                (Address::SameHost, Match::No) => Match::Maybe,
+                (_, covers) => covers,
+            };
+            let is_enough = ["scram-sha-256", "md5", "password", "trust"].contains(&rule.method.as_str());
+            match covers.min(rule.matches(login)) {
+                Match::No => {}
+                _ if rejects_the_rest(rule) => break,
+                _ if !is_enough || !rule.options.is_empty() => return Err(Refusal::Rule(rule.text.clone())),
+                Match::Maybe => {}
+                Match::Yes => return Ok(()),
+            }
+        }
+        if !self.admits_unlisted || hop.client == hop.source {
+            return Err(Refusal::Unlisted);
+        }
+        self.check_password(Hop { client: hop.source, ..hop }, login)
+    }
+
     /// Whether the client's own address may get a `trust` rule.
     #[must_use]
     pub fn may_trust(&self, hop: Hop, login: Option<Login<'_>>) -> bool {
@@ -116,9 +142,6 @@ impl Policy {
     }
 
     fn allows(&self, outcome: &Outcome<'_>) -> bool {
-        let rejects_the_rest = |rule: &Rule| {
-            rule.rejects() && rule.address.is_everything() && rule.users == [Name::All] && rule.databases == [Name::All]
-        };
         match outcome.own {
             Some(own) if !rejects_the_rest(own) => outcome.applied.satisfies(own),
             _ => self.admits_unlisted && !outcome.applied.is_passwordless(),
@@ -181,6 +204,10 @@ impl Policy {
         }
         gaps
     }
+}
+
+fn rejects_the_rest(rule: &Rule) -> bool {
+    rule.rejects() && rule.address.is_everything() && rule.users == [Name::All] && rule.databases == [Name::All]
 }
 
 fn gap(outcome: &Outcome<'_>) -> Gap {

@@ -93,3 +93,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_password_is_enough_only_where_every_possible_rule_agrees() {
+    let [client, source] = ["10.0.0.9", "10.0.0.1"].map(|address| address.parse().unwrap());
+    let hop = Hop { client, source, server: source, transport: Transport::Tls };
+    for (first, unlisted, is_admitted) in [
+        ("hostssl all all 10.0.0.9/32 md5", Unlisted::Refuse, true),
+        ("hostssl all all 10.0.0.9/32 md5 clientcert=verify-ca", Unlisted::Admit, false),
+        ("hostnossl all all all md5", Unlisted::Refuse, false),
+        ("host all +staff all md5", Unlisted::Refuse, false),
+        ("host all all samenet reject", Unlisted::Admit, false),
+        ("host all app 10.0.0.1/32 reject", Unlisted::Admit, false),
+        ("", Unlisted::Auto, true),
+    ] {
+        let rules = rules(&format!("{first}\nhost all all 10.0.0.1/32 md5\nhost all all all reject")).unwrap();
+        let result = Policy::new(rules, unlisted, &[source].into())
+            .check_password(hop, Login { user: "app", database: Some("shop") });
+        assert_eq!(result.is_ok(), is_admitted, "{first}");
+    }
+}

@@ -8,7 +8,18 @@ const LISTEN: Rule = Rule::Check(Check::Listen);
 pub const KEYS: &[Key] = &[
     key("primary_listen", LISTEN, "address that forwards to the primary").env().checked().values("HOST:PORT"),
     key("replica_listen", LISTEN, "address that balances over the replicas").env().checked().values("HOST:PORT"),
-    key("max_connections", between(1, 1_000_000), "client limit for both ports together, including waiting clients")
+    key("session_listen", LISTEN, "address whose sessions continue on the next primary")
+        .env()
+        .checked()
+        .values("HOST:PORT"),
+    key("hold_timeout", between(1, 120), "seconds that a planned stop waits for transactions on the session port")
+        .env()
+        .checked()
+        .default("5"),
+    key("session_settings", DICTIONARY, "for each database, a list of the custom settings whose names it computes")
+        .env()
+        .checked(),
+    key("max_connections", between(1, 1_000_000), "client limit for all ports together, including waiting clients")
         .env()
         .checked()
         .default("1000"),

@@ -5,6 +5,7 @@ use crate::config::hba::{Network, Unlisted};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,6 +17,13 @@ pub struct Proxy {
     pub primary_listen: Option<(String, u16)>,
     /// Host and port.
     pub replica_listen: Option<(String, u16)>,
+    /// Host and port.
+    pub session_listen: Option<(String, u16)>,
+    #[serde(default)]
+    pub hold_timeout: Duration,
+    /// Names in lower case, by database.
+    #[serde(default)]
+    pub session_settings: BTreeMap<String, Vec<String>>,
     pub max_connections: usize,
     pub wait_timeout: Duration,
     pub connect_timeout: Duration,
@@ -38,6 +46,12 @@ impl Proxy {
     /// Whether a port is configured.
     #[must_use]
     pub fn is_on(&self) -> bool {
+        self.passes_through() || self.session_listen.is_some()
+    }
+
+    /// Whether a port is configured that leaves the login to the server.
+    #[must_use]
+    pub fn passes_through(&self) -> bool {
         self.primary_listen.is_some() || self.replica_listen.is_some()
     }
 }

@@ -9,7 +9,7 @@ use crate::ctl::select::{self, RoleChoice};
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    if args.uri || args.driver.is_some() {
+    if args.uri || args.sessions || args.driver.is_some() {
         return uri(context, args, &name).await;
     }
     let clusters = context.load_all(&name).await?;
@@ -27,13 +27,20 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
         return Err(CtlError::Usage("--uri and --driver name all members; omit --member".to_owned()));
     }
     let target = match args.role {
+        None if args.sessions => Target::Sessions,
         None | Some(RoleChoice::Leader | RoleChoice::Primary) => Target::Primary,
         Some(RoleChoice::Replica | RoleChoice::Standby | RoleChoice::StandbyLeader) => Target::Standby,
         Some(RoleChoice::Any) => Target::Any,
     };
     let driver = args.driver.unwrap_or(Driver::Libpq);
     let uri = connection_string(&context.load(name).await?, target, driver);
-    context.console.line(&uri.ok_or_else(|| CtlError::message("Can not find a suitable member"))?);
+    let missing = match target {
+        Target::Sessions => {
+            "No session port is known. In a cluster from `patroni init`, run `patroni set-session-port`"
+        }
+        _ => "Can not find a suitable member",
+    };
+    context.console.line(&uri.ok_or_else(|| CtlError::message(missing))?);
     if let Some(note) = driver.note() {
         context.console.complain(note);
     }

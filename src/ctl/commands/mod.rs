@@ -21,6 +21,7 @@ mod reload;
 mod remove;
 mod restart;
 mod restore;
+mod sessions;
 mod switch_cluster;
 mod switchover;
 mod token;
@@ -70,6 +71,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Restart(args) => restart::run(context, args).await,
         Command::Restore(args) => restore::run(context, args).await,
         Command::Resume(args) => pause::run(context, args, false).await,
+        Command::Sessions(args) => sessions::run(context, args).await,
         Command::ShowConfig(args) => config::show(context, args).await,
         Command::SwitchCluster(args) => switch_cluster::run(context, args).await,
         Command::Switchover(args) => switchover::switchover(context, args).await,

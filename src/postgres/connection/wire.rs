@@ -150,7 +150,7 @@ impl Wire {
                 result => broken(&handshake_failure(&format!("{error}: {result}"), name)),
             });
         }
-        let binding = server_end_point(stream.ssl());
+        let binding = stream.ssl().peer_certificate().and_then(|certificate| certificate_hash(&certificate));
         Ok(Self { binding, encrypted: true, ..Self::plain(stream) })
     }
 
@@ -216,8 +216,8 @@ pub fn server_error(stage: Stage, body: &ErrorResponseBody) -> SqlError {
 }
 
 /// RFC 5929: the hash of the server's certificate, using its signature's digest or SHA-256 if that is weaker.
-fn server_end_point(ssl: &openssl::ssl::SslRef) -> Option<Vec<u8>> {
-    let certificate = ssl.peer_certificate()?;
+#[must_use]
+pub fn certificate_hash(certificate: &openssl::x509::X509Ref) -> Option<Vec<u8>> {
     let digest = certificate.signature_algorithm().object().nid().signature_algorithms()?.digest;
     let digest = match digest {
         Nid::MD5 | Nid::SHA1 => MessageDigest::sha256(),

@@ -74,7 +74,7 @@ pub struct JoinArguments {
     /// The token from `patroni init` or `patronictl token create`; - reads it from standard input
     pub token: String,
     /// Join as a voter of the embedded store without PostgreSQL
-    #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "data_dir", "bin_dir"])]
+    #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "data_dir", "bin_dir"])]
     pub witness: bool,
     #[command(flatten)]
     pub host: HostArguments,
@@ -103,6 +103,9 @@ pub struct HostArguments {
     /// Port on which the proxy leads to the primary; the next one leads to the replicas
     #[arg(long, value_name = "PORT", default_value_t = 5000, value_parser = value_parser!(u16).range(1024..65535))]
     pub proxy_port: u16,
+    /// A further port, such as 5002, whose sessions survive a switchover. Default: none; for join, the cluster's
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1024..))]
+    pub session_port: Option<u16>,
     /// Directory of the PostgreSQL binaries. Default: those in PATH or the newest installed; for join, the cluster's version
     #[arg(long, value_name = "DIR", value_parser = path)]
     pub bin_dir: Option<PathBuf>,

@@ -36,6 +36,11 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
             if args.vip.is_some() && args.vip != vip::configured(&machine) {
                 return Err(format!("{} exists already; use `patroni set-vip` instead of --vip", state.scope));
             }
+            if args.host.session_port.is_some()
+                && args.host.session_port != state.entry().map_err(text)?.ports.proxy_session
+            {
+                return Err(format!("{} exists already; use `patroni set-session-port`", state.scope));
+            }
             say(format!("This host is the member {} of {} already", state.name, state.scope));
             Some(state)
         }
@@ -86,7 +91,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     }
     let adopted = args.adopt.then(|| adopt::examine(machine, &address)).transpose()?;
     let source = Source::examine(&args.backup, machine)?;
-    let reserved = Reserved::new(&args.host, &address, dcs.is_none())?;
+    let reserved = Reserved::new(&args.host, &address, dcs.is_none())?.with_session_port(args.host.session_port)?;
     let ports = reserved.with_server(&args.host, adopted.as_ref().map(|server| server.port))?.release();
     let (postgresql, shared, mut bootstrap, data_dir) = match &adopted {
         Some(server) => (server.local.clone(), server.dynamic.clone(), json!({}), None),

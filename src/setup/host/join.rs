@@ -170,7 +170,8 @@ fn enroll(
     let dcs =
         cluster.dcs.clone().map(|(name, section)| ExternalDcs { namespace: cluster.namespace.clone(), name, section });
     check_reach(machine, &cluster, dcs.as_ref(), args.witness)?;
-    let reserved = Reserved::new(&args.host, &address, dcs.is_none())?;
+    let session_port = args.host.session_port.or(cluster.session_port).filter(|_| !args.witness);
+    let reserved = Reserved::new(&args.host, &address, dcs.is_none())?.with_session_port(session_port)?;
     let reserved = if args.witness { reserved } else { reserved.with_server(&args.host, None)? };
     // An interrupted run may have entered its key in the cluster already.
     let key_file = machine.dir.join(PENDING_KEY);

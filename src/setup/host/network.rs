@@ -94,6 +94,11 @@ impl Reserved {
         Ok(self)
     }
 
+    pub fn with_session_port(mut self, port: Option<u16>) -> Result<Self, String> {
+        self.ports.proxy_session = port.map(|port| self.take(port, "--session-port")).transpose()?;
+        Ok(self)
+    }
+
     fn take(&mut self, port: u16, option: &str) -> Result<u16, String> {
         match TcpListener::bind((self.address.as_str(), port)) {
             Ok(listener) => self.listeners.push(listener),

@@ -56,12 +56,16 @@ impl Template {
         if let (Some(section), Some(given)) = (section.as_object_mut(), postgresql.as_object()) {
             patch(section, given);
         }
+        let mut proxy = json!({"primary_listen": at(ports.proxy_primary), "replica_listen": at(ports.proxy_replica),
+            "balance": "source"});
+        if ports.proxy_session.is_some() {
+            proxy["session_listen"] = json!(at(ports.proxy_session));
+        }
         self.0.extend([
             ("The REST API and the page at /ui.", json!({"restapi": {"listen": at(ports.api), "connect_address": at(ports.api)}})),
             (
                 "Clients connect to these ports on any member. With `source`, a cancel request inside TLS finds its replica.",
-                json!({"proxy": {"primary_listen": at(ports.proxy_primary), "replica_listen": at(ports.proxy_replica),
-                    "balance": "source"}}),
+                json!({"proxy": proxy}),
             ),
             ("Set parameters and pg_hba for all members with `patronictl edit-config`.", json!({"postgresql": section})),
         ]);

@@ -2,6 +2,7 @@
 
 pub mod pgbouncer;
 mod proxy;
+mod sessions;
 
 use super::harness::{Cluster, Node, as_postgres, pg_bin};
 use crate::common::process::{self, Program};

@@ -13,7 +13,7 @@ fn local(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn proxies(cluster: &Cluster) -> Vec<u32> {
+pub fn proxies(cluster: &Cluster) -> Vec<u32> {
     let is_proxy = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it == "pg-proxy\n");
     process::processes_below(&cluster.dir).into_iter().filter(is_proxy).collect()
 }

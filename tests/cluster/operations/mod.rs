@@ -6,7 +6,7 @@ mod restart;
 mod switch;
 mod switch_kills;
 mod upgrade;
-mod versions;
+pub mod versions;
 mod writers;
 
 use super::harness::{Cluster, as_postgres};

@@ -13,8 +13,14 @@ use patroni::membership::join::{Applicant, Reception, Welcome};
 use patroni::membership::{Secrets, Stage, State, pki};
 use patroni::types::Mono;
 
-const PORTS: Ports =
-    Ports { postgres: Some(5432), api: Some(8008), raft: None, proxy_primary: None, proxy_replica: None };
+const PORTS: Ports = Ports {
+    postgres: Some(5432),
+    api: Some(8008),
+    raft: None,
+    proxy_primary: None,
+    proxy_replica: None,
+    proxy_session: None,
+};
 
 pub struct ModelHost {
     pub machine: ModelPostgres,

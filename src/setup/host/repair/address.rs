@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// The sections and keys that can hold this host's address.
-const KEYS: [(&str, &str); 8] = [
+const KEYS: [(&str, &str); 9] = [
     ("raft", "self_addr"),
     ("raft", "bind_addr"),
     ("restapi", "listen"),
@@ -22,6 +22,7 @@ const KEYS: [(&str, &str); 8] = [
     ("postgresql", "connect_address"),
     ("proxy", "primary_listen"),
     ("proxy", "replica_listen"),
+    ("proxy", "session_listen"),
 ];
 
 pub(super) fn run(host: &Host<'_>, given: &[(Option<String>, String)]) -> Result<(), String> {

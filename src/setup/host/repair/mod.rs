@@ -5,6 +5,7 @@ mod address;
 mod host;
 mod leave;
 mod recover;
+mod set_session_port;
 mod set_vip;
 
 pub use host::admit_agent;
@@ -44,6 +45,19 @@ pub enum Repair {
         #[command(flatten)]
         options: Options,
     },
+    /// Open a port whose sessions survive a switchover, without a restart.
+    ///
+    /// Run it as root on each member.
+    SetSessionPort {
+        /// The port, such as 5002
+        #[arg(required_unless_present = "off", value_parser = clap::value_parser!(u16).range(1024..))]
+        port: Option<u16>,
+        /// Close the port on this host
+        #[arg(long, conflicts_with = "port")]
+        off: bool,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Reset a host that was removed from its cluster, so that it can join again.
     ///
     /// Run it as root. The data directory, the secrets and the configuration are renamed, not deleted.
@@ -66,6 +80,9 @@ impl Repair {
             }
             Self::SetVip { address, options, .. } => {
                 ("set-vip", Host::open(options, |host| set_vip::run(host, *address)))
+            }
+            Self::SetSessionPort { port, options, .. } => {
+                ("set-session-port", Host::open(options, |host| set_session_port::run(host, *port)))
             }
             Self::Leave(options) => ("leave", leave::run(options)),
         };

@@ -1,0 +1,58 @@
+//! Requests to the session ports of all of a member's proxies. Each takes a connection of its own.
+
+use super::channel::{self, QUESTION, SLOTS};
+use crate::clients::proxy::Shared;
+use crate::clients::sessions::protocol::startup::CancelKey;
+use crate::cluster::sessions::SessionInfo;
+use crate::types::Mono;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Serialize, Deserialize)]
+pub enum Question {
+    /// Answered when the sessions are held for the handover of this time.
+    Held(Mono),
+    List,
+    Check,
+    Cancel(CancelKey),
+}
+
+/// The sessions in the answers. `None` if a proxy takes longer than `limit`.
+pub async fn ask(name: &str, question: Question, limit: Duration) -> Option<Vec<SessionInfo>> {
+    let one = async |slot| {
+        let (mut reader, mut writer) = channel::split(channel::connect(name, slot, QUESTION).await?);
+        writer.send(&question).await.ok()?;
+        reader.next::<Vec<SessionInfo>>().await
+    };
+    Some(timeout(limit, join_all((0..SLOTS).map(one))).await.ok()?.into_iter().flatten().flatten().collect())
+}
+
+/// Only the newest proxy has the listeners, so it gets the cancel requests for the sessions of all.
+pub async fn forward_cancel(name: String, key: CancelKey) {
+    ask(&name, Question::Cancel(key), TIMEOUT).await;
+}
+
+pub async fn answer(shared: Rc<Shared>, stream: UnixStream) {
+    let ((mut reader, mut writer), port) = (channel::split(stream), &shared.session_port);
+    let Ok(Some(question)) = timeout(TIMEOUT, reader.next()).await else { return };
+    let work = async {
+        match question {
+            Question::List => return port.list(),
+            Question::Check => return port.check(&*shared).await,
+            Question::Held(since) => port.held(since).await,
+            Question::Cancel(key) => drop(port.cancel(&*shared, key).await),
+        }
+        Vec::new()
+    };
+    tokio::select! {
+        sessions = work => drop(timeout(TIMEOUT, writer.send(&sessions)).await),
+        // The caller's time is over.
+        _ = reader.next::<Question>() => {}
+    }
+}

@@ -1,0 +1,41 @@
+//! Derives the options of the session port from the agent's settings.
+
+use super::sessions::{Certificate, Options};
+use crate::config::Settings;
+use crate::postgres::configuration::parameters;
+use crate::postgres::connection::conninfo::{Conninfo, add_user};
+use crate::postgres::connection::listening::Listening;
+use crate::types::quantity::parse_bool;
+
+/// `None` without the port.
+pub fn of(settings: &Settings) -> Option<Options> {
+    let (proxy, postgresql) = (&settings.proxy, &settings.postgresql);
+    proxy.session_listen.as_ref()?;
+    let parameter = |name| parameters::get(&postgresql.parameters, name);
+    let file = |name, default| postgresql.data_dir.join(parameter(name).unwrap_or(default));
+    let certificate = (parameter("ssl").and_then(parse_bool) == Some(true)).then(|| Certificate {
+        cert: file("ssl_cert_file", "server.crt"),
+        key: file("ssl_key_file", "server.key"),
+        ciphers: parameter("ssl_ciphers").map(str::to_owned),
+        needs_tls_1_3: parameter("ssl_min_protocol_version").is_some_and(|it| it.eq_ignore_ascii_case("TLSv1.3")),
+    });
+    let mut superuser = Listening::planned(postgresql).local_address(postgresql.use_unix_socket);
+    add_user(&mut superuser, &postgresql.superuser);
+    superuser.insert("dbname".to_owned(), postgresql.database.clone());
+    // Servers are verified as a standby verifies its primary.
+    let mut verification = Conninfo::new();
+    add_user(&mut verification, &postgresql.replication);
+    verification.retain(|keyword, value| match keyword.as_str() {
+        "sslmode" => value == "require" || value.starts_with("verify"),
+        other => ["sslrootcert", "sslcrl", "sslcrldir"].contains(&other),
+    });
+    Some(Options {
+        member: settings.name.clone(),
+        hold_timeout: proxy.hold_timeout,
+        wait_timeout: proxy.wait_timeout,
+        listed_settings: proxy.session_settings.clone(),
+        certificate,
+        verification,
+        superuser,
+    })
+}

@@ -1,0 +1,17 @@
+CREATE ROLE app LOGIN PASSWORD 'secret';
+CREATE ROLE boss LOGIN SUPERUSER PASSWORD 'secret';
+CREATE ROLE other LOGIN PASSWORD 'secret';
+CREATE ROLE altered LOGIN PASSWORD 'secret';
+CREATE ROLE reader ROLE app;
+ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC;
+ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO PUBLIC;
+CREATE TABLE log (id serial, note text);
+CREATE VIEW notes AS SELECT DISTINCT note FROM log;
+CREATE TABLE retyped AS SELECT 1 AS n;
+CREATE TABLE retyped_later AS SELECT 1 AS n;
+CREATE TABLE orders AS SELECT unnest('{a,b}'::text[]) AS tenant;
+ALTER TABLE orders ENABLE ROW LEVEL SECURITY;
+CREATE POLICY tolerant ON orders USING (tenant = coalesce(current_setting('app.tenant', true), tenant));
+CREATE FUNCTION sign_in(text) RETURNS text LANGUAGE sql AS $$SELECT set_config('app.who', $1, false)$$;
+CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS $$BEGIN EXECUTE $1; END$$;
+CREATE FUNCTION privileged() RETURNS void LANGUAGE sql SECURITY DEFINER AS 'SET log_temp_files = 7';
