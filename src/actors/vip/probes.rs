@@ -43,5 +43,5 @@ pub async fn primary_responds(cluster: &Cluster, transport: &dyn PeerTransport) 
         Some(matches!(status.get("role")?.as_str()?, "primary" | "master" | "standby_leader"))
     };
     let urls = cluster.members.iter().filter_map(|member| member.data.api_url.as_deref());
-    urls.map(|url| ask(url)).collect::<FuturesUnordered<_>>().any(async |leads| leads == Some(true)).await
+    urls.map(ask).collect::<FuturesUnordered<_>>().any(async |leads| leads == Some(true)).await
 }
