@@ -21,6 +21,13 @@ const MOST_BYTES: usize = 64 << 20;
 /// For the notifications that arrive while a session is held.
 const MOST_UNDELIVERED: usize = 8 << 20;
 
+/// Unlike `pg_settings`, this has custom settings and `role`.
+const DEFAULTS: &str = "SELECT r.rolname, d.datname, pg_catalog.unnest(setconfig) FROM pg_catalog.pg_db_role_setting
+    LEFT JOIN pg_catalog.pg_roles r ON r.oid OPERATOR(pg_catalog.=) setrole
+    LEFT JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) setdatabase
+    WHERE (r.rolname OPERATOR(pg_catalog.=) SESSION_USER) IS NOT FALSE
+    AND (d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()) IS NOT FALSE ORDER BY 1, 2, 3";
+
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("{0}")]
@@ -53,9 +60,9 @@ impl Failure {
         }
     }
 
-    /// A crash or an immediate stop sends at most a warning.
+    /// An immediate stop sends at most a warning. After the death of the postmaster, another routine sends 57P01.
     pub fn is_clean_stop(&self) -> bool {
-        matches!(self, Self::Fatal(body) if error_field(body, b'C') == b"57P01")
+        matches!(self, Self::Fatal(body) if error_field(body, b'C') == b"57P01" && error_field(body, b'R') == b"ProcessInterrupts")
     }
 }
 
@@ -128,6 +135,8 @@ pub struct Backend {
     pub parameters: Parameters,
     /// Messages for the client.
     pub undelivered: Vec<u8>,
+    /// The settings of the role and the database at the login, to which RESET returns. `None` if unreadable.
+    defaults: Option<Vec<Vec<Vec<u8>>>>,
 }
 
 impl Backend {
@@ -137,7 +146,14 @@ impl Backend {
         startup: &Startup,
         keys: &Keys,
     ) -> Result<(Self, Vec<u8>), Failure> {
-        let mut own = Self { peer, key: [0; 8], version: 0, parameters: Parameters::new(), undelivered: Vec::new() };
+        let mut own = Self {
+            peer,
+            key: [0; 8],
+            version: 0,
+            parameters: Parameters::new(),
+            undelivered: Vec::new(),
+            defaults: None,
+        };
         let offered = own.authentication(&startup.packet, 10).await?;
         let response = Response::new(&offered, binding.as_deref(), &random_hex::<18>().map_err(io::Error::from)?);
         let (mechanism, first) = (response.mechanism.as_bytes(), response.client_first.as_bytes());
@@ -157,7 +173,17 @@ impl Backend {
         let version = own.parameters.get(&b"server_version"[..]).and_then(|text| str::from_utf8(text).ok());
         let major = version.and_then(|text| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
         own.version = major.ok_or(Malformed)?;
+        let mut batch = Batch::begin();
+        batch.run(DEFAULTS, &[]);
+        own.defaults = match own.run(batch).await {
+            Err(Failure::Statement(_)) => None,
+            results => Some(results?.rows),
+        };
         Ok((own, notices))
+    }
+
+    pub fn has_defaults_of(&self, other: &Self) -> bool {
+        self.defaults.is_some() && self.defaults == other.defaults
     }
 
     /// Sends a request, and returns the data of the Authentication message of this kind.

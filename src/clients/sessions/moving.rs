@@ -117,6 +117,9 @@ impl<H: Host> Mover<'_, H> {
                 Err(Refusal::ByServer(body)) => return Ok(Err(Reason::Login.with(Failure::Fatal(body)))),
                 Err(Refusal::Abandoned) => return Ok(Err(Reason::Login.into())),
             };
+            if !link.backend.has_defaults_of(&self.link.backend) {
+                return Ok(Err(Reason::Settings.with("the defaults of the role or the database have changed")));
+            }
             match state.restore(&mut link.backend).await {
                 Ok(()) => Ok(Ok(link)),
                 Err(StateError::Obstacle(obstacle)) => Ok(Err(obstacle)),

@@ -70,7 +70,9 @@ pub fn scan(text: &[u8]) -> Findings {
             b"set" | b"reset" => {
                 let (name, is_complete) = ahead.set_target();
                 let is_complete = is_complete || keyword == b"reset" && !name.is_empty() && ahead.0.starts_with(b"';");
-                let is_fragment = !is_complete && (name.contains(&b'.') || may_begin_string() && !is_in_update);
+                // The line before may be a comment.
+                let may_be_first = may_begin_string() || gap.contains(&b'\n');
+                let is_fragment = !is_complete && (name.contains(&b'.') || may_be_first && !is_in_update);
                 builds_set |= is_fragment;
                 // A function may execute the result.
                 found.computes_names |= is_fragment && ahead.is_spliced();

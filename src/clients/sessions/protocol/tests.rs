@@ -112,6 +112,7 @@ fn computed_names_are_noticed() {
         "SELECT set_config(E'a\\x2eb', '', false)",
         "PREPARE p AS SELECT set_config($1, '', false)",
         "EXECUTE 'SELECT set_config(''' || k || ''', 1, false)'",
+        "EXECUTE format($f$\n -- tenant\n SET %s = 1$f$, k)",
         "EXECUTE 'SET ' || k",
         "EXECUTE 'SET a.b_' || k",
         "q := 'SET LOCAL a.'; EXECUTE q || k",

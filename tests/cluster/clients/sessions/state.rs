@@ -48,7 +48,8 @@ const FAILING: &[(&str, &str, &str)] = &[
     ("app", "SELECT privileged()", "cannot be restored"),
     ("app", "parse|s|TABLE retyped_later", "cannot be prepared again"),
     ("other", "ALTER ROLE other PASSWORD 'secret'", "refused the login"),
-    ("altered", "ALTER ROLE altered SET search_path = elsewhere", "cannot be restored"),
+    // The states of the two sessions are compared without this setting, so only the defaults show the change.
+    ("altered", "ALTER ROLE altered SET statement_timeout = '1h'", "cannot be restored"),
 ];
 
 fn after(stage: &Stage, user: &str, commands: &[&str]) -> Client {
