@@ -109,8 +109,8 @@ fn programs(dir: &Path, names: &[&str]) -> Vec<ProcessStat> {
             let first = words.get(1).map(Vec::as_slice);
             let is_below = |word: &OsStr| Path::new(word).starts_with(dir);
             // A proxy has no path among its arguments.
-            let is_proxy =
-                first == Some(crate::clients::PROXY_COMMAND.as_bytes()) && sys::cwd_is(process.pid, &dir.join("data"));
+            let is_proxy = first == Some(crate::config::settings::Proxy::COMMAND.as_bytes())
+                && sys::cwd_is(process.pid, &dir.join("data"));
             (is_proxy
                 || words.iter().any(|word| is_below(OsStr::from_bytes(word)) || is_below(&unescape_argument(word))))
                 && first != Some(b"demo")

@@ -21,8 +21,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use tracing_subscriber::layer::SubscriberExt;
 
-/// The first argument that makes the binary run as a proxy.
-pub const PROXY_COMMAND: &str = "run-proxy";
+pub const PROXY_COMMAND: &str = crate::config::settings::Proxy::COMMAND;
 /// It does not contain "patroni", so that `pkill patroni` does not match it.
 pub const TITLE: &CStr = c"pg-proxy";
 pub const STATUS_EVERY: Duration = Duration::from_secs(1);

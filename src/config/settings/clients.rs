@@ -43,6 +43,9 @@ pub struct Proxy {
 }
 
 impl Proxy {
+    /// The first argument that makes the binary run as a proxy.
+    pub const COMMAND: &str = "run-proxy";
+
     /// Whether a port is configured.
     #[must_use]
     pub fn is_on(&self) -> bool {
