@@ -94,7 +94,7 @@ impl Batch {
         self.0.extend(message(tag, parts));
     }
 
-    /// Adds one command. The server refuses a text that has several.
+    /// Adds one SQL command. The server refuses a query string with several commands.
     pub fn run(&mut self, sql: impl AsRef<[u8]>, parameters: &[&[u8]]) {
         let name = OWN_STATEMENT.as_bytes();
         let [_, _, count @ ..] = frames::length(parameters.len());

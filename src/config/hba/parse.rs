@@ -42,7 +42,7 @@ pub fn entries(text: &str) -> Result<Vec<Entry>, String> {
     Ok(entries)
 }
 
-/// The rules of a text, without those of included files.
+/// Parses the content of a pg_hba.conf. Included files are not read.
 ///
 /// # Errors
 /// See [`entries`].
