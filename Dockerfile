@@ -1,4 +1,4 @@
-# Patroni and PostgreSQL in one image; see docs/manual/images.md. The base images are build arguments, so any
+# Patroni and PostgreSQL in one image; see docs/getting-started/images.md. The base images are build arguments, so any
 # mirror or custom image can be used.
 #   docker build -t patroni .
 #   docker build -t patroni --build-arg PG_MAJOR=17 --build-arg DEBIAN=debian:trixie-slim .

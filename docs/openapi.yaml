@@ -976,7 +976,7 @@ components:
             properties:
               kinds: {type: array, items: {type: string}, description: The kinds that this agent can take part in}
               summary: {description: 'One line for people, or null'}
-              operation: {description: 'The record as docs/operations.md describes it, or null'}
+              operation: {description: 'The record as docs/internals/stored-operations.md describes it, or null'}
     Fits:
       description: The check passes; the body is the member's status
       content: &status_content
@@ -1026,7 +1026,7 @@ components:
         missing: {type: string, nullable: true, description: The missing segment at which it ends}
     Incident:
       type: object
-      description: docs/manual/incidents.md describes the fields and the causes
+      description: docs/operating/incidents.md describes the fields and the causes
       required: [began_at, planned, cause, summary, downtime_is_estimate, wal_lost, others]
       properties:
         began_at: {type: string, format: date-time}

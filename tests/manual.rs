@@ -18,7 +18,7 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-const KEYS_PAGE: &str = "docs/manual/configuration.md";
+const KEYS_PAGE: &str = "docs/reference/configuration.md";
 const KEYS_HEADER: &str = "| key | default | values | change | variable | meaning |";
 
 /// Describes the valid values of a key.
@@ -128,7 +128,7 @@ fn configuration_keys() {
 
 #[apply(system_test)]
 fn rest_endpoints() {
-    let page = read("docs/manual/rest.md");
+    let page = read("docs/reference/rest.md");
     let mut listed = BTreeSet::new();
     for row in table(&page, "| method | path | answer |") {
         for path in codes(&row[1]) {
@@ -151,7 +151,7 @@ fn rest_endpoints() {
 
 #[apply(system_test)]
 fn rest_parameters() {
-    let page = read("docs/manual/rest.md");
+    let page = read("docs/reference/rest.md");
     let listed: BTreeSet<String> =
         table(&page, "| parameter | where | meaning |").iter().flat_map(|row| codes(&row[0])).collect();
     let described = yaml::load(&read("docs/openapi.yaml"), "openapi").unwrap();
@@ -187,7 +187,7 @@ fn help(arguments: &[&str]) -> (String, BTreeSet<String>) {
 #[apply(system_test)]
 fn options_of_the_agent() {
     let (help, known) = help(&["--help"]);
-    let page = read("docs/manual/patronictl.md");
+    let page = read("docs/reference/patronictl.md");
     let rows = table(&page, "| option | meaning |");
     let listed: BTreeSet<String> =
         rows.iter().filter(|row| !row[0].starts_with("`replay")).flat_map(|row| options(&row[0])).collect();
@@ -200,14 +200,14 @@ fn options_of_the_agent() {
 #[apply(system_test)]
 fn options_of_the_demo() {
     let (_, known) = help(&["demo", "--help"]);
-    let page = read("docs/manual/patronictl.md");
+    let page = read("docs/reference/patronictl.md");
     let rows = table(&page, "| option of `demo` | meaning |");
     assert_eq!(rows.iter().flat_map(|row| options(&row[0])).collect::<BTreeSet<String>>(), known);
 }
 
 #[apply(system_test)]
 fn options_of_init_and_join() {
-    let page = read("docs/manual/patronictl.md");
+    let page = read("docs/reference/patronictl.md");
     for command in ["init", "join"] {
         let rows = [format!("| option of `{command}` | meaning |"), "| option of both | meaning |".to_owned()];
         let listed = rows.iter().flat_map(|head| table(&page, head)).flat_map(|row| options(&row[0]));
@@ -217,7 +217,7 @@ fn options_of_init_and_join() {
 
 #[apply(system_test)]
 fn options_of_the_programs_that_agents_call() {
-    let page = read("docs/manual/companions.md");
+    let page = read("docs/reference/companions.md");
     let listed = |head: &str| -> Vec<String> { table(&page, head).iter().map(|row| row[0].clone()).collect() };
     for (arguments, head) in [
         (&["barman", "--help"][..], "| option, before the command | default | |"),
@@ -257,7 +257,7 @@ fn sentences_of_the_log() {
         whole.push_str(if at == 0 { part } else { part.trim_start() });
     }
     let whole = whole.replace("\\\"", "\"");
-    let page = read("docs/manual/troubleshoot.md");
+    let page = read("docs/operating/troubleshoot.md");
     let mut rows = table(&page, "| the log says | it means | what to do |");
     rows.extend(table(&page, "| `patronictl` says | it means | what to do |"));
     for sentence in rows.iter().flat_map(|row| codes(&row[0])) {
@@ -315,7 +315,9 @@ fn links_resolve() {
         }
     }
     let mut manual = Vec::new();
-    pages(&root().join("docs/manual"), &mut manual);
+    for folder in ["getting-started", "operating", "reference", "internals"] {
+        pages(&root().join("docs").join(folder), &mut manual);
+    }
     for page in manual {
         assert!(linked.contains(&page.canonicalize().unwrap()), "README does not link {}", page.display());
     }

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/manual/install.md, tutorial.md and disasters.md as written, and compares their output.
+//! Runs the commands of install.md, tutorial.md and disasters.md as written, and compares their output.
 //! `membership` tests `patroni init` and `patroni join` on the same hosts.
 //!
 //! The hosts are namespaces of this machine, so the tests need root.
@@ -31,7 +31,7 @@ const REPEATED: [&str; 5] = [" list", "patronictl switchover", "systemctl is-act
 fn the_install_page_works() {
     let mut lab = Lab::new();
     lab.start_etcd();
-    follow(&mut lab, "docs/manual/install.md", &["db1", "db2"]);
+    follow(&mut lab, "docs/getting-started/install.md", &["db1", "db2"]);
 }
 
 #[apply(system_test)]
@@ -39,12 +39,12 @@ fn the_install_page_works() {
 #[real_time]
 fn the_tutorial_works() {
     let mut lab = Lab::new();
-    follow(&mut lab, "docs/manual/tutorial.md", &["db1", "db2", "db3"]);
+    follow(&mut lab, "docs/getting-started/tutorial.md", &["db1", "db2", "db3"]);
     let data =
         |lab: &Lab| lab.run("db1", "postgres", "pg_dump --data-only --inserts | grep INSERT; patronictl show-config");
     let before = data(&lab);
     assert!(before.0, "{}", before.1);
-    follow(&mut lab, "docs/manual/disasters.md", &["db1", "db2", "db3"]);
+    follow(&mut lab, "docs/operating/disasters.md", &["db1", "db2", "db3"]);
     assert_eq!(data(&lab), before);
 }
 

@@ -1,4 +1,4 @@
-# The release's name is the name of the cluster. See docs/manual/kubernetes.md.
+# The release's name is the name of the cluster. See docs/getting-started/kubernetes.md.
 
 # The image of this repository's Dockerfile, in a registry that the nodes can pull from.
 image:

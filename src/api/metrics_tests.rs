@@ -111,7 +111,7 @@ fn the_manual_names_all_series_of_our_own() {
         shown.push(family);
     }
     shown.sort_unstable();
-    let manual = include_str!("../../docs/monitoring.md");
+    let manual = include_str!("../../docs/operating/monitoring.md");
     let row = |line: &'static str| {
         let cells: Vec<&str> = line.strip_prefix("| `patroni_")?.split('|').map(str::trim).collect();
         Some((line.split('`').nth(1)?, *cells.get(1)?))

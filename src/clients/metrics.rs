@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_metric() {
-        let page = include_str!("../../docs/manual/clients.md");
+        let page = include_str!("../../docs/operating/clients.md");
         for (kind, family) in [("gauge", &GAUGES[..]), ("counter", &COUNTERS[..])] {
             for (name, _) in family {
                 assert!(page.contains(&format!("| `{name}` | {kind} |")), "{name}");

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// The `ttl` with a DCS that supports short leases. `docs/performance.md` has the measurement.
+/// The `ttl` with a DCS that supports short leases. `docs/reference/performance.md` has the measurement.
 pub const SHORT_TTL: u32 = 8;
 /// The lowest `ttl` without short leases.
 pub const USUAL_TTL: u32 = 20;

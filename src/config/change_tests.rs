@@ -1,4 +1,4 @@
-//! Checks the *change* column of docs/manual/configuration.md: changes each key and derives the required action from
+//! Checks the *change* column of docs/reference/configuration.md: changes each key and derives the required action from
 //! the settings that differ.
 
 use super::config_tests::{MINIMAL, map};

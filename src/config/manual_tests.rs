@@ -1,4 +1,4 @@
-//! Checks that docs/manual/configuration.md lists every key, default, bound and variable, and that the code agrees.
+//! Checks that docs/reference/configuration.md lists every key, default, bound and variable, and that the code agrees.
 
 use super::config_tests::{load, map, settings_with, with};
 use super::keys::{self, Key as Row, Layer, Rule, dynamic, postgresql};
@@ -12,7 +12,7 @@ use crate::dcs::zookeeper::ZooKeeperSettings;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-const PAGE: &str = include_str!("../../docs/manual/configuration.md");
+const PAGE: &str = include_str!("../../docs/reference/configuration.md");
 const USERS: [&str; 3] = ["superuser", "replication", "rewind"];
 const HEADER: &str = "| key | default | values | change | variable | meaning |";
 

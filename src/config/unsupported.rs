@@ -1,4 +1,4 @@
-//! The keys of Patroni 4.1 that have no effect here. A test compares them with the table in `docs/differences.md`.
+//! The keys of Patroni 4.1 that have no effect here. A test compares them with `docs/reference/differences.md`.
 
 use super::keys::{self, State};
 use super::loose::parse_bool;
@@ -57,7 +57,7 @@ mod tests {
     /// Rows of the table in the manual: | `key` | why |
     #[test]
     fn the_manual_has_the_same_table() {
-        let manual = include_str!("../../docs/differences.md");
+        let manual = include_str!("../../docs/reference/differences.md");
         let rows: Vec<(String, String)> = manual
             .lines()
             .filter(|line| line.starts_with("| `"))

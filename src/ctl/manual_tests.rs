@@ -1,11 +1,11 @@
-//! Checks docs/manual/patronictl.md against the command-line definition.
+//! Checks docs/reference/patronictl.md against the command-line definition.
 
 use super::args::Cli;
 use crate::markdown;
 use clap::{Arg, Command};
 use std::collections::{BTreeMap, BTreeSet};
 
-const PAGE: &str = include_str!("../../docs/manual/patronictl.md");
+const PAGE: &str = include_str!("../../docs/reference/patronictl.md");
 
 fn tables(header: &str) -> Vec<Vec<String>> {
     markdown::table(PAGE, header)

@@ -1,5 +1,5 @@
 //! The certificates, secrets and tokens of a cluster that `patroni init` created, and the files that hold them on each
-//! host. docs/membership.md describes the design.
+//! host. docs/internals/join-protocol.md describes the design.
 
 pub mod join;
 mod layer;

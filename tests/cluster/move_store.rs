@@ -1,4 +1,5 @@
-//! The procedure in docs/manual/migrate.md for moving to another DCS. It starts on the DCS in `PATRONI_TEST_DCS`.
+//! The procedure in docs/getting-started/migrate.md for moving to another DCS.
+//! It starts on the DCS in `PATRONI_TEST_DCS`.
 
 use super::harness::{Cluster, Node, Store, shell};
 use crate::common::process::{free_ports, give_to_postgres};

@@ -1,4 +1,4 @@
-//! The commands of docs/manual/backups.md on three hosts, with the distribution's pgBackRest.
+//! The commands of docs/operating/backups.md on three hosts, with the distribution's pgBackRest.
 
 use super::lab::{Lab, TIMEOUT};
 use super::page::token_in;

@@ -31,7 +31,7 @@ pub enum Side {
     Target,
 }
 
-/// docs/operations.md describes the steps of each side.
+/// docs/internals/stored-operations.md describes the steps of each side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SwitchStep {

@@ -17,11 +17,15 @@ pub const KEYS: &[Key] = &[
     .checked()
     .values("a list of options")
     .takes(Change::New),
-    key("method", TEXT, "how the first data directory is created; see [operate.md](operate.md#backup-and-restore)")
-        .checked()
-        .default("initdb")
-        .values("a name")
-        .takes(Change::New),
+    key(
+        "method",
+        TEXT,
+        "how the first data directory is created; see [operate.md](../operating/operate.md#backup-and-restore)",
+    )
+    .checked()
+    .default("initdb")
+    .values("a name")
+    .takes(Change::New),
     key("pg_hba", TEXTS, "lines appended to the `pg_hba.conf` that initdb writes")
         .values("a list of lines")
         .takes(Change::New),

@@ -29,7 +29,7 @@ pub const KEYS: &[Key] = &[
         SHORT_LEASES,
         FLAG,
         "lowers the minimum of `ttl` to 3 and of `retry_timeout` to 1 while all members support it; see [short \
-         leases](operate.md#short-leases)",
+         leases](../operating/operate.md#short-leases)",
     )
     .checked()
     .default("false"),
@@ -91,7 +91,7 @@ pub const KEYS: &[Key] = &[
     key(
         "synchronous_mode",
         Rule::Check(Check::SynchronousMode),
-        "see [operate.md](operate.md#synchronous-replication)",
+        "see [operate.md](../operating/operate.md#synchronous-replication)",
     )
     .checked()
     .default("off"),
@@ -103,7 +103,8 @@ pub const KEYS: &[Key] = &[
     key(
         "synchronous_cross_site",
         one_of(&["any", "local_only", "remote_only", "prefer_local", "prefer_remote", "balanced"]),
-        "the sites that synchronous standbys are chosen from; see [sites.md](sites.md#synchronous-standbys)",
+        "the sites that synchronous standbys are chosen from; see \
+         [sites.md](../operating/sites.md#synchronous-standbys)",
     )
     .checked()
     .default("any"),
@@ -111,7 +112,7 @@ pub const KEYS: &[Key] = &[
         "manage_synchronized_standby_slots",
         FLAG,
         "PostgreSQL 17 and later: set `synchronized_standby_slots` to the slots of the synchronous standbys; see \
-         [operate.md](operate.md#failover-slots)",
+         [operate.md](../operating/operate.md#failover-slots)",
     )
     .default("false"),
     key(

@@ -61,11 +61,15 @@ pub const KEYS: &[Key] = &[
         .env()
         .default("false")
         .takes(Change::Agent),
-    key("endpoint_slice", FLAG, "the leader writes its service's [EndpointSlice](kubernetes.md#the-leaders-service)")
-        .checked()
-        .env()
-        .default("false")
-        .takes(Change::Agent),
+    key(
+        "endpoint_slice",
+        FLAG,
+        "the leader writes its service's [EndpointSlice](../getting-started/kubernetes.md#the-leaders-service)",
+    )
+    .checked()
+    .env()
+    .default("false")
+    .takes(Change::Agent),
     key(
         "pod_ip",
         Rule::Either(&[Rule::Check(Check::Ipv4), Rule::Check(Check::Ipv6)]),

@@ -1,5 +1,5 @@
 //! The table of configuration keys: one row per key, one file per section. It drives the readers, `--validate-config`,
-//! the `PATRONI_*` variables, the spelling check and the tables in docs/manual/configuration.md.
+//! the `PATRONI_*` variables, the spelling check and the tables in docs/reference/configuration.md.
 
 pub mod backup;
 pub mod bootstrap;

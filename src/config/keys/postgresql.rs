@@ -69,7 +69,7 @@ pub const KEYS: &[Key] = &[
         "krbsrvname",
         TEXT,
         "Kerberos service name for standbys and PostgreSQL's client programs; the agent itself [does not support \
-         GSSAPI](../differences.md#postgresql)",
+         GSSAPI](differences.md#postgresql)",
     )
     .lenient(),
     key("use_unix_socket", FLAG, "the agent connects through the Unix socket").default("false").lenient(),

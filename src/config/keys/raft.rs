@@ -8,7 +8,7 @@ pub const KEYS: &[Key] = &[
         "self_addr",
         CONNECT,
         "address of this member's Raft node. If unset, the member is only a client of the other nodes. See [how to \
-         change it](embedded-store.md#change-an-address)",
+         change it](../operating/embedded-store.md#change-an-address)",
     )
     .env()
     .required()

@@ -2,7 +2,7 @@
 //!
 //! The leader removes the key of a pod that is not ready and whose REST API has not accepted a connection for `ttl`.
 //! This needs nothing from the other members, and every version of Patroni writes a missing key again. The member may
-//! only be cut off: `docs/dcs.md` explains why failsafe mode stays safe.
+//! only be cut off: `docs/internals/dcs.md` explains why failsafe mode stays safe.
 
 use super::caller::Caller;
 use super::exchange::Request;

@@ -25,7 +25,7 @@ use crate::types::{Timeline, Wall};
 use draft::Draft;
 use serde::Serialize;
 
-/// docs/manual/incidents.md describes the fields.
+/// docs/operating/incidents.md describes the fields.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Incident {
     pub began_at: Wall,

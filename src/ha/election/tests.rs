@@ -119,7 +119,7 @@ fn cluster(key: Option<(&[&str], u32)>) -> Cluster {
     }
 }
 
-/// The conditions of docs/rules.md for a standby, written without the election's code.
+/// The conditions of docs/internals/rules.md for a standby, written without the election's code.
 fn is_fit(states: [State; 3], at: usize, election: &Election<'_>) -> bool {
     let Some((timeline, lsn)) = states[at].wal().filter(|_| states[at] != State::NoFailover) else { return false };
     let (key, is_within_lag) = (&election.cluster.sync, lsn + MAX_LAG >= OPTIME);

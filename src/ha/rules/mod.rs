@@ -58,7 +58,7 @@ struct Stage {
     run: fn(&mut Cycle<'_>) -> Maybe,
 }
 
-/// The order of precedence. The diagram in `docs/rules.md` is generated from this list.
+/// The order of precedence. The diagram in `docs/internals/rules.md` is generated from this list.
 const STAGES: [Stage; 20] = [
     Stage {
         name: "ended jobs",

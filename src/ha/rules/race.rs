@@ -1,4 +1,4 @@
-//! The leader race: this member runs the election and acts on its result. docs/rules.md gives the reasons.
+//! The leader race: this member runs the election and acts on its result. docs/internals/rules.md gives the reasons.
 
 use super::{candidates, election_log, failsafe, leader, poll, replica, takeover};
 use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};

@@ -1,4 +1,4 @@
-//! A point-in-time restore. docs/operations.md describes its steps.
+//! A point-in-time restore. docs/internals/stored-operations.md describes its steps.
 //!
 //! Until one compare-and-swap records the new generation, only a scratch directory has changed. From then on each member
 //! compares its data with that generation, whatever operation runs.

@@ -1,4 +1,4 @@
-//! A switch between two clusters. docs/operations.md describes its steps.
+//! A switch between two clusters. docs/internals/stored-operations.md describes its steps.
 //!
 //! Only a compare-and-swap of the target's record leads to `Promote` or to `Revert`. The target chooses `Promote` only
 //! after it has read `Stopped` from the source, and the source leaves `Stopped` for `Revert` only after it has read

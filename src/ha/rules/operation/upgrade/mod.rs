@@ -1,4 +1,4 @@
-//! A major upgrade. docs/operations.md describes its steps.
+//! A major upgrade. docs/internals/stored-operations.md describes its steps.
 //!
 //! Only a compare-and-swap of the record leads to `Start` or to `Revert`, so the cluster takes exactly one of the two
 //! ways. While a member's files may be moved or are of the wrong version, this stage ends each of its cycles.
