@@ -20,7 +20,8 @@ pub const KEYS: &[Key] = &[
     key(
         "method",
         TEXT,
-        "how the first data directory is created; see [operate.md](../operating/operate.md#backup-and-restore)",
+        "how the first data directory is created; see \
+         [an example](../operating/archiving.md#restore-into-a-new-cluster)",
     )
     .checked()
     .default("initdb")

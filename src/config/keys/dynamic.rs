@@ -29,7 +29,7 @@ pub const KEYS: &[Key] = &[
         SHORT_LEASES,
         FLAG,
         "lowers the minimum of `ttl` to 3 and of `retry_timeout` to 1 while all members support it; see [short \
-         leases](../operating/operate.md#short-leases)",
+         leases](../operating/failover.md#short-leases)",
     )
     .checked()
     .default("false"),
@@ -91,7 +91,7 @@ pub const KEYS: &[Key] = &[
     key(
         "synchronous_mode",
         Rule::Check(Check::SynchronousMode),
-        "see [operate.md](../operating/operate.md#synchronous-replication)",
+        "see [Synchronous replication](../operating/synchronous.md)",
     )
     .checked()
     .default("off"),
@@ -104,7 +104,7 @@ pub const KEYS: &[Key] = &[
         "synchronous_cross_site",
         one_of(&["any", "local_only", "remote_only", "prefer_local", "prefer_remote", "balanced"]),
         "the sites that synchronous standbys are chosen from; see \
-         [sites.md](../operating/sites.md#synchronous-standbys)",
+         [Sites](../operating/sites.md#synchronous-standbys)",
     )
     .checked()
     .default("any"),
@@ -112,7 +112,7 @@ pub const KEYS: &[Key] = &[
         "manage_synchronized_standby_slots",
         FLAG,
         "PostgreSQL 17 and later: set `synchronized_standby_slots` to the slots of the synchronous standbys; see \
-         [operate.md](../operating/operate.md#failover-slots)",
+         [Replication slots](../operating/slots.md#failover-slots)",
     )
     .default("false"),
     key(

@@ -35,7 +35,7 @@ pub const ROOT: &[Key] = &[
         .shared()
         .default("service")
         .takes(Change::Agent),
-    key("site", TEXT, "the data centre or zone of this member; see [sites.md](../operating/sites.md)")
+    key("site", TEXT, "the data centre or zone of this member; see [Sites](../operating/sites.md)")
         .env()
         .checked()
         .takes(Change::Agent),
