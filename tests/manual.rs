@@ -1,12 +1,14 @@
 //! Checks the manual against the code: configuration keys, routes, options, log messages and links. Further checks are
 //! in `src/config/manual_tests.rs` (key behaviour), `src/ctl/manual_tests.rs` (commands) and `src/api/` (metrics).
 
+mod links;
+
 use crate::common::markdown::{codes, table};
 use patroni::api::ROUTES;
 use patroni::config::keys::{self, Change, Check, Key, Kind, Layer, Rule};
 use patroni::config::{environment, yaml};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 fn root() -> &'static Path {
@@ -266,59 +268,4 @@ fn sentences_of_the_log() {
         }
     }
     assert!(rows.len() > 20, "{}", rows.len());
-}
-
-fn pages(folder: &Path, out: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            pages(&path, out);
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            out.push(path);
-        }
-    }
-}
-
-/// GitHub's anchor for a heading.
-fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
-    kept.collect::<String>().to_lowercase().replace(' ', "-")
-}
-
-#[apply(system_test)]
-fn links_resolve() {
-    let mut all = vec![root().join("README.md")];
-    for folder in ["docs", "deploy"] {
-        pages(&root().join(folder), &mut all);
-    }
-    let mut linked = BTreeSet::new();
-    for page in &all {
-        let text = std::fs::read_to_string(page).unwrap();
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if link.starts_with("http") {
-                continue;
-            }
-            let (path, place) = link.split_once('#').unwrap_or((link, ""));
-            let target = if path.is_empty() { page.clone() } else { page.parent().unwrap().join(path) };
-            let target = target.canonicalize().unwrap_or_else(|_| panic!("{}: {link}", page.display()));
-            if !place.is_empty() {
-                let headings = std::fs::read_to_string(&target).unwrap();
-                let found = headings
-                    .lines()
-                    .filter(|l| l.starts_with('#'))
-                    .any(|l| anchor(l.trim_start_matches(['#', ' '])) == place);
-                assert!(found, "{}: {link}", page.display());
-            }
-            if page.ends_with("README.md") {
-                linked.insert(target);
-            }
-        }
-    }
-    let mut manual = Vec::new();
-    for folder in ["getting-started", "operating", "reference", "internals"] {
-        pages(&root().join("docs").join(folder), &mut manual);
-    }
-    for page in manual {
-        assert!(linked.contains(&page.canonicalize().unwrap()), "README does not link {}", page.display());
-    }
 }
