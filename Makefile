@@ -2,7 +2,7 @@
 
 CARGO ?= cargo
 
-.PHONY: help demo check test test-full test-image test-kubernetes lint fuzz build release package clean
+.PHONY: help demo check test test-full test-image test-kubernetes lint deny fuzz bench docs build release package clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -37,9 +37,20 @@ lint: ## Check formatting, clippy and documentation, with warnings as errors
 	@scripts/install-deps build
 	@scripts/lint
 
+deny: ## Check the dependencies' advisories, licences and sources; DENY="bans licenses" selects checks
+	@scripts/install-deps deny
+	$(CARGO) deny check $(DENY)
+
 fuzz: ## Fuzz every parser of external input for FUZZ_SECONDS (60) each
 	@scripts/install-deps build
 	@scripts/fuzz $${FUZZ_SECONDS:-60}
+
+bench: ## Compare a release build with Python Patroni and pg_auto_failover; BENCH="--help" lists the options
+	@scripts/bench $(BENCH)
+
+docs: ## Build the manual in target/book
+	@scripts/install-deps docs
+	@scripts/docs
 
 build: ## Build debug binaries in target/debug
 	@scripts/install-deps build
