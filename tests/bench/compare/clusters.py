@@ -1,0 +1,211 @@
+"""How each contender is set up, started and switched over."""
+
+import json
+import re
+from abc import ABC, abstractmethod
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from hosts import DEADLINE, SUBNET, Host, wait_for
+
+PASSWORD = 'bench'
+LOWEST_PYTHON_TTL = 20
+UNKNOWN_TO_PYTHON = ['short_leases', 'maximum_wal_on_crash_recovery']
+
+
+def query(host: Host, sql: str) -> str:
+    return host.ask('psql', '-XAtw', '-h', '/run/postgresql', '-c', sql)
+
+
+def host_options(host: Host) -> list[str]:
+    files = [f'--config={host.config}', f'--dir={host.home}/state', f'--data-dir={host.data}']
+    return [f'--address={host.address}', *files]
+
+
+class Cluster(ABC):
+    def __init__(self, agent: Path, venv: Path) -> None:
+        self.agent, self.venv = agent, venv
+        self.members = [Host(number) for number in (1, 2, 3)]
+        # For etcd or the monitor. It never fails.
+        self.arbiter = Host(4)
+        scratch = Host(5)
+        scratch.run(agent, 'init', '--name=bench', '--no-start', *host_options(scratch))
+        self.bootstrap: dict[str, Any] = yaml.safe_load(scratch.config.read_text())['bootstrap']
+
+    @abstractmethod
+    def set_up(self) -> None:
+        """Creates the members, one after the other."""
+
+    @abstractmethod
+    def start(self, host: Host) -> None:
+        """Starts the agent, as at boot."""
+
+    @abstractmethod
+    def switch_over(self, primary: Host) -> None: ...
+
+    @abstractmethod
+    def is_settled(self, primary: Host) -> bool:
+        """Whether the contender itself reports a primary and two standbys that may replace it."""
+
+    @abstractmethod
+    def settings(self) -> dict[str, Any]:
+        """The contender's own settings."""
+
+    def wait_streaming(self, count: int) -> None:
+        sql = """SELECT count(*) FROM pg_stat_replication
+                 WHERE state = 'streaming' AND application_name <> 'pg_basebackup'"""
+        wait_for(f'a primary with {count} standbys', lambda: query(self.members[0], sql) == str(count), 0.2)
+
+    def wait_healthy(self, primary: Host) -> None:
+        sql = """SELECT count(*) FROM pg_stat_replication
+                 WHERE state = 'streaming' AND sync_state = 'quorum' AND pg_current_wal_lsn() - replay_lsn < 4e6"""
+        wait_for('two quorum standbys', lambda: query(primary, sql) == '2' and self.is_settled(primary), 0.5)
+
+
+class Patroni(Cluster):
+    """What both implementations share."""
+
+    @abstractmethod
+    def program(self) -> Path: ...
+
+    def control(self, host: Host, *arguments: str) -> str:
+        return host.run(self.program().with_name('patronictl'), '-c', host.config, *arguments)
+
+    def start(self, host: Host) -> None:
+        host.spawn(self.program(), host.config)
+
+    def switch_over(self, primary: Host) -> None:
+        candidate = self.members[self.members.index(primary) - 1]
+        output = self.control(primary, 'switchover', '--force', '--candidate', candidate.name)
+        if 'Switchover failed' in output:
+            raise RuntimeError(output.strip().splitlines()[-1])
+
+    def is_settled(self, primary: Host) -> bool:
+        try:
+            members = json.loads(self.control(primary, 'list', '-f', 'json'))
+        except RuntimeError:
+            return False
+        found = sorted((it['Role'], it.get('State', '')) for it in members)
+        return found == [('Leader', 'running'), *[('Quorum Standby', 'streaming')] * 2]
+
+    def settings(self) -> dict[str, Any]:
+        dynamic = yaml.safe_load(self.control(self.members[0], 'show-config'))
+        return {key: value for key, value in dynamic.items() if key != 'postgresql'}
+
+
+class Rust(Patroni):
+    def program(self) -> Path:
+        return self.agent
+
+    def set_up(self) -> None:
+        first, *others = self.members
+        token = re.findall(r'patroni join \S+ (\S+)', self.enrol(first, 'init', '--name=bench'))[0]
+        for host in others:
+            self.enrol(host, 'join', first.address, token)
+
+    def enrol(self, host: Host, *arguments: str) -> str:
+        """Runs `init` or `join`, and starts the agent in place of systemd."""
+        log = Path(f'{host.name}-setup.log')
+        command = host.spawn(self.agent, *arguments, *host_options(host), log=log.name)
+        wait_for('the configuration', lambda: 'Start the agent' in log.read_text() or command.poll() is not None, 0.02)
+        self.start(host)
+        if command.wait(DEADLINE):
+            raise RuntimeError(f'patroni {arguments[0]}: {log.read_text()[-500:]}')
+        return log.read_text()
+
+
+class Python(Patroni):
+    def program(self) -> Path:
+        return self.venv / 'bin/patroni'
+
+    def set_up(self) -> None:
+        url = f'http://{self.arbiter.address}:2379'
+        self.arbiter.spawn('etcd', '--data-dir=etcd', f'--listen-client-urls={url}', f'--advertise-client-urls={url}')
+        health = ['env', 'ETCDCTL_API=3', 'etcdctl', f'--endpoints={url}', '-w', 'json', 'get', 'any']
+        wait_for('etcd', lambda: self.arbiter.ask(*health))
+        for count, host in enumerate(self.members):
+            request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt'
+            host.run('openssl', *request.split(), '-subj', f'/CN={host.name}')
+            host.config.write_text(yaml.safe_dump(self.configuration(host)))
+            self.start(host)
+            self.wait_streaming(count)
+
+    def configuration(self, host: Host) -> dict[str, Any]:
+        dynamic = {key: value for key, value in self.bootstrap['dcs'].items() if key not in UNKNOWN_TO_PYTHON}
+        dynamic.update(ttl=LOWEST_PYTHON_TTL, retry_timeout=(LOWEST_PYTHON_TTL - dynamic['loop_wait']) // 2)
+        api, server = f'{host.address}:8008', f'{host.address}:5432'
+        tls = {'ssl': 'on', 'ssl_cert_file': f'{host.home}/tls.crt', 'ssl_key_file': f'{host.home}/tls.key'}
+        return {
+            'scope': 'bench',
+            'name': host.name,
+            'etcd3': {'host': f'{self.arbiter.address}:2379'},
+            'restapi': {'listen': api, 'connect_address': api},
+            'bootstrap': {**self.bootstrap, 'dcs': dynamic},
+            'postgresql': {
+                'listen': server,
+                'connect_address': server,
+                'data_dir': str(host.data),
+                'use_unix_socket': True,
+                'authentication': {
+                    'superuser': {'username': 'postgres', 'password': PASSWORD},
+                    'replication': {'username': 'replicator', 'password': PASSWORD},
+                },
+                'pg_hba': [*dynamic['postgresql']['pg_hba'], 'hostssl replication all all scram-sha-256'],
+                'parameters': {'unix_socket_directories': '/run/postgresql', **tls},
+            },
+        }
+
+
+class AutoFailover(Cluster):
+    def set_up(self) -> None:
+        self.create(self.arbiter, 'monitor')
+        wait_for('the monitor', lambda: self.ask_monitor('SELECT 1 FROM pgautofailover.formation'))
+        self.create_database(self.members[0])
+        monitor = f'postgres://autoctl_node@{self.arbiter.address}/pg_auto_failover?sslmode=require'
+        for count, host in enumerate(self.members):
+            self.create(host, 'postgres', f'--name={host.name}', f'--monitor={monitor}', '--maximum-backup-rate=1024M')
+            if count == 0:
+                wait_for('the first node', lambda: self.states() == ['single'], 0.2)
+            self.wait_streaming(count)
+
+    def create(self, host: Host, *arguments: str) -> None:
+        options = [f'--hostname={host.address}', '--pgport=5432', '--auth=trust', '--ssl-self-signed', '--run']
+        host.spawn('pg_autoctl', 'create', *arguments, *options)
+
+    def create_database(self, host: Host) -> None:
+        """With the options and parameters from `patroni init`. The standbys copy them."""
+        options = [it if isinstance(it, str) else '='.join(*it.items()) for it in self.bootstrap['initdb']]
+        host.run('initdb', *[f'--{option}' for option in options])
+        with open(host.data / 'postgresql.auto.conf', 'a') as file:
+            for name, value in self.bootstrap['dcs']['postgresql']['parameters'].items():
+                print(f"{name} = '{value}'", file=file)
+        with open(host.data / 'pg_hba.conf', 'a') as file:
+            print(f'hostssl all bench {SUBNET}.0/24 scram-sha-256', file=file)
+            # pg_autoctl adds rules only for the other nodes, so a rewound node would reject the source of its files.
+            print(f'hostssl all,replication pgautofailover_replicator {SUBNET}.0/24 trust', file=file)
+
+    def ask_monitor(self, sql: str) -> list[str]:
+        return self.arbiter.ask('psql', '-XAtw', '-d', 'pg_auto_failover', '-c', sql).splitlines()
+
+    def states(self, condition: str = 'true') -> list[str]:
+        sql = f'SELECT goalstate FROM pgautofailover.node WHERE reportedstate = goalstate AND {condition}'
+        return sorted(self.ask_monitor(sql))
+
+    def start(self, host: Host) -> None:
+        host.spawn('pg_autoctl', 'run')
+
+    def switch_over(self, primary: Host) -> None:
+        self.arbiter.run('pg_autoctl', 'perform', 'switchover')
+
+    def is_settled(self, primary: Host) -> bool:
+        return self.states('health = 1') == ['primary', 'secondary', 'secondary']
+
+    def settings(self) -> dict[str, Any]:
+        sql = """SELECT split_part(name, '.', 2), current_setting(name) FROM pg_settings
+                 WHERE name ~ '^pgautofailover.*(health|timeout)'"""
+        return dict(line.split('|') for line in self.ask_monitor(sql))
+
+
+CLUSTERS: dict[str, type[Cluster]] = {'rust': Rust, 'python': Python, 'pg_auto_failover': AutoFailover}

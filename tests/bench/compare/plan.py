@@ -1,0 +1,29 @@
+"""What is measured. Times are in seconds."""
+
+from typing import Any
+
+Record = dict[str, Any]
+
+CONTENDERS = {'python': 'Python Patroni', 'pg_auto_failover': 'pg_auto_failover', 'rust': 'this agent'}
+EVENTS = {'switchover': 'switchover', 'crash': 'postmaster killed', 'host': 'host lost'}
+LOADS = ['idle', 'pgbench']
+# The loss of a host comes last, so that its return need not be awaited.
+STEPS = ['setup', 'resources', *[f'{event}/{load}' for load in LOADS for event in EVENTS]]
+
+PROBE_INTERVAL = 0.01
+RECONNECT_INTERVAL = 0.05
+# Between a healthy cluster and the measurement of its resources.
+REST = 5
+# The longest random delay before an event, which would otherwise always hit the same point of an agent's cycle.
+JITTER = 2
+# How long the probe continues, at least, after writes have resumed.
+AFTERMATH = 2
+
+
+def select(words: list[str]) -> tuple[list[str], list[str]]:
+    """The contenders and steps for `--only`. A group of which no word is given is not restricted."""
+    groups = [list(CONTENDERS), ['setup', 'resources', *EVENTS], LOADS]
+    if unknown := set(words).difference(*groups):
+        raise ValueError(f'--only: unknown word {min(unknown)!r}; see --help')
+    contenders, kinds, loads = ([it for it in group if it in words] or group for group in groups)
+    return contenders, [step for step in STEPS if set(step.split('/')) <= {*kinds, *loads}]

@@ -1,0 +1,172 @@
+"""Renders results as Markdown."""
+
+import statistics
+from collections.abc import Iterator
+
+from plan import CONTENDERS, EVENTS, JITTER, LOADS, PROBE_INTERVAL, RECONNECT_INTERVAL, REST, Record
+
+SETUPS = {
+    'rust': '`patroni init` and `join` with their defaults. The embedded store runs on the members, so a lost host '
+    'takes one of its nodes with it. The store, the REST API and replication use TLS.',
+    'python': 'the `bootstrap` section from `patroni init`, with the lowest `ttl` that Patroni allows. One etcd runs '
+    'on a fourth host that never fails. Replication uses TLS and a password; etcd and the REST API use no TLS.',
+    'pg_auto_failover': 'the initdb options and PostgreSQL parameters from `patroni init`, and the highest rate for '
+    'base backups. Its timeouts are the defaults, and can be lowered. The monitor runs on a fourth host that never '
+    'fails. The nodes use TLS and `trust`.',
+}
+
+
+def number(value: float) -> str:
+    return f'{value:,.{2 if value < 10 else 1 if value < 100 else 0}f}'
+
+
+def is_bad(record: Record) -> bool:
+    return 'error' in record or bool(record.get('lost'))
+
+
+def brief(record: Record) -> str:
+    if 'error' in record:
+        return f'failed: {record["error"]}'
+    units = {'seconds': 's', 'tps': 'tps', 'cpu': 'ms of CPU per minute', 'memory': 'MiB'}
+    text = ', '.join(f'{number(record[key])} {unit}' for key, unit in units.items() if key in record)
+    return text + (f', {record["lost"]} commits lost' if 'lost' in record else '')
+
+
+def spread(values: list[float]) -> str:
+    if len(values) < 2:
+        return number(values[0]) if values else 'not measured'
+    return f'{number(statistics.median(values))} ({number(min(values))} to {number(max(values))})'
+
+
+def cell(records: list[Record], step: str, key: str, reps: int) -> str:
+    """One failure hides the other repetitions, whose median would be too good."""
+    found = [it for it in records if it['step'] == step]
+    if failed := sum('error' in it for it in found):
+        return f'**failed** in {failed} of {len(found)} runs'
+    text = spread(values(found, key))
+    return f'{text}, measured in {len(found)} of {reps} runs' if 0 < len(found) < reps else text
+
+
+def values(records: list[Record], key: str) -> list[float]:
+    return [it[key] for it in records if key in it]
+
+
+def share(part: float, whole: float) -> str:
+    return f'{part:,} of {whole:,}' if whole else 'not measured'
+
+
+def table(corner: str, contenders: list[str], rows: list[list[str]]) -> str:
+    head, *body = (f'| {" | ".join(row)} |' for row in [[corner, *[CONTENDERS[it] for it in contenders]], *rows])
+    return '\n'.join([head, '|---' * (len(contenders) + 1) + '|', *body])
+
+
+def columns(results: Record) -> list[list[Record]]:
+    return [[it for it in results['records'] if it['contender'] == name] for name in results['contenders']]
+
+
+def figures(results: Record, wanted: list[tuple[str, str, str]]) -> list[list[str]]:
+    return [
+        [title, *[cell(column, step, key, results['options']['reps']) for column in columns(results)]]
+        for title, step, key in wanted
+        if step in results['steps']
+    ]
+
+
+def conditions(results: Record) -> Iterator[str]:
+    others = (f'`{version}`' for version in results['versions'])
+    build = 'a release build' if results['is_release'] else '**not known to be a release build**'
+    yield (
+        f'- Machine: {results["cores"]} cores of {results["processor"]}, {results["memory"] / 2**30:.0f} GiB, '
+        f'Linux {results["kernel"]}, data on {results["file_system"]}. All members and clients share it.\n'
+        f'- Load average before the start: {results["load"]:.2f}.\n'
+        f'- This agent: `{results["agent"]}`, {build}.\n'
+        f'- Other programs: {", ".join(others)}.\n'
+        f'- Repetitions: {results["options"]["reps"]}, in turns, each on a new cluster of three members. '
+        'Figures are the median and the range.'
+    )
+    for name in results['skipped']:
+        yield f'{CONTENDERS[name]} was skipped: it is not installed for this version of PostgreSQL.'
+
+
+def downtime(results: Record) -> Iterator[str]:
+    wanted = [(f'{title}, {load}', f'{event}/{load}', 'seconds') for event, title in EVENTS.items() for load in LOADS]
+    if not (rows := figures(results, wanted)):
+        return
+    options, records = results['options'], columns(results)
+    rate = f'{options["rate"]} transactions per second' if options['rate'] else 'full speed'
+    yield '## Write downtime'
+    yield table('seconds', results['contenders'], rows)
+    moves = [values([it for it in column if it['step'].startswith('crash')], 'moved') for column in records]
+    lost = [share(sum(values(column, 'lost')), sum(values(column, 'commits'))) for column in records]
+    rows = [
+        ['acknowledged commits of the probe that were lost', *lost],
+        ['killed postmasters that led to a failover', *[share(sum(moved), len(moved)) for moved in moves]],
+        ['transactions per second of pgbench', *[spread(values(column, 'tps')) for column in records]],
+    ]
+    yield table('in all events', results['contenders'], rows)
+    yield (
+        'The downtime is the longest time between two commits of a probe. It connects directly to every member, '
+        f'pauses {PROBE_INTERVAL * 1000:.0f} ms between inserts, and reconnects after '
+        f'{RECONNECT_INTERVAL * 1000:.0f} ms. Proxies and client timeouts would add to it.\n'
+        f'pgbench runs its default script at scale {options["scale"]} with {options["clients"]} clients at {rate}. '
+        f'It starts after a checkpoint, {options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. '
+        'Crash recovery takes longer if the last checkpoint is older.\n'
+        'A lost host is cut off from the network, and then all its processes are killed.'
+    )
+
+
+def costs(results: Record) -> Iterator[str]:
+    wanted = [
+        ('three empty hosts, set up in turn, until both standbys stream, s', 'setup', 'seconds'),
+        ('idle CPU time per minute, ms', 'resources', 'cpu'),
+        ('idle private memory (USS), MiB', 'resources', 'memory'),
+    ]
+    if not (rows := figures(results, wanted)):
+        return
+    yield '## Setup and idle cost'
+    last: list[list[tuple[str, float]]]
+    last = [next((it['processes'] for it in column[::-1] if 'processes' in it), []) for column in columns(results)]
+    if any(last):
+        counted = [', '.join(f'`{name}` {size:.1f}' for name, size in processes) for processes in last]
+        rows.append(['processes counted, with MiB in the last run', *counted])
+    yield table('', results['contenders'], rows)
+    yield (
+        "The setup includes etcd or the monitor. The idle cost is that of all processes on the primary's host except "
+        f"PostgreSQL's, over {results['options']['window']} s that begin {REST} s after the setup. "
+        "It includes this agent's embedded store, but neither etcd nor the monitor. "
+        'Private memory excludes the code that the three members share.'
+    )
+
+
+def settings(results: Record) -> Iterator[str]:
+    setups = {name: results['setups'][name] for name in CONTENDERS if name in results['setups']}
+    if setups:
+        yield '## Settings'
+    for name, setup in setups.items():
+        own = ', '.join(
+            f'`{key}` {str(value).lower() if isinstance(value, bool) else value}'
+            for key, value in setup['settings'].items()
+        )
+        yield f'- {CONTENDERS[name]}: {SETUPS[name]}\n  {own}.'
+    servers = [setup['parameters'] for setup in setups.values()]
+    # Parameters that a server lacks belong to extensions, which shared_preload_libraries shows.
+    shared = sorted({key for server in servers for key in server if all(key in other for other in servers)})
+    different = [key for key in shared if len({server[key] for server in servers}) > 1]
+    if different:
+        yield 'Apart from names and paths, the running primaries differ in these parameters:'
+        rows = [[f'`{key}`', *[shown(server[key]) for server in servers]] for key in different]
+        yield table('parameter', list(setups), rows)
+
+
+def shown(value: str) -> str:
+    return f'`{value[:30]}...`' if len(value) > 40 else f'`{value}`' if value else 'empty'
+
+
+def failures(results: Record) -> Iterator[str]:
+    if bad := list(filter(is_bad, results['records'])):
+        yield '## Failures'
+        yield '\n'.join(f'- {CONTENDERS[it["contender"]]}, run {it["rep"]}, {it["step"]}: {brief(it)}' for it in bad)
+
+
+def render(results: Record) -> str:
+    return '\n\n'.join(text for part in (conditions, downtime, costs, settings, failures) for text in part(results))
