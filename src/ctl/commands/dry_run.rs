@@ -22,10 +22,10 @@ pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &Fai
         Request { leader: wish.leader.as_deref(), candidate: wish.candidate.as_deref(), site: wish.site.as_deref() };
     let (lines, has_winner) = forecast(cluster, &answers, request, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
-    if has_winner && leader.iter().any(|(_, answer)| answer.result.is_ok()) {
+    if has_winner && let Some((leader, _)) = leader.iter().find(|(_, answer)| answer.result.is_ok()) {
         let reachable = members.iter().zip(&statuses).filter(|(_, answer)| answer.result.is_ok());
-        for line in super::sessions::forecast(context, &reachable.map(|(member, _)| *member).collect::<Vec<_>>()).await
-        {
+        let reachable: Vec<_> = reachable.map(|(member, _)| *member).collect();
+        for line in super::sessions::forecast(context, &reachable, leader.name.as_str()).await {
             context.console.line(&line);
         }
     }

@@ -15,7 +15,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(130);
 
 #[derive(Default)]
 struct Survey<'a> {
-    has_port: bool,
+    /// The members that have the port.
+    ports: Vec<&'a str>,
     /// Each with the member of its proxy.
     sessions: Vec<(&'a str, SessionInfo)>,
     problems: Vec<String>,
@@ -39,7 +40,7 @@ async fn survey<'a>(context: &Context<'_>, members: &[&'a Member], listing: List
             (None, Ok(_)) => continue,
             (None, Err(error)) => survey.problems.push(unknown(error)),
         }
-        survey.has_port |= answer.result.is_ok();
+        survey.ports.extend(answer.result.is_ok().then_some(name));
     }
     survey.sessions.sort_by_key(|(name, session)| (*name, session.client));
     survey
@@ -50,7 +51,7 @@ pub async fn run(context: &mut Context<'_>, args: &Sessions) -> Result<(), CtlEr
     let cluster = context.load(&name).await?;
     let listing = if args.check { Listing::Checked } else { Listing::Plain };
     let survey = survey(context, &Vec::from_iter(&cluster.members), listing).await;
-    if !survey.has_port && survey.problems.is_empty() {
+    if survey.ports.is_empty() && survey.problems.is_empty() {
         return Err(CtlError::message("No member has a session port; set proxy.session_listen"));
     }
     let mut columns = vec!["Proxy", "Client", "User", "Database", "TLS", "Server", "PID", "Held", "Moves"];
@@ -68,10 +69,17 @@ pub async fn run(context: &mut Context<'_>, args: &Sessions) -> Result<(), CtlEr
 }
 
 /// Nothing if none of these members has a session port.
-pub(super) async fn forecast(context: &Context<'_>, members: &[&Member]) -> Vec<String> {
-    let Survey { has_port: true, sessions, problems } = survey(context, members, Listing::Checked).await else {
+pub(super) async fn forecast(context: &Context<'_>, members: &[&Member], leader: &str) -> Vec<String> {
+    let Survey { ports, sessions, problems } = survey(context, members, Listing::Checked).await;
+    if ports.is_empty() {
         return Vec::new();
-    };
+    }
+    if !ports.contains(&leader) {
+        let count = sessions.len();
+        return vec![format!(
+            "On the session port, all {count} sessions may be closed: turn the port on for {leader} too."
+        )];
+    }
     let mut counts = BTreeMap::new();
     for obstacle in sessions.iter().filter_map(|(_, session)| session.obstacle.as_ref()) {
         *counts.entry(obstacle).or_insert(0_usize) += 1;
