@@ -156,9 +156,19 @@ impl<'a> Cursor<'a> {
         self.eat(token)
     }
 
+    fn eat_keyword(&mut self, keyword: &[u8]) -> bool {
+        self.skip_space();
+        let mut rest = *self;
+        rest.run(is_in_word).eq_ignore_ascii_case(keyword).then(|| *self = rest).is_some()
+    }
+
     /// Whether a string is continued here, by `||` or by `format`.
     fn is_spliced(mut self) -> bool {
-        self.eat(b"%") || !self.run(|byte| byte == b'\'').is_empty() && self.eat_token(b"||")
+        if self.eat(b"%") {
+            // A LIKE pattern such as 'Reset %' ends here.
+            return !self.eat(b"'") || self.eat(b"'") || self.eat_token(b"||");
+        }
+        !self.run(|byte| byte == b'\'').is_empty() && self.eat_token(b"||")
     }
 
     fn opens_call(&mut self) -> bool {
@@ -193,6 +203,7 @@ impl<'a> Cursor<'a> {
 
     /// An argument that is followed by one of `ends`, unless it is an expression.
     fn argument(&mut self, ends: &[u8]) -> Option<Argument<'a>> {
+        let is_cast = self.eat_keyword(b"cast");
         let is_enclosed = self.eat_token(b"(");
         let argument = if self.eat_token(b"$") {
             Argument::Parameter(str::from_utf8(self.run(is_in_word)).ok()?.parse().ok()?)
@@ -203,6 +214,9 @@ impl<'a> Cursor<'a> {
             (quotes.len().is_power_of_two() && self.eat(quotes)).then_some(Argument::Literal(name))?
         };
         self.skip_cast();
+        if is_cast {
+            (self.eat_keyword(b"as") && (self.eat_keyword(b"text") || self.eat_keyword(b"varchar"))).then_some(())?;
+        }
         if is_enclosed {
             self.eat_token(b")").then(|| self.skip_cast())?;
         }

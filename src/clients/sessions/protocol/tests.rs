@@ -103,6 +103,12 @@ fn names_of_settings_are_found() {
 }
 
 #[test]
+fn a_pattern_or_a_cast_computes_no_name() {
+    let found = sql::scan(b"SELECT set_config(CAST($1 AS text), $2, false) FROM t WHERE note LIKE 'Reset %'");
+    assert!(!found.computes_names && found.parameters == [1].into(), "{found:?}");
+}
+
+#[test]
 fn computed_names_are_noticed() {
     for text in [
         "SELECT set_config('a.' || k, v, false)",
@@ -121,6 +127,7 @@ fn computed_names_are_noticed() {
         "SET U&\"a\".b = 1",
         "SELECT run('SET a.' || k)",
         "SELECT run(format('SET %s = 1', k))",
+        "SELECT set_config(cast($1 as varchar(3)), $2, false)",
         "SET a$.b = 1",
         "SET é.b = 1",
         &format!("SET /*{}*/ a.b = 1", " ".repeat(2000)),
