@@ -20,6 +20,7 @@ pub enum Reason {
     AdvisoryLocks,
     HeldCursors,
     ComputedSettings,
+    ChangedFunctions,
     PreparedStatement,
     HiddenState,
     TooLarge,
@@ -44,6 +45,9 @@ impl Reason {
             Self::TemporaryObjects => ("temporary_objects", "temporary objects cannot move"),
             Self::AdvisoryLocks => ("advisory_locks", "advisory locks cannot move"),
             Self::HeldCursors => ("held_cursors", "cursors WITH HOLD cannot move"),
+            Self::ChangedFunctions => {
+                ("changed_functions", "a function was changed or dropped since the login; see proxy.session_settings")
+            }
             Self::ComputedSettings => {
                 ("computed_settings", "names of settings are computed; list them in proxy.session_settings")
             }

@@ -22,11 +22,16 @@ const MOST_BYTES: usize = 64 << 20;
 const MOST_UNDELIVERED: usize = 8 << 20;
 
 /// Unlike `pg_settings`, this has custom settings and `role`.
-const DEFAULTS: &str = "SELECT r.rolname, d.datname, pg_catalog.unnest(setconfig) FROM pg_catalog.pg_db_role_setting
-    LEFT JOIN pg_catalog.pg_roles r ON r.oid OPERATOR(pg_catalog.=) setrole
-    LEFT JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) setdatabase
-    WHERE (r.rolname OPERATOR(pg_catalog.=) SESSION_USER) IS NOT FALSE
-    AND (d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()) IS NOT FALSE ORDER BY 1, 2, 3";
+const DEFAULTS: &str = "SELECT r.rolname, d.datname, unnest(setconfig) FROM pg_db_role_setting
+    LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase
+    WHERE (r.rolname = SESSION_USER) IS NOT FALSE AND (d.datname = current_database()) IS NOT FALSE ORDER BY 1, 2, 3";
+
+/// Changes when a function is dropped or replaced. `$1` is the highest OID at the login. The statistics cover later
+/// functions too, but arrive some seconds late.
+const FUNCTIONS: &str = "SELECT coalesce(max(oid), 0), count(*), sum(xmin::text::bigint),
+    pg_stat_get_tuples_updated('pg_proc'::regclass) + pg_stat_get_tuples_deleted('pg_proc'::regclass)
+    FROM pg_proc WHERE oid BETWEEN 16384 AND $1";
+const HIGHEST_OID: &[u8] = b"4294967295";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -137,6 +142,8 @@ pub struct Backend {
     pub undelivered: Vec<u8>,
     /// The settings of the role and the database at the login, to which RESET returns. `None` if unreadable.
     defaults: Option<Vec<Vec<Vec<u8>>>>,
+    /// The result of [`FUNCTIONS`] at the login.
+    functions: Option<Vec<Vec<u8>>>,
 }
 
 impl Backend {
@@ -153,6 +160,7 @@ impl Backend {
             parameters: Parameters::new(),
             undelivered: Vec::new(),
             defaults: None,
+            functions: None,
         };
         let offered = own.authentication(&startup.packet, 10).await?;
         let response = Response::new(&offered, binding.as_deref(), &random_hex::<18>().map_err(io::Error::from)?);
@@ -174,12 +182,22 @@ impl Backend {
         let major = version.and_then(|text| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
         own.version = major.ok_or(Malformed)?;
         let mut batch = Batch::begin();
+        batch.run("SET LOCAL search_path = pg_catalog, pg_temp", &[]);
         batch.run(DEFAULTS, &[]);
+        batch.run(FUNCTIONS, &[HIGHEST_OID]);
         own.defaults = match own.run(batch).await {
             Err(Failure::Statement(_)) => None,
             results => Some(results?.rows),
         };
+        own.functions = own.defaults.as_mut().and_then(Vec::pop);
         Ok((own, notices))
+    }
+
+    /// Whether no function was dropped or replaced since the login. `batch` must set `search_path`.
+    pub async fn has_same_functions(&mut self, mut batch: Batch) -> Result<bool, Failure> {
+        let Some([highest, ..]) = self.functions.as_deref() else { return Ok(false) };
+        batch.run(FUNCTIONS, &[highest]);
+        Ok(self.run(batch).await?.rows.pop() == self.functions)
     }
 
     pub fn has_defaults_of(&self, other: &Self) -> bool {

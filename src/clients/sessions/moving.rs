@@ -72,7 +72,11 @@ impl<H: Host> Mover<'_, H> {
         }
         let names = traces.names.iter().chain(&catalog.names).chain(listed.into_iter().flatten());
         let names: BTreeSet<&str> = names.map(String::as_str).collect();
-        State::read(backend, Vec::from_iter(names).join(","), self.tracker.unnamed()).await
+        let state = State::read(backend, Vec::from_iter(names).join(","), self.tracker.unnamed()).await?;
+        if listed.is_none() {
+            Catalog::check_is_complete(backend).await?;
+        }
+        Ok(state)
     }
 
     async fn hold(&mut self, state: &State) -> Result<(), Obstacle> {

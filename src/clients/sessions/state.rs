@@ -119,6 +119,14 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Fails if the session may have called a function whose text is no longer in the catalog.
+    pub async fn check_is_complete(backend: &mut Backend) -> Result<(), StateError> {
+        let mut batch = begin(backend);
+        use_catalog(&mut batch, backend);
+        let is_same = backend.has_same_functions(batch).await.map_err(because(Reason::Unreadable))?;
+        if is_same { Ok(()) } else { Err(Reason::ChangedFunctions.into()) }
+    }
+
     pub async fn read(backend: &mut Backend) -> Result<Self, StateError> {
         let mut batch = begin(backend);
         use_catalog(&mut batch, backend);

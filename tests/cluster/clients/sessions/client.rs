@@ -81,6 +81,12 @@ impl Client {
         }
     }
 
+    /// Whether an SSLRequest is accepted.
+    pub fn gets_tls(mut self) -> bool {
+        self.send(b"\0\0\0\x08\x04\xd2\x16\x2f");
+        self.stream.bytes().next().unwrap().unwrap() == b'S'
+    }
+
     pub fn address(&self) -> SocketAddr {
         self.stream.get_ref().local_addr().unwrap()
     }

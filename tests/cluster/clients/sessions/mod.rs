@@ -1,10 +1,10 @@
 //! The session port.
 
-mod client;
+pub(super) mod client;
 mod drivers;
 mod logins;
 mod random;
-mod stage;
+pub(super) mod stage;
 mod state;
 
 use crate::cluster::harness::{Cluster, NodeOptions};
@@ -28,6 +28,10 @@ fn sessions_continue_with_their_state_or_are_closed() {
     open.assert_closed();
     assert_eq!(idle.must("SELECT count(*) FROM log WHERE note = 'open'"), "0");
     stage.wait_metric("proxy_sessions_closed_total", "transaction", 1);
+
+    super::reload(&stage.cluster.nodes[stage.leader()], &json!({"proxy": {"session_listen": null}}));
+    let advises = || stage.cluster.ctl(&["switchover", "--dry-run"]).1.contains("turn the port on for");
+    stage.cluster.wait("the forecast for a leader without the port", 30, advises);
 }
 
 #[apply(system_test)]
@@ -40,14 +44,23 @@ fn random_sessions_give_equal_results_through_restarts() {
 #[apply(system_test)]
 #[needs(Full)]
 fn a_crash_closes_sessions_even_while_they_are_held() {
-    let stage = Stage::new("session-crash", 1);
+    crash_during_a_hold("session-crash", |_, backend| backend);
+}
+
+#[apply(system_test)]
+fn a_killed_postmaster_closes_sessions_even_while_they_are_held() {
+    crash_during_a_hold("session-kill", |stage, _| stage.cluster.nodes[0].postmaster().unwrap());
+}
+
+fn crash_during_a_hold(name: &str, victim: fn(&Stage, u32) -> u32) {
+    let stage = Stage::new(name, 1);
     let [mut open, mut held] = [stage.session(), stage.session()];
     let backend = open.must("BEGIN; SELECT pg_backend_pid()").parse().unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| stage.cluster.ctl(&["restart", "batman", "--force"]));
         stage.wait_held(1);
         held.send(&client::query("INSERT INTO log (note) VALUES ('held')"));
-        process::kill("KILL", backend);
+        process::kill("KILL", victim(&stage, backend));
         assert_eq!([open.responses(), held.responses()], ["57P01 end"; 2]);
     });
     assert_eq!(stage.session().must("SELECT count(*) FROM log"), "0");

@@ -68,12 +68,30 @@ fn with_computed_name(stage: &Stage, database: &str) -> Client {
     client
 }
 
+/// Nothing names its setting after the function is gone.
+fn with_former_function(stage: &Stage, database: &str, exists_at_login: bool) -> Client {
+    const CREATE: &str = "CREATE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.key = 1'";
+    stage.sql(&format!("CREATE DATABASE {database}"));
+    let run = |sql| Client::new(stage.direct_port(), "boss", database).must(sql);
+    let log_in = || Client::new(stage.port, "app", database);
+    let early = (!exists_at_login).then(log_in);
+    run(CREATE);
+    let mut client = early.unwrap_or_else(log_in);
+    client.must("SELECT put()");
+    run(if exists_at_login { "SET track_counts = off; DROP FUNCTION put" } else { "DROP FUNCTION put" });
+    let deleted = "SELECT pg_stat_get_tuples_deleted('pg_proc'::regclass)";
+    stage.cluster.wait("the statistics", 30, || exists_at_login || run(deleted) != "0");
+    client
+}
+
 pub fn state_moves_or_closes(stage: &Stage) {
     let mut direct = Client::new(stage.direct_port(), "boss", "postgres");
     let mut moving: Vec<_> = MOVING.iter().map(|(user, commands, ..)| after(stage, user, commands)).collect();
     let mut staying: Vec<_> = STAYING.iter().map(|(sql, reason)| (after(stage, "app", &[sql]), *reason)).collect();
     let failing: Vec<_> = FAILING.iter().map(|(user, sql, error)| (after(stage, user, &[sql]), error)).collect();
     staying.push((with_computed_name(stage, "unlisted"), Reason::ComputedSettings));
+    staying.push((with_former_function(stage, "earlier", true), Reason::ChangedFunctions));
+    staying.push((with_former_function(stage, "later", false), Reason::ChangedFunctions));
     let mut listed = with_computed_name(stage, "listed");
     stage.sql("ALTER TABLE retyped ALTER n TYPE real");
 
@@ -84,7 +102,7 @@ pub fn state_moves_or_closes(stage: &Stage) {
         assert_eq!(client.must("SHOW statement_timeout"), "0");
     }
     assert_eq!(forecast.iter().filter(|it| it.obstacle.is_some()).count(), staying.len(), "{forecast:#?}");
-    stage.assert_forecast(&["9 of 35 sessions would be closed", "2: temporary objects", "in function public.put"]);
+    stage.assert_forecast(&["11 of 37 sessions would be closed", "2: temporary objects", "in function public.put"]);
 
     stage.move_after(moving.len() + failing.len() + 1, || {
         drop(direct.must("ALTER TABLE retyped_later ALTER n TYPE real"))
