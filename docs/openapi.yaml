@@ -562,6 +562,23 @@ paths:
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {description: 'The pools are idle, or there are none'}
         '503': {description: 'The pools are not idle; the body gives the reason'}
+  /pg_hba:
+    get:
+      tags: [operations]
+      summary: The pg_hba rules that this member's server may have loaded; requested by the members' proxies
+      responses:
+        '200':
+          description: The rules, without the options that can contain passwords
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  versions: {type: array, items: {type: object}, description: Each version of the file that can still apply}
+                  coverage: {enum: [unconfirmed, complete, incomplete], description: Whether the loaded rules are among the versions}
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '504': {description: The file was not read in time}
   /sessions:
     get:
       tags: [operations]

@@ -7,8 +7,7 @@ use crate::api::Snapshot;
 use crate::clients::{self, Clients};
 use crate::clock::Clock;
 use crate::cluster::{Member, PgState};
-use crate::config::Settings;
-use crate::config::hba::Gap;
+use crate::config::hba::{Gap, LoadedRules};
 use actix::{Actor, Context, Handler, Message, Recipient, ResponseFuture};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -42,6 +41,11 @@ pub struct PausePools(pub String);
 #[rtype(result = "Option<Vec<Gap>>")]
 pub struct AskHbaGaps;
 
+/// Asks for the pg_hba rules that the server may have loaded. The sender sets the deadline.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<LoadedRules>")]
+pub struct AskLoadedRules;
+
 /// The agent is exiting. Completes when the pools are resumed and the proxy knows, or after a few seconds.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -60,12 +64,14 @@ impl ClientManager {
     pub fn new(clock: Clock, snapshots: watch::Receiver<Arc<Snapshot>>, transport: Arc<dyn PeerTransport>) -> Self {
         let settings = Arc::clone(&snapshots.borrow().settings);
         let mut manager = Self { clock, snapshots, transport, clients: None };
-        manager.start_thread(&settings);
+        if clients::is_wanted(&settings) {
+            manager.start_thread();
+        }
         manager
     }
 
-    fn start_thread(&mut self, settings: &Settings) {
-        if self.clients.is_none() && clients::is_wanted(settings) {
+    fn start_thread(&mut self) {
+        if self.clients.is_none() {
             let started = Clients::start(self.clock.clone(), self.snapshots.clone(), http::options);
             self.clients = started.inspect_err(|e| tracing::error!("could not run proxy and pgbouncer: {e}")).ok();
         }
@@ -153,6 +159,17 @@ impl Handler<AskHbaGaps> for ClientManager {
     }
 }
 
+impl Handler<AskLoadedRules> for ClientManager {
+    type Result = ResponseFuture<Option<LoadedRules>>;
+
+    fn handle(&mut self, _: AskLoadedRules, _: &mut Self::Context) -> Self::Result {
+        // Only the member that asks may have a proxy.
+        self.start_thread();
+        let clients = self.clients.clone();
+        Box::pin(async move { clients?.loaded_rules().await })
+    }
+}
+
 impl Handler<ReleaseClients> for ClientManager {
     type Result = ResponseFuture<()>;
 
@@ -170,7 +187,9 @@ impl Handler<SettingsChanged> for ClientManager {
     type Result = ();
 
     fn handle(&mut self, message: SettingsChanged, _: &mut Self::Context) {
-        self.start_thread(&message.0);
+        if clients::is_wanted(&message.0) {
+            self.start_thread();
+        }
     }
 }
 

@@ -35,6 +35,7 @@ use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, ServerProbe,
     WorkerEvent,
 };
+use crate::config::hba::LoadedRules;
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
@@ -87,6 +88,11 @@ pub trait Gateway: Send + Sync {
     /// are not.
     async fn pause_pools(&self, _leader: String) -> Result<(), String> {
         Ok(())
+    }
+
+    /// The pg_hba rules that the server may have loaded. `None` if the agent does not respond.
+    async fn loaded_rules(&self) -> Option<LoadedRules> {
+        None
     }
 
     /// The sessions of the session port. `None` if the proxy does not respond.

@@ -77,7 +77,7 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 46] = [
+const ENDPOINTS: [&str; 47] = [
     "incidents",
     "join",
     "probe",
@@ -117,6 +117,7 @@ const ENDPOINTS: [&str; 46] = [
     "reload",
     "reinitialize",
     "pgbouncer",
+    "pg_hba",
     "sessions",
     "sigterm",
     "citus",

@@ -1,7 +1,7 @@
 //! How clients reach the cluster: the agent's own endpoint (`proxy`) and the local PgBouncer (`pgbouncer`).
 //!
 //! Both derive their routes from the agent's snapshots. The proxy is a separate process. A thread of the agent supervises
-//! it and manages PgBouncer; it exists only once one of the two is configured.
+//! it and manages PgBouncer; it exists only once one of the two is configured, or a proxy has asked for the pg_hba rules.
 
 mod access;
 mod metrics;
@@ -23,10 +23,10 @@ use crate::api::Snapshot;
 use crate::clock::Clock;
 use crate::cluster::sessions::{Listing, SessionInfo};
 use crate::config::Settings;
-use crate::config::hba::Gap;
+use crate::config::hba::{Gap, LoadedRules};
 use crate::net::HttpOptions;
 use crate::types::Mono;
-use access::Access;
+use access::{Access, ServerRules};
 use pgbouncer::Pools;
 use process::Question;
 use router::Router;
@@ -84,6 +84,7 @@ pub struct Clients {
     handover: watch::Sender<Option<Handover>>,
     pools: watch::Sender<Pools>,
     access: watch::Sender<Access>,
+    server_rules: ServerRules,
     exit: watch::Sender<Option<Exit>>,
 }
 
@@ -104,6 +105,7 @@ impl Clients {
             handover: watch::Sender::default(),
             pools: watch::Sender::default(),
             access: watch::Sender::default(),
+            server_rules: ServerRules::default(),
             exit: watch::Sender::default(),
         };
         let own = clients.clone();
@@ -129,6 +131,11 @@ impl Clients {
         let local = tokio::task::LocalSet::new();
         let tasks = [
             local.spawn_local(access::follow(self.clock.clone(), self.snapshots.clone(), self.access.clone())),
+            local.spawn_local(self.server_rules.clone().follow(
+                self.clock.clone(),
+                self.snapshots.clone(),
+                self.access.clone(),
+            )),
             local.spawn_local(process::supervise(name, inputs.subscribe(), self.exit.subscribe())),
             local.spawn_local(self.clone().manage_pools(inputs.subscribe())),
             local.spawn_local(self.clone().feed(inputs, http)),
@@ -176,15 +183,23 @@ impl Clients {
         }
     }
 
-    /// The pg_hba rules that the proxy cannot apply. `None` unless a proxy connects to the servers.
+    /// The pg_hba rules that the proxy cannot apply. `None` if no proxy is concerned.
     #[must_use]
     pub fn hba_gaps(&self) -> Option<Vec<Gap>> {
         let (settings, access) = (Arc::clone(&self.snapshots.borrow().settings), self.access.borrow());
         let effect = if access.policies.is_some() { "keeps the previous rules" } else { "admits no remote client" };
-        let error =
-            access.error.iter().map(|error| Gap { text: format!("the proxy {effect}: {error}"), needs_tls: false });
-        (settings.proxy.passes_through() && !settings.proxy.use_proxy_address)
-            .then(|| error.chain(access.gaps.clone()).collect())
+        let gap = |text| Gap { text, needs_tls: false };
+        let of_server = access.server_problem.clone().map(gap);
+        if !settings.proxy.passes_through() || settings.proxy.use_proxy_address {
+            return of_server.map(|gap| vec![gap]);
+        }
+        let error = access.error.iter().map(|error| gap(format!("the proxy {effect}: {error}")));
+        Some(error.chain(of_server).chain(access.gaps.clone()).collect())
+    }
+
+    /// The pg_hba rules that this member's server may have loaded. The caller sets the deadline.
+    pub async fn loaded_rules(&self) -> Option<LoadedRules> {
+        self.server_rules.get().await
     }
 
     /// Pauses this member's pools and holds its sessions because `leader` is about to stop. They continue without a

@@ -26,6 +26,7 @@ pub struct Server {
     /// Host and port of its `postgresql.proxy_address`.
     pub proxy_address: Option<(String, u16)>,
     pub site: Option<String>,
+    pub api_url: Option<String>,
 }
 
 impl Server {
@@ -35,12 +36,24 @@ impl Server {
             host.filter(|host| is_plain(host)).zip(port)
         };
         let (name, site) = (member.name.as_str().to_owned(), member.data.site.clone());
-        Self { name, site, address: address(&member.data.conn_url), proxy_address: address(&member.data.proxy_url) }
+        Self {
+            name,
+            site,
+            api_url: member.data.api_url.clone(),
+            address: address(&member.data.conn_url),
+            proxy_address: address(&member.data.proxy_url),
+        }
     }
 
     fn remote(server: &RemoteServer) -> Self {
         let address = is_plain(&server.host).then(|| (server.host.clone(), server.port));
-        Self { name: remote::name(server), site: None, proxy_address: address.clone(), address }
+        Self {
+            name: remote::name(server),
+            site: None,
+            api_url: Some(server.api_url.clone()),
+            proxy_address: address.clone(),
+            address,
+        }
     }
 }
 

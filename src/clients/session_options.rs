@@ -2,6 +2,7 @@
 
 use super::sessions::{Certificate, Options};
 use crate::config::Settings;
+use crate::config::settings::Postgresql;
 use crate::postgres::configuration::parameters;
 use crate::postgres::connection::conninfo::{Conninfo, add_user};
 use crate::postgres::connection::listening::Listening;
@@ -19,9 +20,6 @@ pub fn of(settings: &Settings) -> Option<Options> {
         ciphers: parameter("ssl_ciphers").map(str::to_owned),
         needs_tls_1_3: parameter("ssl_min_protocol_version").is_some_and(|it| it.eq_ignore_ascii_case("TLSv1.3")),
     });
-    let mut superuser = Listening::planned(postgresql).local_address(postgresql.use_unix_socket);
-    add_user(&mut superuser, &postgresql.superuser);
-    superuser.insert("dbname".to_owned(), postgresql.database.clone());
     // Servers are verified as a standby verifies its primary.
     let mut verification = Conninfo::new();
     add_user(&mut verification, &postgresql.replication);
@@ -36,6 +34,14 @@ pub fn of(settings: &Settings) -> Option<Options> {
         listed_settings: proxy.session_settings.clone(),
         certificate,
         verification,
-        superuser,
+        superuser: local_superuser(postgresql),
     })
+}
+
+/// The login to this member's server.
+pub fn local_superuser(postgresql: &Postgresql) -> Conninfo {
+    let mut superuser = Listening::planned(postgresql).local_address(postgresql.use_unix_socket);
+    add_user(&mut superuser, &postgresql.superuser);
+    superuser.insert("dbname".to_owned(), postgresql.database.clone());
+    superuser
 }

@@ -41,6 +41,7 @@ fn unsafe_requests_need_the_password() {
     assert_eq!((good.code, good.body.as_str()), (202, "reload scheduled"));
     assert_eq!(fake.with(|s| s.reloads), 1);
     assert_eq!(ask(&server, "GET", "/config", None).code, 200, "reading is free");
+    assert_eq!(ask(&server, "GET", "/pg_hba", None).code, 401);
     assert_eq!(ask(&server, "GET", "/sessions", None).code, 404);
     fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).proxy.session_listen = Some(("*".to_owned(), 5002)));
     assert_eq!(ask(&server, "GET", "/sessions", None).code, 401);

@@ -10,6 +10,7 @@ use patroni::cluster::sessions::{Listing, SessionInfo};
 use patroni::cluster::{
     Checkup, Cluster, Failover, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
 };
+use patroni::config::hba::LoadedRules;
 use patroni::dcs::{DcsError, FailoverRequest};
 use patroni::ha::explanation::Explanation;
 use patroni::ha::{Answer, AnswerKind, Request};
@@ -100,6 +101,10 @@ impl Fake {
 
 #[async_trait]
 impl Gateway for Fake {
+    async fn loaded_rules(&self) -> Option<LoadedRules> {
+        self.with(|s| !s.write_fails).then(LoadedRules::default)
+    }
+
     async fn sessions(&self, _: Listing) -> Option<Vec<SessionInfo>> {
         self.with(|s| !s.write_fails).then(Vec::new)
     }

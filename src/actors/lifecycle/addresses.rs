@@ -192,6 +192,7 @@ impl Addresses {
             checkup: helpers.monitor.clone().recipient(),
             peers: helpers.peers.clone().recipient(),
             pools: clients.clone().recipient(),
+            loaded_rules: clients.clone().recipient(),
             hba_gaps: clients.clone().recipient(),
             probe: supervisor.clone().recipient(),
             reload: config.clone().recipient(),

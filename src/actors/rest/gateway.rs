@@ -4,7 +4,7 @@ use super::member_client::MemberClient;
 use super::recovery_progress;
 use super::shared_reads::SharedReads;
 use crate::actors::citus::{HearWorker, ReadGroups};
-use crate::actors::client_manager::{AskHbaGaps, PausePools};
+use crate::actors::client_manager::{AskHbaGaps, AskLoadedRules, PausePools};
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{ReadStore, StoreWrite, WriteStore};
@@ -25,6 +25,7 @@ use crate::cluster::{
     ServerProbe, WorkerChange, WorkerEvent,
 };
 use crate::config::Global;
+use crate::config::hba::LoadedRules;
 use crate::config::settings::WatchdogMode;
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::diagnosis::incident::Note;
@@ -82,6 +83,7 @@ pub struct Lines {
     pub reload: Recipient<ReloadLocal>,
     pub pools: Recipient<PausePools>,
     pub hba_gaps: Recipient<AskHbaGaps>,
+    pub loaded_rules: Recipient<AskLoadedRules>,
     /// Supervisor: logins to another cluster.
     pub probe: Recipient<ProbeServers>,
     /// Citus manager, in a Citus cluster.
@@ -325,6 +327,10 @@ impl Gateway for RestGateway {
         if !time_limit.is_zero() {
             within(time_limit, heard).await;
         }
+    }
+
+    async fn loaded_rules(&self) -> Option<LoadedRules> {
+        tokio::time::timeout(CHECKUP_TIMEOUT, self.lines().loaded_rules.send(AskLoadedRules)).await.ok()?.ok()?
     }
 
     async fn sessions(&self, listing: Listing) -> Option<Vec<SessionInfo>> {

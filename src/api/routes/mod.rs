@@ -7,6 +7,7 @@ mod incidents;
 mod info;
 mod join;
 mod operation;
+mod pg_hba;
 mod pgbouncer;
 mod reinitialize;
 mod restart;
@@ -199,6 +200,7 @@ impl Call<'_> {
                 Ok(Reply::text(202, "reload scheduled"))
             }
             Route::Failsafe => failsafe::post(self, payload).await,
+            Route::PgHba => pg_hba::get(self).await,
             Route::Sessions => sessions::get(self).await,
             Route::PausePools => pgbouncer::post(self, payload).await,
             Route::Operation => Box::pin(operation::handle(self, payload)).await,

@@ -48,6 +48,8 @@ pub enum Route {
     Failsafe,
     /// POST /pgbouncer
     PausePools,
+    /// GET /pg_hba
+    PgHba,
     /// GET /sessions
     Sessions,
     /// POST /sigterm
@@ -88,7 +90,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the whole path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 43] = [
+pub const ROUTES: [(&str, &str, Route); 44] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -110,6 +112,7 @@ pub const ROUTES: [(&str, &str, Route); 43] = [
     ("POST", "reload", Route::Reload),
     ("POST", "failsafe", Route::Failsafe),
     ("POST", "pgbouncer", Route::PausePools),
+    ("GET", "pg_hba", Route::PgHba),
     ("GET", "sessions", Route::Sessions),
     ("POST", "sigterm", Route::Sigterm),
     ("POST", "citus", Route::WorkerEvent),

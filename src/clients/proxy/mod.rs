@@ -4,6 +4,7 @@ mod admission;
 mod balance;
 mod listeners;
 mod protocol;
+mod server_rules;
 mod session;
 mod session_port;
 mod shared;
@@ -16,7 +17,7 @@ pub use shared::Shared;
 
 use super::metrics::{LIMIT, LISTENING, SERVERS};
 use balance::{Port, SPARE_CLIENTS};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use listeners::BIND_RETRY;
 use rustix::process::{Resource, getrlimit};
 use shared::OnDrop;
@@ -31,7 +32,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Dropping the future ends no session.
 pub async fn serve(shared: &Rc<Shared>, [primary, replica, session]: &mut [Listeners; 3]) {
     let ports = [(Port::Primary, primary), (Port::Replica, replica), (Port::Session, session)];
-    tokio::join!(biased; follow_routes(shared), join_all(ports.map(|(port, listeners)| listen(shared, port, listeners))));
+    let listening = join_all(ports.map(|(port, listeners)| listen(shared, port, listeners)));
+    tokio::select! {
+        _ = join(follow_routes(shared), listening) => {}
+        () = server_rules::refresh(shared) => {}
+    }
 }
 
 /// Keeps the limit and the gauges current.

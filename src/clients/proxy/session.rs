@@ -3,11 +3,14 @@
 use super::admission::Attempt;
 use super::balance::{Port, gains_loopback};
 use super::protocol::{self, CANNOT_CONNECT_NOW, DECLINED, Kind, Packet};
+use super::server_rules::{self, Need};
 use super::shared::{Choice, OnDrop, Shared, set_options};
 use crate::clients::metrics::{BYTES, ENDED, WAITING};
 use crate::clients::routes::Server;
 use crate::config::hba::{Hop, Refusal};
+use crate::types::Mono;
 use futures_util::future::join_all;
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -86,11 +89,13 @@ struct Session<'a> {
     port: Port,
     client: TcpStream,
     address: SocketAddr,
+    /// When the last connection to a server was begun.
+    dialled_at: Cell<Mono>,
 }
 
 /// Serves a client to its end.
 pub async fn serve(shared: &Shared, port: Port, client: TcpStream, address: SocketAddr) {
-    let mut session = Session { shared, port, client, address };
+    let mut session = Session { shared, port, client, address, dialled_at: Cell::default() };
     let end = session.run().await.unwrap_or(End::Abandoned);
     metrics::counter!(ENDED, "port" => port.name(), "result" => end.label()).increment(1);
 }
@@ -213,7 +218,7 @@ impl<'a> Session<'a> {
         }
         // The rules for encrypted connections do not matter if the server declines encryption.
         if packet.kind != Kind::EncryptionRequest
-            && let Some(end) = self.check_rules(packet, server, &stream, false)?
+            && let Some(end) = self.check_rules(packet, server, &stream, false).await?
         {
             return Ok(Err(end));
         }
@@ -239,7 +244,7 @@ impl<'a> Session<'a> {
         let is_trusted = protocol::is_trusted(&answer);
         let is_encrypted = packet.kind == Kind::EncryptionRequest && answer != DECLINED;
         if (is_trusted || is_encrypted)
-            && let Some(end) = self.check_rules(packet, server, &stream, is_trusted)?
+            && let Some(end) = self.check_rules(packet, server, &stream, is_trusted).await?
         {
             return Ok(Err(end));
         }
@@ -247,7 +252,7 @@ impl<'a> Session<'a> {
     }
 
     /// The refusal by pg_hba, if any. While the rules are unknown, the error makes the client wait.
-    fn check_rules(
+    async fn check_rules(
         &self,
         packet: &Packet,
         to: &Server,
@@ -258,21 +263,21 @@ impl<'a> Session<'a> {
         let [client, listener, source, server] = addresses.map(|address| address.ip().to_canonical());
         // A client on this host could connect from the proxy's address by itself.
         let is_local = client == source || (client == listener || client.is_loopback()) && !source.is_loopback();
-        let routes = self.shared.routes.borrow();
-        if is_local || routes.settings.proxy.use_proxy_address {
+        if is_local || self.shared.settings().proxy.use_proxy_address {
             return Ok(None);
         }
-        let unknown = || io::Error::other("the pg_hba rules are not known; see patronictl doctor");
-        let policies = routes.settings.policies.as_ref().ok_or_else(unknown)?;
         let (hop, login) = (Hop { client, source, server, transport: packet.transport() }, packet.login());
-        let attempt = Attempt { hop, login, is_to_leader: routes.leader_name() == Some(&to.name), is_trusted };
         if packet.kind == Kind::Startup && login.is_none() {
             return Ok(Some(End::Unreadable));
         }
-        Ok(self.shared.admission.check(policies, &attempt).err().map(End::Rules))
+        let need = if login.is_some() { Need::Recent } else { Need::Since(self.dialled_at.get()) };
+        let policies = Box::pin(server_rules::policies(self.shared, to, need)).await?;
+        let attempt = Attempt { hop, login, is_trusted };
+        Ok(policies.into_iter().find_map(|policy| self.shared.admission.check(policy, &attempt).err()).map(End::Rules))
     }
 
     async fn connect(&self, server: &Server) -> io::Result<TcpStream> {
+        self.dialled_at.set(self.shared.clock.mono());
         let mut stream = self.shared.connect(server).await?;
         if let Some(version) = self.shared.settings().proxy.proxy_protocol {
             stream.write_all(&protocol::proxy_header(version, self.address, self.client.local_addr()?)).await?;

@@ -1,6 +1,7 @@
 //! Connects the session port to the proxy's routes, limits, rules and metrics.
 
 use super::balance::{Port, gains_loopback};
+use super::server_rules::{self, Need};
 use super::shared::{OnDrop, Shared, set_options};
 use crate::clients::metrics::{CONNECT_FAILURES, ENDED, SESSIONS, SESSIONS_CLOSED, SESSIONS_MOVED, WAITING};
 use crate::clients::routes::{Routes, Server};
@@ -101,13 +102,15 @@ impl Host for Shared {
         let hop =
             |to| Some(Hop { client, source: source_towards(to).ok()?, server: to.ip().to_canonical(), transport });
         let hop = addresses.into_iter().find_map(hop).ok_or(io::ErrorKind::NetworkUnreachable)?;
-        let policies = settings.policies.as_ref().ok_or_else(|| io::Error::other("the pg_hba rules are not known"))?;
+        let leader = self.routes.borrow().leader.clone().filter(|leader| leader.name == server.name);
+        let leader = leader.ok_or_else(|| io::Error::other("it is no longer the leader"))?;
+        let policies = server_rules::policies(self, &leader, Need::Recent).await?;
         if !settings.proxy.allow_loopback && gains_loopback(client, hop.source) {
             let advice = "change postgresql.connect_address, or set proxy.allow_loopback";
             return Ok(Err(Denial::new("loopback", "28000", "pg_hba.conf would see this client as loopback", advice)));
         }
         let denial = |refusal| Denial::new("pg_hba", "28000", "pg_hba.conf rejects this client", refusal);
-        Ok(policies.leader.check_password(hop, login).map_err(denial))
+        Ok(policies.iter().try_for_each(|policy| policy.check_password(hop, login)).map_err(denial))
     }
 
     async fn cancel_elsewhere(&self, key: CancelKey) {

@@ -25,8 +25,13 @@ const RULES: &str = "host all all 192.0.2.2/32 reject\nhostssl all all 192.0.2.3
 /// `a` leads, `b` and `c` are replicas, and all are at one port.
 fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
     let address = Some(("127.0.0.1".to_owned(), port));
-    let server =
-        |name: &str| Server { name: name.to_owned(), address: address.clone(), proxy_address: None, site: None };
+    let server = |name: &str| Server {
+        name: name.to_owned(),
+        address: address.clone(),
+        proxy_address: None,
+        site: None,
+        api_url: None,
+    };
     let settings = crate::test_settings::settings(|settings| {
         (settings.proxy.primary_listen, settings.proxy.replica_listen) = (address.clone(), address.clone());
         settings.proxy.connect_timeout = Duration::from_secs(60);

@@ -1,11 +1,13 @@
 //! The rules of pg_hba.conf for TCP connections, and which logins they match. Pure.
 
+mod loaded;
 mod network;
 mod parse;
 mod relay;
 #[cfg(test)]
 mod tests;
 
+pub use loaded::{Coverage, FileState, History, LoadedRules, hide_secrets};
 pub use network::Network;
 pub use parse::{Entry, entries, rules};
 pub use relay::{Gap, Hop, Policy, Refusal, Unlisted};

@@ -75,12 +75,18 @@ impl Policy {
     /// `members` are the known addresses of the cluster's servers.
     #[must_use]
     pub fn new(rules: Vec<Rule>, unlisted: Unlisted, members: &BTreeSet<IpAddr>) -> Self {
+        Self { admits_unlisted: admits_only(&rules, members), rules }.with(unlisted)
+    }
+
+    /// Applies a proxy's setting to a policy that was made with [`Unlisted::Auto`].
+    #[must_use]
+    pub fn with(self, unlisted: Unlisted) -> Self {
         let admits_unlisted = match unlisted {
-            Unlisted::Auto => admits_only(&rules, members),
+            Unlisted::Auto => self.admits_unlisted,
             Unlisted::Admit => true,
             Unlisted::Refuse => false,
         };
-        Self { rules, admits_unlisted }
+        Self { admits_unlisted, ..self }
     }
 
     /// Decides on a client. `login` is `None` if encryption hides it. A client that the server rejects by itself passes.
