@@ -48,7 +48,11 @@ async fn gaps(texts: &[String], members: &BTreeSet<IpAddr>) -> BTreeSet<Gap> {
     let mut gaps = BTreeSet::new();
     for text in texts {
         let mut rules = hba::rules(text).unwrap_or_else(|error| {
-            gaps.insert(Gap { text: format!("{error}, so the proxy would not load the rules"), needs_tls: false });
+            gaps.insert(Gap {
+                text: format!("{error}, so the proxy would not load the rules"),
+                needs_tls: false,
+                advice: None,
+            });
             Vec::new()
         });
         for rule in &mut rules {

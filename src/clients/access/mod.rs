@@ -40,7 +40,7 @@ pub struct Access {
     /// Why the present rules cannot be used.
     pub error: Option<String>,
     /// Why this member's server does not use the rules of its file.
-    pub server_problem: Option<String>,
+    pub server_problem: Option<Gap>,
 }
 
 /// Keeps `access` current. While a disk hangs, the last rules stay in effect and no further thread is blocked.

@@ -7,7 +7,7 @@ use crate::clients::session_options::local_superuser;
 use crate::clock::Clock;
 use crate::cluster::PgState;
 use crate::config::Settings;
-use crate::config::hba::{self, FileState, History, LoadedRules, Unlisted};
+use crate::config::hba::{self, FileState, Gap, History, LoadedRules, Unlisted};
 use crate::net::Names;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
@@ -74,7 +74,7 @@ impl ServerRules {
             self.results.send_replace((count, observer.history.report(clock.mono())));
             let problem = observer.problem(clock.mono());
             if problem != access.borrow().server_problem {
-                problem.iter().for_each(|text| tracing::warn!("pg_hba: {text}"));
+                problem.iter().for_each(|gap| tracing::warn!("{}; see patronictl doctor", gap.text));
                 access.send_modify(|access| access.server_problem = problem);
             }
             let changed = |now: &Arc<Snapshot>| {
@@ -178,18 +178,22 @@ impl Observer {
         Some(())
     }
 
-    fn problem(&self, now: Mono) -> Option<String> {
+    fn problem(&self, now: Mono) -> Option<Gap> {
         let (cause, advice) = match self.state? {
-            FileState::Invalid => ("pg_hba.conf is invalid", "correct the lines without a type in pg_hba_file_rules"),
+            FileState::Invalid => {
+                ("pg_hba.conf is invalid", "Correct the lines that have no type in pg_hba_file_rules.")
+            }
             FileState::NotReloaded if now.since(self.changed_at) < REREAD => return None,
-            FileState::NotReloaded => ("the server has not loaded pg_hba.conf", "run SELECT pg_reload_conf()"),
-            FileState::Loaded { .. } => (self.file.as_ref()?.0.rules.as_ref().err()?.as_str(), "rewrite that line"),
+            FileState::NotReloaded => ("the server has not loaded pg_hba.conf", "Run SELECT pg_reload_conf() there."),
+            FileState::Loaded { .. } => {
+                (self.file.as_ref()?.0.rules.as_ref().err()?.as_str(), "Rewrite that line, and reload.")
+            }
         };
         let effect = if self.history.is_incomplete() {
             "no proxy admits remote clients to this server"
         } else {
             "the previous rules still apply"
         };
-        Some(format!("{cause}, so {effect}: {advice}"))
+        Some(Gap { text: format!("{cause}, so {effect}"), needs_tls: false, advice: Some(advice.to_owned()) })
     }
 }

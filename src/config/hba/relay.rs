@@ -47,6 +47,9 @@ pub struct Gap {
     pub text: String,
     /// It concerns only encrypted connections.
     pub needs_tls: bool,
+    /// Replaces the general advice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advice: Option<String>,
 }
 
 /// The rules of one server.
@@ -203,7 +206,7 @@ impl Policy {
                         "\"{rule}\" needs no password and covers a member, so the proxy refuses other clients that \
                          could get it, and with TLS all of them"
                     );
-                    gaps.insert(Gap { text, needs_tls: false });
+                    gaps.insert(Gap { text, needs_tls: false, advice: None });
                 }
                 Err(Refusal::Rule(_) | Refusal::Unlisted) => {}
             }
@@ -227,7 +230,7 @@ fn gap(outcome: &Outcome<'_>) -> Gap {
         Some(own) => format!("\"{}\" does not hold through the proxy, because {reason}", own.text),
         None => format!("\"{}\" also admits other addresses through the proxy, because {reason}", outcome.applied.text),
     };
-    Gap { text, needs_tls }
+    Gap { text, needs_tls, advice: None }
 }
 
 fn names<'a>(list: impl Iterator<Item = &'a Name>) -> BTreeSet<&'a str> {

@@ -63,6 +63,7 @@ fn a_client_with_tls_never_gets_the_trust_rule_of_a_member() {
     cluster.wait("a client after the correction", 30, is_admitted);
     assert!(!server_trusts());
     assert_eq!(Client::open(8, port).log_in("postgres", "postgres", "super"), "28000");
+    assert!(!cluster.nodes[0].log().contains("/pg_hba requested"), "each client would add a line to the log");
     cluster.nodes[0].kill_agent();
     assert!(is_admitted() && !Client::open(8, port).gets_tls());
 }
