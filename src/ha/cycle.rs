@@ -201,7 +201,7 @@ impl<'a> Cycle<'a> {
     fn reset_retention(&mut self) {
         let now = self.view.now;
         let kept = self.cluster.status.retain_slots.iter().flatten();
-        self.memory.retain_slots = kept.map(|slot| (slot.clone(), now)).collect();
+        self.memory.slots.retained = kept.map(|slot| (slot.clone(), now)).collect();
     }
 
     fn leased(&mut self, outcome: &Outcome) -> Result<Option<Lease>, Stop> {
@@ -268,7 +268,7 @@ impl<'a> Cycle<'a> {
         let stops = job.kind().stops_on_its_way();
         match self.ask(Command::StartJob(job))? {
             Outcome::JobStarted(id) => {
-                self.memory.action = Some((id, action.to_owned()));
+                self.memory.jobs.action = Some((id, action.to_owned()));
                 self.job = Some(id);
                 if stops {
                     self.tell_of_stop(id);
@@ -286,13 +286,13 @@ impl<'a> Cycle<'a> {
     /// Arranges for the `on_stop` callback to run when this job has stopped the current server.
     pub fn tell_of_stop(&mut self, job: JobId) {
         let server = self.view.server.facts.postmaster;
-        self.memory.stop_event = server.map(|postmaster| StopEvent { job, postmaster, role: self.role });
+        self.memory.callbacks.stop_event = server.map(|postmaster| StopEvent { job, postmaster, role: self.role });
     }
 
     /// The name of the running job.
     pub fn action(&self) -> String {
         let running = self.view.server.job.as_ref();
-        match &self.memory.action {
+        match &self.memory.jobs.action {
             Some((id, name)) if self.job == Some(*id) => name.clone(),
             _ => running.map_or_else(|| "another action".to_owned(), |r| default_action(&r.job).to_owned()),
         }
@@ -319,11 +319,11 @@ impl<'a> Cycle<'a> {
 
     /// Runs a callback, except during bootstrap.
     pub fn callback(&mut self, event: CallbackEvent, role: Role) {
-        if self.memory.bootstrapping {
+        if self.memory.bootstrap.is_running {
             return;
         }
         if event != CallbackEvent::OnReload {
-            self.memory.joined = true;
+            self.memory.callbacks.joined = true;
         }
         let role = if role == Role::Promoted { Role::Primary } else { role };
         self.tail(Command::Callback { event, role });
@@ -396,7 +396,7 @@ pub(super) fn describe(outcome: &Outcome) -> String {
     }
 }
 
-/// The name of a job that is not recorded in `Memory::action`.
+/// The name of a job that is not recorded in `JobMemory::action`.
 fn default_action(job: &Job) -> &'static str {
     match job {
         Job::StartPrimary { .. } => "starting primary after failure",

@@ -146,8 +146,8 @@ fn facts(view: &View, finish: &Finish) -> Map<String, Value> {
             json!({"job": job.job.kind(), "phase": phase(job), "seconds": view.now.since(job.since).as_secs()}),
         );
     }
-    if !finish.memory.unproven_slots.is_empty() {
-        add("unproven_slots", json!(finish.memory.unproven_slots));
+    if !finish.memory.slots.unproven.is_empty() {
+        add("unproven_slots", json!(finish.memory.slots.unproven));
     }
     if view.global.pause {
         add("paused", json!(true));

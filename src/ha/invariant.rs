@@ -167,10 +167,10 @@ fn was_asked_for(view: &View) -> bool {
     key || !view.requests.is_empty()
         || view.stopping
         || memory.demotion.is_some()
-        || memory.switched_over_in_pause
+        || memory.pause.has_switched_over
         || memory.process_end.is_some()
-        || memory.remove_data
-        || memory.bootstrapping
+        || memory.repair.remove_data
+        || memory.bootstrap.is_running
 }
 
 /// Whether a job starts or stops the server. A running standby may be restarted to follow another leader.
@@ -189,9 +189,11 @@ fn may_destroy(view: &View, job: &Job) -> bool {
             let allowed = global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
             empty || asked || allowed || is_left_behind_by_upgrade(view) || is_left_behind_by_restore(view)
         }
-        Job::MoveDataAside => view.memory.bootstrapping || unfinished == Some(Unfinished::Started) || is_replaced(view),
+        Job::MoveDataAside => {
+            view.memory.bootstrap.is_running || unfinished == Some(Unfinished::Started) || is_replaced(view)
+        }
         Job::RemoveData => {
-            view.memory.remove_data || rewind_failed(view) || unfinished == Some(Unfinished::NeverStarted)
+            view.memory.repair.remove_data || rewind_failed(view) || unfinished == Some(Unfinished::NeverStarted)
         }
         _ => true,
     }
@@ -262,6 +264,6 @@ fn stops(view: &View) -> bool {
     let runs = view.server.job.as_ref().is_some_and(|j| matches!(j.job, Job::Stop { .. }));
     runs || view.done.iter().any(asked)
         || view.memory.demotion.is_some()
-        || view.memory.bootstrapping
+        || view.memory.bootstrap.is_running
         || view.memory.process_end.is_some()
 }

@@ -26,8 +26,8 @@ impl Coordinator {
 
     /// The reason to reject the call, if any.
     fn objection(&self, call: &FailsafeCall, now: Mono) -> Option<String> {
-        let leads = self.may_write
-            || self.publisher.role() == Role::Primary && self.postmaster.is_some()
+        let leads = self.server.may_write
+            || self.publisher.role() == Role::Primary && self.server.postmaster.is_some()
             || self.memory.leads_until().is_some_and(|until| until > now)
             || self.cycle.as_ref().is_some_and(|c| c.awaits(&Command::AcquireLeader));
         if leads {
@@ -38,7 +38,7 @@ impl Coordinator {
         }
         let other = |name: &&str| *name != call.name && *name != self.settings.name;
         let leader = self.publisher.leader(self.settings.global.loop_wait * 2, now);
-        let leader = leader.as_deref().filter(|_| !self.store_silent).filter(other);
+        let leader = leader.as_deref().filter(|_| !self.store.is_silent).filter(other);
         leader.map(|name| format!("{name} has the leader lock"))
     }
 }
@@ -61,7 +61,7 @@ impl Handler<HearPrimary> for Coordinator {
                 self.caller = Some(FailsafeCaller { call: msg.call, until });
                 self.publisher.failsafe(self.shown_failsafe());
                 self.publisher.publish();
-                Verdict::Accepted(self.position)
+                Verdict::Accepted(self.server.position)
             }
         };
         if msg.answer.send(verdict).is_err() {

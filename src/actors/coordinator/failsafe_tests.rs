@@ -4,6 +4,7 @@ use super::*;
 use crate::actors::messages::{HearPrimary, Verdict};
 use crate::cluster::{FailsafeAnswer, FailsafeCall, Leader, Postmaster, Role};
 use crate::dcs::DcsError;
+use crate::types::Lsn;
 use std::sync::Mutex;
 
 fn call(name: &str) -> FailsafeCall {

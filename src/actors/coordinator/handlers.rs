@@ -24,11 +24,11 @@ impl Coordinator {
         let obstacle =
             |_| short_leases::obstacle(cluster, &self.settings.name, self.settings.store.name(), &self.watchdog);
         let against_short_leases = config.data.get(SHORT_LEASES).and_then(obstacle);
-        if self.config_applied.as_ref().is_some_and(|(key, against)| key == config && *against == against_short_leases)
+        if self.config.applied.as_ref().is_some_and(|(key, against)| key == config && *against == against_short_leases)
         {
             return false;
         }
-        self.config_offered = Some((config.clone(), against_short_leases.clone()));
+        self.config.offered = Some((config.clone(), against_short_leases.clone()));
         self.deadline(ticket, CONFIGURE_BUDGET, ctx);
         let reply = ctx.address().recipient();
         let data = (*config.data).clone();
@@ -52,7 +52,7 @@ impl Handler<ClusterLoaded> for Coordinator {
         }
         self.answered(LOAD, ctx);
         let took = self.clock.mono().since(self.publisher.last_start());
-        self.store_was_quick = msg.result.is_ok() && took < lease_budget::QUICK;
+        self.store.was_quick = msg.result.is_ok() && took < lease_budget::QUICK;
         let waits = match &msg.result {
             Ok(cluster) => {
                 self.publisher.cluster(cluster.clone(), self.clock.mono(), self.clock.wall());
@@ -77,9 +77,9 @@ impl Handler<DynamicApplied> for Coordinator {
 
     fn handle(&mut self, msg: DynamicApplied, ctx: &mut Self::Context) {
         // A late reply counts too: the settings are already in effect.
-        self.config_applied = self.config_offered.clone();
-        self.dynamic = msg.dynamic;
-        self.me = None;
+        self.config.applied = self.config.offered.clone();
+        self.config.effective = msg.dynamic;
+        self.identity.me = None;
         self.settings = msg.settings.clone();
         self.publisher.settings(msg.settings);
         self.shorten_lease();
@@ -102,7 +102,7 @@ impl Handler<Observed> for Coordinator {
         // Reports arrive in order, so even a late one is the newest.
         self.show_server(&msg.report);
         let Some(gather) = self.cycle.as_mut().and_then(super::OpenCycle::gather).filter(|_| current) else {
-            self.ended.extend(msg.report.ended);
+            self.server.ended.extend(msg.report.ended);
             self.late();
             return;
         };
@@ -131,7 +131,8 @@ impl Handler<StatusAnswered> for Coordinator {
         match gather {
             Some(gather) => {
                 gather.status = Some(msg.status.clone());
-                self.position = msg.status.as_ref().map(crate::cluster::NodeStatus::position).or(self.position);
+                self.server.position =
+                    msg.status.as_ref().map(crate::cluster::NodeStatus::position).or(self.server.position);
                 self.publisher.status(msg.status, self.clock.mono());
                 self.answered(STATUS, ctx);
                 self.gathered(ctx);
@@ -164,15 +165,15 @@ impl Handler<Wake> for Coordinator {
             return;
         }
         // A member that is not a writable primary notices this in its next cycle.
-        if msg == Wake::StoreLost && !self.fenced_in {
+        if msg == Wake::StoreLost && !self.server.fenced_in {
             return;
         }
-        let at = self.schedule.woken(msg, self.clock.mono());
+        let at = self.timers.schedule.woken(msg, self.clock.mono());
         if self.cycle.is_some() {
             if matches!(msg, Wake::Job | Wake::PostmasterExit) {
                 self.look_again(ctx);
             }
-            self.woken = Some(self.woken.map_or(at, |other| other.min(at)));
+            self.timers.woken = Some(self.timers.woken.map_or(at, |other| other.min(at)));
         } else {
             self.plan(at, true, ctx);
         }
@@ -203,7 +204,7 @@ impl Handler<SettingsChanged> for Coordinator {
 
     fn handle(&mut self, msg: SettingsChanged, ctx: &mut Self::Context) {
         self.settings = msg.0.clone();
-        self.me = None;
+        self.identity.me = None;
         self.publisher.settings(msg.0);
         self.shorten_lease();
         self.handle(Wake::Request, ctx);
@@ -214,8 +215,8 @@ impl Handler<ApiServed> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, msg: ApiServed, ctx: &mut Self::Context) {
-        if self.api_url != msg.0 {
-            self.api_url = msg.0;
+        if self.identity.api_url != msg.0 {
+            self.identity.api_url = msg.0;
             self.handle(Wake::Request, ctx);
         }
     }
@@ -225,7 +226,7 @@ impl Handler<HostReported> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, msg: HostReported, ctx: &mut Self::Context) {
-        self.host = Some(msg.0);
+        self.identity.host = Some(msg.0);
         self.handle(Wake::Job, ctx);
     }
 }

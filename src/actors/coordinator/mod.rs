@@ -13,6 +13,7 @@ mod requests;
 mod routing;
 mod run_cycle;
 mod schedule;
+mod state;
 
 #[cfg(test)]
 mod tests;
@@ -25,20 +26,16 @@ use crate::actors::messages::{Execute, LoadCluster, Observe, QueryStatus, Ticket
 use crate::actors::rest::snapshot_publisher::SnapshotPublisher;
 use crate::actors::watchdog::LeadRenewed;
 use crate::clock::Clock;
-use crate::cluster::host::HostReport;
-use crate::cluster::{ClusterConfig, Postmaster};
 use crate::config::Settings;
 use crate::fencing::Fencing;
 use crate::ha::memory::FailsafeCaller;
-use crate::ha::{Exit, JobEnd, Memory, Round, View, WatchdogReport};
-use crate::sys::Alarm;
-use crate::types::{Lsn, Mono};
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, Message, Recipient, SpawnHandle, WrapFuture};
+use crate::ha::{Exit, Memory, Round, View, WatchdogReport};
+use crate::types::Mono;
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Message, Recipient, WrapFuture};
 use cycle::OpenCycle;
 use requests::Requests;
-use schedule::Schedule;
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use state::{DynamicConfig, Identity, Planned, ServerState, StoreHealth, Timers};
 use std::sync::Arc;
 
 /// The actors that the coordinator sends requests to. Also sent as a message after actors were restarted.
@@ -122,70 +119,37 @@ pub struct Coordinator {
     lifecycle: Recipient<AgentDone>,
     actor_check: Recipient<CheckActors>,
     settings: Arc<Settings>,
-    /// The URL at which the REST API is actually served.
-    api_url: String,
-    host: Option<Box<HostReport>>,
-    dynamic: Arc<Map<String, Value>>,
-    /// The `config` key that the config store has acknowledged, and the one last sent to it, each with the reason that
-    /// prevented short leases.
-    config_applied: Option<(ClusterConfig, Option<String>)>,
-    config_offered: Option<(ClusterConfig, Option<String>)>,
+    identity: Identity,
+    config: DynamicConfig,
+    server: ServerState,
+    store: StoreHealth,
+    timers: Timers,
     watchdog: WatchdogReport,
     memory: Memory,
-    /// Ended jobs from late reports. They are kept because the supervisor reports each only once.
-    ended: Vec<JobEnd>,
-    postmaster: Option<Postmaster>,
-    /// From this cycle's status query.
-    in_recovery: Option<bool>,
-    /// The server accepts writes, or may soon, and needs a lease for that.
-    fenced_in: bool,
-    /// The last cycle could not read the DCS.
-    store_silent: bool,
-    /// The DCS responded quickly in the last cycle.
-    store_was_quick: bool,
-    /// The same for the last renewal. A read served from a watch cache says nothing about the DCS.
-    renewal_was_quick: bool,
-    /// Cached while this postmaster responds and the settings are unchanged, because building it reads files.
-    me: Option<(Postmaster, crate::ha::Me)>,
-    /// The server accepts writes, or may do so soon.
-    may_write: bool,
     /// The sender of the last accepted failsafe call.
     caller: Option<FailsafeCaller>,
-    /// The WAL position from the last status query.
-    position: Option<Lsn>,
+    /// How often the fence had fired at the last check.
     fenced: u64,
-    /// The deadline of this cycle's last peer request.
-    peers_due: Option<Mono>,
     requests: Requests,
     stopping: bool,
     /// [`AgentDone`] was sent; no cycle follows.
     finished: bool,
     number: u64,
     cycle: Option<OpenCycle>,
-    /// Deadlines of outstanding requests, by ticket index.
-    deadlines: BTreeMap<usize, SpawnHandle>,
-    schedule: Schedule,
-    alarm: Alarm,
-    next: Option<Planned>,
-    /// The earliest start of the next cycle, if a wake-up arrived during the open one.
-    woken: Option<Mono>,
-}
-
-/// The next scheduled cycle.
-struct Planned {
-    at: Mono,
-    timer: SpawnHandle,
 }
 
 impl Coordinator {
     /// The first cycle begins as soon as the actor starts.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
-        let now = parts.clock.mono();
         let fenced = parts.fence.fired();
         let watchdog = lead::unseen_watchdog(parts.settings.watchdog.mode);
         Self {
-            alarm: Alarm::new(parts.clock.clone()),
+            identity: Identity { api_url: parts.settings.restapi.api_url(), host: None, me: None },
+            config: DynamicConfig { effective: parts.dynamic, applied: None, offered: None },
+            server: ServerState::default(),
+            store: StoreHealth::default(),
+            timers: Timers::new(&parts.clock),
             clock: parts.clock,
             decide: parts.decide,
             partners: parts.partners,
@@ -193,37 +157,17 @@ impl Coordinator {
             publisher: parts.publisher,
             journal: parts.journal,
             lifecycle: parts.lifecycle,
-            host: None,
-            api_url: parts.settings.restapi.api_url(),
             actor_check: parts.actor_check,
             settings: parts.settings,
-            dynamic: parts.dynamic,
-            config_applied: None,
-            config_offered: None,
             watchdog,
             memory: parts.memory,
-            ended: Vec::new(),
-            postmaster: None,
-            in_recovery: None,
-            fenced_in: false,
-            store_silent: false,
-            store_was_quick: false,
-            renewal_was_quick: false,
-            me: None,
-            may_write: false,
             caller: None,
-            position: None,
             fenced,
-            peers_due: None,
             requests: Requests::default(),
             stopping: false,
             finished: false,
             number: 0,
             cycle: None,
-            deadlines: BTreeMap::new(),
-            schedule: Schedule::new(now),
-            next: None,
-            woken: None,
         }
     }
 
@@ -234,19 +178,19 @@ impl Coordinator {
 
     /// Schedules the next cycle for `at`, unless one is scheduled earlier.
     fn plan(&mut self, at: Mono, woken: bool, ctx: &mut Context<Self>) {
-        if self.finished || self.next.as_ref().is_some_and(|n| n.at <= at) {
+        if self.finished || self.timers.next.as_ref().is_some_and(|n| n.at <= at) {
             return;
         }
-        if let Some(planned) = self.next.take() {
+        if let Some(planned) = self.timers.next.take() {
             ctx.cancel_future(planned.timer);
         }
-        let alarm = self.alarm.clone();
+        let alarm = self.timers.alarm.clone();
         let rings = async move { alarm.until(at).await };
         let timer = ctx.spawn(rings.into_actor(self).map(move |(), act, ctx| {
-            act.next = None;
+            act.timers.next = None;
             act.begin(woken, ctx);
         }));
-        self.next = Some(Planned { at, timer });
+        self.timers.next = Some(Planned { at, timer });
     }
 }
 

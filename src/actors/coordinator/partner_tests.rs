@@ -1,6 +1,7 @@
 //! Messages between the coordinator and the other actors.
 
 use super::*;
+use crate::cluster::{ClusterConfig, Postmaster};
 
 #[test]
 fn actors_are_checked_after_each_cycle_and_when_the_coordinator_stops() {

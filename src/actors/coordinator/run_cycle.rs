@@ -42,12 +42,12 @@ impl Coordinator {
             return;
         }
         if self.cycle.is_some() {
-            self.woken = Some(now);
+            self.timers.woken = Some(now);
             return;
         }
         self.number += 1;
-        (self.in_recovery, self.peers_due) = (None, None);
-        self.schedule.started(now, woken);
+        (self.server.in_recovery, self.timers.peers_due) = (None, None);
+        self.timers.schedule.started(now, woken);
         self.publisher.cycle_started(now);
         let mut cycle = OpenCycle::new(self.number);
         let tickets = [LOAD, OBSERVE, STATUS, CONFIGURE].map(|_| cycle.ticket());
@@ -72,7 +72,7 @@ impl Coordinator {
         let usual = self.settings.global.retry_timeout;
         // A demotion that does not release the leader key proceeds regardless of the DCS.
         let unneeded = self.memory.demotion.as_ref().is_some_and(|d| !d.mode.releases());
-        let is_short = unneeded && self.store_silent || self.has_to_know_soon(now);
+        let is_short = unneeded && self.store.is_silent || self.has_to_know_soon(now);
         let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
         lease_budget::for_others(usual, self.lease_left(now))
     }
@@ -85,7 +85,7 @@ impl Coordinator {
         let waits = global.synchronous_mode == SynchronousMode::Off && global.standby_cluster.is_none();
         let patient = !global.failsafe_mode && !self.watchdog.resets;
         let left = self.lease_left(now).is_some_and(|left| left > lease_budget::SHORT_TIMEOUT * 4);
-        waits && patient && left && self.store_was_quick
+        waits && patient && left && self.store.was_quick
     }
 
     /// The lease time that a writable server can spend on DCS requests. In failsafe mode, time for a round of calls is
@@ -97,7 +97,7 @@ impl Coordinator {
     }
 
     fn left_but(&self, calls: Duration, now: Mono) -> Option<Duration> {
-        let until = self.memory.leads_until().filter(|_| self.fenced_in)?;
+        let until = self.memory.leads_until().filter(|_| self.server.fenced_in)?;
         lease_budget::left(now, until, calls, &self.settings.global)
     }
 
@@ -114,7 +114,7 @@ impl Coordinator {
             }
             (Route::Store, Command::RenewLeader) => {
                 let now = self.clock.mono();
-                let is_short = self.renewal_was_quick && self.has_to_know_soon(now);
+                let is_short = self.store.renewal_was_quick && self.has_to_know_soon(now);
                 let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
                 lease_budget::for_renewal(usual, self.lease_left(now))
             }
@@ -137,10 +137,10 @@ impl Coordinator {
 
     /// Reports to the fence whether the server may write, and stores it for the budgets.
     fn guard(&mut self, may_write: bool) {
-        self.may_write = may_write;
-        self.fenced_in = may_write && !self.settings.global.pause;
-        self.fence.server(self.fenced_in, self.postmaster);
-        if self.fenced_in {
+        self.server.may_write = may_write;
+        self.server.fenced_in = may_write && !self.settings.global.pause;
+        self.fence.server(self.server.fenced_in, self.server.postmaster);
+        if self.server.fenced_in {
             let ttl = self.settings.global.usual_ttl();
             self.fence.unleased(self.clock.mono() + ttl, ttl);
         }
@@ -148,14 +148,14 @@ impl Coordinator {
 
     pub(super) fn deadline(&mut self, ticket: Ticket, budget: Duration, ctx: &mut Ctx) {
         let handle = ctx.run_later(budget.saturating_add(SLACK), move |act, ctx| act.passed(ticket, ctx));
-        if let Some(old) = self.deadlines.insert(ticket.index, handle) {
+        if let Some(old) = self.timers.deadlines.insert(ticket.index, handle) {
             ctx.cancel_future(old);
         }
     }
 
     /// Cancels the deadline of a request.
     pub(super) fn answered(&mut self, index: usize, ctx: &mut Ctx) {
-        if let Some(handle) = self.deadlines.remove(&index) {
+        if let Some(handle) = self.timers.deadlines.remove(&index) {
             ctx.cancel_future(handle);
         }
     }
@@ -165,7 +165,7 @@ impl Coordinator {
         if !self.is_current(ticket) {
             return;
         }
-        self.deadlines.remove(&ticket.index);
+        self.timers.deadlines.remove(&ticket.index);
         let Some(cycle) = self.cycle.as_mut() else { return };
         if let Some(gather) = cycle.gather() {
             silent_part(gather, ticket.index);
@@ -188,13 +188,13 @@ impl Coordinator {
             self.give_up("PostgreSQL's supervisor did not report in time", ctx);
             return;
         };
-        self.store_silent = cluster.is_err();
-        self.store_was_quick &= !self.store_silent;
+        self.store.is_silent = cluster.is_err();
+        self.store.was_quick &= !self.store.is_silent;
         if let Some(leader) = cluster.as_ref().ok().and_then(|c| c.leader.as_ref()).filter(|l| l.own_session) {
             self.fence.leader_key(leader.revision);
         }
-        server.ended.splice(0..0, self.ended.drain(..));
-        self.in_recovery = status.as_ref().map(|s| s.in_recovery);
+        server.ended.splice(0..0, self.server.ended.drain(..));
+        self.server.in_recovery = status.as_ref().map(|s| s.in_recovery);
         self.publisher.watchdog(self.watchdog);
         // The server may have changed since this cycle's report.
         self.show_server(&self.publisher.newest_server());
@@ -208,7 +208,7 @@ impl Coordinator {
             server,
             status,
             watchdog: self.watchdog,
-            host: self.host.as_deref().map(|host| with_ports(host, &self.settings)),
+            host: self.identity.host.as_deref().map(|host| with_ports(host, &self.settings)),
             requests: self.requests.pending(),
             stopping: self.stopping,
             caller: self.caller.clone(),
@@ -219,11 +219,11 @@ impl Coordinator {
     }
 
     fn me(&mut self, server_answers: bool) -> Me {
-        let running = self.postmaster.filter(|_| server_answers);
-        let kept = self.me.take().filter(|(postmaster, _)| Some(*postmaster) == running);
-        let me = kept.map_or_else(|| me(&self.settings, &self.dynamic), |(_, me)| me);
-        let shown = Me { api_url: self.api_url.clone(), ..me.clone() };
-        self.me = running.map(|postmaster| (postmaster, me));
+        let running = self.server.postmaster.filter(|_| server_answers);
+        let kept = self.identity.me.take().filter(|(postmaster, _)| Some(*postmaster) == running);
+        let me = kept.map_or_else(|| me(&self.settings, &self.config.effective), |(_, me)| me);
+        let shown = Me { api_url: self.identity.api_url.clone(), ..me.clone() };
+        self.identity.me = running.map(|postmaster| (postmaster, me));
         shown
     }
 
@@ -240,8 +240,8 @@ impl Coordinator {
     pub(super) fn show_server(&mut self, report: &ServerReport) {
         self.publisher.server(ServerReport { ended: Vec::new(), ..report.clone() });
         self.publisher.publish();
-        self.postmaster = report.facts.postmaster;
-        let may_write = may_write(report, self.in_recovery);
+        self.server.postmaster = report.facts.postmaster;
+        let may_write = may_write(report, self.server.in_recovery);
         self.guard(may_write);
         let fired = self.fence.fired();
         if fired != self.fenced {
@@ -311,7 +311,7 @@ impl Coordinator {
             return ctx.address().do_send(Executed { ticket, outcome });
         }
         if route(&command) == Route::Peers {
-            self.peers_due = Some(self.clock.mono() + budget);
+            self.timers.peers_due = Some(self.clock.mono() + budget);
         }
         let actor = match route(&command) {
             Route::Store => &self.partners.store,
@@ -334,7 +334,7 @@ impl Coordinator {
         let Some(cycle) = self.cycle.as_mut() else { return };
         if let (Some(Command::AcquireLeader), Outcome::Leased { took, .. }) = (cycle.awaited(index), &mut outcome) {
             // The members' responses also age while this agent is suspended. The rules then repeat the election.
-            *took = self.peers_due.map_or(*took, |due| self.clock.mono().since(due).max(*took));
+            *took = self.timers.peers_due.map_or(*took, |due| self.clock.mono().since(due).max(*took));
         }
         let right = outcome.right_to_lead().map(|until| (until, outcome.clone()));
         let read = match &outcome {
@@ -342,8 +342,9 @@ impl Coordinator {
             _ => None,
         };
         if matches!(cycle.awaited(index), Some(Command::RenewLeader)) {
-            self.renewal_was_quick = matches!(outcome, Outcome::Leased { took, .. } if took < lease_budget::QUICK);
-            self.store_was_quick &= matches!(outcome, Outcome::Leased { .. });
+            self.store.renewal_was_quick =
+                matches!(outcome, Outcome::Leased { took, .. } if took < lease_budget::QUICK);
+            self.store.was_quick &= matches!(outcome, Outcome::Leased { .. });
         }
         let progress = cycle.outcome(index, outcome);
         if progress == Progress::Stray {
@@ -444,21 +445,21 @@ impl Coordinator {
     }
 
     fn plan_next(&mut self, wake_in: Option<Duration>, ctx: &mut Ctx) {
-        for (_, handle) in std::mem::take(&mut self.deadlines) {
+        for (_, handle) in std::mem::take(&mut self.timers.deadlines) {
             ctx.cancel_future(handle);
         }
         let now = self.clock.mono();
         let leads = self.memory.leads_until().is_some_and(|until| until > now);
         let global = &self.settings.global;
         let period = if leads { global.between_renewals(global.loop_wait) } else { global.loop_wait };
-        let due = self.schedule.after_cycle(now, period, leads, wake_in);
+        let due = self.timers.schedule.after_cycle(now, period, leads, wake_in);
         let took = now.since(self.publisher.last_start());
         if due.overrun && (period == global.loop_wait || took >= global.loop_wait) {
             tracing::warn!(target: "patroni.__main__", "Loop time exceeded, rescheduling immediately.");
         }
         self.plan(due.at, wake_in.is_some(), ctx);
         self.actor_check.do_send(CheckActors);
-        if let Some(at) = self.woken.take() {
+        if let Some(at) = self.timers.woken.take() {
             self.plan(at.max(now + super::schedule::MIN_GAP), true, ctx);
         }
     }

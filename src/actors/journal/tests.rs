@@ -127,6 +127,19 @@ fn a_journal_of_format_1_is_read() {
 }
 
 #[test]
+fn the_memory_is_written_with_the_keys_of_format_1() {
+    for line in include_str!("format-1.jsonl").lines() {
+        let record: serde_json::Value = serde_json::from_str(line).unwrap();
+        let written = serde_json::json!(serde_json::from_str::<Record>(line).unwrap().finish.memory);
+        for (key, value) in record["finish"]["memory"].as_object().unwrap() {
+            // Since then, nested state has gained fields and one key was dropped.
+            let is_kept = written.get(key).is_some_and(|new| new == value || value.is_object());
+            assert!(is_kept || key == "newer_awaited_since", "{key}");
+        }
+    }
+}
+
+#[test]
 fn other_rules_are_noticed_in_rounds_and_at_the_end() {
     fn other_command(view: &View) -> Round {
         if view.done.is_empty() {

@@ -122,8 +122,8 @@ impl SnapshotPublisher {
     /// Copies the rules' findings about replication.
     pub fn standby(&mut self, memory: &Memory) {
         self.state.replica_timeline = memory.last_timeline;
-        self.state.replication_fault = memory.replication_fault;
-        self.state.unfenced_primary.clone_from(&memory.unfenced_primary);
+        self.state.replication_fault = memory.repair.replication_fault;
+        self.state.unfenced_primary.clone_from(&memory.candidacy.unfenced_primary);
         self.state.ballot = memory.attachment.ballot;
         self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
     }

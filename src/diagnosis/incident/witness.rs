@@ -201,7 +201,7 @@ impl Witness {
         let control = server.facts.control.as_ref().filter(|control| control.state == ControlState::ShutDown)?;
         let goes_on = server.role == Role::Primary && has_lock(view) && !view.stopping;
         let end = (control.timeline, control.checkpoint_lsn);
-        let is_idle = server.facts.postmaster.is_none() && server.job.is_none() && !view.memory.bootstrapping;
+        let is_idle = server.facts.postmaster.is_none() && server.job.is_none() && !view.memory.bootstrap.is_running;
         // The timelines of a directory that an upgrade has created are not those of the earlier leaders.
         let system_id = view.cluster.as_ref().ok().and_then(|cluster| cluster.system_id());
         let is_upgraded =
@@ -258,7 +258,7 @@ impl Witness {
         // a job that has stopped waiting for the promotion, which leaves the role `promoted`.
         let is_current = server.job.is_none() && server.role == Role::Primary;
         self.started_at = started.map(|end| wall(view, end.at)).or(self.started_at).filter(|_| is_current);
-        if view.memory.bootstrapping || finish.memory.bootstrapping {
+        if view.memory.bootstrap.is_running || finish.memory.bootstrap.is_running {
             self.was_idle = false;
             return None;
         }

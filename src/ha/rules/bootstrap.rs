@@ -75,9 +75,9 @@ fn initialize(cycle: &mut Cycle<'_>) -> Step {
         cycle.tail(Command::CancelInitialize);
         return Ok(refused);
     }
-    cycle.memory.bootstrapping = true;
-    cycle.memory.bootstrap_failed = false;
-    cycle.memory.post_bootstrap_done = false;
+    cycle.memory.bootstrap.is_running = true;
+    cycle.memory.bootstrap.has_failed = false;
+    cycle.memory.bootstrap.post_bootstrap_done = false;
     cycle.memory.rewind = RewindState::Initial;
     Ok(rule)
 }
@@ -92,32 +92,32 @@ fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Rule) -> Step {
     let refused = cycle.start(action, job)?.err();
     if refused.is_none() {
         cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(refused.unwrap_or(rule))
 }
 
 /// Advances this process's bootstrap between and after its jobs.
 pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
-    if !cycle.memory.bootstrapping {
+    if !cycle.memory.bootstrap.is_running {
         return Ok(None);
     }
     let moved = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
     if moved {
-        cycle.memory.bootstrapping = false;
+        cycle.memory.bootstrap.is_running = false;
         let reason = "Failed to bootstrap cluster".to_owned();
         cycle.exit = Some(Exit { code: 1, reason, leave_postgres: false });
         return Ok(Some(Rule::BootstrapFailed));
     }
-    if cycle.memory.post_bootstrap_done && !cycle.memory.bootstrap_failed && !cycle.facts.running {
+    if cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed && !cycle.facts.running {
         // The bootstrap is complete but not yet published, so the stopped server is recovered as usual.
-        cycle.memory.bootstrapping = false;
+        cycle.memory.bootstrap.is_running = false;
         return Ok(None);
     }
-    if cycle.memory.bootstrap_failed || !cycle.facts.running {
+    if cycle.memory.bootstrap.has_failed || !cycle.facts.running {
         return fail(cycle).map(Some);
     }
-    if cycle.memory.post_bootstrap_done {
+    if cycle.memory.bootstrap.post_bootstrap_done {
         return publish(cycle).map(Some);
     }
     if cycle.view.status.as_ref().is_none_or(|status| status.in_recovery) {
@@ -131,7 +131,7 @@ pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
 
 /// Deletes `initialize` and moves the data directory aside. The agent then exits.
 fn fail(cycle: &mut Cycle<'_>) -> Step {
-    cycle.memory.bootstrap_failed = true;
+    cycle.memory.bootstrap.has_failed = true;
     if !is_taken(cycle) {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         let outcome = cycle.ask(Command::CancelInitialize)?;
@@ -148,14 +148,14 @@ fn fail(cycle: &mut Cycle<'_>) -> Step {
 /// because a later one belongs to another attempt.
 pub(super) fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let is_left = cycle.cluster.initialize.as_deref() == Some("") && cycle.facts.unlocked;
-    if is_left && !cycle.memory.bootstrap_failed {
+    if is_left && !cycle.memory.bootstrap.has_failed {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         if cycle.ask(Command::CancelInitialize)?.is_silence() {
             return Err(Stop::Silent);
         }
         cycle.wake_within(Duration::ZERO);
     }
-    cycle.memory.bootstrap_failed = true;
+    cycle.memory.bootstrap.has_failed = true;
     Ok(())
 }
 
@@ -192,9 +192,9 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     if cycle.acquire()?.is_none() {
         cycle.log(Level::Error, "another member holds the leader key of the cluster that was just bootstrapped");
     }
-    cycle.memory.bootstrapping = false;
-    cycle.memory.post_bootstrap_done = false;
-    cycle.memory.start_event = None;
+    cycle.memory.bootstrap.is_running = false;
+    cycle.memory.bootstrap.post_bootstrap_done = false;
+    cycle.memory.callbacks.start_event = None;
     let role = if standby { Role::StandbyLeader } else { Role::Primary };
     cycle.set_role(role);
     cycle.callback(CallbackEvent::OnStart, role);

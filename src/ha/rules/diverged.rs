@@ -88,9 +88,9 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
     let rewind = cycle.memory.rewind;
     let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || rewind == RewindState::Need && !streams;
     if !cycle.facts.is_primary && (is_known || is_off_lineage(cycle)) {
-        cycle.memory.replication_fault = Some(ReplicationFault::Diverged);
+        cycle.memory.repair.replication_fault = Some(ReplicationFault::Diverged);
     } else {
-        cycle.memory.replication_fault.take_if(|fault| *fault == ReplicationFault::Diverged);
+        cycle.memory.repair.replication_fault.take_if(|fault| *fault == ReplicationFault::Diverged);
     }
 }
 
@@ -302,7 +302,7 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
 
 /// Crash recovery in single-user mode runs once per outage, before an election or pg_rewind.
 pub(super) fn is_crash_recovery_due(cycle: &Cycle<'_>) -> bool {
-    cycle.memory.crash_recovery.is_none() && (cycle.facts.unlocked || cycle.facts.can_rewind)
+    cycle.memory.start.crash_recovery.is_none() && (cycle.facts.unlocked || cycle.facts.can_rewind)
 }
 
 /// Starts crash recovery in single-user mode if it is due.
@@ -312,14 +312,14 @@ pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> Maybe {
     }
     let refused = cycle.start("doing crash recovery in a single user mode", Job::CrashRecovery)?.err();
     if refused.is_none() {
-        cycle.memory.crash_recovery = Some(cycle.view.now);
+        cycle.memory.start.crash_recovery = Some(cycle.view.now);
     }
     Ok(Some(refused.unwrap_or(Rule::CrashRecovery)))
 }
 
 /// The earliest time for a retry of a failed attempt, if that is in the future.
 pub(super) fn too_early(cycle: &Cycle<'_>) -> Option<crate::types::Mono> {
-    cycle.memory.start_not_before.filter(|moment| *moment > cycle.view.now)
+    cycle.memory.start.not_before.filter(|moment| *moment > cycle.view.now)
 }
 
 fn copy_anew(cycle: &mut Cycle<'_>) -> Maybe {
@@ -334,7 +334,7 @@ fn copy_anew(cycle: &mut Cycle<'_>) -> Maybe {
     let refused = cycle.start("reinitializing due to diverged timelines", job)?.err();
     if refused.is_none() {
         cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Rule::ReinitializingDiverged)))
 }

@@ -18,11 +18,11 @@ pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
 /// Demotes the primary when its disk has been full for `retry_timeout`. It stays if no other member has free space.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.view.server.facts.disk_full || cycle.facts.paused {
-        cycle.memory.disk_full_since = None;
+        cycle.memory.health.disk_full_since = None;
         return Ok(None);
     }
     let now = cycle.view.now;
-    let since = *cycle.memory.disk_full_since.get_or_insert(now);
+    let since = *cycle.memory.health.disk_full_since.get_or_insert(now);
     let time_limit = cycle.view.global.retry_timeout;
     let left = time_limit.saturating_sub(now.since(since));
     if !left.is_zero() {
@@ -33,7 +33,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.view.server.job.is_some() || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
-    cycle.memory.disk_full_since = None;
+    cycle.memory.health.disk_full_since = None;
     demote::begin(cycle, DemoteMode::Graceful)?;
     Ok(Some(Rule::DemotedDiskFull))
 }

@@ -16,14 +16,14 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     for end in &cycle.view.server.ended {
         remember(cycle, end);
         answer(cycle, end);
-        if cycle.memory.action.as_ref().is_some_and(|(id, _)| *id == end.id) {
-            cycle.memory.action = None;
+        if cycle.memory.jobs.action.as_ref().is_some_and(|(id, _)| *id == end.id) {
+            cycle.memory.jobs.action = None;
         }
     }
     if cycle.facts.running && !cycle.facts.starting && cycle.view.server.job.is_none() {
-        cycle.memory.crash_recovery = None;
+        cycle.memory.start.crash_recovery = None;
         // The server is running, so the data directory is usable.
-        cycle.memory.remove_data = false;
+        cycle.memory.repair.remove_data = false;
     }
     announce(cycle);
     cycle.memory.position = cycle.facts.position.or(cycle.memory.position);
@@ -56,7 +56,7 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobResult::StillStarting | JobResult::Cancelled => None,
     };
     if let Some(text) = &failed {
-        let name = cycle.memory.action.as_ref().map_or("action", |(_, name)| name.as_str()).to_owned();
+        let name = cycle.memory.jobs.action.as_ref().map_or("action", |(_, name)| name.as_str()).to_owned();
         cycle.log(Level::Error, format!("{name} failed: {text}"));
     }
     match end.job.kind() {
@@ -67,13 +67,13 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobKind::Clone | JobKind::Reinitialize => cloned(cycle, end),
         // Recovery from a backup can outlast any start timeout.
         JobKind::Bootstrap => {
-            cycle.memory.bootstrap_failed |= !matches!(end.result, JobResult::Done | JobResult::StillStarting);
+            cycle.memory.bootstrap.has_failed |= !matches!(end.result, JobResult::Done | JobResult::StillStarting);
         }
         JobKind::PostBootstrap => match end.result {
-            JobResult::Done => cycle.memory.post_bootstrap_done = true,
-            _ => cycle.memory.bootstrap_failed = true,
+            JobResult::Done => cycle.memory.bootstrap.post_bootstrap_done = true,
+            _ => cycle.memory.bootstrap.has_failed = true,
         },
-        JobKind::RemoveData => cycle.memory.remove_data &= failed.is_some(),
+        JobKind::RemoveData => cycle.memory.repair.remove_data &= failed.is_some(),
         JobKind::CrashRecovery | JobKind::ArchiveCheckpoint | JobKind::MoveDataAside => {}
     }
 }
@@ -81,7 +81,7 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
 fn promoted(cycle: &mut Cycle<'_>, result: &JobResult) {
     match result {
         JobResult::PrePromoteFailed => {
-            cycle.memory.pre_promote_failed = true;
+            cycle.memory.promotion.pre_promote_failed = true;
             postpone_start(cycle);
         }
         JobResult::Prepared { archived } => {
@@ -95,8 +95,8 @@ fn promoted(cycle: &mut Cycle<'_>, result: &JobResult) {
 }
 
 fn went_well(cycle: &mut Cycle<'_>) {
-    cycle.memory.failed_starts = 0;
-    cycle.memory.start_not_before = None;
+    cycle.memory.start.failures = 0;
+    cycle.memory.start.not_before = None;
 }
 
 fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
@@ -141,7 +141,7 @@ fn rewind_failed(cycle: &mut Cycle<'_>) {
     if let Some((_, name)) = settings.iter().find(|(set, _)| *set) {
         cycle.warn(format!("{name} is set. removing..."));
         cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.remove_data = true;
+        cycle.memory.repair.remove_data = true;
     }
 }
 
@@ -158,10 +158,10 @@ fn stopped(cycle: &mut Cycle<'_>, end: &JobEnd) {
 }
 
 fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
-    if let Some(StartEvent::RoleChange(role)) = cycle.memory.start_event
+    if let Some(StartEvent::RoleChange(role)) = cycle.memory.callbacks.start_event
         && end.result != JobResult::Cancelled
     {
-        cycle.memory.start_event = None;
+        cycle.memory.callbacks.start_event = None;
         cycle.callback(CallbackEvent::OnRoleChange, role);
     }
     match end.result {
@@ -172,19 +172,19 @@ fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
 }
 
 fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
-    let name = cycle.memory.action.as_ref().map_or(String::new(), |(_, name)| name.clone());
+    let name = cycle.memory.jobs.action.as_ref().map_or(String::new(), |(_, name)| name.clone());
     let from = match &end.job {
-        Job::Clone { source, .. } if cycle.memory.bootstrapping => {
+        Job::Clone { source, .. } if cycle.memory.bootstrap.is_running => {
             format!("clone from remote member {}", source.as_deref().map_or("None".to_owned(), remote_url))
         }
         _ => name.strip_prefix("bootstrap ").unwrap_or(&name).to_owned(),
     };
     let done = matches!(end.result, JobResult::Done | JobResult::StillStarting);
-    if cycle.memory.bootstrapping {
+    if cycle.memory.bootstrap.is_running {
         // A clone of the remote server needs no `post_bootstrap`; only the keys of the standby cluster remain to be
         // written.
-        cycle.memory.post_bootstrap_done |= done;
-        cycle.memory.bootstrap_failed |= !done;
+        cycle.memory.bootstrap.post_bootstrap_done |= done;
+        cycle.memory.bootstrap.has_failed |= !done;
     }
     match &end.result {
         JobResult::Done | JobResult::StillStarting => {
@@ -206,9 +206,9 @@ fn remote_url(remote: &Upstream) -> String {
 
 /// Delays the retry of a failed attempt by 1, 2, 4, ... seconds, up to `loop_wait`.
 fn postpone_start(cycle: &mut Cycle<'_>) {
-    let pause = Duration::from_secs(1 << cycle.memory.failed_starts.min(10)).min(cycle.view.global.loop_wait);
-    cycle.memory.failed_starts = cycle.memory.failed_starts.saturating_add(1);
-    cycle.memory.start_not_before = Some(cycle.view.now + pause);
+    let pause = Duration::from_secs(1 << cycle.memory.start.failures.min(10)).min(cycle.view.global.loop_wait);
+    cycle.memory.start.failures = cycle.memory.start.failures.saturating_add(1);
+    cycle.memory.start.not_before = Some(cycle.view.now + pause);
 }
 
 fn answer(cycle: &mut Cycle<'_>, end: &JobEnd) {
@@ -217,8 +217,8 @@ fn answer(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobResult::StillStarting => (AnswerKind::NotDone, "postgres is still starting"),
         _ => (AnswerKind::NotDone, "restart failed"),
     };
-    let (now, later) = cycle.memory.waiting.drain(..).partition::<Vec<_>, _>(|(job, _)| *job == end.id);
-    cycle.memory.waiting = later;
+    let (now, later) = cycle.memory.jobs.waiting.drain(..).partition::<Vec<_>, _>(|(job, _)| *job == end.id);
+    cycle.memory.jobs.waiting = later;
     for (_, request) in now {
         cycle.answer(request, kind, text);
     }
@@ -231,15 +231,15 @@ fn announce(cycle: &mut Cycle<'_>) {
     let promoted = server.ended.iter().filter(|e| e.job.kind() == JobKind::Promote);
     let promoted = promoted.filter(|e| matches!(e.result, JobResult::Done | JobResult::StillStarting));
     let signalled = promoting.map(|j| j.id).into_iter().chain(promoted.map(|e| e.id)).last();
-    if signalled.is_some() && signalled != cycle.memory.announced_promotion {
-        cycle.memory.announced_promotion = signalled;
+    if signalled.is_some() && signalled != cycle.memory.callbacks.announced_promotion {
+        cycle.memory.callbacks.announced_promotion = signalled;
         cycle.callback(CallbackEvent::OnRoleChange, Role::Primary);
     }
     announce_stop(cycle);
     let server = &cycle.view.server;
     let up = cycle.facts.running && server.state == PgState::Running && server.readiness != Readiness::Rejecting;
     if up && server.job.is_none() {
-        match cycle.memory.start_event.take() {
+        match cycle.memory.callbacks.start_event.take() {
             Some(StartEvent::Start) => cycle.callback(CallbackEvent::OnStart, cycle.role),
             Some(StartEvent::Restart) => cycle.callback(CallbackEvent::OnRestart, cycle.role),
             Some(StartEvent::RoleChange(role)) => cycle.callback(CallbackEvent::OnRoleChange, role),
@@ -250,12 +250,12 @@ fn announce(cycle: &mut Cycle<'_>) {
 
 /// Runs `on_stop` as soon as the server has exited, because the rest of the job can take hours.
 fn announce_stop(cycle: &mut Cycle<'_>) {
-    let Some(event) = cycle.memory.stop_event else { return };
+    let Some(event) = cycle.memory.callbacks.stop_event else { return };
     let server = &cycle.view.server;
     let gone = server.facts.postmaster != Some(event.postmaster);
     let over = server.job.as_ref().is_none_or(|j| j.id != event.job);
     if gone || over {
-        cycle.memory.stop_event = None;
+        cycle.memory.callbacks.stop_event = None;
     }
     if gone {
         cycle.callback(CallbackEvent::OnStop, event.role);
@@ -264,11 +264,11 @@ fn announce_stop(cycle: &mut Cycle<'_>) {
 
 /// At the end of a cycle, runs `on_start` once if this process found the server already running.
 pub(super) fn announce_first_start(cycle: &mut Cycle<'_>) {
-    let promoting = cycle.memory.action.as_ref().is_some_and(|(_, name)| name == "promote");
+    let promoting = cycle.memory.jobs.action.as_ref().is_some_and(|(_, name)| name == "promote");
     let free = cycle.job.is_none() || promoting;
-    let pending = cycle.memory.start_event.is_some() || cycle.memory.demotion.is_some();
+    let pending = cycle.memory.callbacks.start_event.is_some() || cycle.memory.demotion.is_some();
     let settled = cycle.facts.running && !cycle.facts.starting && free && !pending;
-    if !settled || cycle.memory.joined || cycle.memory.bootstrapping || cycle.exit.is_some() {
+    if !settled || cycle.memory.callbacks.joined || cycle.memory.bootstrap.is_running || cycle.exit.is_some() {
         return;
     }
     if !promoting && !cycle.facts.is_primary {
@@ -283,7 +283,7 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
         return;
     }
     if !cycle.facts.unlocked {
-        cycle.memory.backing_off_since = None;
+        cycle.memory.candidacy.backing_off_since = None;
     }
     // Use the state from the DCS, without the failsafe caller: that one may have fewer members.
     if let Ok(cluster) = &cycle.view.cluster
@@ -299,6 +299,6 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
         cycle.forget_lease();
     }
     if !cycle.facts.has_lock {
-        cycle.memory.reserving_since = None;
+        cycle.memory.promotion.reserving_since = None;
     }
 }

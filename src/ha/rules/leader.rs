@@ -48,7 +48,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 
 /// The holder of a standby cluster's lock follows the remote server.
 fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
-    cycle.memory.pre_promote_failed = false;
+    cycle.memory.promotion.pre_promote_failed = false;
     let leads = cycle.role == Role::StandbyLeader;
     // The key is from a time with a primary. After a promotion it would vouch for standbys that lack later commits.
     if let Some(revision) = cycle.cluster.sync.revision.filter(|_| leads && cycle.cluster.sync.leader.is_some()) {
@@ -88,10 +88,10 @@ pub(super) fn upkeep(cycle: &mut Cycle<'_>) {
 /// Ensures that the lock holder is a primary and that its watchdog is active.
 pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> Step {
     if !cycle.facts.paused {
-        if cycle.memory.pre_promote_failed {
+        if cycle.memory.promotion.pre_promote_failed {
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
-            cycle.memory.pre_promote_failed = false;
-            cycle.memory.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+            cycle.memory.promotion.pre_promote_failed = false;
+            cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
             cycle.release(None)?;
             return Ok(Rule::PromotionCancelled);
         }

@@ -46,7 +46,7 @@ fn reason(cycle: &Cycle<'_>, rule: &Rule) -> Reason {
 fn is_at_work(cycle: &Cycle<'_>) -> bool {
     let memory = &cycle.memory;
     let is_stopping = memory.demotion.is_some() || memory.process_end.is_some();
-    cycle.job.is_some() || is_stopping || memory.bootstrapping || memory.operation.owns_server()
+    cycle.job.is_some() || is_stopping || memory.bootstrap.is_running || memory.operation.owns_server()
 }
 
 fn is_left_to_operator(cycle: &Cycle<'_>) -> bool {
@@ -97,7 +97,7 @@ fn is_unattended(cycle: &Cycle<'_>, memory: &LockMemory) -> bool {
 /// The limit is above those of the individual waits, whose rules can name the cause.
 fn has_waited_too_long(cycle: &Cycle<'_>) -> bool {
     let global = &cycle.view.global;
-    let start = global.primary_start_timeout.max(cycle.memory.start_timeout.unwrap_or_default());
+    let start = global.primary_start_timeout.max(cycle.memory.start.timeout.unwrap_or_default());
     let limit = start.saturating_add(global.usual_ttl() * WAITS_BEFORE_PROMOTION);
     let memory = &cycle.memory.lock;
     !serves(cycle) && !has_progress(cycle, memory) && memory.waited_at(cycle.view.now) >= limit

@@ -15,7 +15,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         leader::upkeep(cycle);
         return beside(cycle, &job, action).map(Some);
     }
-    if !cycle.memory.bootstrapping && !cycle.facts.paused {
+    if !cycle.memory.bootstrap.is_running && !cycle.facts.paused {
         let promotion = job.job.kind().is_part_of_promotion();
         // The server may have been promoted manually meanwhile.
         if promotion && job.phase != JobPhase::Promoting && !demote::may_write(cycle) {
@@ -60,7 +60,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     if let Some(rule) = promotion::supervise(cycle)? {
         return Ok(rule);
     }
-    let since = cycle.memory.crash_recovery.unwrap_or(job.since);
+    let since = cycle.memory.start.crash_recovery.unwrap_or(job.since);
     let time_limit = cycle.view.global.primary_start_timeout;
     let too_long = job.job.kind() == JobKind::CrashRecovery && cycle.view.now.since(since) >= time_limit;
     if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None)? {

@@ -35,7 +35,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         pause: cycle.facts.paused.then_some(true),
         guard: Some(view.watchdog.guard).filter(|guard| *guard != GuardState::Off),
         short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
-        replication_fault: cycle.memory.replication_fault,
+        replication_fault: cycle.memory.repair.replication_fault,
         site: view.me.site.clone(),
         raft_address: view.me.raft_address.clone(),
         reserves_timelines: view.me.reserves_timelines,

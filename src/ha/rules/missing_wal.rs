@@ -18,12 +18,12 @@ const COPY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// In each cycle: the fault ends when the standby progresses, is replaced, or no longer follows a member.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    let Some(stall) = cycle.memory.stall else { return };
+    let Some(stall) = cycle.memory.repair.stall else { return };
     let moved = cycle.facts.position.is_some_and(|position| position > stall.position);
     let server = &cycle.view.server;
     let replaced = server.state == PgState::CreatingReplica || server.facts.data_dir == DataDir::Empty;
     if moved || replaced || cycle.facts.has_lock || cycle.facts.is_primary || cycle.view.me.tags.nostream() {
-        cycle.memory.stall = None;
+        cycle.memory.repair.stall = None;
         set_fault(cycle, false);
     }
 }
@@ -36,15 +36,15 @@ pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
     let now = cycle.view.now;
     let next = Stall { position, probe_at: now + (cycle.view.global.loop_wait * STALLED_CYCLES).max(SHORTEST_STALL) };
     // The position is lower for a while after a restart or a rewind.
-    let due = cycle.memory.stall.filter(|stall| stall.position == position).map(|stall| stall.probe_at <= now);
+    let due = cycle.memory.repair.stall.filter(|stall| stall.position == position).map(|stall| stall.probe_at <= now);
     if due != Some(false) {
-        cycle.memory.stall = Some(next);
+        cycle.memory.repair.stall = Some(next);
     }
     if due != Some(true) {
         return Ok(None);
     }
     let Some(removed) = probe(cycle, &whom, position)? else { return Ok(None) };
-    if removed && cycle.memory.replication_fault.is_none() {
+    if removed && cycle.memory.repair.replication_fault.is_none() {
         let text = format!(
             "The WAL at {position} that this standby needs has been removed from {}. Run patronictl reinit, \
              provide a restore_command, or set postgresql.remove_data_directory_on_missing_wal",
@@ -83,7 +83,7 @@ fn waiting_position(cycle: &Cycle<'_>) -> Option<Lsn> {
 
 fn is_diverged(cycle: &Cycle<'_>) -> bool {
     let status = cycle.view.status.as_ref().filter(|_| !cycle.in_standby_cluster());
-    cycle.memory.replication_fault == Some(ReplicationFault::Diverged)
+    cycle.memory.repair.replication_fault == Some(ReplicationFault::Diverged)
         || matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin | RewindState::Kept)
         || status.is_some_and(|status| cycle.cluster.lineage().locate(status.wal_end()).is_none())
 }
@@ -97,8 +97,8 @@ fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<b
 }
 
 fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
-    if cycle.memory.replication_fault != Some(ReplicationFault::Diverged) {
-        cycle.memory.replication_fault = removed.then_some(ReplicationFault::MissingWal);
+    if cycle.memory.repair.replication_fault != Some(ReplicationFault::Diverged) {
+        cycle.memory.repair.replication_fault = removed.then_some(ReplicationFault::MissingWal);
     }
 }
 
@@ -107,7 +107,7 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
     let (view, cluster) = (cycle.view, cycle.cluster.clone());
     let allowed =
         view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
-    let too_early = cycle.memory.copied_for_wal_at.is_some_and(|at| view.now.since(at) < COPY_INTERVAL);
+    let too_early = cycle.memory.repair.copied_for_wal_at.is_some_and(|at| view.now.since(at) < COPY_INTERVAL);
     // A member in the `sync` key may be the only one that can take over.
     if !allowed || too_early || diverged::too_early(cycle).is_some() || cluster.sync.matches(cycle.me(), true) {
         return Ok(None);
@@ -123,9 +123,9 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
     let job = Job::Reinitialize { source, upstream, basebackup_only: cluster.enrolled().is_some() };
     let refused = cycle.start("reinitializing due to missing WAL", job)?.err();
     if refused.is_none() {
-        cycle.memory.copied_for_wal_at = Some(view.now);
+        cycle.memory.repair.copied_for_wal_at = Some(view.now);
         cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Rule::ReinitializingMissingWal)))
 }

@@ -8,13 +8,13 @@ use crate::ha::rewind::RewindState;
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.facts.paused {
         cycle.disable_watchdog();
-    } else if cycle.memory.was_paused {
+    } else if cycle.memory.pause.was_paused {
         // The operator may have changed anything meanwhile, so divergence and the checkpoint are checked again.
         cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.switched_over_in_pause = false;
-        cycle.memory.remove_data = false;
+        cycle.memory.pause.has_switched_over = false;
+        cycle.memory.repair.remove_data = false;
     }
-    cycle.memory.was_paused = cycle.facts.paused;
+    cycle.memory.pause.was_paused = cycle.facts.paused;
     Ok(None)
 }
 
@@ -28,7 +28,7 @@ pub(super) fn stopped(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(Rule::PausedReleasedNotRunning));
     }
     let rewind = cycle.memory.rewind;
-    let ours = cycle.memory.switched_over_in_pause;
+    let ours = cycle.memory.pause.has_switched_over;
     let hopeful = rewind == RewindState::Success || rewind.is_needed() && cycle.facts.can_repair;
     Ok(if ours && hopeful { None } else { Some(Rule::PausedNotRunning) })
 }

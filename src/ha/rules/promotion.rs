@@ -46,7 +46,7 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
         None => {
             let timeline = me.has_restore_command.then(|| timelines::next_number(cycle, status, Timeline(0)));
             // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
-            cycle.memory.pre_promote_failed = false;
+            cycle.memory.promotion.pre_promote_failed = false;
             return Ok(cycle.start("promote", Job::PreparePromotion { timeline })?.err().unwrap_or(announcement));
         }
     };
@@ -77,29 +77,29 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> Ma
         // The server may get the signal even if the job fails, so no later election may release the lock.
         (takeover.stage, takeover.ballot, takeover.prepared) = (Stage::Final, None, None);
     }
-    memory.promotion_attempts = memory.promotion_attempts.saturating_add(1);
+    memory.promotion.attempts = memory.promotion.attempts.saturating_add(1);
     (memory.last_timeline, memory.rewind) = (None, RewindState::Initial);
-    (memory.recovering, memory.was_down, memory.pre_promote_failed) = (false, false, false);
+    (memory.start.recovering, memory.promotion.was_down, memory.promotion.pre_promote_failed) = (false, false, false);
     Ok(None)
 }
 
 /// Forgets the progress of a promotion that has ended.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     if !cycle.is_promoting() {
-        cycle.memory.promotion_replay = None;
+        cycle.memory.promotion.replay = None;
     }
     if cycle.facts.is_primary || !cycle.facts.has_lock {
-        cycle.memory.promotion_attempts = 0;
+        cycle.memory.promotion.attempts = 0;
     }
 }
 
 /// Releases the lock of a standby that crashes in each promotion. Its restarts succeed, so no start timeout applies.
 fn give_up(cycle: &mut Cycle<'_>) -> Maybe {
-    if cycle.memory.promotion_attempts < MAX_ATTEMPTS || cycle.facts.paused || !candidates::exists(cycle, None)? {
+    if cycle.memory.promotion.attempts < MAX_ATTEMPTS || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
-    cycle.memory.promotion_attempts = 0;
-    cycle.memory.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+    cycle.memory.promotion.attempts = 0;
+    cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
     cycle.release(None)?;
     Ok(Some(Rule::NotPromotedAfterFailures))
 }
@@ -111,8 +111,8 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();
-    let since = cycle.memory.promotion_replay.filter(|(lsn, _)| *lsn == replayed).map_or(view.now, |(_, since)| since);
-    cycle.memory.promotion_replay = Some((replayed, since));
+    let since = cycle.memory.promotion.replay.filter(|(lsn, _)| *lsn == replayed).map_or(view.now, |(_, since)| since);
+    cycle.memory.promotion.replay = Some((replayed, since));
     cycle.wake_within(CONFLICT_TIMEOUT);
     let standstill = view.now.since(since);
     if standstill >= CONFLICT_TIMEOUT {

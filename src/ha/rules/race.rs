@@ -25,7 +25,7 @@ enum Action {
 
 /// Applies when no member holds the lock.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
-    cycle.memory.unfenced_primary = None;
+    cycle.memory.candidacy.unfenced_primary = None;
     if !cycle.facts.unlocked {
         cycle.memory.race.since = None;
         cycle.memory.race.has_missed_reads = false;
@@ -57,13 +57,14 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 /// `loop_wait` to publish their keys, which may all have expired during an outage of the DCS. With a short lease it
 /// waits one `ttl`.
 pub(super) fn await_members(cycle: &mut Cycle<'_>) -> Maybe {
-    if cycle.memory.members_awaited.is_none() && cycle.view.cluster.is_ok() {
+    if cycle.memory.candidacy.members_awaited.is_none() && cycle.view.cluster.is_ok() {
         let (cluster, global) = (&cycle.cluster, &cycle.view.global);
         let exists = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
             || cluster.history.as_ref().is_some_and(|history| !history.lines.is_empty());
         let alone = cluster.members.iter().all(|m| m.name == cycle.me());
         let wait = if global.has_short_lease() { global.ttl } else { global.loop_wait };
-        cycle.memory.members_awaited = Some(cycle.view.now + if exists && alone { wait } else { Duration::ZERO });
+        cycle.memory.candidacy.members_awaited =
+            Some(cycle.view.now + if exists && alone { wait } else { Duration::ZERO });
     }
     Ok(None)
 }
@@ -72,7 +73,7 @@ pub(super) fn await_members(cycle: &mut Cycle<'_>) -> Maybe {
 fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let (now, facts) = (cycle.view.now, &cycle.facts);
     let is_chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
-    if cycle.memory.no_race_until.is_some_and(|until| now < until) {
+    if cycle.memory.candidacy.no_race_until.is_some_and(|until| now < until) {
         cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
         return Ok(true);
     }
@@ -88,7 +89,9 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
         cycle.info("This member has not reached the timeline of the last restore, so it cannot become the leader");
         return Ok(true);
     }
-    let Some(until) = cycle.memory.members_awaited.filter(|until| now < *until && !is_chosen) else { return Ok(false) };
+    let Some(until) = cycle.memory.candidacy.members_awaited.filter(|until| now < *until && !is_chosen) else {
+        return Ok(false);
+    };
     cycle.info("No other member was registered when this agent started, waiting for their keys before the leader race");
     cycle.wake_at(until);
     let is_current = cycle.view.status.as_ref().is_none_or(|status| status.timeline >= cycle.facts.cluster_timeline);
@@ -165,7 +168,7 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Resu
     }
     election_log::unfenced(cycle, &name);
     // In maintenance mode no guard is armed and the operator is responsible for the server, as in Patroni.
-    cycle.memory.unfenced_primary = Some(name).filter(|_| !was_paused);
+    cycle.memory.candidacy.unfenced_primary = Some(name).filter(|_| !was_paused);
     Ok(!was_paused)
 }
 
@@ -180,7 +183,7 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     if wanted.is_zero() || chosen || cycle.facts.paused || cycle.facts.is_primary || global.standby_cluster.is_some() {
         return None;
     }
-    let since = *cycle.memory.backing_off_since.get_or_insert(cycle.view.now);
+    let since = *cycle.memory.candidacy.backing_off_since.get_or_insert(cycle.view.now);
     let left = wanted.saturating_sub(cycle.view.now.since(since));
     let moves = cycle.view.status.as_ref().is_some_and(NodeStatus::is_streaming) && cycle.facts.position > Some(before);
     let first = left > wanted.saturating_sub(global.loop_wait);
@@ -200,7 +203,7 @@ fn stand_back(cycle: &mut Cycle<'_>) -> Step {
 }
 
 fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
-    cycle.memory.was_down = false;
+    cycle.memory.promotion.was_down = false;
     failsafe::end(cycle);
     settle_request(cycle);
     if cycle.in_standby_cluster() {

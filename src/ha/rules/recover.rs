@@ -9,14 +9,14 @@ use crate::ha::{Job, Rule};
 
 /// Checks the result of a start attempt, in the first cycle after it.
 pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
-    if cycle.memory.remove_data && !cycle.facts.running && !cycle.facts.paused {
+    if cycle.memory.repair.remove_data && !cycle.facts.running && !cycle.facts.paused {
         let refused = cycle.start("removing data directory", Job::RemoveData)?.err();
         return Ok(Some(refused.unwrap_or(Rule::RemovingData)));
     }
-    if !cycle.memory.recovering {
+    if !cycle.memory.start.recovering {
         return Ok(None);
     }
-    cycle.memory.recovering = false;
+    cycle.memory.start.recovering = false;
     // The remote server may be unavailable for a long time. A standby leader does not keep the lock while waiting for
     // it.
     let open = cycle.facts.has_lock && cycle.memory.rewind == RewindState::Check;
@@ -29,7 +29,7 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.release(None)?;
         return Ok(Some(Rule::ReleasedAfterFailedStart));
     }
-    cycle.memory.crash_recovery = None;
+    cycle.memory.start.crash_recovery = None;
     if cycle.memory.rewind == RewindState::Success {
         cycle.memory.rewind = RewindState::Initial;
     }
@@ -106,8 +106,8 @@ fn start_primary(cycle: &mut Cycle<'_>) -> Step {
     let timeout = cycle.view.global.primary_start_timeout;
     let refused = cycle.start("starting primary after failure", Job::StartPrimary { timeout })?.err();
     if refused.is_none() {
-        cycle.memory.recovering = true;
-        cycle.memory.start_event = Some(StartEvent::Start);
+        cycle.memory.start.recovering = true;
+        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(refused.unwrap_or(Rule::StartingPrimary))
 }
@@ -168,12 +168,12 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
         return Ok(Rule::FailedStart);
     }
     let timeout = lease.map(|_| cycle.view.global.primary_start_timeout).filter(|timeout| !timeout.is_zero());
-    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.joined);
+    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
     let job = Job::Follow { upstream: whom, role, timeout };
     let refused = cycle.start("restarting after failure", job)?.err();
     if refused.is_none() {
-        cycle.memory.recovering = true;
-        cycle.memory.start_event = Some(event);
+        cycle.memory.start.recovering = true;
+        cycle.memory.callbacks.start_event = Some(event);
     }
     Ok(refused.unwrap_or(rule))
 }

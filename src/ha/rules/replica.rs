@@ -96,7 +96,7 @@ pub(super) fn stream_from(cycle: &mut Cycle<'_>, source: Upstream) -> Result<(),
 
 /// In maintenance mode a server is rewound only after a switchover during the same pause.
 fn may_repair(cycle: &Cycle<'_>) -> bool {
-    !cycle.facts.paused || cycle.memory.switched_over_in_pause
+    !cycle.facts.paused || cycle.memory.pause.has_switched_over
 }
 
 /// A standby cluster detects a promotion in the remote cluster by the history file that arrives with the WAL.
@@ -159,7 +159,7 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     }
     cycle.memory.attachment.waiting_since = None;
     // The configuration files of a server that was already running are rewritten once.
-    let adopt = !cycle.memory.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
+    let adopt = !cycle.memory.callbacks.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
     if let Some((change, restart)) = wanted
         && (change || adopt)
     {
@@ -176,12 +176,12 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
 }
 
 fn change_recovery(cycle: &mut Cycle<'_>, whom: Option<Box<Upstream>>, role: Role, restart: bool) -> Result<(), Stop> {
-    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.joined);
+    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
     if restart {
         let job = Job::Follow { upstream: whom, role, timeout: None };
         if cycle.start("changing primary_conninfo and restarting", job)?.is_ok() {
             let restarted = if event == StartEvent::Start { StartEvent::Restart } else { event };
-            cycle.memory.start_event = Some(restarted);
+            cycle.memory.callbacks.start_event = Some(restarted);
         }
     } else {
         cycle.tail(Command::ReloadRecovery { upstream: whom, role });

@@ -46,7 +46,7 @@ pub(super) fn act(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     }
     let mut result = rule;
     for pending in &cycle.view.requests {
-        let waits = cycle.memory.waiting.iter().any(|(_, id)| *id == pending.id);
+        let waits = cycle.memory.jobs.waiting.iter().any(|(_, id)| *id == pending.id);
         if waits || cycle.is_answered(pending.id) {
             continue;
         }
@@ -73,7 +73,7 @@ pub(super) fn reinitialization_is_next(cycle: &Cycle<'_>) -> bool {
 fn busy(cycle: &Cycle<'_>) -> Option<String> {
     if cycle.job.is_some() || cycle.memory.demotion.is_some() {
         Some(format!("{} already in progress", cycle.action()))
-    } else if cycle.memory.bootstrapping {
+    } else if cycle.memory.bootstrap.is_running {
         Some("bootstrap already in progress".to_owned())
     } else {
         cycle.memory.operation.owns_server().then(|| "operation already in progress".to_owned())
@@ -101,7 +101,7 @@ fn restart_now(
     }
     match restart::start(cycle, filter, timeout)? {
         Ok(job) => {
-            cycle.memory.waiting.push((job, id));
+            cycle.memory.jobs.waiting.push((job, id));
             Ok(Some(Rule::RestartInitiated))
         }
         Err(text) => {
@@ -118,8 +118,9 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
         Some("I am the leader, can not reinitialize".to_owned())
     } else {
         let memory = &cycle.memory;
-        busy(cycle)
-            .filter(|_| !force || memory.bootstrapping || memory.demotion.is_some() || memory.operation.owns_server())
+        busy(cycle).filter(|_| {
+            !force || memory.bootstrap.is_running || memory.demotion.is_some() || memory.operation.owns_server()
+        })
     };
     if let Some(text) = refusal {
         cycle.answer(id, AnswerKind::NotDone, text);
@@ -141,8 +142,8 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
         Ok(_) => {
             cycle.info(format!("reinitializing {from}"));
             cycle.memory.rewind = RewindState::Initial;
-            cycle.memory.start_event = Some(StartEvent::Start);
-            cycle.memory.recovering = false;
+            cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+            cycle.memory.start.recovering = false;
             cycle.answer(id, AnswerKind::Done, "reinitialize started");
             Ok(Some(Rule::JobInProgress("reinitialize".to_owned())))
         }
@@ -162,13 +163,13 @@ pub(super) fn refuse_rest(cycle: &mut Cycle<'_>) {
     }
     let text = if ending { "Patroni is shutting down" } else { "DCS is not accessible" };
     for pending in &cycle.view.requests {
-        let waits = cycle.memory.waiting.iter().any(|(_, id)| *id == pending.id);
+        let waits = cycle.memory.jobs.waiting.iter().any(|(_, id)| *id == pending.id);
         if !waits && !cycle.is_answered(pending.id) {
             cycle.answer(pending.id, AnswerKind::NotDone, text);
         }
     }
     if cycle.exit.is_some() {
-        for (_, id) in std::mem::take(&mut cycle.memory.waiting) {
+        for (_, id) in std::mem::take(&mut cycle.memory.jobs.waiting) {
             cycle.answer(id, AnswerKind::NotDone, text);
         }
     }

@@ -57,7 +57,7 @@ pub(super) fn scheduled(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     // Without a leader or the DCS, the leader race has priority.
     let idle = cycle.job.is_none() && cycle.memory.demotion.is_none() && cycle.facts.running && !cycle.facts.unlocked;
     let idle = idle && !cycle.memory.operation.owns_server();
-    if !idle || cycle.memory.process_end.is_some() || cycle.memory.bootstrapping || cycle.exit.is_some() {
+    if !idle || cycle.memory.process_end.is_some() || cycle.memory.bootstrap.is_running || cycle.exit.is_some() {
         return Ok(rule);
     }
     let started = cycle.view.status.as_ref().and_then(|s| s.postmaster_start_time.clone());
@@ -122,9 +122,9 @@ pub(super) fn start(
     match cycle.start("restart", Job::Restart { timeout: Some(timeout).filter(|t| !t.is_zero()) })? {
         Ok(id) => {
             // A failed restart is treated like a failed recovery: the lock is released.
-            cycle.memory.recovering = true;
-            cycle.memory.start_timeout = Some(timeout);
-            cycle.memory.start_event = Some(StartEvent::Restart);
+            cycle.memory.start.recovering = true;
+            cycle.memory.start.timeout = Some(timeout);
+            cycle.memory.callbacks.start_event = Some(StartEvent::Restart);
             Ok(Ok(id))
         }
         Err(Rule::JobRefused(_, other)) => Ok(Err(format!("{other} already in progress"))),

@@ -8,11 +8,11 @@ use crate::types::{Lsn, Timeline};
 
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     // A new agent does not know what happened to a server that it finds running.
-    let is_new_agent = cycle.memory.members_awaited.is_none();
+    let is_new_agent = cycle.memory.candidacy.members_awaited.is_none();
     if cycle.facts.running && (cycle.facts.is_primary || cycle.in_standby_cluster()) {
-        cycle.memory.was_down = false;
+        cycle.memory.promotion.was_down = false;
     } else if !cycle.facts.running && cycle.memory.takeover.is_none() || is_new_agent {
-        cycle.memory.was_down = true;
+        cycle.memory.promotion.was_down = true;
     }
 }
 

@@ -90,7 +90,7 @@ fn positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
 
 /// The last known positions of all slots, plus this member's position under the name of its slot on other members.
 pub(super) fn all_positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
-    let there = cycle.memory.slots.iter().filter_map(|(name, lsn, _)| lsn.map(|lsn| (name.clone(), lsn)));
+    let there = cycle.memory.slots.local.iter().filter_map(|(name, lsn, _)| lsn.map(|lsn| (name.clone(), lsn)));
     there.chain([(slot_name(cycle.me()), position)]).collect()
 }
 
@@ -105,7 +105,7 @@ fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String>
         members.push(slot_name(cycle.me()));
     }
     let view = cycle.view;
-    let kept = &mut cycle.memory.retain_slots;
+    let kept = &mut cycle.memory.slots.retained;
     kept.extend(slots.keys().filter(|name| members.contains(name)).map(|name| (name.clone(), now)));
     kept.retain(|name, _| !is_permanent_physical(view, name));
     let removal = cluster.running_operation().and_then(Operation::removal).filter(|it| it.step >= RemovalStep::Revoke);

@@ -80,7 +80,7 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
         matches!(j.job.kind(), JobKind::StartPrimary | JobKind::Restart | JobKind::Promote) && demote::may_write(cycle)
     });
     let primary = cycle.facts.is_primary || starts_primary;
-    if cycle.facts.paused || cycle.memory.bootstrapping {
+    if cycle.facts.paused || cycle.memory.bootstrap.is_running {
         return Ok(Rule::StoreSilent);
     }
     if !primary {

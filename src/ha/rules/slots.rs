@@ -48,14 +48,14 @@ pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 }
 
 fn pass(cycle: &mut Cycle<'_>) -> Option<Command> {
-    let promoting = cycle.memory.action.as_ref().is_some_and(|(_, name)| name == "promote");
+    let promoting = cycle.memory.jobs.action.as_ref().is_some_and(|(_, name)| name == "promote");
     let free = cycle.job.is_none() || promoting && cycle.view.server.job.is_none();
     let busy = cycle.view.server.job.as_ref().is_some_and(|j| j.job.kind() != JobKind::Promote);
     let ready = cycle.facts.running && !cycle.facts.starting && cycle.view.status.is_some();
     let quiet = cycle.memory.demotion.is_none() && cycle.memory.process_end.is_none() && cycle.exit.is_none();
     let known = cycle.cluster.config.is_some();
     let wanted = ready && free && !busy && quiet && known && cycle.facts.version_at_least(90_400);
-    if cycle.slots_done || !wanted || cycle.memory.bootstrapping {
+    if cycle.slots_done || !wanted || cycle.memory.bootstrap.is_running {
         return None;
     }
     cycle.slots_done = true;
@@ -67,8 +67,8 @@ fn pass(cycle: &mut Cycle<'_>) -> Option<Command> {
 /// Records which slots exist and which must be copied.
 pub(super) fn found(cycle: &mut Cycle<'_>, report: SlotReport) {
     cycle.slots_to_copy.retain(|slot| report.copy.contains(&slot.name));
-    cycle.memory.slots = report.slots;
-    cycle.memory.unproven_slots = report.unproven;
+    cycle.memory.slots.local = report.slots;
+    cycle.memory.slots.unproven = report.unproven;
 }
 
 fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
@@ -128,13 +128,13 @@ pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     if cycle.start("copy_logical_slots", job)?.is_err() {
         return Ok(rule);
     }
-    cycle.memory.start_event = Some(StartEvent::Start);
+    cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     Ok(Rule::CopyingSlots(names))
 }
 
 /// Warns at the start of a promotion that consumers of these slots may miss changes.
 pub(super) fn warn_of_unproven(cycle: &mut Cycle<'_>) {
-    let names = std::mem::take(&mut cycle.memory.unproven_slots);
+    let names = std::mem::take(&mut cycle.memory.slots.unproven);
     if !names.is_empty() {
         let names: Vec<String> = names.into_iter().map(|name| repr(&Value::from(name))).collect();
         let names = names.join(", ");
@@ -157,8 +157,8 @@ pub(super) fn enforce_feedback(cycle: &mut Cycle<'_>) {
         role: Role::Replica,
     };
     let wanted = slot_plan::needs_feedback(node);
-    if wanted != cycle.memory.feedback {
-        cycle.memory.feedback = wanted;
+    if wanted != cycle.memory.slots.feedback {
+        cycle.memory.slots.feedback = wanted;
         cycle.tail(Command::EnforceFeedback(wanted));
     }
 }

@@ -8,7 +8,7 @@ use crate::ha::memory::DemoteMode;
 /// The lock holder's start has a timeout. A standby continues with the later stages.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.facts.starting || cycle.facts.paused {
-        cycle.memory.start_timeout = None;
+        cycle.memory.start.timeout = None;
         return Ok(None);
     }
     if !cycle.facts.has_lock {
@@ -25,7 +25,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         demote::begin(cycle, DemoteMode::Cluster)?;
         return Ok(Some(Rule::DemotingCluster));
     }
-    let time_limit = cycle.memory.start_timeout.unwrap_or(cycle.view.global.primary_start_timeout);
+    let time_limit = cycle.memory.start.timeout.unwrap_or(cycle.view.global.primary_start_timeout);
     let left = time_limit.saturating_sub(cycle.view.now.since(cycle.view.server.state_since));
     if left.is_zero() {
         if candidates::exists(cycle, None)? {

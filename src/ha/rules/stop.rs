@@ -210,15 +210,15 @@ fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         cycle.tail(Command::CancelInitialize);
     }
-    cycle.memory.bootstrapping = false;
+    cycle.memory.bootstrap.is_running = false;
     Ok(false)
 }
 
 /// After the stop: release the lock, update the member key, and exit.
 fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     // A bootstrap that is complete but not yet published is continued by the next agent process.
-    let is_complete = cycle.memory.post_bootstrap_done && !cycle.memory.bootstrap_failed;
-    let unfinished = cycle.memory.bootstrapping && !is_complete;
+    let is_complete = cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed;
+    let unfinished = cycle.memory.bootstrap.is_running && !is_complete;
     if unfinished && give_up_bootstrap(cycle)? {
         return Ok(Rule::Stopping);
     }

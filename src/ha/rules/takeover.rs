@@ -255,7 +255,7 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
         cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
         timelines::cancel_reservation(cycle)?;
     }
-    if cycle.memory.was_down {
+    if cycle.memory.promotion.was_down {
         // An earlier agent can have begun a promotion, which only a stop prevents from completing.
         demote::begin(cycle, DemoteMode::Immediate)?;
         return Ok(Rule::NotHealthiestDemoted);

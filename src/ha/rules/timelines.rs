@@ -64,13 +64,13 @@ pub(super) fn reserve(
     }
     let outcome = cycle.ask(Command::WriteTimeline(Box::new(state.clone())))?;
     if let Outcome::Written(revision) = outcome {
-        cycle.memory.reserving_since = None;
+        cycle.memory.promotion.reserving_since = None;
         Arc::make_mut(&mut cycle.cluster).timeline_state = TimelineState { revision: Some(revision), ..state.clone() };
         return Ok(Some(state.reserved));
     }
     cycle.warn(format!("Could not reserve timeline {} in the DCS: {}", state.reserved, describe(&outcome)));
     // A DCS that renews the lock but keeps refusing this key must not leave the cluster without a primary.
-    let since = *cycle.memory.reserving_since.get_or_insert(cycle.view.now);
+    let since = *cycle.memory.promotion.reserving_since.get_or_insert(cycle.view.now);
     cycle.wake_within(RETRY);
     Ok((cycle.view.now.since(since) >= cycle.view.global.usual_ttl()).then_some(state.reserved))
 }

@@ -28,7 +28,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let has_ended = |stall: &mut WalStall| {
         status.is_some_and(|status| status.wal_flush == WalFlush::Done || status.write_lsn != stall.lsn)
     };
-    cycle.memory.wal_stall.take_if(|stall| !cycle.facts.is_primary || has_ended(stall));
+    cycle.memory.health.wal_stall.take_if(|stall| !cycle.facts.is_primary || has_ended(stall));
 }
 
 /// For the primary that holds the lock.
@@ -39,7 +39,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
     let now = cycle.view.now;
     let first_seen =
         WalStall { lsn: status.write_lsn, since: now, waiting_since: None, forced: false, is_overdue: false };
-    let mut stall = cycle.memory.wal_stall.take().unwrap_or(first_seen);
+    let mut stall = cycle.memory.health.wal_stall.take().unwrap_or(first_seen);
     stall.waiting_since = (status.wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));
     if stall.waiting_since.is_none() && stall.since < now && !std::mem::replace(&mut stall.forced, true) {
         // A process that hangs in open() shows no wait event. The WAL writer shows one when it queues up behind it.
@@ -48,7 +48,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
     }
     let (deadline, standstill) = (deadline(cycle, &stall), now.since(stall.since));
     stall.is_overdue = deadline.is_some_and(|deadline| deadline <= now);
-    cycle.memory.wal_stall = Some(stall);
+    cycle.memory.health.wal_stall = Some(stall);
     let Some(deadline) = deadline else { return Ok(None) };
     if now < deadline {
         cycle.wake_at(deadline);

@@ -5,6 +5,7 @@ pub(in crate::ha) mod nodes;
 
 pub(in crate::ha) use driver::*;
 
+use super::memory::{CallbackMemory, CandidacyMemory};
 use super::rewind::RewindState;
 use super::{
     Job, JobEnd, JobId, JobPhase, JobReport, JobResult, Me, Memory, PendingRequest, Request, RequestId, ServerReport,
@@ -67,7 +68,11 @@ pub(crate) fn view() -> View {
         stopping: false,
         caller: None,
         host: None,
-        memory: Memory { joined: true, members_awaited: Some(Mono(secs(99_000))), ..Memory::default() },
+        memory: Memory {
+            callbacks: CallbackMemory { joined: true, ..CallbackMemory::default() },
+            candidacy: CandidacyMemory { members_awaited: Some(Mono(secs(99_000))), ..CandidacyMemory::default() },
+            ..Memory::default()
+        },
         done: Vec::new(),
     };
     view.replica(1000).member("a", 1000)
@@ -251,7 +256,7 @@ impl View {
             v.server.facts.control = None;
             v.server.state = PgState::Stopped;
             v.server.role = Role::Uninitialized;
-            v.memory.joined = false;
+            v.memory.callbacks.joined = false;
         })
     }
 
@@ -273,7 +278,7 @@ impl View {
 
     pub(in crate::ha) fn paused(mut self) -> Self {
         self.global.pause = true;
-        self.memory.was_paused = true;
+        self.memory.pause.was_paused = true;
         self
     }
 

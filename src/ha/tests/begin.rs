@@ -19,7 +19,7 @@ fn new_member() -> View {
 fn conditions_for_initializing_a_cluster() {
     let course = does(nothing(), world(), "trying to bootstrap a new cluster", Some(JobKind::Bootstrap));
     assert_eq!(course.asked.first(), Some(&Command::Initialize { system_id: None, create_only: true }));
-    assert!(course.finish.memory.bootstrapping);
+    assert!(course.finish.memory.bootstrap.is_running);
     let taken = world().change(|w| w.initialize = Some(Outcome::Conflict));
     says(nothing(), taken, "failed to acquire initialize lock");
     let mute = world().change(|w| w.initialize = Some(Outcome::Unknown("late".to_owned())));
@@ -31,7 +31,9 @@ fn conditions_for_initializing_a_cluster() {
     says(nothing().cluster_with(|c| c.initialize = Some(SYSTEM_ID.to_string())), world(), waiting);
     says(nothing().paused(), world(), "PAUSE: running with empty data directory");
     let refused = run(&nothing(), &world().change(|w| w.job = Some(Outcome::Conflict)));
-    assert!(refused.finish.commands.contains(&Command::CancelInitialize) && !refused.finish.memory.bootstrapping);
+    assert!(
+        refused.finish.commands.contains(&Command::CancelInitialize) && !refused.finish.memory.bootstrap.is_running
+    );
 }
 
 #[test]
@@ -54,7 +56,7 @@ fn the_clone_source_of_a_new_member() {
     let two = || offering("d", offering("c", new_member()));
     // each failure moves on to the next source
     let from = |failed| {
-        let view = two().change(|v| v.memory.failed_starts = failed);
+        let view = two().change(|v| v.memory.start.failures = failed);
         ["c", "d"].map(|name| run(&view, &world()).sentence() == format!("trying to bootstrap from replica '{name}'"))
     };
     assert_eq!([from(0), from(1), from(2)], [[false, true], [true, false], [false, true]]);
@@ -110,8 +112,8 @@ fn a_bootstrap_goes_through_its_steps() {
                 *c = Cluster { initialize: Some(String::new()), ..Cluster::default() };
             })
             .change(|v| {
-                v.memory.bootstrapping = true;
-                v.memory.joined = false;
+                v.memory.bootstrap.is_running = true;
+                v.memory.callbacks.joined = false;
             })
     };
     says(fresh().job(Job::Bootstrap, JobPhase::Working), world(), "bootstrap in progress");
@@ -134,18 +136,21 @@ fn a_bootstrap_goes_through_its_steps() {
     assert_eq!(kinds[..3], expected.iter().map(std::mem::discriminant).collect::<Vec<_>>()[..]);
     assert_eq!(course.asked[0], expected[0]);
     assert_eq!(course.callbacks(), [(CallbackEvent::OnStart, Role::Primary)]);
-    assert!(!course.finish.memory.bootstrapping && course.finish.memory.lease_until.is_some());
+    assert!(!course.finish.memory.bootstrap.is_running && course.finish.memory.lease_until.is_some());
     assert_eq!(course.finish.wake_in, Some(secs(0)), "the next cycle creates the slots");
     // the DCS does not respond: retry in the next cycle
     let mute = world().change(|w| w.initialize = Some(Outcome::Unreachable("no".to_owned())));
     let course = says(fresh().ended(Job::PostBootstrap, JobResult::Done), mute, "DCS is not accessible");
-    assert!(course.finish.memory.bootstrapping && course.finish.memory.post_bootstrap_done);
+    assert!(course.finish.memory.bootstrap.is_running && course.finish.memory.bootstrap.post_bootstrap_done);
 }
 
 #[test]
 fn a_failed_bootstrap_cleans_up_after_itself() {
     let fresh = || {
-        view().primary().cluster_with(|c| c.initialize = Some(String::new())).change(|v| v.memory.bootstrapping = true)
+        view()
+            .primary()
+            .cluster_with(|c| c.initialize = Some(String::new()))
+            .change(|v| v.memory.bootstrap.is_running = true)
     };
     for view in [
         fresh().ended(Job::Bootstrap, JobResult::Failed("initdb".to_owned())),
@@ -157,7 +162,8 @@ fn a_failed_bootstrap_cleans_up_after_itself() {
         assert!(course.asked.contains(&Command::CancelInitialize));
         assert_eq!(course.finish.exit, None);
     }
-    let moved = fresh().empty().change(|v| v.memory.bootstrap_failed = true).ended(Job::MoveDataAside, JobResult::Done);
+    let moved =
+        fresh().empty().change(|v| v.memory.bootstrap.has_failed = true).ended(Job::MoveDataAside, JobResult::Done);
     let course = says(moved, world(), "");
     let reason = "Failed to bootstrap cluster".to_owned();
     assert_eq!(course.finish.exit, Some(Exit { code: 1, reason, leave_postgres: false }));
@@ -167,12 +173,14 @@ fn a_failed_bootstrap_cleans_up_after_itself() {
 #[test]
 fn a_complete_bootstrap_is_not_given_up() {
     let complete = |view: View| {
-        view.cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() })
-            .change(|v| (v.memory.bootstrapping, v.memory.post_bootstrap_done, v.memory.joined) = (true, true, false))
+        view.cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() }).change(|v| {
+            (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done, v.memory.callbacks.joined) =
+                (true, true, false)
+        })
     };
     // Its server crashed: it is recovered as usual.
     let course = run(&complete(view().down(ControlState::InProduction)), &world());
-    assert!(!course.finish.memory.bootstrapping && course.job() != Some(&Job::MoveDataAside), "{course:#?}");
+    assert!(!course.finish.memory.bootstrap.is_running && course.job() != Some(&Job::MoveDataAside), "{course:#?}");
     assert!(!course.all().any(|c| *c == Command::CancelInitialize));
     // The agent shuts down.
     let exit = Exit { code: 0, reason: String::new(), leave_postgres: false };
@@ -188,7 +196,7 @@ fn a_complete_bootstrap_is_not_given_up() {
 #[test]
 fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
     let view = view().primary().cluster_with(|c| c.initialize = Some("1234567890".to_owned()));
-    let view = view.change(|v| (v.memory.bootstrapping, v.memory.post_bootstrap_done) = (true, true));
+    let view = view.change(|v| (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true));
     let course = does(view, world(), "", Some(JobKind::MoveDataAside));
     let touches =
         |c: &Command| matches!(c, Command::Initialize { .. } | Command::WriteConfig { .. } | Command::CancelInitialize);
@@ -199,11 +207,11 @@ fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
 fn a_recovery_from_a_backup_has_no_timeout() {
     let restored = || {
         let view = view().starting(400).cluster_with(|c| c.initialize = Some(String::new()));
-        view.change(|v| v.memory.bootstrapping = true)
+        view.change(|v| v.memory.bootstrap.is_running = true)
     };
     let waiting = "waiting for end of recovery after bootstrap";
     let course = says(restored().ended(Job::Bootstrap, JobResult::StillStarting), world(), waiting);
-    assert!(!course.finish.memory.bootstrap_failed);
+    assert!(!course.finish.memory.bootstrap.has_failed);
     assert_eq!(course.finish.wake_in, Some(secs(1)));
     says(restored(), world(), waiting);
 }
@@ -214,7 +222,7 @@ fn the_end_of_the_process_gives_a_bootstrap_up() {
         let exit = Exit { code: 0, reason: String::new(), leave_postgres: false };
         view.cluster_with(|c| c.initialize = Some(String::new())).change(|v| {
             v.stopping = true;
-            v.memory.bootstrapping = true;
+            v.memory.bootstrap.is_running = true;
             v.memory.process_end = Some(ProcessEnd::new(exit, v.now));
         })
     };
@@ -242,7 +250,7 @@ fn the_end_of_the_process_gives_a_bootstrap_up() {
 
 #[test]
 fn existing_data_is_adopted_or_refused() {
-    let fresh = |view: View| view.change(|v| v.memory.joined = false);
+    let fresh = |view: View| view.change(|v| v.memory.callbacks.joined = false);
     let unknown = |initialize: Option<&str>| {
         let initialize = initialize.map(str::to_owned);
         fresh(view().primary().cluster_with(|c| c.initialize = initialize))
@@ -289,7 +297,7 @@ fn existing_data_is_adopted_or_refused() {
     );
     assert_eq!(course.release(), Some(None));
     // after the pause the server is stopped, then the agent exits
-    let resumed = foreign(view().primary().leader("a")).change(|v| v.memory.was_paused = true);
+    let resumed = foreign(view().primary().leader("a")).change(|v| v.memory.pause.was_paused = true);
     let stop = does(resumed, world(), "", Some(JobKind::Stop));
     let exit = stop.finish.memory.process_end.map(|end| end.exit).unwrap();
     assert_eq!((exit.code, exit.leave_postgres), (1, false));

@@ -25,7 +25,7 @@ fn a_crashed_primary_is_started_in_place_under_the_lock() {
     for state in [S::InProduction, S::InCrashRecovery, S::ShuttingDown, S::ShutDown] {
         let course = does(crashed(state), world(), IN_PLACE, Some(JobKind::StartPrimary));
         assert_eq!(course.job(), Some(&Job::StartPrimary { timeout: secs(300) }));
-        assert!(course.finish.memory.recovering);
+        assert!(course.finish.memory.start.recovering);
         assert!(course.logged("pg_controldata:"));
     }
     // only if it certainly was a primary just before
@@ -106,7 +106,7 @@ fn crash_recovery_is_done_once_and_where_it_is_of_use() {
         does(standby_down(state), world(), SECONDARY, Some(JobKind::Follow));
         let rewind = standby_down(state).change(|v| v.global.use_pg_rewind = true);
         does(rewind, world(), SINGLE_USER, Some(JobKind::CrashRecovery));
-        let again = view().down(state).change(|v| v.memory.crash_recovery = Some(v.now));
+        let again = view().down(state).change(|v| v.memory.start.crash_recovery = Some(v.now));
         does(again, world(), SECONDARY, Some(JobKind::Follow));
         let restored = view().down(state).change(|v| v.server.facts.backup_label = true);
         assert!(does(restored, world(), SECONDARY, Some(JobKind::Follow)).logged("backup_label exists"));
@@ -143,7 +143,7 @@ fn an_old_primary_is_rewound_before_it_follows() {
     does(old(S::ShutDownInRecovery), leader(1000), SECONDARY, Some(JobKind::Follow));
     does(old(S::ShutDownInRecovery), leader(999), "running pg_rewind from b", Some(JobKind::Rewind));
     does(old(S::InArchiveRecovery), leader(999), SINGLE_USER, Some(JobKind::CrashRecovery));
-    let tried = old(S::InArchiveRecovery).change(|v| v.memory.crash_recovery = Some(v.now));
+    let tried = old(S::InArchiveRecovery).change(|v| v.memory.start.crash_recovery = Some(v.now));
     does(tried, leader(999), "running pg_rewind from b", Some(JobKind::Rewind));
     // pg_rewind cannot be used
     for change in [
@@ -192,8 +192,8 @@ fn a_failed_rewind_follows_the_settings() {
     assert_ne!(course.job().map(Job::kind), Some(JobKind::RemoveData));
     let mut resumed = standby_down(S::ShutDown);
     resumed = resumed.change(|v| {
-        v.memory.was_paused = true;
-        v.memory.remove_data = true;
+        v.memory.pause.was_paused = true;
+        v.memory.repair.remove_data = true;
     });
     assert_ne!(run(&resumed, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
     // the leader was unreachable: retry after a delay
@@ -209,8 +209,8 @@ fn a_failed_rewind_follows_the_settings() {
     });
     assert_ne!(run(&switched_off, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
     // the data directory of a running server is not removed later
-    let runs = view().leader("b").change(|v| v.memory.remove_data = true);
-    assert!(!run(&runs, &world()).finish.memory.remove_data);
+    let runs = view().leader("b").change(|v| v.memory.repair.remove_data = true);
+    assert!(!run(&runs, &world()).finish.memory.repair.remove_data);
     // an unreadable control file does not prove damage
     let unread = failed(JobResult::TryAgain("gone".to_owned())).change(|v| {
         v.global.remove_data_directory_on_rewind_failure = true;
@@ -257,13 +257,13 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
 fn a_failed_start_is_detected() {
     let follow = || Job::Follow { upstream: None, role: Role::Replica, timeout: None };
     let failed = || JobResult::Failed("x".to_owned());
-    let recovering = |v: &mut View| v.memory.recovering = true;
+    let recovering = |v: &mut View| v.memory.start.recovering = true;
     let course = says(
         standby_down(S::ShutDown).ended(follow(), failed()).change(recovering),
         world(),
         "failed to start postgres",
     );
-    assert_eq!(course.finish.memory.start_not_before, Some(view().now + secs(1)));
+    assert_eq!(course.finish.memory.start.not_before, Some(view().now + secs(1)));
     let course = says(
         crashed(S::InProduction).ended(Job::StartPrimary { timeout: secs(300) }, failed()).change(recovering),
         world(),
@@ -273,17 +273,17 @@ fn a_failed_start_is_detected() {
     assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::Demoted)]);
     // the next attempt waits, longer each time
     let course = says(
-        standby_down(S::ShutDown).change(|v| v.memory.start_not_before = Some(v.now + secs(3))),
+        standby_down(S::ShutDown).change(|v| v.memory.start.not_before = Some(v.now + secs(3))),
         world(),
         "failed to start postgres",
     );
     assert_eq!(course.finish.wake_in, Some(secs(3)));
-    let often = standby_down(S::ShutDown).ended(follow(), failed()).change(|v| v.memory.failed_starts = 9);
-    assert_eq!(run(&often, &world()).finish.memory.start_not_before, Some(view().now + secs(10)));
+    let often = standby_down(S::ShutDown).ended(follow(), failed()).change(|v| v.memory.start.failures = 9);
+    assert_eq!(run(&often, &world()).finish.memory.start.not_before, Some(view().now + secs(10)));
     // a successful start
     let course =
-        run(&view().leader("b").change(recovering).change(|v| v.memory.crash_recovery = Some(v.now)), &world());
-    assert!(!course.finish.memory.recovering && course.finish.memory.crash_recovery.is_none());
+        run(&view().leader("b").change(recovering).change(|v| v.memory.start.crash_recovery = Some(v.now)), &world());
+    assert!(!course.finish.memory.start.recovering && course.finish.memory.start.crash_recovery.is_none());
     let success = view().leader("b").change(recovering).change(|v| v.memory.rewind = RewindState::Success);
     assert_eq!(run(&success, &world()).finish.memory.rewind, RewindState::Initial);
 }
@@ -302,7 +302,7 @@ fn pause_leaves_a_stopped_server_alone() {
     };
     says(armed(RewindState::Need), world(), "PAUSE: postgres is not running");
     // left by a switchover within this pause
-    let ours = |state| armed(state).change(|v| v.memory.switched_over_in_pause = true);
+    let ours = |state| armed(state).change(|v| v.memory.pause.has_switched_over = true);
     does(ours(RewindState::Need), world(), "PAUSE: running pg_rewind from b", Some(JobKind::Rewind));
     does(ours(RewindState::Success), world(), "PAUSE: starting as a secondary", Some(JobKind::Follow));
     says(ours(RewindState::Failed), world(), "PAUSE: postgres is not running");
@@ -331,7 +331,7 @@ fn a_start_under_the_lock_has_a_timeout() {
         "stopped PostgreSQL while starting up because leader key was lost",
         Some(JobKind::Stop),
     );
-    let short = starting(100).change(|v| v.memory.start_timeout = Some(secs(60)));
+    let short = starting(100).change(|v| v.memory.start.timeout = Some(secs(60)));
     does(short, world().peer(peer("b", 1000)), "stopped PostgreSQL because of startup timeout", Some(JobKind::Stop));
     does(
         starting(1).failover(Some("a"), None),
@@ -350,7 +350,7 @@ fn a_primary_on_a_full_disk_fails_over_to_a_member_with_free_space() {
     let full = |seconds: u64| {
         view().primary().leader("a").member("b", 900).change(|v| {
             v.server.facts.disk_full = true;
-            v.memory.disk_full_since = Some(v.now - secs(seconds));
+            v.memory.health.disk_full_since = Some(v.now - secs(seconds));
         })
     };
     let other = |disk_full: bool| world().peer(PeerStatus { disk_full, ..peer("b", 900) });
@@ -360,21 +360,21 @@ fn a_primary_on_a_full_disk_fails_over_to_a_member_with_free_space() {
         assert_eq!((&course.finish.rule, course.job()), (&Rule::Leader, None));
         course
     };
-    let first = stays(full(0).change(|v| v.memory.disk_full_since = None), other(false));
-    assert_eq!((first.finish.memory.disk_full_since, first.finish.wake_in), (Some(full(0).now), Some(secs(10))));
+    let first = stays(full(0).change(|v| v.memory.health.disk_full_since = None), other(false));
+    assert_eq!((first.finish.memory.health.disk_full_since, first.finish.wake_in), (Some(full(0).now), Some(secs(10))));
     stays(full(9), other(false));
     let course = run(&full(10), &other(false));
     assert_eq!(course.sentence(), "demoting self because the disk is full");
     assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Fast, .. })), "{:?}", course.job());
-    assert_eq!(course.finish.memory.disk_full_since, None);
+    assert_eq!(course.finish.memory.health.disk_full_since, None);
     // No other member has free space.
     assert!(stays(full(60), other(true)).logged("Member b is out of disk space"));
     stays(full(60), world());
     let alone = view().primary().leader("a").change(|v| v.server.facts.disk_full = true);
-    stays(alone.change(|v| v.memory.disk_full_since = Some(Mono::default())), world());
+    stays(alone.change(|v| v.memory.health.disk_full_since = Some(Mono::default())), world());
     // A peak that has passed, and a pause.
     let over = stays(full(9).change(|v| v.server.facts.disk_full = false), other(false));
-    assert_eq!(over.finish.memory.disk_full_since, None);
+    assert_eq!(over.finish.memory.health.disk_full_since, None);
     assert_eq!(run(&full(60).paused(), &other(false)).job(), None);
 }
 
@@ -384,7 +384,7 @@ fn a_primary_that_is_unresponsive_for_a_ttl_fails_over() {
         view().primary().leader("a").member("b", 900).change(|v| {
             v.status = None;
             v.server.readiness = Readiness::NoResponse;
-            v.memory.last_sign = Some(v.now - secs(seconds));
+            v.memory.health.last_sign = Some(v.now - secs(seconds));
         })
     };
     let others = || world().peer(peer("b", 900));
@@ -392,7 +392,7 @@ fn a_primary_that_is_unresponsive_for_a_ttl_fails_over() {
     let waits = |view: View, world: World| {
         let course = run(&view, &world);
         assert_eq!((&course.finish.rule, course.job()), (&Rule::ServerSilent, None));
-        course.finish.memory.last_sign
+        course.finish.memory.health.last_sign
     };
     let now = mute(0).now;
     assert_eq!(waits(mute(29), others()), Some(now - secs(29)));
@@ -414,9 +414,9 @@ fn a_primary_that_is_unresponsive_for_a_ttl_fails_over() {
         assert_eq!(waits(stale(readiness), others()), Some(now - secs(300)));
     }
     let paused = run(&mute(300).paused(), &others());
-    assert_eq!((paused.job(), paused.finish.memory.last_sign), (None, Some(now)));
+    assert_eq!((paused.job(), paused.finish.memory.health.last_sign), (None, Some(now)));
     // A response restarts the timer, and so does a new agent process.
     let answered = mute(300).change(|v| v.status = view().primary().status);
-    assert_eq!(run(&answered, &others()).finish.memory.last_sign, Some(now));
-    assert_eq!(waits(mute(0).change(|v| v.memory.last_sign = None), others()), Some(now));
+    assert_eq!(run(&answered, &others()).finish.memory.health.last_sign, Some(now));
+    assert_eq!(waits(mute(0).change(|v| v.memory.health.last_sign = None), others()), Some(now));
 }

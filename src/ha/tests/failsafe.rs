@@ -365,10 +365,10 @@ fn the_first_cycle_with_the_store_ends_it() {
 fn a_consent_also_binds_a_member_that_has_just_bootstrapped() {
     let made = || {
         let view = view().primary().cluster_with(|c| *c = Cluster::default());
-        view.change(|v| (v.memory.bootstrapping, v.memory.post_bootstrap_done) = (true, true))
+        view.change(|v| (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true))
     };
     let course = says(called(made(), "b", 20), world(), "running post_bootstrap");
     assert!(!course.asked.contains(&Command::AcquireLeader) && course.jobs().is_empty());
-    assert_eq!((course.finish.wake_in, course.finish.memory.post_bootstrap_done), (Some(secs(20)), true));
+    assert_eq!((course.finish.wake_in, course.finish.memory.bootstrap.post_bootstrap_done), (Some(secs(20)), true));
     says(called(made(), "b", 0), world(), "initialized a new cluster");
 }

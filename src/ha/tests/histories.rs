@@ -102,7 +102,7 @@ fn a_promotion_waits_for_its_reservation_for_one_ttl() {
     let first = run(&cluster().leader("a"), &refused());
     assert_eq!(first.job(), None);
     for (later, promotes) in [(29, false), (30, true)] {
-        let view = cluster().leader("a").change(|v| v.memory.reserving_since = Some(v.now - secs(later)));
+        let view = cluster().leader("a").change(|v| v.memory.promotion.reserving_since = Some(v.now - secs(later)));
         assert_eq!(promoted_to(&run(&view, &refused())), promotes.then_some(2));
     }
 }
@@ -333,8 +333,8 @@ fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
     let writable = || world().change(|w| w.writable = true);
     for view in [after(Some(GuardState::Armed)), after(Some(GuardState::Armed)).failover(None, Some("a"))] {
         let course = says(view.clone(), writable(), NOT_FIRST);
-        assert_eq!(course.finish.memory.unfenced_primary.as_deref(), Some("b"));
-        assert_eq!(does(view, world(), WON, Some(JobKind::Promote)).finish.memory.unfenced_primary, None);
+        assert_eq!(course.finish.memory.candidacy.unfenced_primary.as_deref(), Some("b"));
+        assert_eq!(does(view, world(), WON, Some(JobKind::Promote)).finish.memory.candidacy.unfenced_primary, None);
     }
     // Without a guard nothing would ever stop it.
     does(after(None), writable(), WON, Some(JobKind::Promote));

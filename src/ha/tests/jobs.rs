@@ -46,7 +46,7 @@ fn the_lock_is_renewed_beside_any_job() {
         );
     }
     let named = view().leader("b").job(follow(), JobPhase::Working).change(|v| {
-        v.memory.action = Some((crate::ha::JobId(40), "changing primary_conninfo and restarting".to_owned()));
+        v.memory.jobs.action = Some((crate::ha::JobId(40), "changing primary_conninfo and restarting".to_owned()));
     });
     says(named, world(), "changing primary_conninfo and restarting in progress");
     assert!(run(&view().job(follow(), JobPhase::Working), &world()).logged("not healthy enough for leader race"));
@@ -97,7 +97,7 @@ fn crash_recovery_under_the_lock_has_a_timeout() {
             .leader("a")
             .down(ControlState::InProduction)
             .job(Job::CrashRecovery, JobPhase::Working)
-            .change(|v| v.memory.crash_recovery = Some(v.now - secs(since)))
+            .change(|v| v.memory.start.crash_recovery = Some(v.now - secs(since)))
     };
     let during = "updated leader lock during doing crash recovery in a single user mode";
     says(recovering(299), world().peer(peer("b", 1000)), during);
@@ -119,7 +119,7 @@ fn told(view: View) -> Vec<(CallbackEvent, Role)> {
 #[test]
 fn callbacks_run_once() {
     let standby = || view().leader("b");
-    let event = |event| move |v: &mut View| v.memory.start_event = Some(event);
+    let event = |event| move |v: &mut View| v.memory.callbacks.start_event = Some(event);
     let done = JobResult::Done;
     assert_eq!(told(standby()), []);
     assert_eq!(
@@ -138,11 +138,11 @@ fn callbacks_run_once() {
     assert_eq!(told(starting().change(event(change))), [(OnRoleChange, Role::Replica)]);
     assert_eq!(told(standby().change(event(StartEvent::Start))), [(OnStart, Role::Replica)]);
     // a process that finds a server running
-    let joining = |v: &mut View| v.memory.joined = false;
+    let joining = |v: &mut View| v.memory.callbacks.joined = false;
     assert_eq!(told(standby().change(joining)), [(OnReload, Role::Replica), (OnStart, Role::Replica)]);
     assert_eq!(told(view().primary().leader("a").change(joining)), [(OnStart, Role::Primary)]);
     // never while a cluster is being bootstrapped
-    assert_eq!(told(view().primary().change(joining).change(|v| v.memory.bootstrapping = true)), []);
+    assert_eq!(told(view().primary().change(joining).change(|v| v.memory.bootstrap.is_running = true)), []);
     // a promotion, as soon as it is signalled, once
     let promoting = || view().leader("a").job(promote(), JobPhase::Promoting);
     assert_eq!(told(promoting()), [(OnRoleChange, Role::Primary)]);
@@ -179,13 +179,13 @@ fn on_stop_runs_for_a_stop_within_another_job() {
         assert_eq!(run(&next(gone(), &course.finish.memory), &world()).callbacks(), []);
         // the job ended between cycles: a new server is running, or the same one
         let other = |v: &mut View| v.server.facts.postmaster = Some(Postmaster { pid: 101, start_ticks: 9 });
-        let over = |view: View| next(view, &memory).change(|v| v.memory.start_event = None);
+        let over = |view: View| next(view, &memory).change(|v| v.memory.callbacks.start_event = None);
         assert_eq!(told(over(view().leader("b").change(other))), [(CallbackEvent::OnStop, role)]);
         assert_eq!(told(over(view().leader("b"))), []);
     }
     // no server was running
     let stopped = reinit().change(|v| v.server.facts.postmaster = None).paused();
-    assert_eq!(run(&stopped, &world()).finish.memory.stop_event, None);
+    assert_eq!(run(&stopped, &world()).finish.memory.callbacks.stop_event, None);
 }
 
 #[test]

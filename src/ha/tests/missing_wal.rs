@@ -67,7 +67,7 @@ fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
             receiver.status = "waiting".into();
             receiver
         });
-        v.memory.replication_fault = Some(Diverged);
+        v.memory.repair.replication_fault = Some(Diverged);
     });
     let course = run(&due(diverged), &gone);
     assert_eq!((probes(&course), fault(&course)), (false, Some(Diverged)));
@@ -94,7 +94,7 @@ fn the_fault_lasts_until_the_standby_can_go_on() {
 #[test]
 fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
     let cascading = || allowed().member("c", 9000).tagged(json!({"replicatefrom": "c"}));
-    let copied = |ago| allowed().change(|v| v.memory.copied_for_wal_at = Some(v.now - secs(ago)));
+    let copied = |ago| allowed().change(|v| v.memory.repair.copied_for_wal_at = Some(v.now - secs(ago)));
     for (what, view, world, copies) in [
         ("allowed", allowed(), &[("b", true)][..], true),
         ("not allowed", stalled(), &[("b", true)], false),
@@ -111,7 +111,7 @@ fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
         let course = run(&later(view, &world, 30), &world);
         assert_eq!(course.job().map(Job::kind), copies.then_some(JobKind::Reinitialize), "{what}");
         assert_eq!(fault(&course), Some(MissingWal), "{what}");
-        assert!(!copies || course.finish.memory.copied_for_wal_at.is_some(), "{what}");
+        assert!(!copies || course.finish.memory.repair.copied_for_wal_at.is_some(), "{what}");
     }
 }
 

@@ -182,7 +182,11 @@ fn topics() -> Vec<Vec<Change>> {
                 })
             })
             .to_vec(),
-        vec![same(), c(|v| v.change(|v| v.memory.recovering = true)), c(|v| v.change(|v| v.memory.joined = false))],
+        vec![
+            same(),
+            c(|v| v.change(|v| v.memory.start.recovering = true)),
+            c(|v| v.change(|v| v.memory.callbacks.joined = false)),
+        ],
         vec![
             same(),
             c(|v| v.cluster_with(|c| c.initialize = None)),
@@ -192,10 +196,10 @@ fn topics() -> Vec<Vec<Change>> {
         vec![
             same(),
             same(),
-            c(|v| v.change(|v| v.memory.bootstrapping = true)),
-            c(|v| v.change(|v| v.memory.pre_promote_failed = true)),
-            c(|v| v.change(|v| v.memory.start_event = Some(StartEvent::Restart))),
-            c(|v| v.change(|v| v.memory.start_not_before = Some(v.now + secs(1)))),
+            c(|v| v.change(|v| v.memory.bootstrap.is_running = true)),
+            c(|v| v.change(|v| v.memory.promotion.pre_promote_failed = true)),
+            c(|v| v.change(|v| v.memory.callbacks.start_event = Some(StartEvent::Restart))),
+            c(|v| v.change(|v| v.memory.start.not_before = Some(v.now + secs(1)))),
         ],
         vec![same(), failsafe(&["a"]), failsafe(&["a", "b", "d"]), failsafe(&["b", "c"])],
         vec![same(), same(), called(20), called(0)],
@@ -313,9 +317,9 @@ proptest! {
         let mut memory = start.memory;
         for (view, picks) in steps {
             let mut picks = picks.into_iter().cycle();
-            let bootstrapping = memory.bootstrapping && view.memory.bootstrapping;
+            let bootstrapping = memory.bootstrap.is_running && view.memory.bootstrap.is_running;
             let mut view = view.change(|v| v.memory = memory);
-            view.memory.bootstrapping = bootstrapping;
+            view.memory.bootstrap.is_running = bootstrapping;
             memory = drive(&view, |view, command| any_answer(view, command, picks.next().unwrap_or(0))).finish.memory;
         }
     }

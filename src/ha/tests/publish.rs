@@ -109,7 +109,7 @@ fn the_leader_publishes_its_status() {
     // an absent member's slot is retained for member_slots_ttl
     let away = |since: u64| {
         three("a").change(move |v| {
-            v.memory.retain_slots.insert("gone".to_owned(), v.now - secs(since));
+            v.memory.slots.retained.insert("gone".to_owned(), v.now - secs(since));
         })
     };
     let retained = |view: View| run(&view, &seen()).status().cloned().unwrap().retain_slots.unwrap();
@@ -124,7 +124,7 @@ fn the_leader_publishes_its_status() {
     };
     assert_eq!(off(three("a")), [false; 4]);
     let seen_last = |v: &mut View| {
-        v.memory.retain_slots = ["a", "b", "c", "gone"].map(|name| (name.to_owned(), v.now)).into_iter().collect();
+        v.memory.slots.retained = ["a", "b", "c", "gone"].map(|name| (name.to_owned(), v.now)).into_iter().collect();
     };
     assert_eq!(off(three("a").change(seen_last)), [false, false, false, true], "only absent members");
     assert!(run(&three("b"), &seen()).status().is_none());

@@ -78,13 +78,13 @@ fn the_race_is_left_alone_while_wal_comes_in() {
         cluster().change(|v| {
             v.global.primary_race_backoff = secs(30);
             v.memory.position = Some(Lsn(before));
-            v.memory.backing_off_since = since.map(|s| v.now - secs(s));
+            v.memory.candidacy.backing_off_since = since.map(|s| v.now - secs(s));
         })
     };
     let waits =
         |left| format!("My (a) wal position moved since last heart beat loop, {left} seconds until leader race");
     let course = says(lost(None, 1000), world(), &waits(30));
-    assert_eq!(course.finish.memory.backing_off_since, Some(view().now));
+    assert_eq!(course.finish.memory.candidacy.backing_off_since, Some(view().now));
     assert_eq!((course.finish.wake_in, course.finish.memory.position), (Some(secs(30)), Some(Lsn(1000))));
     assert!(!course.all().any(|c| matches!(c, Command::PollPeers(_) | Command::AcquireLeader)), "{:?}", course.asked);
     says(lost(Some(9), 1000), world(), &waits(21));
@@ -105,7 +105,7 @@ fn the_race_is_left_alone_while_wal_comes_in() {
     assert!(!paused.sentence().contains("wal position moved"), "{}", paused.sentence());
     // a leader ends it
     let led = run(&lost(Some(5), 999).leader("b"), &world());
-    assert_eq!(led.finish.memory.backing_off_since, None);
+    assert_eq!(led.finish.memory.candidacy.backing_off_since, None);
 }
 
 #[test]
@@ -217,9 +217,10 @@ fn ineligible_members_do_not_race() {
     assert_eq!(rewinding(nofailover()), crate::ha::rewind::RewindState::Check);
     assert_eq!(rewinding(nofailover().paused()), crate::ha::rewind::RewindState::Initial);
     says(cluster().tagged(serde_json::json!({"failover_priority": 0})), world(), NEVER);
-    let course = says(cluster().change(|v| v.memory.no_race_until = Some(v.now + secs(1))), world(), NOT_FIRST);
+    let course =
+        says(cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now + secs(1))), world(), NOT_FIRST);
     assert!(course.logged("backoff: skip leader race"));
-    wins(cluster().change(|v| v.memory.no_race_until = Some(v.now)), world());
+    wins(cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now)), world());
     says(cluster().starting(3), world(), NOT_FIRST);
     says(cluster().change(|v| v.status = None), world(), "Error communicating with PostgreSQL. Will try again later");
     says(cluster().change(|v| v.watchdog.required = true), world(), NOT_FIRST);
@@ -233,15 +234,15 @@ fn ineligible_members_do_not_race() {
 
 #[test]
 fn a_running_primary_that_sees_nobody_waits_too_and_is_left_running() {
-    let fresh = view().primary().change(|v| v.memory.members_awaited = None);
+    let fresh = view().primary().change(|v| v.memory.candidacy.members_awaited = None);
     let waits = "waiting for other members before taking the leader lock";
     let course = says(fresh.clone(), world(), waits);
     assert!(!course.asked.contains(&Command::AcquireLeader), "{:?}", course.asked);
     assert_eq!(course.finish.wake_in, Some(secs(10)));
-    let until = course.finish.memory.members_awaited;
+    let until = course.finish.memory.candidacy.members_awaited;
     let later = view().primary().change(|v| {
         v.now = v.now + secs(10);
-        v.memory.members_awaited = until;
+        v.memory.candidacy.members_awaited = until;
     });
     says(later, world(), "acquired session lock as a leader");
     says(fresh.paused(), world(), "PAUSE: acquired session lock as a leader");
@@ -437,7 +438,7 @@ fn a_leader_that_is_lost_with_its_keys_is_not_waited_for() {
 fn the_wall_clock_decides_nothing_about_the_lock() {
     let hours = |h: i64| move |v: &mut View| v.wall += jiff::SignedDuration::from_hours(h);
     let leading = || view().primary().leader("a");
-    let backing_off = || cluster().change(|v| v.memory.no_race_until = Some(v.now + secs(1)));
+    let backing_off = || cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now + secs(1)));
     for view in [leading(), leading().silent(), backing_off(), cluster(), view().leader("b").starting(3)] {
         let plain = run(&view, &world());
         for step in [-48, 48] {
@@ -451,20 +452,20 @@ fn the_wall_clock_decides_nothing_about_the_lock() {
 fn winning_resets_the_clocks_of_kept_slots() {
     let view = cluster().cluster_with(|c| c.status.retain_slots = Some(vec!["gone".to_owned()]));
     let course = wins(view.clone(), world());
-    assert_eq!(course.finish.memory.retain_slots.get("gone"), Some(&view.now));
+    assert_eq!(course.finish.memory.slots.retained.get("gone"), Some(&view.now));
 }
 
 #[test]
 fn a_fresh_agent_that_sees_nobody_waits_once_for_the_others() {
-    let fresh = |view: View| view.change(|v| v.memory.members_awaited = None);
+    let fresh = |view: View| view.change(|v| v.memory.candidacy.members_awaited = None);
     let course = stands_back(fresh(view()), world());
     assert!(course.logged("waiting for their keys before the leader race"));
-    let until = course.finish.memory.members_awaited;
+    let until = course.finish.memory.candidacy.members_awaited;
     assert_eq!((until, course.finish.wake_in), (Some(view().now + secs(10)), Some(secs(10))));
     let later = |seconds| {
         view().change(|v| {
             v.now = v.now + secs(seconds);
-            v.memory.members_awaited = until;
+            v.memory.candidacy.members_awaited = until;
         })
     };
     assert_eq!(stands_back(later(9), world()).finish.wake_in, Some(secs(1)));
@@ -479,5 +480,5 @@ fn a_fresh_agent_that_sees_nobody_waits_once_for_the_others() {
     stands_back(lived, world());
     // a requested candidate does not wait, and a failed DCS read does not start the wait
     wins(fresh(view()).failover(None, Some("a")), world());
-    assert_eq!(run(&fresh(view()).silent(), &world()).finish.memory.members_awaited, None);
+    assert_eq!(run(&fresh(view()).silent(), &world()).finish.memory.candidacy.members_awaited, None);
 }

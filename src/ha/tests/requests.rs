@@ -27,8 +27,8 @@ fn a_restart_runs_and_is_answered_at_its_end() {
             Some(JobKind::Restart),
         );
         assert_eq!(course.answer(), None);
-        assert_eq!(course.finish.memory.waiting, [(JobId(41), RequestId(9))]);
-        assert!(course.finish.memory.recovering);
+        assert_eq!(course.finish.memory.jobs.waiting, [(JobId(41), RequestId(9))]);
+        assert!(course.finish.memory.start.recovering);
         // the waiting request does not start it again
         let waiting = view.change(|v| v.memory = course.finish.memory).request(restart_request());
         let beside = run(&waiting.job(Job::Restart { timeout: None }, JobPhase::Working), &world());
@@ -41,15 +41,15 @@ fn a_restart_runs_and_is_answered_at_its_end() {
         (JobResult::Cancelled, AnswerKind::NotDone, "restart failed"),
     ] {
         let view = view().leader("b").ended(Job::Restart { timeout: None }, result);
-        let course = run(&view.change(|v| v.memory.waiting = vec![(JobId(40), RequestId(9))]), &world());
+        let course = run(&view.change(|v| v.memory.jobs.waiting = vec![(JobId(40), RequestId(9))]), &world());
         assert_eq!(course.answer(), Some((kind, text)));
-        assert!(course.finish.memory.waiting.is_empty());
+        assert!(course.finish.memory.jobs.waiting.is_empty());
     }
     // a restart never creates a second primary, but it starts a stopped standby
     for (recovery_files, job) in [(true, Some(JobKind::Restart)), (false, None)] {
         let view = view().leader("b").down(ControlState::ShutDown).change(|v| {
             v.server.facts.recovery_files = recovery_files;
-            v.memory.start_not_before = Some(v.now + secs(9));
+            v.memory.start.not_before = Some(v.now + secs(9));
         });
         let course = run(&view.request(restart_request()), &world());
         assert_eq!((course.job().map(Job::kind), course.answer().is_some()), (job, job.is_none()));

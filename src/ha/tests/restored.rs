@@ -13,7 +13,7 @@ fn last_leader(mode: SynchronousMode, confirmed: u64) -> View {
 }
 
 fn restarted(mode: SynchronousMode, confirmed: u64) -> View {
-    last_leader(mode, confirmed).leader("a").change(|v| v.memory.was_down = true)
+    last_leader(mode, confirmed).leader("a").change(|v| v.memory.promotion.was_down = true)
 }
 
 /// The server is stopped first, and then the lock is released.
@@ -28,12 +28,12 @@ fn steps_down(holder: View, world: World) {
 
 #[test]
 fn a_new_agent_checks_a_lock_holder_that_it_finds_running() {
-    let found = || last_leader(On, 900).leader("a").change(|v| v.memory.members_awaited = None);
+    let found = || last_leader(On, 900).leader("a").change(|v| v.memory.candidacy.members_awaited = None);
     for holder in [found(), reserved(found(), 2, Some("a"))] {
         steps_down(holder.clone(), world().peer(peer("b", 1008)));
         does(holder, world().peer(peer("b", 1000)), PROMOTED, Some(JobKind::Promote));
     }
-    assert!(!run(&found().primary(), &world()).finish.memory.was_down);
+    assert!(!run(&found().primary(), &world()).finish.memory.promotion.was_down);
 }
 
 #[test]
@@ -53,18 +53,18 @@ fn a_restarted_lock_holder_is_not_promoted_while_a_standby_has_more_wal() {
 fn an_election_does_not_cover_a_server_that_was_down_afterwards() {
     let elected = || reserved(restarted(On, 1001), 2, Some("a"));
     steps_down(elected(), world());
-    let running = elected().change(|v| v.memory.was_down = false).cleared_for_promotion();
+    let running = elected().change(|v| v.memory.promotion.was_down = false).cleared_for_promotion();
     assert_eq!(run(&running.clone().down(ControlState::InArchiveRecovery), &world()).finish.memory.takeover, None);
     does(running, world().peer(peer("b", 1008)), PROMOTED, Some(JobKind::Promote));
 }
 
 #[test]
 fn a_stop_is_remembered_until_an_election_or_a_promotion() {
-    assert!(run(&view().down(ControlState::ShutDown), &world()).finish.memory.was_down);
-    let after_stop = |view: View| view.change(|v| v.memory.was_down = true);
-    assert!(run(&after_stop(view().leader("b")), &world()).finish.memory.was_down);
-    assert!(!does(after_stop(view()), world(), WON, Some(JobKind::Promote)).finish.memory.was_down);
-    assert!(!does(restarted(On, 900), world(), PROMOTED, Some(JobKind::Promote)).finish.memory.was_down);
+    assert!(run(&view().down(ControlState::ShutDown), &world()).finish.memory.promotion.was_down);
+    let after_stop = |view: View| view.change(|v| v.memory.promotion.was_down = true);
+    assert!(run(&after_stop(view().leader("b")), &world()).finish.memory.promotion.was_down);
+    assert!(!does(after_stop(view()), world(), WON, Some(JobKind::Promote)).finish.memory.promotion.was_down);
+    assert!(!does(restarted(On, 900), world(), PROMOTED, Some(JobKind::Promote)).finish.memory.promotion.was_down);
 }
 
 fn crashed(view: View) -> View {

@@ -52,12 +52,12 @@ fn an_agent_that_was_restarted_keeps_the_slots_of_members_that_are_away() {
     let course = run(&restarted, &world());
     assert!(course.slot_plan().unwrap().wanted("gone").is_some());
     assert_eq!(course.status().unwrap().retain_slots, Some(vec!["a".to_owned(), "gone".to_owned()]));
-    assert_eq!(course.finish.memory.retain_slots.get("gone"), Some(&restarted.now));
+    assert_eq!(course.finish.memory.slots.retained.get("gone"), Some(&restarted.now));
     // its timer keeps running and is not restarted in every cycle
     let memory = course.finish.memory.clone();
     let later = restarted.change(|v| (v.memory, v.now) = (memory, v.now + secs(10)));
     let before = later.now - secs(10);
-    assert_eq!(run(&later, &world()).finish.memory.retain_slots.get("gone"), Some(&before));
+    assert_eq!(run(&later, &world()).finish.memory.slots.retained.get("gone"), Some(&before));
 }
 
 #[test]
@@ -198,10 +198,10 @@ fn missing_logical_slots_are_copied() {
 fn a_promotion_warns_of_unproven_slots() {
     let unproven = run(&cluster("b"), &world().change(|w| w.unproven_slots = vec!["l".to_owned()]));
     let memory = unproven.finish.memory;
-    let won = view().member("b", 900).leader("a").change(|v| v.memory.unproven_slots = memory.unproven_slots);
+    let won = view().member("b", 900).leader("a").change(|v| v.memory.slots.unproven = memory.slots.unproven);
     let text = "Logical replication slots that might be unsafe to use after promote: {'l'}";
     assert!(run(&won, &world()).logged(text));
-    assert!(!run(&won.change(|v| v.memory.unproven_slots.clear()), &world()).logged("unsafe"));
+    assert!(!run(&won.change(|v| v.memory.slots.unproven.clear()), &world()).logged("unsafe"));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn feedback_is_enforced_where_logical_slots_depend_on_it() {
     assert_eq!(enforced(slots(cluster("a"))), Some(true));
     assert_eq!(enforced(cluster("b")), None);
     assert_eq!(enforced(with_slots(cluster("b"), json!({"p": {}}))), None);
-    let on = |v: &mut View| v.memory.feedback = true;
+    let on = |v: &mut View| v.memory.slots.feedback = true;
     assert_eq!(enforced(slots(cluster("b")).change(on)), None);
     assert_eq!(enforced(cluster("b").change(on)), Some(false));
     assert_eq!(enforced(slots(cluster("b")).change(|v| v.global.use_slots = false)), None);
@@ -256,7 +256,7 @@ fn permanent_slots_in_status() {
     // a permanent slot needs no retention timer
     assert_eq!(status(&leader), ("b p l a".to_owned(), "a".to_owned()));
     // a slot that was retained before it became permanent is not listed twice
-    let known = leader.clone().change(|v| _ = v.memory.retain_slots.insert("b".to_owned(), v.now));
+    let known = leader.clone().change(|v| _ = v.memory.slots.retained.insert("b".to_owned(), v.now));
     assert_eq!(status(&known), status(&leader));
     // without retention, only the permanent slots
     let off = leader.clone().change(|v| v.global.member_slots_ttl = secs(0));

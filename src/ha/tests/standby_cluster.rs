@@ -277,7 +277,7 @@ fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
     let follow = Job::Follow { upstream: None, role: Role::StandbyLeader, timeout: None };
     let failed = down(leading()).ended(follow, JobResult::Failed("x".to_owned())).change(|v| {
         v.global.use_pg_rewind = true;
-        v.memory.recovering = true;
+        v.memory.start.recovering = true;
         v.memory.rewind = RewindState::Check;
     });
     let course = says(failed, world(), "removed leader key after trying and failing to start postgres");

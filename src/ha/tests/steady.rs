@@ -94,7 +94,7 @@ fn a_dcs_failure_is_not_a_lost_lock() {
     says(view().primary().paused().silent(), world(), "PAUSE: DCS is not accessible");
     says(view().primary().leader("a").paused(), mute(world()), "PAUSE: DCS is not accessible");
     says(view().down(ControlState::ShutDown).silent(), world(), "DCS is not accessible");
-    says(view().primary().silent().change(|v| v.memory.bootstrapping = true), world(), "DCS is not accessible");
+    says(view().primary().silent().change(|v| v.memory.bootstrap.is_running = true), world(), "DCS is not accessible");
 }
 
 #[test]
@@ -173,11 +173,14 @@ fn a_failed_pre_promote_script_gives_the_lock_up() {
     let view = view().leader("a").ended(promote(), JobResult::PrePromoteFailed);
     let course = says(view, world(), "Promotion cancelled because the pre-promote script failed");
     assert_eq!(course.release(), Some(None));
-    assert_eq!(course.finish.memory.no_race_until, Some(self::view().now + secs(30)));
+    assert_eq!(course.finish.memory.candidacy.no_race_until, Some(self::view().now + secs(30)));
     // a new attempt, in pause, clears the earlier failure
     let chosen = self::view().leader("a").failover(None, Some("a"));
-    let course = run(&chosen.paused().change(|v| v.memory.pre_promote_failed = true), &world());
-    assert_eq!((course.job().map(Job::kind), course.finish.memory.pre_promote_failed), (Some(JobKind::Promote), false));
+    let course = run(&chosen.paused().change(|v| v.memory.promotion.pre_promote_failed = true), &world());
+    assert_eq!(
+        (course.job().map(Job::kind), course.finish.memory.promotion.pre_promote_failed),
+        (Some(JobKind::Promote), false)
+    );
     // a promotion that failed otherwise is tried again, not at once
     let view = self::view().leader("a").ended(promote(), JobResult::Failed("x".to_owned()));
     let course = says(view, world(), "promote in progress");
@@ -190,12 +193,15 @@ fn a_member_whose_promotions_keep_failing_leaves_the_lock_to_another() {
     for _ in 0..2 {
         let course = run(&view, &world);
         assert_eq!(course.job().map(Job::kind), Some(JobKind::Promote));
-        view.memory.promotion_attempts = course.finish.memory.promotion_attempts;
+        view.memory.promotion.attempts = course.finish.memory.promotion.attempts;
     }
     let course = says(view.clone(), world.clone(), "Not promoting self because the previous promotions failed");
-    assert_eq!((course.release(), course.finish.memory.no_race_until), (Some(None), Some(view.now + secs(30))));
+    assert_eq!(
+        (course.release(), course.finish.memory.candidacy.no_race_until),
+        (Some(None), Some(view.now + secs(30)))
+    );
     assert_eq!(run(&view, &self::world()).job().map(Job::kind), Some(JobKind::Promote), "no other member responds");
-    assert_eq!(run(&view.primary(), &world).finish.memory.promotion_attempts, 0);
+    assert_eq!(run(&view.primary(), &world).finish.memory.promotion.attempts, 0);
 }
 
 #[test]
@@ -280,7 +286,7 @@ fn a_replica_follows() {
     let course = run(&view().leader("b").change(|v| v.global.use_slots = false), &change(true, true));
     assert!(matches!(course.job(), Some(Job::Follow { upstream: Some(u), .. }) if u.slot.is_none()));
     // found running: its files are written once
-    let course = says(view().leader("b").change(|v| v.memory.joined = false), change(false, false), REPLICA);
+    let course = says(view().leader("b").change(|v| v.memory.callbacks.joined = false), change(false, false), REPLICA);
     assert!(course.finish.commands.iter().any(|c| matches!(c, Command::ReloadRecovery { .. })));
     assert_eq!(course.callbacks().last(), Some(&(CallbackEvent::OnStart, Role::Replica)));
 }
@@ -344,15 +350,15 @@ fn pause_leaves_servers_alone() {
     assert!(!course.asked.iter().any(|c| matches!(c, Command::CheckRecovery { .. })), "{:?}", course.asked);
     // leaving pause: divergence is checked again
     let answered = |v: &mut View| {
-        v.memory.was_paused = true;
+        v.memory.pause.was_paused = true;
         v.memory.rewind = RewindState::Failed;
     };
     let course = run(&view().leader("b").change(answered), &world());
     assert_eq!(course.finish.memory.rewind, RewindState::Initial);
-    assert!(!course.finish.memory.was_paused);
+    assert!(!course.finish.memory.pause.was_paused);
     // so is the checkpoint of a primary that was promoted manually
     let promoted = |v: &mut View| {
-        v.memory.was_paused = true;
+        v.memory.pause.was_paused = true;
         v.status.as_mut().unwrap().timeline = Timeline(2);
     };
     let course = run(&view().primary().leader("a").change(promoted), &world());

@@ -196,7 +196,7 @@ fn it_is_disabled_where_there_is_nothing_to_end() {
     // the data directory is missing
     assert!(disables(&run(&with(COUNTING, view().empty().leader("a")), &world())));
     // the server did not start
-    let failed = view().down(ControlState::InArchiveRecovery).leader("a").change(|v| v.memory.recovering = true);
+    let failed = view().down(ControlState::InArchiveRecovery).leader("a").change(|v| v.memory.start.recovering = true);
     assert!(disables(&run(&with(COUNTING, failed), &world())));
     // a standby without the lock: the watchdog would not be fed
     assert!(disables(&run(&with(COUNTING, view().leader("b")), &world())));
@@ -210,8 +210,8 @@ fn it_is_disabled_where_there_is_nothing_to_end() {
 fn a_new_cluster_needs_it_before_its_keys_are_written() {
     let made = || {
         let view = view().primary().change(|v| {
-            v.memory.bootstrapping = true;
-            v.memory.post_bootstrap_done = true;
+            v.memory.bootstrap.is_running = true;
+            v.memory.bootstrap.post_bootstrap_done = true;
         });
         with(REQUIRED, view.cluster_with(|c| c.initialize = Some(String::new())))
     };

@@ -29,11 +29,11 @@ const SILENT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode) -> Result<(), Stop> {
     cycle.info(format!("Demoting self ({})", mode.as_str()));
     cycle.memory.rewind.arm(cycle.facts.wants_repair);
-    cycle.memory.start_event = None;
-    cycle.memory.start_timeout = None;
-    cycle.memory.recovering = false;
+    cycle.memory.callbacks.start_event = None;
+    cycle.memory.start.timeout = None;
+    cycle.memory.start.recovering = false;
     if cycle.facts.paused {
-        cycle.memory.switched_over_in_pause = true;
+        cycle.memory.pause.has_switched_over = true;
     }
     let role = cycle.role;
     let archiving = if mode == DemoteMode::Cluster { cluster::archiving(cycle)? } else { Archiving::Off };
@@ -100,7 +100,7 @@ pub(super) fn proceed(cycle: &mut Cycle<'_>) -> Step {
     if demotion.stop.is_some() && demotion.stopped.is_some() && cycle.facts.running && cycle.job.is_none() {
         cycle.warn("pg_ctl stop failed");
         if demotion.mode.is_immediate()
-            && let Some(moment) = cycle.memory.start_not_before.filter(|m| *m > cycle.view.now)
+            && let Some(moment) = cycle.memory.start.not_before.filter(|m| *m > cycle.view.now)
         {
             cycle.wake_at(moment);
             return Ok(Rule::AwaitingNewLeader);
@@ -152,7 +152,9 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         mode: if immediate { StopMode::Immediate } else { StopMode::Fast },
         checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
-            true if gives_no_answer(cycle) || cycle.memory.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) => {
+            true if gives_no_answer(cycle)
+                || cycle.memory.health.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) =>
+            {
                 Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl))
             }
             true => Some(cycle.view.global.retry_timeout),
@@ -309,7 +311,8 @@ fn follow(cycle: &mut Cycle<'_>) -> Step {
     let job = Job::Follow { upstream: whom, role, timeout: None };
     let refused = cycle.start("starting after demotion", job)?.err();
     if refused.is_none() {
-        cycle.memory.start_event = Some(StartEvent::of_standby(role_before, role, cycle.memory.joined));
+        cycle.memory.callbacks.start_event =
+            Some(StartEvent::of_standby(role_before, role, cycle.memory.callbacks.joined));
     }
     Ok(refused.unwrap_or(Rule::StartingAfterDemotion))
 }

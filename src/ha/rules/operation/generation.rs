@@ -68,7 +68,7 @@ fn compare(cycle: &Cycle<'_>, saved: &SavedUpgrade, work: Option<&str>) -> Store
     let has_target = own_system_id(cycle).as_ref() == Some(&saved.target_system_id);
     let has_newer_data = has_target && cycle.cluster.system_id().is_some() && !dcs_has_target;
     // Otherwise the operator may have stopped the agents and removed the cluster, to restore a backup.
-    let was_restored = stored.is_some() || cycle.memory.joined && !cycle.facts.paused;
+    let was_restored = stored.is_some() || cycle.memory.callbacks.joined && !cycle.facts.paused;
     let is_unfinished = work == Some(&saved.id);
     if !(is_unfinished || has_newer_data && was_restored) {
         Stored::Current

@@ -29,7 +29,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     slow_stop::supervise(cycle)?;
     // The later stages supervise these, and renew the lock meanwhile.
-    if cycle.job.is_some() || cycle.memory.demotion.is_some() || cycle.memory.bootstrapping {
+    if cycle.job.is_some() || cycle.memory.demotion.is_some() || cycle.memory.bootstrap.is_running {
         return Ok(None);
     }
     cycle.memory.operation.claim = None;

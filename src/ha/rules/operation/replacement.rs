@@ -11,9 +11,9 @@ use indexmap::IndexMap;
 /// Forgets what describes the files of the stopped server.
 pub(super) fn forget_files(cycle: &mut Cycle<'_>) {
     let memory = &mut cycle.memory;
-    (memory.last_timeline, memory.position, memory.restarted_for) = (None, None, None);
-    (memory.race.newest_seen, memory.replication_fault, memory.stall) = (None, None, None);
-    (memory.rewind, memory.recovering) = (RewindState::Initial, false);
+    (memory.last_timeline, memory.position, memory.repair.restarted_for) = (None, None, None);
+    (memory.race.newest_seen, memory.repair.replication_fault, memory.repair.stall) = (None, None, None);
+    (memory.rewind, memory.start.recovering) = (RewindState::Initial, false);
 }
 
 /// A `status` without the positions of the replaced WAL.

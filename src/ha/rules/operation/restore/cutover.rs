@@ -119,7 +119,8 @@ pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         stop_server(cycle, Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None })?;
     } else if !replacement::remove_logical_slots(cycle, "restore")? {
         // Failures of the replaced server must not delay the start.
-        (cycle.memory.start_not_before, cycle.memory.failed_starts, cycle.memory.remove_data) = (None, 0, false);
+        (cycle.memory.start.not_before, cycle.memory.start.failures, cycle.memory.repair.remove_data) =
+            (None, 0, false);
         match record.run(cycle, RestoreWork::Install)? {
             Some(Err(error)) => record.complain(cycle, &error)?,
             _ => record.await_primary(cycle)?,

@@ -46,7 +46,7 @@ fn compare(cycle: &Cycle<'_>) -> Option<(Restored, Data)> {
         return Some((restored, Data::Restored));
     }
     // While a new copy replays the archive, the server can report an earlier timeline than that of its position.
-    let is_new_copy = cycle.memory.copied_for == Some(restored.timeline);
+    let is_new_copy = cycle.memory.repair.copied_for == Some(restored.timeline);
     let (timeline, lsn) = replayed.filter(|_| !is_new_copy).unwrap_or(on_disk);
     let was_standby = matches!(control.state, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
     let cannot_start = matches!(server.state, PgState::StartFailed);
@@ -87,7 +87,7 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
         return Ok(None);
     }
     let rule = hold(cycle, "publishing the restored timeline")?;
-    cycle.memory.retain_slots.clear();
+    cycle.memory.slots.retained.clear();
     let status = Command::WriteStatus(replacement::cleared_status(Some(restored.checkpoint)));
     for reset in [status].into_iter().chain(cycle.cluster.sync.revision.map(Command::DeleteSync)) {
         if cycle.ask(reset)? != Outcome::Ok {
@@ -148,10 +148,10 @@ fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), Stop> {
     }
     let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
     // Another method can have restored a backup of the discarded history.
-    let basebackup_only = cycle.memory.copied_for == Some(restored.timeline);
+    let basebackup_only = cycle.memory.repair.copied_for == Some(restored.timeline);
     if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only })?.is_ok() {
         let memory = &mut cycle.memory;
-        (memory.copied_for, memory.start_event) = (Some(restored.timeline), Some(StartEvent::Start));
+        (memory.repair.copied_for, memory.callbacks.start_event) = (Some(restored.timeline), Some(StartEvent::Start));
         memory.operation.claim = None;
     }
     Ok(())

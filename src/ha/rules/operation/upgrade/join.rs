@@ -143,7 +143,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
     if sync.is_some() {
         cluster.sync = SyncState::default();
     }
-    cycle.memory.retain_slots.clear();
+    cycle.memory.slots.retained.clear();
     // A standby that finds no slot waits for 5 s.
     slots::synchronize(cycle)?;
     let system_id = record.upgrade.target_system_id().and_then(SystemId::parse);
@@ -186,7 +186,7 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
         // A backup that another method would restore is of the other version.
         if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only: true })?.is_ok() {
-            cycle.memory.start_event = Some(StartEvent::Start);
+            cycle.memory.callbacks.start_event = Some(StartEvent::Start);
         }
         let rule = held(cycle, record);
         // The copy needs its slot.

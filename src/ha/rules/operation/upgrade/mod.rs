@@ -192,7 +192,7 @@ fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> Maybe {
 fn start_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let timeout = cycle.view.global.primary_start_timeout.max(FOLLOW_TIMEOUT);
     if cycle.activate_watchdog()? && cycle.start("starting primary", Job::StartPrimary { timeout })?.is_ok() {
-        cycle.memory.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     } else {
         cycle.wake_within(RETRY);
     }

@@ -129,7 +129,7 @@ fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), St
                 .start("starting as a secondary", Job::Follow { upstream: None, role: Role::Replica, timeout: None })?
                 .is_ok()
             {
-                cycle.memory.start_event = Some(StartEvent::Start);
+                cycle.memory.callbacks.start_event = Some(StartEvent::Start);
             }
         }
     }

@@ -1,0 +1,113 @@
+//! State that is carried from one cycle to the next.
+
+mod leader;
+mod operation;
+mod replication;
+mod server;
+mod stop;
+
+pub use leader::{
+    CandidacyMemory, FailsafeCaller, FailsafeMemory, HealthMemory, LockMemory, PromotionMemory, RaceMemory, WalStall,
+};
+pub use operation::{OperationMemory, ServerClaim};
+pub use replication::{RepairMemory, SlotMemory, Stall};
+pub use server::{
+    BootstrapMemory, CallbackMemory, JobMemory, PauseMemory, ScheduledRestart, StartEvent, StartMemory, StopEvent,
+};
+pub use stop::{Archiving, DemoteMode, Demotion, ProcessEnd};
+
+use super::Outcome;
+use super::rewind::RewindState;
+use super::sync::SyncMemory;
+use super::takeover::{ArchiveMemory, Attachment, Takeover, is_default};
+use crate::cluster::{Cluster, Member};
+use crate::types::{Lsn, Mono, Timeline};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The rules' state between cycles. It is part of the journal, whose keys `flatten` and `rename` keep stable.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Memory {
+    /// When this member's leader lease expires.
+    pub lease_until: Option<Mono>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lock: LockMemory,
+    /// The last cluster state that had a leader.
+    pub last_led: Option<Arc<Cluster>>,
+    /// Members that have dropped out of `last_led` under a short lease, and when.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expired_members: Vec<(Member, Mono)>,
+    pub scheduled_restart: Option<ScheduledRestart>,
+    /// The last known local timeline.
+    pub last_timeline: Option<Timeline>,
+    /// The last known local WAL position.
+    pub position: Option<Lsn>,
+    /// Divergence from the leader, and the checkpoint after a promotion.
+    pub rewind: RewindState,
+    pub demotion: Option<Demotion>,
+    #[serde(default)]
+    pub race: RaceMemory,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takeover: Option<Box<Takeover>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attachment: Attachment,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub archive: ArchiveMemory,
+    /// The progress of the agent's shutdown.
+    pub process_end: Option<ProcessEnd>,
+    pub sync: SyncMemory,
+    #[serde(default)]
+    pub failsafe: FailsafeMemory,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub operation: OperationMemory,
+    #[serde(flatten)]
+    pub jobs: JobMemory,
+    #[serde(flatten)]
+    pub bootstrap: BootstrapMemory,
+    #[serde(flatten)]
+    pub start: StartMemory,
+    #[serde(flatten)]
+    pub callbacks: CallbackMemory,
+    #[serde(flatten)]
+    pub pause: PauseMemory,
+    #[serde(flatten)]
+    pub health: HealthMemory,
+    #[serde(flatten)]
+    pub candidacy: CandidacyMemory,
+    #[serde(flatten)]
+    pub promotion: PromotionMemory,
+    #[serde(flatten)]
+    pub repair: RepairMemory,
+    #[serde(flatten)]
+    pub slots: SlotMemory,
+}
+
+impl Memory {
+    /// When the right to lead expires, whether it comes from the leader lock or from failsafe mode.
+    #[must_use]
+    pub fn leads_until(&self) -> Option<Mono> {
+        self.lease_until.max(self.failsafe.until)
+    }
+
+    /// The right to lead as reported to the REST API and proxies: `None` as soon as a demotion starts. The recorded
+    /// lease lasts longer, so that the fence does not act early.
+    #[must_use]
+    pub fn shown_lease(&self) -> Option<Mono> {
+        self.leads_until().filter(|_| self.demotion.is_none())
+    }
+
+    /// Until when failsafe mode is reported as active for this primary.
+    #[must_use]
+    pub fn shown_failsafe(&self) -> Option<Mono> {
+        self.failsafe.until.filter(|_| self.demotion.is_none())
+    }
+
+    /// Records the right to lead that an outcome gives, if any.
+    pub fn note_right(&mut self, outcome: &Outcome) {
+        match (outcome, outcome.right_to_lead()) {
+            (Outcome::Failsafe { .. }, Some(until)) => self.failsafe.until = Some(until),
+            (_, Some(until)) => self.lease_until = Some(until),
+            (_, None) => {}
+        }
+    }
+}

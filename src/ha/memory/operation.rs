@@ -1,0 +1,38 @@
+//! The state of a stored operation on this member.
+
+use crate::types::{Lsn, Mono};
+use serde::{Deserialize, Serialize};
+
+/// This member's view of the operation that is under way.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OperationMemory {
+    /// The current step, and when this member first saw it. Deadlines need no synchronized clocks.
+    pub step: Option<(String, Mono)>,
+    /// Since when no member has held the leader lock.
+    pub unlocked_since: Option<Mono>,
+    /// Since when the member whose step it is has had no key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub absent_since: Option<Mono>,
+    /// The replay position of a standby that is about to stop, and since when it has not moved.
+    pub replay: Option<(Lsn, Mono)>,
+    /// What the operation does with the local server.
+    pub claim: Option<ServerClaim>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServerClaim {
+    /// It restarts the server as soon as that is no longer a synchronous standby.
+    Restart,
+    /// No other rule and no request may start or stop the server.
+    Exclusive,
+    /// The same for a long time, so the leader must not retain WAL for this member.
+    Parked,
+}
+
+impl OperationMemory {
+    /// Whether only the operation may start or stop the server.
+    #[must_use]
+    pub fn owns_server(&self) -> bool {
+        matches!(self.claim, Some(ServerClaim::Exclusive | ServerClaim::Parked))
+    }
+}

@@ -1,0 +1,109 @@
+//! The state of jobs, starts and callbacks.
+
+use crate::cluster::{Postmaster, Role, ScheduledRestartData};
+use crate::ha::{JobId, RequestId};
+use crate::types::{Mono, Wall};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The running job.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct JobMemory {
+    /// The current job and its name in the log.
+    pub action: Option<(JobId, String)>,
+    /// Requests that get their response when a job ends.
+    pub waiting: Vec<(JobId, RequestId)>,
+}
+
+/// The bootstrap of a new cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BootstrapMemory {
+    /// This process is bootstrapping the cluster.
+    #[serde(rename = "bootstrapping")]
+    pub is_running: bool,
+    /// The bootstrap failed: the data directory is being moved aside.
+    #[serde(rename = "bootstrap_failed")]
+    pub has_failed: bool,
+    /// `post_bootstrap` succeeded, and the DCS keys have not been written yet.
+    pub post_bootstrap_done: bool,
+}
+
+/// Attempts to start the server.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StartMemory {
+    /// A start after a failure was attempted. The next cycle without a job checks the result.
+    pub recovering: bool,
+    /// When crash recovery in single-user mode was tried in this outage.
+    pub crash_recovery: Option<Mono>,
+    /// The timeout of the current start, from a restart request.
+    #[serde(rename = "start_timeout")]
+    pub timeout: Option<Duration>,
+    /// The number of consecutive failed starts.
+    #[serde(rename = "failed_starts")]
+    pub failures: u32,
+    /// The earliest time for a retry of a failed start.
+    #[serde(rename = "start_not_before")]
+    pub not_before: Option<Mono>,
+}
+
+/// Maintenance mode.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PauseMemory {
+    /// The previous cycle saw the cluster paused.
+    pub was_paused: bool,
+    /// The server was stopped for a switchover during the current pause, so it may be rewound and started.
+    #[serde(rename = "switched_over_in_pause")]
+    pub has_switched_over: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ScheduledRestart {
+    pub at: Wall,
+    /// As shown in the member key.
+    pub data: ScheduledRestartData,
+}
+
+/// The callbacks that are due, or have run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct CallbackMemory {
+    /// This process has seen a running server or has run a callback for one.
+    pub joined: bool,
+    /// The callback to run once the server is up.
+    pub start_event: Option<StartEvent>,
+    /// The `on_stop` callback to run when a job has stopped this server.
+    pub stop_event: Option<StopEvent>,
+    /// The promotion for which `on_role_change` has run.
+    pub announced_promotion: Option<JobId>,
+}
+
+/// The callback to run once the server is up. A role change replaces `on_start` and `on_restart`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartEvent {
+    /// `on_start`.
+    Start,
+    /// `on_restart`.
+    Restart,
+    /// `on_role_change`, as soon as the start has finished, even if it failed.
+    RoleChange(Role),
+}
+
+impl StartEvent {
+    /// The event for a start as a standby. It is a role change if callbacks have already seen the server (`joined`) in
+    /// another role.
+    #[must_use]
+    pub fn of_standby(before: Role, role: Role, joined: bool) -> Self {
+        let standbys = [Role::Replica, Role::StandbyLeader];
+        let change = matches!(before, Role::Primary | Role::Promoted | Role::Demoted)
+            || before != role && standbys.contains(&before) && standbys.contains(&role);
+        if change && joined { Self::RoleChange(role) } else { Self::Start }
+    }
+}
+
+/// A server that a job is about to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopEvent {
+    pub job: JobId,
+    pub postmaster: Postmaster,
+    /// The role to pass to `on_stop`.
+    pub role: Role,
+}
