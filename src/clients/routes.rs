@@ -7,7 +7,7 @@ use crate::cluster::operation::{RemoteServer, Side};
 use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
 use crate::config::python;
 use crate::config::settings::Proxy;
-use crate::types::{Lsn, Mono};
+use crate::types::{Lsn, Mono, Standstill};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +132,7 @@ pub struct Knowledge {
     /// Another member has claimed the lead since the agent has gone.
     is_deposed: bool,
     /// The standbys that are behind and not streaming, each with its position and since when it has been there.
-    stalled: BTreeMap<String, (Lsn, Mono)>,
+    stalled: BTreeMap<String, Standstill>,
 }
 
 impl Knowledge {
@@ -213,14 +213,14 @@ impl Knowledge {
             let (name, data) = (member.name.as_str(), self.data(member));
             let position = data.replay_lsn.or(data.xlog_location).filter(|position| Some(*position) < leader)?;
             let is_fed = data.replication_state.as_deref() == Some(STREAMING) || data.tags.nostream();
-            let since = self.stalled.get(name).filter(|(at, _)| *at == position).map_or(self.now, |(_, since)| *since);
-            (!is_fed && self.last_leader.is_some()).then(|| (name.to_owned(), (position, since)))
+            let standstill = Standstill::observe(self.stalled.get(name).copied(), position, self.now);
+            (!is_fed && self.last_leader.is_some()).then(|| (name.to_owned(), standstill))
         });
         self.stalled = stalled.collect();
         let has_contact = self.reports.values().any(|report| report.leads) || self.knows_of_no_primary();
         let is_stale = |name: &&str| {
             let is_known = self.is_view_recent() || has_contact && self.reports.contains_key(*name);
-            !is_known || self.stalled.get(*name).is_some_and(|(_, since)| self.now.since(*since) >= self.view.ttl)
+            !is_known || self.stalled.get(*name).is_some_and(|it| it.duration(self.now) >= self.view.ttl)
         };
         self.members.iter().map(|member| member.name.as_str()).filter(is_stale).map(str::to_owned).collect()
     }

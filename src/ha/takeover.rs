@@ -1,7 +1,7 @@
 //! The state of a change of leader: on the standby that holds the lock, and on the standbys that follow it.
 
 use crate::cluster::{ArchiveAccess, Failover, Member, Revision};
-use crate::types::{Lsn, Mono, Timeline};
+use crate::types::{Lsn, Mono, Standstill, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// From the moment at which a standby has the lock until it is a primary.
@@ -44,9 +44,18 @@ pub enum Stage {
 pub struct CatchUp {
     /// The position of the source at the start. A source that cannot detach may keep moving.
     pub goal: Lsn,
-    pub position: Lsn,
-    /// When `position` last changed.
-    pub moved_at: Mono,
+    #[serde(flatten, with = "PositionKeys")]
+    pub position: Standstill,
+}
+
+/// The keys of [`CatchUp::position`] in the journal.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Standstill")]
+struct PositionKeys {
+    #[serde(rename = "position")]
+    lsn: Lsn,
+    #[serde(rename = "moved_at")]
+    since: Mono,
 }
 
 impl Takeover {

@@ -7,11 +7,13 @@ pub mod lease;
 mod lsn;
 pub mod quantity;
 pub mod secrets;
+mod standstill;
 mod time;
 mod version;
 mod version_text;
 
 pub use lsn::{Lsn, LsnParseError, Timeline};
+pub use standstill::Standstill;
 pub use time::{Mono, Wall};
 pub use version::PgVersion;
 pub use version_text::check_version;

@@ -140,6 +140,18 @@ fn the_memory_is_written_with_the_keys_of_format_1() {
 }
 
 #[test]
+fn positions_that_stand_still_keep_their_keys() {
+    use serde_json::{from_value, json};
+    let since = Mono(Duration::from_secs(5));
+    let mut memory = json!(Memory::default());
+    memory["promotion_replay"] = json!([7, since]);
+    memory["wal_stall"] = json!({"lsn": 7, "since": since, "waiting_since": null, "forced": true, "is_overdue": false});
+    assert_eq!(json!(from_value::<Memory>(memory.clone()).unwrap()), memory);
+    let catch_up = json!({"goal": 9, "position": 7, "moved_at": since});
+    assert_eq!(json!(from_value::<crate::ha::takeover::CatchUp>(catch_up.clone()).unwrap()), catch_up);
+}
+
+#[test]
 fn other_rules_are_noticed_in_rounds_and_at_the_end() {
     fn other_command(view: &View) -> Round {
         if view.done.is_empty() {

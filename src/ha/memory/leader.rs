@@ -1,7 +1,7 @@
 //! The state of a member that holds the leader lock, or competes for it.
 
 use crate::cluster::FailsafeCall;
-use crate::types::{Lsn, Mono, Timeline};
+use crate::types::{Lsn, Mono, Standstill, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -49,9 +49,9 @@ pub struct PromotionMemory {
     /// Since when the DCS refuses the reservation of a timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserving_since: Option<Mono>,
-    /// The replay position during a promotion, and since when it has not moved.
+    /// The replay position during a promotion.
     #[serde(rename = "promotion_replay", default, skip_serializing_if = "Option::is_none")]
-    pub replay: Option<(Lsn, Mono)>,
+    pub replay: Option<Standstill>,
 }
 
 /// For how long this member has held the leader lock without serving clients.
@@ -90,15 +90,22 @@ pub struct HealthMemory {
 /// A flush position of the primary with unflushed WAL behind it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WalStall {
-    pub lsn: Lsn,
-    /// When it was first seen.
-    pub since: Mono,
+    #[serde(flatten, with = "FlushKeys")]
+    pub flush: Standstill,
     /// Since when every status has shown a process that waits for WAL I/O.
     pub waiting_since: Option<Mono>,
     /// A commit was written to force a flush.
     pub forced: bool,
     /// The timeout has passed.
     pub is_overdue: bool,
+}
+
+/// The keys of [`WalStall::flush`] in the journal.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Standstill")]
+struct FlushKeys {
+    lsn: Lsn,
+    since: Mono,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The state of a stored operation on this member.
 
-use crate::types::{Lsn, Mono};
+use crate::types::{Mono, Standstill};
 use serde::{Deserialize, Serialize};
 
 /// This member's view of the operation that is under way.
@@ -13,8 +13,8 @@ pub struct OperationMemory {
     /// Since when the member whose step it is has had no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absent_since: Option<Mono>,
-    /// The replay position of a standby that is about to stop, and since when it has not moved.
-    pub replay: Option<(Lsn, Mono)>,
+    /// The replay position of a standby that is about to stop.
+    pub replay: Option<Standstill>,
     /// What the operation does with the local server.
     pub claim: Option<ServerClaim>,
 }

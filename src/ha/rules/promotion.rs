@@ -7,7 +7,7 @@ use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Origin, Stage};
 use crate::ha::{Command, Job, Rule};
-use crate::types::Timeline;
+use crate::types::{Standstill, Timeline};
 use std::time::Duration;
 
 /// Queries that conflict with recovery are terminated when replay has stalled for this long.
@@ -111,10 +111,10 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();
-    let since = cycle.memory.promotion.replay.filter(|(lsn, _)| *lsn == replayed).map_or(view.now, |(_, since)| since);
-    cycle.memory.promotion.replay = Some((replayed, since));
+    let replay = Standstill::observe(cycle.memory.promotion.replay, replayed, view.now);
+    cycle.memory.promotion.replay = Some(replay);
     cycle.wake_within(CONFLICT_TIMEOUT);
-    let standstill = view.now.since(since);
+    let standstill = replay.duration(view.now);
     if standstill >= CONFLICT_TIMEOUT {
         cycle.tail(Command::EndRecoveryConflicts);
     }

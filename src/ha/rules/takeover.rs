@@ -12,7 +12,7 @@ use crate::ha::election::{Candidate, Election, ElectionResult, Obstacle, Occasio
 use crate::ha::memory::DemoteMode;
 use crate::ha::takeover::{CatchUp, Origin, Stage, Takeover};
 use crate::ha::{Rule, upstream};
-use crate::types::Lsn;
+use crate::types::{Lsn, Standstill};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -233,13 +233,11 @@ fn catch_up(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>) -> Op
     if count.own.obstacle().is_none() && has_caught_up(takeover, count) {
         return None;
     }
-    let progress = takeover.catch_up.get_or_insert(CatchUp { goal, position, moved_at: view.now });
-    if position != progress.position {
-        (progress.position, progress.moved_at) = (position, view.now);
-    }
+    let position = Standstill::observe(takeover.catch_up.map(|before| before.position), position, view.now);
+    takeover.catch_up.get_or_insert(CatchUp { goal, position }).position = position;
     // PostgreSQL tries `restore_command` before it streams.
     let timeout = CATCH_UP_TIMEOUT + if view.me.has_restore_command { archive::TIMEOUT } else { Duration::ZERO };
-    let is_stalled = view.now.since(progress.moved_at.max(view.server.state_since)) >= timeout;
+    let is_stalled = view.now.since(position.since.max(view.server.state_since)) >= timeout;
     let is_overdue = view.now.since(takeover.since) >= view.global.primary_start_timeout.max(view.global.usual_ttl());
     if is_stalled || is_overdue {
         return None;

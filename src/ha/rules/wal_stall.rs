@@ -6,7 +6,7 @@ use crate::cluster::{NodeStatus, WalFlush};
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::{DemoteMode, WalStall};
 use crate::ha::{Command, Rule};
-use crate::types::Mono;
+use crate::types::{Mono, Standstill};
 use std::time::Duration;
 
 /// A shorter stall is no reason to fail over, even with short leases.
@@ -19,14 +19,14 @@ fn deadline(cycle: &Cycle<'_>, stall: &WalStall) -> Option<Mono> {
     let global = &cycle.view.global;
     let timeout = global.ttl.saturating_sub(global.loop_wait).max(MIN_TIMEOUT);
     // WAL can stay unflushed because no commit needs it. One ordinary flush after that is not a stall.
-    Some((stall.since + timeout).max(stall.waiting_since? + timeout / 2))
+    Some((stall.flush.since + timeout).max(stall.waiting_since? + timeout / 2))
 }
 
 /// Forgets a stall as soon as the flush position moves or the server is not a primary.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let status = cycle.view.status.as_ref();
     let has_ended = |stall: &mut WalStall| {
-        status.is_some_and(|status| status.wal_flush == WalFlush::Done || status.write_lsn != stall.lsn)
+        status.is_some_and(|status| status.wal_flush == WalFlush::Done || status.write_lsn != stall.flush.lsn)
     };
     cycle.memory.health.wal_stall.take_if(|stall| !cycle.facts.is_primary || has_ended(stall));
 }
@@ -37,16 +37,16 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
         return Ok(None);
     }
     let now = cycle.view.now;
-    let first_seen =
-        WalStall { lsn: status.write_lsn, since: now, waiting_since: None, forced: false, is_overdue: false };
+    let flush = Standstill { lsn: status.write_lsn, since: now };
+    let first_seen = WalStall { flush, waiting_since: None, forced: false, is_overdue: false };
     let mut stall = cycle.memory.health.wal_stall.take().unwrap_or(first_seen);
     stall.waiting_since = (status.wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));
-    if stall.waiting_since.is_none() && stall.since < now && !std::mem::replace(&mut stall.forced, true) {
+    if stall.waiting_since.is_none() && stall.flush.since < now && !std::mem::replace(&mut stall.forced, true) {
         // A process that hangs in open() shows no wait event. The WAL writer shows one when it queues up behind it.
         cycle.tail(Command::ProduceWal);
         cycle.wake_within(RECHECK);
     }
-    let (deadline, standstill) = (deadline(cycle, &stall), now.since(stall.since));
+    let (deadline, standstill) = (deadline(cycle, &stall), stall.flush.duration(now));
     stall.is_overdue = deadline.is_some_and(|deadline| deadline <= now);
     cycle.memory.health.wal_stall = Some(stall);
     let Some(deadline) = deadline else { return Ok(None) };

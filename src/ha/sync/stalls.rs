@@ -1,7 +1,7 @@
 //! Finds standbys whose position does not advance while another standby is ahead.
 
 use crate::cluster::NodeStatus;
-use crate::types::{Lsn, Mono};
+use crate::types::{Lsn, Mono, Standstill};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,9 +19,8 @@ pub struct Stalls {
 
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    lsn: Lsn,
-    /// Since when it has been at `lsn` with another standby ahead.
-    standing_since: Option<Mono>,
+    /// Its position while another standby is ahead.
+    behind: Option<Standstill>,
     /// Stays set until the standby has caught up, so that a high `sync_priority` does not bring it back earlier.
     stalled: bool,
 }
@@ -38,13 +37,12 @@ impl Stalls {
         let mut is_news = false;
         for (row, lsn) in rows() {
             let last = before.senders.get(&row.pid);
-            let unmoved_since = last.filter(|last| last.lsn == lsn).and_then(|last| last.standing_since);
-            let standing_since = (lsn < self.furthest).then(|| unmoved_since.unwrap_or(now));
+            let behind = (lsn < self.furthest).then(|| Standstill::observe(last.and_then(|it| it.behind), lsn, now));
             let was_stalled = last.is_some_and(|last| last.stalled);
-            let stalled = standing_since.is_some_and(|since| now.since(since) >= STALL_TIMEOUT)
+            let stalled = behind.is_some_and(|behind| behind.duration(now) >= STALL_TIMEOUT)
                 || was_stalled && lsn < before.furthest;
             is_news |= stalled && !was_stalled && row.is_synchronous();
-            self.senders.insert(row.pid, Progress { lsn, standing_since, stalled });
+            self.senders.insert(row.pid, Progress { behind, stalled });
         }
         status.stalled_senders = self.senders.iter().filter(|(_, it)| it.stalled).map(|(pid, _)| *pid).collect();
         is_news
@@ -57,7 +55,7 @@ impl Stalls {
         // A standby that connects later is a replacement too. In a quorum, PostgreSQL itself uses any listed standby.
         rows().find(|(row, _)| row.sync_state != "quorum")?;
         let wait = |progress: &Progress| {
-            let since = progress.standing_since.filter(|_| !progress.stalled);
+            let since = progress.behind.filter(|_| !progress.stalled).map(|behind| behind.since);
             since.map_or(POLL_INTERVAL, |since| (since + STALL_TIMEOUT).since(now).min(POLL_INTERVAL))
         };
         rows().filter(|(row, _)| row.is_synchronous()).map(|(_, progress)| wait(progress)).min()

@@ -4,7 +4,7 @@ use crate::clock::Clock;
 use crate::cluster::NodeStatus;
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::SqlError;
-use crate::types::{Lsn, Mono, PgVersion};
+use crate::types::{Mono, PgVersion, Standstill};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub(crate) struct SyncWaitProbe {
     written: Cell<Option<u64>>,
     /// The standby start that has replayed all of its local WAL.
     replayed: RefCell<Option<Replayed>>,
-    /// The replay position of a standby that is still replaying, and when it last changed.
-    replaying: Cell<Option<(Lsn, Mono)>>,
+    /// The replay position of a standby that is still replaying.
+    replaying: Cell<Option<Standstill>>,
 }
 
 /// Identifies one start of a standby. A postmaster can restart its children, which resets the received position.
@@ -156,8 +156,8 @@ async fn replays(
     }
     // A standby that keeps retrying a slow archive never shows those waits.
     let (now, at) = (clock.mono(), status.replay_lsn.unwrap_or_default());
-    let since = probe.replaying.get().filter(|(before, _)| *before == at).map_or(now, |(_, since)| since);
-    probe.replaying.set(Some((at, since)));
+    let replay = Standstill::observe(probe.replaying.get(), at, now);
+    probe.replaying.set(Some(replay));
     let held = status.replay_paused || place == "RecoveryApplyDelay";
-    Ok(held || now.since(since) < STANDSTILL)
+    Ok(held || replay.duration(now) < STANDSTILL)
 }

@@ -6,7 +6,7 @@ use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
 use crate::cluster::{ControlState, PgState, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::{Command, Job};
-use crate::types::Lsn;
+use crate::types::{Lsn, Standstill};
 use std::time::Duration;
 
 /// Includes the checkpoint before the stop.
@@ -167,10 +167,10 @@ fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 /// Whether the standby has replayed the checkpoint, or has stopped making progress. Its control file decides later.
 fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
     let (replayed, now) = (cycle.view.status.as_ref().and_then(|s| s.replay_lsn).unwrap_or_default(), cycle.view.now);
-    let known = cycle.memory.operation.replay.filter(|(lsn, _)| *lsn == replayed);
-    let (_, since) = *cycle.memory.operation.replay.insert(known.unwrap_or((replayed, now)));
+    let replay = Standstill::observe(cycle.memory.operation.replay, replayed, now);
+    cycle.memory.operation.replay = Some(replay);
     cycle.wake_within(REPLAY_POLL);
-    replayed > checkpoint || now.since(since) >= REPLAY_TIMEOUT
+    replayed > checkpoint || replay.duration(now) >= REPLAY_TIMEOUT
 }
 
 /// Decides between the two ways when all standbys have reported, or at the deadline.
