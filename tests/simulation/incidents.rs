@@ -1,9 +1,9 @@
-//! Compares the incident records with what the servers did. The real witness takes the notes; their storage and exchange
+//! Compares the incident records with what the servers did. The real observer takes the notes; their storage and exchange
 //! are modelled.
 
 use super::wal::Position;
 use super::world::{Inner, World};
-use patroni::diagnosis::incident::{Incident, Note, Witness, incidents, merge};
+use patroni::diagnosis::incident::{Incident, Note, Observer, incidents, merge};
 use patroni::ha::{Finish, Outcome, Rule, View};
 use patroni::types::{Timeline, Wall};
 use std::cell::RefCell;
@@ -30,7 +30,7 @@ struct State {
 
 #[derive(Default)]
 struct Member {
-    witness: Witness,
+    observer: Observer,
     cycle: u64,
     notes: Vec<Note>,
     saved: Vec<Note>,
@@ -69,9 +69,9 @@ pub fn cycle(view: &View, finish: &Finish) {
         }
         let member = state.members.entry(view.me.name.clone()).or_default();
         if view.cycle <= std::mem::replace(&mut member.cycle, view.cycle) {
-            (member.witness, member.notes, member.leader) = (Witness::default(), member.saved.clone(), None);
+            (member.observer, member.notes, member.leader) = (Observer::default(), member.saved.clone(), None);
         }
-        let new = member.witness.cycle(view, finish, &member.notes);
+        let new = member.observer.cycle(view, finish, &member.notes);
         let leader = cluster.and_then(|cluster| cluster.leader_name()).map(ToString::to_string);
         if !new.is_empty() || leader != member.leader {
             new.iter().for_each(|note| tracing::info!(target: "patroni", "{note:?}"));

@@ -1,7 +1,7 @@
 //! This member's copy of the notes of all members, in memory and in a file.
 
 use crate::api::own_metrics;
-use crate::diagnosis::incident::{Note, Witness, incidents, merge, parse_notes};
+use crate::diagnosis::incident::{Note, Observer, incidents, merge, parse_notes};
 use crate::ha::{Finish, View};
 use crate::sys::durable;
 use std::fs::File;
@@ -35,7 +35,7 @@ pub struct IncidentLog {
 #[derive(Debug, Default)]
 struct State {
     notes: Vec<Note>,
-    witness: Witness,
+    observer: Observer,
     /// The leader as of the last cycle; `None` if that could not read the DCS.
     leader: Option<Option<String>>,
 }
@@ -76,8 +76,8 @@ impl IncidentLog {
     pub fn cycle(&self, view: &View, finish: &Finish) {
         let leader = view.cluster.as_ref().ok().map(|cluster| cluster.leader_name().map(ToString::to_string));
         let mut state = self.state();
-        let State { witness, notes, .. } = &mut *state;
-        let notes = witness.cycle(view, finish, notes);
+        let State { observer, notes, .. } = &mut *state;
+        let notes = observer.cycle(view, finish, notes);
         // After a start or a network partition, this member may have missed notes.
         let has_moved = std::mem::replace(&mut state.leader, leader.clone()) != leader && leader.flatten().is_some();
         drop(state);

@@ -35,13 +35,13 @@ struct Exchange {
 }
 
 #[derive(Clone)]
-pub struct Keeper {
+pub struct IncidentService {
     pub log: Arc<IncidentLog>,
     pub gateway: Arc<dyn Gateway>,
     pub transport: fn(&Settings) -> Arc<dyn PeerTransport>,
 }
 
-impl Keeper {
+impl IncidentService {
     /// Starts the tasks, which run as long as the agent.
     #[must_use]
     pub fn start(self) -> Self {

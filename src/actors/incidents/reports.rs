@@ -1,6 +1,6 @@
 //! Counts incidents, and passes them and critical findings to the webhook.
 
-use super::Keeper;
+use super::IncidentService;
 use super::webhook::{post, send};
 use crate::api::own_metrics;
 use crate::api::ui::collect::Collector;
@@ -30,15 +30,15 @@ struct Pending {
 }
 
 /// Reports the incidents that are assigned to this member.
-pub(super) async fn report_incidents(keeper: Keeper, started_at: Wall) {
-    let (gateway, mut changed) = (&keeper.gateway, keeper.log.changed.subscribe());
-    let (name, has_earlier_notes) = (gateway.snapshot().settings.name.clone(), keeper.log.has_earlier_notes);
+pub(super) async fn report_incidents(service: IncidentService, started_at: Wall) {
+    let (gateway, mut changed) = (&service.gateway, service.log.changed.subscribe());
+    let (name, has_earlier_notes) = (gateway.snapshot().settings.name.clone(), service.log.has_earlier_notes);
     let mut reporter = Reporter { name, started_at, has_earlier_notes, ..Reporter::default() };
     let mut learned: Option<((Duty, Wall), Mono)> = None;
     loop {
         changed.mark_unchanged();
         reporter.made.retain(|report| report.is_recent(gateway.clock().wall()));
-        let Some(next) = next_pending(&keeper, &reporter) else {
+        let Some(next) = next_pending(&service, &reporter) else {
             drop(changed.changed().await);
             continue;
         };
@@ -53,19 +53,19 @@ pub(super) async fn report_incidents(keeper: Keeper, started_at: Wall) {
         learned = None;
         match next.duty {
             Duty::None | Duty::Wait => {}
-            Duty::Ask => reporter.responders.extend(keeper.exchange().await.responders),
+            Duty::Ask => reporter.responders.extend(service.exchange().await.responders),
             Duty::Report => {
                 reporter.made.push(next.report.clone());
-                report(&keeper, next).await;
+                report(&service, next).await;
             }
         }
     }
 }
 
 /// The oldest incident of those with the most urgent duty.
-fn next_pending(keeper: &Keeper, reporter: &Reporter) -> Option<Pending> {
-    let (snapshot, notes, now) = (keeper.gateway.snapshot(), keeper.log.notes(), keeper.gateway.clock().wall());
-    let cluster = snapshot.cluster.as_ref().filter(|_| !keeper.gateway.latest().store_failed);
+fn next_pending(service: &IncidentService, reporter: &Reporter) -> Option<Pending> {
+    let (snapshot, notes, now) = (service.gateway.snapshot(), service.log.notes(), service.gateway.clock().wall());
+    let cluster = snapshot.cluster.as_ref().filter(|_| !service.gateway.latest().store_failed);
     let all = incidents(&notes);
     let duties = all.iter().enumerate().filter_map(|(index, incident)| {
         let report = incident.report.as_ref().filter(|report| report.is_recent(now))?;
@@ -77,11 +77,11 @@ fn next_pending(keeper: &Keeper, reporter: &Reporter) -> Option<Pending> {
     Some(Pending { duty, incident: incident.clone(), report: report.clone(), preceding })
 }
 
-async fn report(keeper: &Keeper, Pending { incident, report, preceding, .. }: Pending) {
-    let (settings, resumed_at) = (Arc::clone(&keeper.gateway.snapshot().settings), report.resumed_at);
+async fn report(service: &IncidentService, Pending { incident, report, preceding, .. }: Pending) {
+    let (settings, resumed_at) = (Arc::clone(&service.gateway.snapshot().settings), report.resumed_at);
     let note = |fact| {
-        let at = keeper.gateway.clock().wall().max(resumed_at);
-        keeper.log.add(vec![Note { at, member: settings.name.clone(), fact }]);
+        let at = service.gateway.clock().wall().max(resumed_at);
+        service.log.add(vec![Note { at, member: settings.name.clone(), fact }]);
     };
     if !report.is_retry {
         tracing::info!("Incident: {} WAL lost: {}", incident.summary, incident.wal_lost.text);
@@ -96,24 +96,24 @@ async fn report(keeper: &Keeper, Pending { incident, report, preceding, .. }: Pe
     // Saved before the post, so that only this member continues it, and with the same ID.
     let until = incident.ended_at.unwrap_or(resumed_at);
     note(Fact::Posting { resumed_at, until });
-    keeper.flush().await;
+    service.flush().await;
     let id = format!("incident-{}", resumed_at.as_microsecond());
-    let (gateway, content) = (&keeper.gateway, Content::Incident { incident: &incident, preceding: &preceding });
+    let (gateway, content) = (&service.gateway, Content::Incident { incident: &incident, preceding: &preceding });
     let end = gateway.clock().mono() + REPOST_FOR;
     while !post(&gateway.snapshot().settings, &id, content).await {
         // The post of a later incident includes this one.
-        let is_superseded = timeout(REPOST_AFTER, later_incident(keeper, resumed_at)).await.is_ok();
+        let is_superseded = timeout(REPOST_AFTER, later_incident(service, resumed_at)).await.is_ok();
         if is_superseded || gateway.clock().mono() > end || gateway.snapshot().settings.webhook.url.is_none() {
             return;
         }
     }
     note(Fact::Posted { until });
-    keeper.flush().await;
+    service.flush().await;
 }
 
-async fn later_incident(keeper: &Keeper, after: Wall) {
+async fn later_incident(service: &IncidentService, after: Wall) {
     let is_later = |it: &Incident| it.began_at > after || it.report.as_ref().is_some_and(|it| it.resumed_at > after);
-    while !incidents(&keeper.log.notes()).iter().any(is_later) {
+    while !incidents(&service.log.notes()).iter().any(is_later) {
         sleep(RECHECK).await;
     }
 }
@@ -125,27 +125,27 @@ fn hash(finding: &Value) -> u32 {
     u32::from_be_bytes([a, b, c, d])
 }
 
-fn runs_checks(keeper: &Keeper) -> bool {
-    let snapshot = keeper.gateway.snapshot();
+fn runs_checks(service: &IncidentService) -> bool {
+    let snapshot = service.gateway.snapshot();
     let cluster = snapshot.cluster.as_ref().filter(|_| snapshot.settings.webhook.url.is_some());
     cluster
-        .is_some_and(|(cluster, _)| FindingReports::is_assigned(&snapshot.settings.name, cluster, &keeper.log.notes()))
+        .is_some_and(|(cluster, _)| FindingReports::is_assigned(&snapshot.settings.name, cluster, &service.log.notes()))
 }
 
 /// Reports each critical finding once, and again when it is gone.
-pub(super) async fn report_findings(keeper: Keeper) {
-    let (gateway, mut state) = (&keeper.gateway, None);
+pub(super) async fn report_findings(service: IncidentService) {
+    let (gateway, mut state) = (&service.gateway, None);
     loop {
         let period = gateway.snapshot().settings.global.loop_wait * 3;
         sleep(period.clamp(Duration::from_secs(5), Duration::from_mins(1))).await;
-        if !runs_checks(&keeper) {
+        if !runs_checks(&service) {
             state = None;
             continue;
         }
         let (collector, sender) = state.get_or_insert_with(|| (Collector::new(Arc::clone(gateway)), Sender::default()));
         let is_complete = !gateway.latest().store_failed;
         let Some(found) = collector.critical_findings().await else { continue };
-        sender.run(&keeper, found.into_iter().map(|finding| (hash(&finding), finding)).collect(), is_complete).await;
+        sender.run(&service, found.into_iter().map(|finding| (hash(&finding), finding)).collect(), is_complete).await;
     }
 }
 
@@ -158,32 +158,32 @@ struct Sender {
 }
 
 impl Sender {
-    async fn run(&mut self, keeper: &Keeper, found: BTreeMap<u32, Value>, is_complete: bool) {
-        let (settings, now) = (&Arc::clone(&keeper.gateway.snapshot().settings), keeper.gateway.clock().wall());
+    async fn run(&mut self, service: &IncidentService, found: BTreeMap<u32, Value>, is_complete: bool) {
+        let (settings, now) = (&Arc::clone(&service.gateway.snapshot().settings), service.gateway.clock().wall());
         let ended = self.reports.ended();
         self.reports.retry_refused();
-        let due = self.reports.run(&found.keys().copied().collect(), is_complete, &keeper.log.notes());
+        let due = self.reports.run(&found.keys().copied().collect(), is_complete, &service.log.notes());
         self.seen.retain(|key, _| self.reports.is_accepted(*key) || found.contains_key(key) && !ended.contains(key));
         if is_complete {
-            self.share(keeper);
+            self.share(service);
         }
         // Alertmanager ends an alert that is not repeated.
         let mut repeats = settings.webhook.format == WebhookFormat::Alertmanager;
         // The leader can change during the attempts for an earlier finding.
-        for (&key, finding) in found.iter().take_while(|_| runs_checks(keeper)) {
+        for (&key, finding) in found.iter().take_while(|_| runs_checks(service)) {
             let (since, _) = self.seen.entry(key).or_insert_with(|| (now, finding.clone()));
             let (id, content) =
                 (format!("finding-{}-{key:08x}", since.as_microsecond()), Content::Finding { key, finding });
             if due.contains(&key) && post(settings, &id, content).await {
                 self.reports.set_accepted(key);
-                self.share(keeper);
-                keeper.flush().await;
+                self.share(service);
+                service.flush().await;
             } else if repeats && self.reports.is_accepted(key) {
                 repeats = send(settings, &id, content).await.is_ok();
             }
         }
         // One attempt in each run, so that a receiver that refuses these does not delay new findings.
-        for key in self.reports.ended().into_iter().take_while(|_| runs_checks(keeper)) {
+        for key in self.reports.ended().into_iter().take_while(|_| runs_checks(service)) {
             let (since, finding) = self.seen.entry(key).or_insert((now, Value::Null));
             let id = format!("resolved-{}-{key:08x}", since.as_microsecond());
             if let Err(reason) = send(settings, &id, Content::Resolved { key, finding, at: now }).await {
@@ -191,14 +191,14 @@ impl Sender {
             }
             self.seen.remove(&key);
             self.reports.set_resolved(key);
-            self.share(keeper);
+            self.share(service);
         }
     }
 
-    fn share(&self, keeper: &Keeper) {
-        let (snapshot, now) = (keeper.gateway.snapshot(), keeper.gateway.clock().wall());
-        if let Some(note) = self.reports.note(&snapshot.settings.name, &keeper.log.notes(), now) {
-            keeper.log.add(vec![note]);
+    fn share(&self, service: &IncidentService) {
+        let (snapshot, now) = (service.gateway.snapshot(), service.gateway.clock().wall());
+        if let Some(note) = self.reports.note(&snapshot.settings.name, &service.log.notes(), now) {
+            service.log.add(vec![note]);
         }
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Addresses {
     /// Also outlives the watchdog actor.
     pub guard: GuardLine,
     pub lines: watch::Sender<Lines>,
-    pub incidents: crate::actors::incidents::Keeper,
+    pub incidents: crate::actors::incidents::IncidentService,
     /// Only in a cluster that `patroni init` created.
     pub membership: Option<(Addr<MembershipActor<Agent>>, Agent)>,
 }

@@ -7,7 +7,7 @@ use crate::actors::client_manager::ClientManager;
 use crate::actors::config_store::{ConfigSource, ConfigStore};
 use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
-use crate::actors::incidents::Keeper;
+use crate::actors::incidents::IncidentService;
 use crate::actors::journal::Journal;
 use crate::actors::peers::PeerTransport;
 use crate::actors::rest::gateway::RestGateway;
@@ -290,7 +290,7 @@ fn assemble(
     let log = Arc::clone(&history.incidents);
     let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
     crate::actors::backup::start(gateway.clone(), snapshots.clone());
-    let incidents = Keeper { log, gateway: gateway.clone(), transport }.start();
+    let incidents = IncidentService { log, gateway: gateway.clone(), transport }.start();
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
         .start();

@@ -70,7 +70,7 @@ impl Continuity {
             self.watched = running_leader(cluster).map(|(leader, _)| leader.name.to_string()).or(self.watched.take());
             return None;
         }
-        // The notes of the witnesses may not have arrived.
+        // The notes of the observers may not have arrived.
         self.watched.take_if(|leader| leader != me && last_noted_leader(notes) != Some(leader));
         if self.watched.replace(me.to_owned()).is_some() || view.memory.bootstrap.is_running {
             return None;

@@ -6,6 +6,7 @@ mod draft;
 mod findings;
 mod loss;
 mod note;
+mod observer;
 mod outage;
 pub mod post;
 mod report;
@@ -13,12 +14,11 @@ mod restore;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod witness;
 
 pub use findings::FindingReports;
 pub use note::{Cause, Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
+pub use observer::Observer;
 pub use report::{Duty, Report, Reporter, unposted};
-pub use witness::Witness;
 
 use super::units::bytes;
 use crate::types::{Timeline, Wall};

@@ -34,11 +34,11 @@ fn none_needs_the_confirmation_of_each_known_member() {
 fn a_member_that_a_late_note_names_stays_unconfirmed_when_that_note_is_dropped() {
     let gap = note(199, "a", Fact::Gap(Gap { published: Some(Lsn(880)), is_mixed: false }));
     let mut notes = vec![joined(50, "d", true), gap, inquiry(&["a", "c"]), confirmed("c", Some(1))];
-    let (mut witness, mut view) = (Witness::default(), testing::view());
+    let (mut observer, mut view) = (Observer::default(), testing::view());
     (view.me.name, view.wall) = ("c".to_owned(), time(300));
     let finish = testing::finish(&view);
     for expected in [1, 0] {
-        let mut added = witness.cycle(&view, &finish, &notes);
+        let mut added = observer.cycle(&view, &finish, &notes);
         added.retain(|note| matches!(note.fact, Fact::Asked { .. }));
         assert_eq!(added.len(), expected, "{added:?}");
         notes.extend(added);

@@ -170,7 +170,7 @@ fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
         let victory =
             Victory { result, is_switchover: false, is_manual_failover: true, is_synchronous: false, furthest: None };
         let resumed =
-            Resumed { timeline: Timeline(2), ..witness::of_victory(victory, "b", Some((Timeline(1), Lsn(1000)))) };
+            Resumed { timeline: Timeline(2), ..observer::of_victory(victory, "b", Some((Timeline(1), Lsn(1000)))) };
         let notes = vec![
             stopped(100, Cause::ManualFailover),
             ended(101, 880, false),

@@ -6,9 +6,9 @@ use crate::ha::{Job, JobResult, View, testing};
 use std::time::Duration;
 
 fn notes_of(views: &[View]) -> Vec<Note> {
-    let (mut witness, mut notes) = (Witness::default(), Vec::new());
+    let (mut observer, mut notes) = (Observer::default(), Vec::new());
     for view in views {
-        notes.extend(witness.cycle(view, &testing::finish(view), &notes));
+        notes.extend(observer.cycle(view, &testing::finish(view), &notes));
     }
     notes
 }

@@ -13,7 +13,7 @@ use crate::ha::{Command, Finish, JobKind, JobResult, Outcome, Rule, View};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 
 /// In a large cluster only this many standbys note a vacancy, besides the winner.
-const MAX_WITNESSES: usize = 3;
+const MAX_OBSERVERS: usize = 3;
 /// The members whose verdicts a note has room for.
 const MAX_OTHERS: usize = 12;
 
@@ -26,7 +26,7 @@ struct Term {
 }
 
 #[derive(Debug, Default)]
-pub struct Witness {
+pub struct Observer {
     term: Option<Term>,
     /// A primary that cannot commit yet, or has no lease.
     pending: Option<Term>,
@@ -78,7 +78,7 @@ fn commits_since(view: &View) -> Option<Wall> {
     Some(recovered.max(status.standbys_connected_at.unwrap_or(recovered)).min(view.wall))
 }
 
-impl Witness {
+impl Observer {
     /// The new notes of this cycle. `notes` are the known ones.
     pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
         let acquires = |(command, outcome): &(Command, Outcome)| {
@@ -222,10 +222,10 @@ impl Witness {
         let lost = self.leader.take_if(|(name, _)| holder != Some(name));
         let vacancy = lost.and_then(|(leader, timeline)| {
             let others = cluster.members.iter().filter(|member| member.name != leader.as_str());
-            let is_witness = has_won || is_first || others.take(MAX_WITNESSES).any(|member| member.name == me);
+            let is_observer = has_won || is_first || others.take(MAX_OBSERVERS).any(|member| member.name == me);
             // Under a new leader, the positions and times may already be that one's.
             let evidence = if holder.is_none() { self.evidence(view, cluster) } else { Vacancy::default() };
-            is_witness.then_some(Fact::Vacancy(Vacancy { leader, timeline, ..evidence }))
+            is_observer.then_some(Fact::Vacancy(Vacancy { leader, timeline, ..evidence }))
         });
         *self.awaits_leader.get_or_insert(is_first) |= vacancy.is_some();
         let Some((member, timeline)) = running_leader(cluster).filter(|(leader, _)| leader.name != me) else {
@@ -399,8 +399,8 @@ mod tests {
         let notes = [Note { at: view.wall, member: view.me.name.clone(), fact }];
         for command in [Command::ReleaseLeader { optime }, Command::WriteStatus(Status { optime, ..Status::default() })]
         {
-            let mut witness = Witness { published: Some(Lsn(800)), ..Witness::default() };
-            let noted = witness.published(&view, &[command], &notes, None);
+            let mut observer = Observer { published: Some(Lsn(800)), ..Observer::default() };
+            let noted = observer.published(&view, &[command], &notes, None);
             assert_eq!(noted, Some((view.wall, Fact::Published { timeline, lsn: Lsn(700) })));
         }
     }
