@@ -3,13 +3,12 @@
 //! The n-th command of a pass gets its outcome from the n-th entry of [`View::done`]. A command without an outcome ends
 //! the pass with [`Stop::Need`]. The next pass reaches the same command and finds the outcome.
 
-use super::election::Victory;
 use super::facts::Facts;
 use super::failsafe::with_caller;
 use super::memory::StopEvent;
 use super::{
-    Answer, AnswerKind, Command, Exit, Finish, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory, Outcome,
-    RequestId, Round, Rule, View, sentence::sentence,
+    Answer, AnswerKind, Cause, Command, Event, Exit, Finish, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory,
+    Outcome, RequestId, Round, Rule, View, sentence::sentence,
 };
 use crate::cluster::{CallbackEvent, Cluster, NodeStatus, PeerStatus, Role, WantedSlot};
 use crate::types::{Lsn, Mono};
@@ -67,13 +66,12 @@ pub(super) struct Cycle<'a> {
     pub slots_done: bool,
     /// Logical slots that must be copied from the leader.
     pub slots_to_copy: Vec<WantedSlot>,
-    /// The election that this member has won as a standby.
-    pub victory: Option<Victory>,
     /// The answers in that election, for the check under the lock in the same cycle.
     pub election_answers: Option<Vec<PeerStatus>>,
     /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
     pub is_lock_attended: bool,
     log: Vec<LogLine>,
+    events: Vec<Event>,
     tail: Vec<Command>,
     answers: Vec<(RequestId, Answer)>,
     asked: usize,
@@ -99,10 +97,10 @@ impl<'a> Cycle<'a> {
             latest_status: None,
             slots_done: false,
             slots_to_copy: Vec::new(),
-            victory: None,
             election_answers: None,
             is_lock_attended: false,
             log: Vec::new(),
+            events: Vec::new(),
             tail: Vec::new(),
             answers: Vec::new(),
             asked: 0,
@@ -126,7 +124,11 @@ impl<'a> Cycle<'a> {
         is_signalled || self.role == Role::Promoted
     }
 
-    // --- log ---
+    // --- events and log ---
+
+    pub fn emit(&mut self, event: Event) {
+        self.events.push(event);
+    }
 
     pub fn log(&mut self, level: Level, text: impl Into<String>) {
         self.log.push(LogLine { level, text: text.into() });
@@ -192,6 +194,7 @@ impl<'a> Cycle<'a> {
         let outcome = self.ask(Command::AcquireLeader)?;
         let lease = self.leased(&outcome)?;
         if lease.is_some() {
+            self.emit(Event::LockAcquired);
             self.reset_retention();
         }
         Ok(lease)
@@ -271,6 +274,7 @@ impl<'a> Cycle<'a> {
                 self.memory.jobs.action = Some((id, action.to_owned()));
                 self.job = Some(id);
                 if stops {
+                    self.emit(Event::Stopping(Cause::Restart));
                     self.tell_of_stop(id);
                 }
                 Ok(Ok(id))
@@ -281,6 +285,15 @@ impl<'a> Cycle<'a> {
                 Ok(Err(Rule::JobRefused(action.to_owned(), self.action())))
             }
         }
+    }
+
+    /// Like [`Self::start`], for a job that stops or restarts the server without a demotion.
+    pub fn stop_for(&mut self, cause: Cause, action: &str, job: Job) -> Result<Result<JobId, Rule>, Stop> {
+        let started = self.start(action, job)?;
+        if started.is_ok() {
+            self.emit(Event::Stopping(cause));
+        }
+        Ok(started)
     }
 
     /// Arranges for the `on_stop` callback to run when this job has stopped the current server.
@@ -374,11 +387,13 @@ impl<'a> Cycle<'a> {
     /// Ends the cycle. `member_key` is written last.
     pub fn into_finish(mut self, rule: Rule, member_key: Option<Command>) -> Round {
         self.tail.extend(member_key);
+        self.events.extend(Event::of_rule(&rule));
         let sentence = sentence(&rule, &self.view.me.name, self.facts.paused && self.exit.is_none());
         Round::Done(Box::new(Finish {
             rule,
             sentence,
             log: self.log,
+            events: self.events,
             memory: self.memory,
             commands: self.tail,
             answers: self.answers,

@@ -11,6 +11,7 @@ fn finish(rule: Rule, sentence: &str) -> Finish {
         log: Vec::new(),
         memory: Memory::default(),
         commands: Vec::new(),
+        events: Vec::new(),
         answers: Vec::new(),
         wake_in: None,
         exit: None,

@@ -9,6 +9,7 @@ pub mod citus_nodes;
 pub mod command;
 mod cycle;
 pub mod election;
+mod event;
 pub mod explanation;
 pub mod facts;
 mod failsafe;
@@ -42,6 +43,7 @@ pub(crate) mod testing;
 mod tests;
 
 pub use command::{Command, Outcome};
+pub use event::{Cause, Event, Victory};
 pub use job::{Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult};
 pub use memory::Memory;
 pub use request::{Answer, AnswerKind, PendingRequest, Request, RequestId};
@@ -64,12 +66,6 @@ pub fn decide(view: &View) -> Round {
 #[must_use]
 pub fn decide_as_witness(view: &View) -> Round {
     rules::walk_as_witness(view)
-}
-
-/// The election that a finished cycle has won as a standby, if any. It runs the rules on the cycle's last view again.
-#[must_use]
-pub fn victory(view: &View) -> Option<election::Victory> {
-    rules::victory(view)
 }
 
 /// The name and description of each stage of a cycle, in order of precedence.
@@ -100,6 +96,9 @@ pub struct Finish {
     pub sentence: String,
     /// The other log lines of this cycle.
     pub log: Vec<LogLine>,
+    /// In the order of the decisions. The journal omits them, because they follow from the view.
+    #[serde(skip)]
+    pub events: Vec<Event>,
     /// The state for the next cycle.
     pub memory: Memory,
     /// Commands to execute now, in order; the member key is last. Their outcomes are only reported.

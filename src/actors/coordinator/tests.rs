@@ -186,6 +186,7 @@ fn finish(memory: Memory) -> Finish {
         log: Vec::new(),
         memory,
         commands: Vec::new(),
+        events: Vec::new(),
         answers: Vec::new(),
         wake_in: None,
         exit: None,

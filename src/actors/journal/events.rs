@@ -4,7 +4,7 @@ use super::Record;
 use crate::api::ui::history::{Event, Kind, Sample};
 use crate::cluster::{Cluster, Modes};
 use crate::ha::explanation::Explanation;
-use crate::ha::{Level, Rule, View};
+use crate::ha::{self, Cause, Level, Rule, View};
 use crate::types::Wall;
 
 /// The cycle's decision as `patronictl explain` words it, if it differs from the previous one.
@@ -16,7 +16,8 @@ pub fn decision(before: Option<&Record>, record: &Record) -> Option<Event> {
     let Explanation { doing, why, sentence, mut lines, .. } = Explanation::new(view, finish, Vec::new(), false);
     lines.retain(|line| !line.starts_with("Lock owner: "));
     lines.insert(0, sentence);
-    Some(Event::new(view.wall, kind(&finish.rule), &view.me.name, &doing, &why).with_log(lines.join("\n").trim()))
+    let kind = finish.events.last().map_or(Kind::Other, kind);
+    Some(Event::new(view.wall, kind, &view.me.name, &doing, &why).with_log(lines.join("\n").trim()))
 }
 
 /// All steps of a countdown count as one decision.
@@ -25,28 +26,14 @@ fn is_same(before: &Rule, rule: &Rule) -> bool {
     before == rule || counts_down && std::mem::discriminant(before) == std::mem::discriminant(rule)
 }
 
-fn kind(rule: &Rule) -> Kind {
-    use Rule as R;
-    match rule {
-        R::Promoted | R::PromotedWithLock | R::AcquiredLock | R::AcquiredStandbyLock | R::Initialized => Kind::Role,
-        R::BecameStandbyLeader | R::DemotingFor(_) | R::DemotingCluster | R::DemotedInStandbyCluster => Kind::Role,
-        R::DemotedMute | R::DemotedDiskFull | R::DemotedWithoutWatchdog | R::DemotedWithoutLock => Kind::Role,
-        R::DemotedWalStalled | R::ResignedWithoutProgress | R::PromotionTimedOut => Kind::Role,
-        R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::FailedOverAfterCrash => Kind::Role,
-        R::StoreSilent | R::FailsafeLeader | R::LeaseOutlastsStore(_) | R::DemotedOffline => Kind::Lease,
-        R::LostLeaderBeforePromote | R::LostLeaderDuringJob(_) | R::LostLeaderWhileStarting => Kind::Lease,
-        R::LostLockDemoted | R::LostLockPaused | R::LostLockNotPromoting | R::ReleasedNotPrimary => Kind::Lease,
-        R::ReleasedWithoutData(_) | R::ReleasedSystemIdMismatch | R::PausedReleasedNotRunning => Kind::Lease,
-        R::StartingPrimary | R::StartingSecondary | R::StartingReadOnly | R::StartingStandbyLeader => Kind::Restart,
-        R::StartingBehindRemote | R::StartingAfterDemotion | R::RestartInitiated | R::CrashRecovery => Kind::Restart,
-        R::Rewinding(_) | R::ReinitializingDiverged | R::ReinitializingMissingWal | R::Stopping => Kind::Restart,
-        R::JobRefused(..) | R::NotAllowedFollowing | R::NotHealthiestFollowing | R::AwaitingMembers => Kind::Refusal,
-        R::NotPromotedAfterFailures | R::RecoveryTargetPending(_) => Kind::Refusal,
-        R::PromotionCancelled | R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull | R::Bug => Kind::Refusal,
-        R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut | R::StartTimedOutAlone => Kind::Refusal,
-        R::CrashRecoveryTimedOut | R::BootstrapFailed | R::DataDirInaccessible(_) | R::ServerSilent => Kind::Refusal,
-        R::InvalidSystemId | R::SystemIdMismatch(..) | R::JoinAborted | R::WalStalled => Kind::Refusal,
-        _ => Kind::Other,
+fn kind(event: &ha::Event) -> Kind {
+    use ha::Event as E;
+    match event {
+        E::Demoting(Cause::DcsUnreachable | Cause::LockLost) => Kind::Lease,
+        E::LockEndedInPause | E::DcsUnreachable | E::Failsafe => Kind::Lease,
+        E::LockAcquired | E::Elected(_) | E::Promoting | E::Leading | E::Demoting(_) | E::Resigned => Kind::Role,
+        E::Stopping(_) | E::RestartingPrimary | E::Starting | E::Repairing => Kind::Restart,
+        E::PromotionFailed | E::StartFailed | E::Blocked => Kind::Refusal,
     }
 }
 
@@ -119,6 +106,7 @@ mod tests {
 
     fn decided(rule: Rule) -> Record {
         let mut record = record(1, Outcome::Ok);
+        record.finish.events.extend(ha::Event::of_rule(&rule));
         record.finish.rule = rule;
         record
     }

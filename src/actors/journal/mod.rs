@@ -134,7 +134,7 @@ impl Journal {
             recorder.cycle(self.latest.as_ref(), &record);
         }
         if let Some(reports) = &self.reports {
-            for event in self.store_events.of_cycle(self.latest.as_ref(), &record) {
+            for event in self.store_events.of_cycle(&record) {
                 reports.do_send(Report(event));
             }
         }

@@ -61,7 +61,8 @@ fn compare(record: &Record, decide: fn(&View) -> Round) -> Option<String> {
         }
     }
     match decide(&view) {
-        Round::Done(finish) if *finish == record.finish => None,
+        // Events are not recorded.
+        Round::Done(finish) if Finish { events: Vec::new(), ..Finish::clone(&finish) } == record.finish => None,
         other => Some(format!("end: recorded {}, now {}", shown_finish(&record.finish), shown(&other))),
     }
 }

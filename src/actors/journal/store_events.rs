@@ -4,7 +4,7 @@ use super::Record;
 use crate::cluster::operation::OperationState;
 use crate::dcs::StoreEvent;
 use crate::ha::explanation::Explanation;
-use crate::ha::{Rule, View};
+use crate::ha::{Event, View};
 use crate::types::Mono;
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ pub(super) struct StoreEvents {
 }
 
 impl StoreEvents {
-    pub(super) fn of_cycle(&mut self, before: Option<&Record>, record: &Record) -> Vec<StoreEvent> {
+    pub(super) fn of_cycle(&mut self, record: &Record) -> Vec<StoreEvent> {
         let now = record.view.now;
         let is_new = |event: &StoreEvent| {
             self.last.as_ref().is_none_or(|(last, at)| last != event || now.since(*at) >= REPEAT_AFTER)
         };
-        let decided = decision(before, record).filter(is_new);
+        let decided = decision(record).filter(is_new);
         if let Some(event) = &decided {
             self.last = Some((event.clone(), now));
         }
@@ -59,43 +59,29 @@ pub(super) fn fenced(member: &str) -> StoreEvent {
     StoreEvent { reason: "Fenced", is_warning: true, message }
 }
 
-fn decision(before: Option<&Record>, record: &Record) -> Option<StoreEvent> {
+fn decision(record: &Record) -> Option<StoreEvent> {
     let Record { view, finish, .. } = record;
-    let was_leader = view.memory.lease_until.is_some();
-    let begins = before.is_none_or(|before| before.finish.rule != finish.rule);
-    let (reason, is_warning) = match &finish.rule {
-        Rule::Stopping if was_leader && begins => ("Demoting", false),
-        rule => class(rule)?,
-    };
+    // The message explains the last decision.
+    let (reason, is_warning) = finish.events.iter().rev().find_map(reason)?;
     let Explanation { doing, why, .. } = Explanation::new(view, finish, Vec::new(), false);
-    let failure = view.server.facts.start_failure.as_ref().filter(|_| reason == "StartFailed");
+    let failure = view.server.facts.start_failure.as_ref().filter(|_| finish.events.contains(&Event::StartFailed));
     let detail = failure.map(|failure| format!(": {failure}")).unwrap_or_default();
     Some(StoreEvent { reason, is_warning, message: format!("{} {doing}: {why}{detail}", view.me.name) })
 }
 
 /// The reason, and whether it is a warning.
-fn class(rule: &Rule) -> Option<(&'static str, bool)> {
-    use Rule as R;
-    Some(match rule {
-        R::Promoted | R::PromotedWithLock | R::AcquiredStandbyLock | R::BecameStandbyLeader => ("Promoting", false),
-        R::DemotingFor(_) | R::DemotingCluster | R::DemotedInStandbyCluster => ("Demoting", false),
-        R::DemotedOffline | R::DemotedMute | R::DemotedWalStalled | R::DemotedDiskFull => ("Demoting", true),
-        R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::LostLockDemoted => ("Demoting", true),
-        R::DemotedWithoutWatchdog | R::DemotedWithoutLock | R::FailedOverAfterCrash => ("Demoting", true),
-        R::LostLeaderDuringJob(_) | R::LostLeaderWhileStarting | R::ReleasedWithoutData(_) => ("Demoting", true),
-        R::ResignedWithoutProgress => ("Demoting", true),
-        R::PromotionTimedOut | R::PromotionCancelled | R::LostLeaderBeforePromote => ("PromotionFailed", true),
-        R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull => ("PromotionFailed", true),
-        R::NotPromotedAfterFailures | R::LostLockNotPromoting => ("PromotionFailed", true),
-        R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut | R::StartTimedOutAlone => {
-            ("StartFailed", true)
-        }
-        R::CrashRecoveryTimedOut | R::BootstrapFailed | R::SystemIdMismatch(..) => ("StartFailed", true),
-        R::InvalidSystemId | R::DataDirInaccessible(_) => ("StartFailed", true),
-        R::StartingPrimary => ("Restarting", true),
-        R::FailsafeLeader => ("Failsafe", true),
-        _ => return None,
-    })
+fn reason(event: &Event) -> Option<(&'static str, bool)> {
+    match event {
+        Event::Promoting => Some(("Promoting", false)),
+        Event::PromotionFailed => Some(("PromotionFailed", true)),
+        Event::Demoting(cause) => Some(("Demoting", !cause.is_planned())),
+        Event::Resigned => Some(("Demoting", true)),
+        Event::StartFailed => Some(("StartFailed", true)),
+        Event::RestartingPrimary => Some(("Restarting", true)),
+        Event::Failsafe => Some(("Failsafe", true)),
+        Event::LockAcquired | Event::Elected(_) | Event::Leading | Event::LockEndedInPause => None,
+        Event::DcsUnreachable | Event::Stopping(_) | Event::Starting | Event::Repairing | Event::Blocked => None,
+    }
 }
 
 #[cfg(test)]
@@ -104,31 +90,33 @@ mod tests {
     use crate::actors::journal::replay::tests::record;
     use crate::api::fixture;
     use crate::cluster::{Operation, Revision};
-    use crate::ha::Outcome;
+    use crate::ha::{Outcome, Rule, StoreFailure, testing};
     use std::sync::Arc;
 
     fn decided(rule: Rule) -> Record {
         let mut record = record(1, Outcome::Ok);
         record.view.me.name = "a".into();
+        record.finish.events.extend(Event::of_rule(&rule));
         record.finish.rule = rule;
         record
     }
 
     fn texts(store_events: &mut StoreEvents, record: &Record) -> Vec<String> {
-        store_events.of_cycle(None, record).iter().map(|found| format!("{}: {}", found.reason, found.message)).collect()
+        store_events.of_cycle(record).iter().map(|found| format!("{}: {}", found.reason, found.message)).collect()
     }
 
     #[test]
     fn a_change_of_role_is_reported_with_its_reason() {
         let mut store_events = StoreEvents::default();
-        let mut stopping = decided(Rule::Stopping);
-        stopping.view.memory.lease_until = None;
-        assert_eq!(texts(&mut store_events, &stopping), [""; 0], "a standby stops");
-        stopping.view.memory.lease_until = Some(stopping.view.now);
+        let run = |view: View| Record { finish: testing::finish(&view), view, rounds: Vec::new() };
+        let (standby, primary) = (testing::view().leader("b"), testing::view().primary().leader("a"));
+        assert_eq!(texts(&mut store_events, &run(View { stopping: true, ..standby })), [""; 0], "a standby stops");
+        let stopping = run(View { stopping: true, ..primary.clone() });
         assert!(texts(&mut store_events, &stopping)[0].starts_with("Demoting: a is shutting down: "));
+        let cluster = Err(StoreFailure { reason: "removed".to_owned(), is_revoked: true });
         assert_eq!(texts(&mut store_events, &decided(Rule::Leader)), [""; 0]);
         assert_eq!(
-            texts(&mut store_events, &decided(Rule::DemotedOffline)),
+            texts(&mut store_events, &run(View { cluster, ..primary })),
             ["Demoting: a is being demoted: the DCS is unreachable, so its leader lock may expire"]
         );
     }

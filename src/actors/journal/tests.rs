@@ -45,6 +45,7 @@ fn decide(view: &View) -> Round {
             log: Vec::new(),
             memory: view.memory.clone(),
             commands: vec![Command::WatchdogDisable],
+            events: Vec::new(),
             answers: Vec::new(),
             wake_in: None,
             exit: None,

@@ -1,8 +1,8 @@
 //! The notes of one incident, and the conclusions from them.
 
-use super::note::{Cause, Fact, Note, Resumed, Vacancy};
+use super::note::{Fact, Note, Resumed, Vacancy};
 use super::terms::{ANY_TIMELINE, Term};
-use super::{Incident, Other, Report, seconds_between};
+use super::{Cause, Incident, Other, Report, seconds_between};
 use crate::types::Wall;
 use jiff::SignedDuration;
 

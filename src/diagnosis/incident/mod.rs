@@ -15,8 +15,9 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
+pub use crate::ha::Cause;
 pub use findings::FindingReports;
-pub use note::{Cause, Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
+pub use note::{Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
 pub use observer::Observer;
 pub use report::{Duty, Report, Reporter, unposted};
 

@@ -1,5 +1,6 @@
 //! What one member has observed. Notes never change, so members can merge theirs in any order.
 
+use crate::ha::Cause;
 use crate::types::{Lsn, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -129,30 +130,6 @@ pub struct Resumed {
     pub furthest: Option<Lsn>,
 }
 
-/// Why writes stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Cause {
-    Switchover,
-    ManualFailover,
-    Restart,
-    Operation,
-    Restore,
-    Shutdown,
-    Demotion,
-    Promotion,
-    Crash,
-    Unresponsive,
-    WalStall,
-    DiskFull,
-    Watchdog,
-    DcsUnreachable,
-    LockLost,
-    LeaderLost,
-    BackendCrash,
-    CommitsBlocked,
-}
-
 impl Cause {
     /// Each with its name in JSON and in metrics, and what happened to the old leader.
     pub const ALL: [(Self, &'static str, &'static str); 18] = [
@@ -191,10 +168,6 @@ impl Cause {
 
     pub(super) fn sentence(self, leader: &str) -> String {
         format!("{leader} {}.", self.words().1)
-    }
-
-    pub(super) fn is_planned(self) -> bool {
-        self <= Self::Promotion
     }
 
     /// Whether commits can have stopped long before the server did.

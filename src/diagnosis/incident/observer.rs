@@ -8,8 +8,8 @@ use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ControlState, Operation, PgState, Postmaster, Role, Status};
 use crate::diagnosis::succession::verdict;
-use crate::ha::election::{Verdict, Victory};
-use crate::ha::{Command, Finish, JobKind, JobResult, Outcome, Rule, View};
+use crate::ha::election::Verdict;
+use crate::ha::{Command, Event, Finish, JobKind, JobResult, Rule, Victory, View};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 
 /// In a large cluster only this many standbys note a vacancy, besides the winner.
@@ -81,18 +81,15 @@ fn commits_since(view: &View) -> Option<Wall> {
 impl Observer {
     /// The new notes of this cycle. `notes` are the known ones.
     pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
-        let acquires = |(command, outcome): &(Command, Outcome)| {
-            *command == Command::AcquireLeader && matches!(outcome, Outcome::Leased { .. })
-        };
-        let has_won = view.done.iter().any(acquires);
+        let Decisions { has_won, victory, stop_cause } = Decisions::of(&finish.events);
         if has_won {
-            (self.victory, self.is_announced, self.published) = (crate::ha::victory(view), false, None);
+            (self.victory, self.is_announced, self.published) = (victory.cloned(), false, None);
         }
         // The server can have been started manually while the agent was down.
         self.was_idle |= self.flushed.is_none() && open_stop(&view.me.name, notes.iter()).is_some();
         // A server that was promoted manually did not lead, so its next term does not continue the last leader's WAL.
         let is_stray = self.pending.is_some() && view.cluster.is_ok() && !has_lock(view);
-        let stop = self.stop(view, finish);
+        let stop = self.stop(view, finish, stop_cause);
         let stray_has_stopped = is_stray && stop.is_some();
         let restoring = restore::awaiting_primary(view, notes);
         // A restored directory looks like that of a primary that was shut down.
@@ -111,6 +108,9 @@ impl Observer {
         if let (Some((_, Fact::Resumed(resumed))), Some(operation)) = (&mut start, restoring) {
             (resumed.cause, resumed.requested_by) = (Some(Cause::Restore), Some(requester(operation)));
             resumed.others.clear();
+        }
+        if self.intent.is_none() && self.term.or(self.pending).is_some() {
+            self.intent = stop_cause.map(|cause| with_requester(view, cause));
         }
         // They describe the time before the start.
         let latest = start.as_ref().map_or(view.wall, |(at, _)| *at);
@@ -141,13 +141,14 @@ impl Observer {
         new
     }
 
-    fn stop(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+    fn stop(&mut self, view: &View, finish: &Finish, stop_cause: Option<Cause>) -> Option<(Wall, Fact)> {
         let term = self.term.or(self.pending)?;
         let stopped = view.server.last_stop.filter(|(postmaster, _)| *postmaster == term.postmaster);
         if stopped.is_none() && view.server.facts.postmaster == Some(term.postmaster) {
             let is_settled = view.server.job.is_none() && matches!(finish.rule, Rule::Leader | Rule::StandbyLeader);
-            self.intent = self.intent.take().filter(|_| !is_settled).or_else(|| intent(view, finish));
-            if term.is_standby && !has_lock(view) && view.cluster.is_ok() && self.intent.is_none() {
+            self.intent.take_if(|_| is_settled);
+            let will_stop = self.intent.is_some() || stop_cause.is_some();
+            if term.is_standby && !has_lock(view) && view.cluster.is_ok() && !will_stop {
                 self.term = None;
             }
             return None;
@@ -285,7 +286,7 @@ impl Observer {
         self.checkpointer = status.process_starts.map(|starts| starts.checkpointer);
         let is_promotion = std::mem::replace(&mut self.was_standby_leader, is_standby) && !is_standby;
         let (victory, started_at) = (self.victory.take(), self.started_at.take().filter(|_| !is_standby));
-        (self.intent, self.awaits_leader) = (None, Some(false));
+        self.awaits_leader = Some(false);
         if !std::mem::take(&mut self.was_idle) && !is_promotion {
             return None;
         }
@@ -328,33 +329,36 @@ impl Observer {
     }
 }
 
-/// Why this cycle stops the leader, if it does.
-fn intent(view: &View, finish: &Finish) -> Option<(Cause, Option<String>)> {
-    let started = view.done.iter().find_map(|(command, _)| match command {
-        Command::StartJob(job) => Some(job.kind()),
-        _ => None,
-    });
-    let cause = match &finish.rule {
-        _ if started == Some(JobKind::Restart) => Cause::Restart,
-        _ if view.stopping => Cause::Shutdown,
-        Rule::DemotingFor(action) if action.contains("switchover") => Cause::Switchover,
-        Rule::DemotingFor(_) => Cause::ManualFailover,
-        Rule::DemotingCluster | Rule::DemotedInStandbyCluster => Cause::Demotion,
-        Rule::DemotedMute => Cause::Unresponsive,
-        Rule::ResignedWithoutProgress if started.is_some() => Cause::Unresponsive,
-        Rule::DemotedWalStalled => Cause::WalStall,
-        Rule::DemotedDiskFull => Cause::DiskFull,
-        Rule::DemotedWithoutWatchdog => Cause::Watchdog,
-        Rule::DemotedOffline => Cause::DcsUnreachable,
-        Rule::Operation(_) if started.is_some() => Cause::Operation,
-        _ if finish.memory.demotion.is_some() && view.cluster.is_err() => Cause::DcsUnreachable,
-        _ if finish.memory.demotion.is_some() => Cause::LockLost,
-        _ if started.is_some() => Cause::Restart,
-        _ => return None,
-    };
+/// What the events of a cycle mean for an incident.
+#[derive(Default)]
+struct Decisions<'e> {
+    has_won: bool,
+    victory: Option<&'e Victory>,
+    stop_cause: Option<Cause>,
+}
+
+impl<'e> Decisions<'e> {
+    fn of(events: &'e [Event]) -> Self {
+        let mut all = Self::default();
+        for event in events {
+            match event {
+                Event::LockAcquired => all.has_won = true,
+                Event::Elected(victory) => all.victory = Some(victory),
+                Event::Demoting(cause) | Event::Stopping(cause) => all.stop_cause = all.stop_cause.or(Some(*cause)),
+                // The server's state shows whether these have had an effect on writes.
+                Event::Promoting | Event::PromotionFailed | Event::Leading | Event::Resigned => {}
+                Event::RestartingPrimary | Event::Starting | Event::StartFailed | Event::Repairing => {}
+                Event::LockEndedInPause | Event::DcsUnreachable | Event::Failsafe | Event::Blocked => {}
+            }
+        }
+        all
+    }
+}
+
+fn with_requester(view: &View, cause: Cause) -> (Cause, Option<String>) {
     let operation = view.cluster.as_ref().ok().and_then(|cluster| cluster.running_operation());
     let by = operation.filter(|_| matches!(cause, Cause::Operation | Cause::Restart | Cause::Switchover));
-    Some((cause, by.map(requester)))
+    (cause, by.map(requester))
 }
 
 fn requester(operation: &Operation) -> String {
@@ -364,10 +368,7 @@ fn requester(operation: &Operation) -> String {
 pub(super) fn of_victory(victory: Victory, me: &str, promoted_from: Option<(Timeline, Lsn)>) -> Resumed {
     // An LSN on another history says nothing about the old leader's WAL, even if the timeline numbers are equal.
     let promoted_from = promoted_from.filter(|_| victory.result.candidate(me).is_some_and(|own| own.shared.is_some()));
-    let cause = match () {
-        () if victory.is_switchover => Some(Cause::Switchover),
-        () => victory.is_manual_failover.then_some(Cause::ManualFailover),
-    };
+    let cause = victory.cause;
     let reason = |name: &String, found: &Verdict| match found {
         Verdict::Eligible if victory.result.winners().contains(name) => format!("{me} took the leader lock first"),
         Verdict::Eligible if cause.is_some() => "it was not the requested candidate".to_owned(),

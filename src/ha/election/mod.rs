@@ -5,7 +5,7 @@ mod catch_up;
 mod eligibility;
 mod verdict;
 
-pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, Victory, WaitReason};
+pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
 
 use crate::cluster::{Branch, Cluster, Failover, PeerStatus, Role, WalPosition};
 use crate::config::Global;

@@ -170,15 +170,3 @@ impl Candidate {
         }
     }
 }
-
-/// An election as its winner has seen it, for the record of the incident.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Victory {
-    pub result: ElectionResult,
-    /// Whether a switchover or a manual failover was due.
-    pub is_switchover: bool,
-    pub is_manual_failover: bool,
-    pub is_synchronous: bool,
-    /// The highest position of a standby on the cluster's history.
-    pub furthest: Option<Lsn>,
-}

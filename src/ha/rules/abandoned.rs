@@ -5,7 +5,7 @@
 use crate::cluster::{Role, Upstream};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::{Command, Job, Outcome};
+use crate::ha::{Cause, Command, Job, Outcome};
 use crate::types::Timeline;
 
 /// The maximum number of skipped timelines that are checked.
@@ -31,7 +31,7 @@ pub(super) fn restart(cycle: &mut Cycle<'_>, upstream: Option<Upstream>, own: Ti
         return Ok(());
     }
     let job = Job::Follow { upstream: upstream.map(Box::new), role: Role::Replica, timeout: None };
-    if cycle.start("restarting to leave an abandoned timeline", job)?.is_ok() {
+    if cycle.stop_for(Cause::Restart, "restarting to leave an abandoned timeline", job)?.is_ok() {
         cycle.info(format!("Restarting PostgreSQL so that it follows timeline {cluster} instead of an abandoned one"));
         (cycle.memory.repair.restarted_for, cycle.memory.callbacks.start_event) =
             (Some(cluster), Some(StartEvent::Restart));

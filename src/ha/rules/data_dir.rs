@@ -3,7 +3,7 @@
 use super::{bootstrap, recover, requests, stop};
 use crate::cluster::{DataDir, History, Role, StopMode, Unfinished};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
-use crate::ha::{Command, Exit, Job, JobKind, Level, Outcome, Rule};
+use crate::ha::{Cause, Command, Exit, Job, JobKind, Level, Outcome, Rule};
 use crate::types::SystemId;
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
     if cycle.facts.running && !cycle.facts.paused {
         let timeout = Some(cycle.view.global.retry_timeout);
         let job = Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None };
-        return Ok(match cycle.start("stop", job)? {
+        return Ok(match cycle.stop_for(Cause::Crash, "stop", job)? {
             Ok(id) => {
                 cycle.tell_of_stop(id);
                 Rule::JobInProgress("stop".to_owned())

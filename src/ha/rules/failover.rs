@@ -6,7 +6,7 @@ use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::election::Request;
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Command, Rule};
+use crate::ha::{Cause, Command, Rule};
 use std::time::Duration;
 
 /// Standbys connect to a restarted primary within `wal_retrieve_retry_interval`, which is 5 s by default.
@@ -76,7 +76,8 @@ fn begin(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Res
     } else if candidate.is_none() && cycle.facts.paused {
         cycle.warn(format!("{title} is possible only to a specific candidate in a paused state"));
     } else if candidates::exists(cycle, None)? {
-        demote::begin(cycle, DemoteMode::Graceful)?;
+        let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
+        demote::begin(cycle, DemoteMode::Graceful, cause)?;
         return Ok(true);
     } else {
         cycle.warn(format!("{action}: no healthy members found, {bare} is not possible"));

@@ -1,9 +1,9 @@
 //! Fails over when the primary's disk is full, because it then rejects writes or crashes.
 
 use super::{candidates, demote};
-use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::DemoteMode;
+use crate::ha::{Cause, Rule};
 
 /// Whether a standby with a full disk leaves the promotion to another member that has free space.
 pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
@@ -34,6 +34,6 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     cycle.memory.health.disk_full_since = None;
-    demote::begin(cycle, DemoteMode::Graceful)?;
+    demote::begin(cycle, DemoteMode::Graceful, Cause::DiskFull)?;
     Ok(Some(Rule::DemotedDiskFull))
 }

@@ -8,7 +8,7 @@ use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, JobKind, JobResult, Level, Rule};
+use crate::ha::{Cause, Command, JobKind, JobResult, Level, Rule};
 use std::time::Duration;
 
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
@@ -66,7 +66,7 @@ fn lost(cycle: &mut Cycle<'_>) -> Step {
     if cycle.facts.paused {
         return Ok(Rule::LostLockPaused);
     }
-    demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+    demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
     Ok(Rule::LostLockDemoted)
 }
 
@@ -129,7 +129,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> St
 /// A required watchdog could not be activated, so this member must not be or become a primary.
 fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
     if cycle.facts.is_primary || cycle.role == Role::Promoted {
-        demote::begin(cycle, DemoteMode::Immediate)?;
+        demote::begin(cycle, DemoteMode::Immediate, Cause::Watchdog)?;
         return Ok(Rule::DemotedWithoutWatchdog);
     }
     cycle.release(None)?;

@@ -6,9 +6,9 @@
 
 use super::{candidates, demote, recover};
 use crate::cluster::Readiness;
-use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::{DemoteMode, LockMemory};
+use crate::ha::{Cause, Rule};
 use crate::types::lease::scaled;
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(Rule::ResignedWithoutProgress));
     }
     if cycle.renew()?.is_none() {
-        demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+        demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
         return Ok(Some(Rule::LostLockDemoted));
     }
     if !candidates::exists(cycle, None)? {
@@ -126,6 +126,6 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.is_lock_attended = false;
         return Ok(None);
     }
-    demote::begin(cycle, DemoteMode::Immediate)?;
+    demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Some(Rule::ResignedWithoutProgress))
 }

@@ -3,7 +3,7 @@
 use super::{candidates, demote, leader, promotion};
 use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Command, Job, JobKind, JobPhase, JobReport, Rule};
+use crate::ha::{Cause, Command, Job, JobKind, JobPhase, JobReport, Rule};
 
 /// Renews the lock during the job. Without the lock, ensures that the server does not become or stay a primary.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
@@ -24,7 +24,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         }
         if demote::may_write(cycle) {
             cycle.info(format!("Demoting primary during {action}"));
-            demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+            demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
             return Ok(Some(Rule::LostLeaderDuringJob(action)));
         }
     }
@@ -50,7 +50,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     if cycle.in_standby_cluster() && !job.cancelled {
         let restarts = job.job.kind() == JobKind::Restart && !cycle.view.server.facts.recovery_files;
         if (restarts || job.job.kind() == JobKind::StartPrimary) && !cycle.facts.paused {
-            demote::begin(cycle, DemoteMode::Cluster)?;
+            demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?;
             return Ok(Rule::DemotingCluster);
         }
         if job.job.kind().is_part_of_promotion() && job.phase != JobPhase::Promoting {
@@ -65,7 +65,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     let too_long = job.job.kind() == JobKind::CrashRecovery && cycle.view.now.since(since) >= time_limit;
     if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None)? {
         cycle.info("Demoting self because crash recovery is taking too long");
-        demote::begin(cycle, DemoteMode::Immediate)?;
+        demote::begin(cycle, DemoteMode::Immediate, Cause::Crash)?;
         return Ok(Rule::CrashRecoveryTimedOut);
     }
     Ok(Rule::LeaderDuringJob(action))

@@ -3,9 +3,9 @@
 use super::{candidates, demote};
 use crate::cluster::{ControlState, Role};
 use crate::config::settings::SynchronousMode;
-use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
+use crate::ha::{Cause, Rule};
 
 /// The bytes of WAL that crash recovery of this primary has to replay, up to its last published position.
 fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
@@ -36,6 +36,6 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     cycle.info(format!("Crash recovery would replay {} MB of WAL (maximum_wal_on_crash_recovery)", own >> 20));
     cycle.info("Primary crashed. Failing over.");
-    demote::begin(cycle, DemoteMode::Immediate)?;
+    demote::begin(cycle, DemoteMode::Immediate, Cause::Crash)?;
     Ok(Some(Rule::FailedOverAfterCrash))
 }

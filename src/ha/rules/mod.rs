@@ -167,14 +167,6 @@ pub(super) fn walk_as_witness(view: &View) -> Round {
     }
 }
 
-/// The election that a finished cycle has won.
-pub(super) fn victory(view: &View) -> Option<super::election::Victory> {
-    let mut cycle = Cycle::new(view);
-    jobs::forget_standby_timeline(&mut cycle);
-    drop(stages(&mut cycle));
-    cycle.victory
-}
-
 fn stages(cycle: &mut Cycle<'_>) -> Step {
     slots::enforce_feedback(cycle);
     let rule = first(cycle)?;

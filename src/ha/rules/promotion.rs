@@ -6,7 +6,7 @@ use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Origin, Stage};
-use crate::ha::{Command, Job, Rule};
+use crate::ha::{Cause, Command, Job, Rule};
 use crate::types::{Standstill, Timeline};
 use std::time::Duration;
 
@@ -122,6 +122,6 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
     if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
-    demote::begin(cycle, DemoteMode::Immediate)?;
+    demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Some(Rule::PromotionTimedOut))
 }

@@ -4,9 +4,9 @@ use super::{candidates, election_log, failsafe, leader, poll, replica, takeover}
 use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
-use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, Victory, elect};
+use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, elect};
 use crate::ha::takeover::Origin;
-use crate::ha::{Command, Outcome, Rule, upstream};
+use crate::ha::{Cause, Command, Event, Outcome, Rule, Victory, upstream};
 use crate::types::lease::scaled;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// What this member does after an election. No standby changes its upstream, so a primary that still runs keeps them.
 #[derive(PartialEq, Eq)]
 enum Action {
-    TakeLock,
+    /// With the election, if a standby has won it.
+    TakeLock(Option<Box<Victory>>),
     StandBack,
 }
 
@@ -35,7 +36,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.wake_within(left);
         return Ok(Some(Rule::RaceBackoff(left.as_secs_f64().round() as u64)));
     }
-    if take_part(cycle)? == Action::StandBack {
+    let mut action = take_part(cycle)?;
+    if action == Action::StandBack {
         return stand_back(cycle).map(Some);
     }
     let Some(lease) = cycle.acquire()? else {
@@ -45,10 +47,16 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     };
     // Another member can have led while a slow DCS was granting the lock.
     let is_fresh = lease.took <= scaled(ANSWERS_HOLD, cycle.view.global.ttl);
-    if !is_fresh && !cycle.facts.is_primary && take_part(cycle)? == Action::StandBack {
+    if !is_fresh && !cycle.facts.is_primary {
+        action = take_part(cycle)?;
+    }
+    let Action::TakeLock(victory) = action else {
         cycle.warn("The DCS was slow, and I am not the healthiest node any more: releasing the leader key");
         cycle.release(None)?;
         return stand_back(cycle).map(Some);
+    };
+    if let Some(victory) = victory {
+        cycle.emit(Event::Elected(victory));
     }
     won(cycle, lease).map(Some)
 }
@@ -124,7 +132,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
     let has_failed_to_catch_up = own.must_catch_up && cycle.memory.race.no_catch_up_until > Some(view.now);
     let has_won = result.winners().contains(&own.name) && !has_failed_to_catch_up;
     if cycle.facts.is_primary {
-        return Ok(if has_won { Action::TakeLock } else { Action::StandBack });
+        return Ok(if has_won { Action::TakeLock(None) } else { Action::StandBack });
     }
     if !has_won || !failsafe::may_race(cycle, &answers) || finds_unfenced_primary(cycle, &answers)? {
         // A vacancy that lasts is checked at the usual interval.
@@ -135,9 +143,9 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
     }
     let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
     cycle.memory.sync.ahead = result.ahead_of(me);
-    cycle.victory = Some(victory(&election, result, me));
+    let victory = Box::new(victory(&election, result, me));
     takeover::begin(cycle, origin, members, answers);
-    Ok(Action::TakeLock)
+    Ok(Action::TakeLock(Some(victory)))
 }
 
 fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory {
@@ -147,8 +155,7 @@ fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory
     let is_unproven = own.is_some_and(|own| matches!(own.branch, Branch::Unproven(..)));
     let is_manual_failover = election.request.is_some_and(|request| request.leader.is_none());
     Victory {
-        is_switchover: election.request.is_some_and(|request| request.leader.is_some()),
-        is_manual_failover,
+        cause: election.request.map(|_| if is_manual_failover { Cause::ManualFailover } else { Cause::Switchover }),
         is_synchronous: election.mode() != SynchronousMode::Off && !is_manual_failover && !is_unproven,
         furthest: election.answers.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
         result,

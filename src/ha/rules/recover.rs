@@ -5,7 +5,7 @@ use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{Job, Rule};
+use crate::ha::{Cause, Job, Rule};
 
 /// Checks the result of a start attempt, in the first cycle after it.
 pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
@@ -54,7 +54,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let time_limit = cycle.view.global.primary_start_timeout;
     if lease.is_some() && time_limit.is_zero() && candidates::exists(cycle, None)? {
         cycle.info("Primary crashed. Failing over.");
-        demote::begin(cycle, DemoteMode::Immediate)?;
+        demote::begin(cycle, DemoteMode::Immediate, Cause::Crash)?;
         return Ok(Some(Rule::FailedOverAfterCrash));
     }
     if lease.is_some()

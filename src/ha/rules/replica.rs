@@ -4,7 +4,7 @@ use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync, timel
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
-use crate::ha::{Command, Job, Outcome, Rule, upstream};
+use crate::ha::{Cause, Command, Job, Outcome, Rule, upstream};
 use crate::types::Timeline;
 
 /// Applies when another member holds the lock.
@@ -27,8 +27,10 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
             cycle.set_role(Role::Primary);
             return Ok(Rule::PausedPrimaryWithoutLock);
         }
-        let cluster = cycle.in_standby_cluster();
-        demote::begin(cycle, if cluster { DemoteMode::Cluster } else { DemoteMode::ImmediateNolock })?;
+        match cycle.in_standby_cluster() {
+            true => demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?,
+            false => demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?,
+        }
         return Ok(demoted);
     }
     if !cycle.facts.has_lock {
@@ -179,7 +181,7 @@ fn change_recovery(cycle: &mut Cycle<'_>, whom: Option<Box<Upstream>>, role: Rol
     let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
     if restart {
         let job = Job::Follow { upstream: whom, role, timeout: None };
-        if cycle.start("changing primary_conninfo and restarting", job)?.is_ok() {
+        if cycle.stop_for(Cause::Restart, "changing primary_conninfo and restarting", job)?.is_ok() {
             let restarted = if event == StartEvent::Start { StartEvent::Restart } else { event };
             cycle.memory.callbacks.start_event = Some(restarted);
         }

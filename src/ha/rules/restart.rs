@@ -4,7 +4,7 @@ use super::sync;
 use crate::ha::cycle::{Cycle, Step, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::request::RestartFilter;
-use crate::ha::{Job, JobId, Rule};
+use crate::ha::{Cause, Job, JobId, Rule};
 use crate::types::{PgVersion, Wall};
 use std::time::Duration;
 
@@ -119,7 +119,7 @@ pub(super) fn start(
     }
     let timeout = timeout.unwrap_or(cycle.view.global.primary_start_timeout);
     // A timeout of 0 is meant for crashes. A requested restart then uses `pg_ctl_timeout`.
-    match cycle.start("restart", Job::Restart { timeout: Some(timeout).filter(|t| !t.is_zero()) })? {
+    match cycle.stop_for(Cause::Restart, "restart", Job::Restart { timeout: Some(timeout).filter(|t| !t.is_zero()) })? {
         Ok(id) => {
             // A failed restart is treated like a failed recovery: the lock is released.
             cycle.memory.start.recovering = true;

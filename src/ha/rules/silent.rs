@@ -3,7 +3,7 @@
 use super::{cut_off, demote, failsafe, slots};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Command, JobKind, JobPhase, Level, Rule};
+use crate::ha::{Cause, Command, JobKind, JobPhase, Level, Rule};
 use crate::types::lease;
 use std::time::Duration;
 
@@ -53,7 +53,9 @@ fn last_renewal(cycle: &mut Cycle<'_>) -> Maybe {
             cycle.wake_within(Duration::ZERO);
             Ok(Some(Rule::LeaseOutlastsStore(global.ttl.as_secs())))
         }
-        Ok(None) => demote::begin(cycle, DemoteMode::ImmediateNolock).map(|()| Some(Rule::LostLockDemoted)),
+        Ok(None) => {
+            demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost).map(|()| Some(Rule::LostLockDemoted))
+        }
         Err(Stop::Silent) => Ok(None),
         Err(other) => Err(other),
     }
@@ -101,6 +103,6 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
         return Ok(rule);
     }
     cycle.info("demoting self because DCS is not accessible and I was a leader");
-    demote::begin(cycle, DemoteMode::Offline)?;
+    demote::begin(cycle, DemoteMode::Offline, Cause::DcsUnreachable)?;
     Ok(Rule::DemotedOffline)
 }

@@ -1,9 +1,9 @@
 //! The cycle while the server is starting.
 
 use super::{candidates, demote, failover, leader, long_recovery};
-use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
+use crate::ha::{Cause, Rule};
 
 /// The lock holder's start has a timeout. A standby continues with the later stages.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
@@ -17,12 +17,12 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if cycle.renew()?.is_none() {
         cycle.info("Lost lock while starting up. Demoting self.");
-        demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+        demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
         return Ok(Some(Rule::LostLeaderWhileStarting));
     }
     leader::upkeep(cycle);
     if cycle.in_standby_cluster() && !cycle.view.server.facts.recovery_files {
-        demote::begin(cycle, DemoteMode::Cluster)?;
+        demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?;
         return Ok(Some(Rule::DemotingCluster));
     }
     let time_limit = cycle.memory.start.timeout.unwrap_or(cycle.view.global.primary_start_timeout);
@@ -30,7 +30,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if left.is_zero() {
         if candidates::exists(cycle, None)? {
             cycle.info("Demoting self because primary startup is taking too long");
-            demote::begin(cycle, DemoteMode::Immediate)?;
+            demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
             return Ok(Some(Rule::StartTimedOut));
         }
         return Ok(Some(Rule::StartTimedOutAlone));

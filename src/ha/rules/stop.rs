@@ -4,7 +4,7 @@ use super::{bootstrap, candidates, demote, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::ProcessEnd;
-use crate::ha::{Command, Exit, Job, JobKind, JobPhase, JobResult, Level, Rule};
+use crate::ha::{Cause, Command, Event, Exit, Job, JobKind, JobPhase, JobResult, Level, Rule};
 use std::time::Duration;
 
 /// How often to check for a candidate while the postmaster archives after its shutdown checkpoint.
@@ -27,6 +27,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 }
 
 pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), Stop> {
+    let leads = cycle.memory.lease_until.is_some();
+    cycle.emit(if leads { Event::Demoting(Cause::Shutdown) } else { Event::Stopping(Cause::Shutdown) });
     let leave = cycle.facts.paused && cycle.view.stopping;
     let exit = Exit { leave_postgres: leave || exit.leave_postgres, ..exit };
     cycle.memory.process_end = Some(ProcessEnd::new(exit, cycle.view.now));

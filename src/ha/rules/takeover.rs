@@ -11,7 +11,7 @@ use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::election::{Candidate, Election, ElectionResult, Obstacle, Occasion, Request, elect};
 use crate::ha::memory::DemoteMode;
 use crate::ha::takeover::{CatchUp, Origin, Stage, Takeover};
-use crate::ha::{Rule, upstream};
+use crate::ha::{Cause, Rule, upstream};
 use crate::types::{Lsn, Standstill};
 use std::sync::Arc;
 use std::time::Duration;
@@ -255,7 +255,7 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
     }
     if cycle.memory.promotion.was_down {
         // An earlier agent can have begun a promotion, which only a stop prevents from completing.
-        demote::begin(cycle, DemoteMode::Immediate)?;
+        demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
         return Ok(Rule::NotHealthiestDemoted);
     }
     cycle.release(None)?;

@@ -2,9 +2,9 @@
 
 use super::{candidates, demote};
 use crate::cluster::Readiness;
-use crate::ha::Rule;
 use crate::ha::cycle::{Cycle, Step};
 use crate::ha::memory::DemoteMode;
+use crate::ha::{Cause, Rule};
 use crate::types::lease;
 
 /// Records when the server last responded. An error counts as a response: a server that rejects the agent (wrong
@@ -40,6 +40,6 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     if !candidates::exists(cycle, None)? {
         return Ok(Rule::ServerSilent);
     }
-    demote::begin(cycle, DemoteMode::Immediate)?;
+    demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Rule::DemotedMute)
 }

@@ -5,7 +5,7 @@ use super::{candidates, demote};
 use crate::cluster::{NodeStatus, WalFlush};
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::{DemoteMode, WalStall};
-use crate::ha::{Command, Rule};
+use crate::ha::{Cause, Command, Rule};
 use crate::types::{Mono, Standstill};
 use std::time::Duration;
 
@@ -58,6 +58,6 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
     if cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(Some(Rule::WalStalled));
     }
-    demote::begin(cycle, DemoteMode::Immediate)?;
+    demote::begin(cycle, DemoteMode::Immediate, Cause::WalStall)?;
     Ok(Some(Rule::DemotedWalStalled))
 }

@@ -5,6 +5,7 @@ mod begin;
 mod cut_off;
 mod demotion;
 mod down;
+mod events;
 mod failover;
 mod failsafe;
 mod foreign_standby;

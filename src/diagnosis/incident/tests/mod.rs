@@ -6,7 +6,8 @@ mod reports;
 mod successors;
 
 use super::*;
-use crate::ha::election::{Candidate, Choice, ElectionResult, Verdict, Victory};
+use crate::ha::Victory;
+use crate::ha::election::{Candidate, Choice, ElectionResult, Verdict};
 use crate::types::Lsn;
 use serde_json::json;
 
@@ -167,8 +168,7 @@ fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
         let winner =
             Candidate { name, verdict, shared, votes: vec![], source: None, must_catch_up: false, ahead: vec![] };
         let result = ElectionResult { candidates: vec![winner], choice: Choice::One("b".to_owned()) };
-        let victory =
-            Victory { result, is_switchover: false, is_manual_failover: true, is_synchronous: false, furthest: None };
+        let victory = Victory { result, cause: Some(Cause::ManualFailover), is_synchronous: false, furthest: None };
         let resumed =
             Resumed { timeline: Timeline(2), ..observer::of_victory(victory, "b", Some((Timeline(1), Lsn(1000)))) };
         let notes = vec![

@@ -12,7 +12,7 @@ use crate::cluster::{CallbackEvent, Readiness, Role, StopMode};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{Archiving, DemoteMode, Demotion, StartEvent};
-use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Level, Rule, upstream};
+use crate::ha::{Cause, Command, Event, Job, JobKind, JobPhase, JobResult, Level, Rule, upstream};
 use crate::types::{Lsn, lease};
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ const RETRY: Duration = Duration::from_millis(500);
 const SILENT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts a demotion. If no server is running, the lock is released at once.
-pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode) -> Result<(), Stop> {
+pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<(), Stop> {
+    cycle.emit(Event::Demoting(cause));
     cycle.info(format!("Demoting self ({})", mode.as_str()));
     cycle.memory.rewind.arm(cycle.facts.wants_repair);
     cycle.memory.callbacks.start_event = None;

@@ -8,7 +8,7 @@ use crate::cluster::operation::{EarlierUpgrade, TaskState, UpgradeStep, UpgradeT
 use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop, describe};
 use crate::ha::rules::diverged;
-use crate::ha::{Command, Job, JobKind, Outcome, Rule};
+use crate::ha::{Cause, Command, Job, JobKind, Outcome, Rule};
 
 /// `Some`: nothing else may be done in this cycle.
 pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
@@ -152,7 +152,8 @@ fn set_aside(cycle: &mut Cycle<'_>) -> Step {
     let has_tried = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
     if cycle.facts.running {
         let timeout = Some(cycle.view.global.retry_timeout);
-        cycle.start("stop", Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None })?.ok();
+        let job = Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None };
+        cycle.stop_for(Cause::Operation, "stop", job)?.ok();
     } else if cycle.facts.has_lock {
         cycle.disable_watchdog();
         cycle.release(None)?;

@@ -16,7 +16,7 @@ use crate::config::{patch, permanent_slots_key};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop, describe};
 use crate::ha::memory::{DemoteMode, OperationMemory, ServerClaim};
 use crate::ha::rules::{candidates, demote};
-use crate::ha::{Command, Outcome, Rule};
+use crate::ha::{Cause, Command, Outcome, Rule};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +131,7 @@ fn demote_primary(cycle: &mut Cycle<'_>) -> Maybe {
     if !cycle.facts.is_primary || cycle.facts.paused {
         return Ok(None);
     }
-    demote::begin(cycle, DemoteMode::ImmediateNolock)?;
+    demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
     Ok(Some(Rule::LostLockDemoted))
 }
 

@@ -10,7 +10,7 @@ use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rules::operation::{hold, replacement};
 use crate::ha::rules::{demote, diverged, recover};
-use crate::ha::{Command, Job, Outcome, Rule, upstream};
+use crate::ha::{Cause, Command, Job, Outcome, Rule, upstream};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -120,7 +120,8 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
 fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
     const ACTION: &str = "a restore has discarded this data; it is replaced when the restored primary responds";
     if cycle.facts.is_primary {
-        demote::begin(cycle, if cycle.facts.has_lock { DemoteMode::Immediate } else { DemoteMode::ImmediateNolock })?;
+        let mode = if cycle.facts.has_lock { DemoteMode::Immediate } else { DemoteMode::ImmediateNolock };
+        demote::begin(cycle, mode, Cause::Operation)?;
         return Ok(Some(Rule::Operation(ACTION.to_owned())));
     }
     if cycle.facts.running {

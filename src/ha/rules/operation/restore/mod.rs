@@ -18,7 +18,7 @@ use crate::cluster::{Member, Operation, PgState, RestoreDirectory};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::is_in_service;
-use crate::ha::{Command, Job, Outcome, Rule, upstream};
+use crate::ha::{Cause, Command, Job, Outcome, Rule, upstream};
 use crate::types::Timeline;
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ fn held(cycle: &mut Cycle<'_>, action: String) -> Maybe {
 }
 
 fn stop_server(cycle: &mut Cycle<'_>, job: Job) -> Result<(), Stop> {
-    if let Ok(id) = cycle.start("stop for the restore", job)? {
+    if let Ok(id) = cycle.stop_for(Cause::Operation, "stop for the restore", job)? {
         cycle.tell_of_stop(id);
     }
     Ok(())

@@ -5,7 +5,7 @@ use crate::cluster::operation::{StopPoint, SwitchStep};
 use crate::cluster::{ControlState, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::permanent_slots::fits_cluster;
-use crate::ha::{Command, Job};
+use crate::ha::{Cause, Command, Job};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     }
     if cycle.facts.is_primary {
         let job = Job::Stop { mode: StopMode::Fast, checkpoint: true, timeout: None, role: None };
-        match cycle.start("stop for the switch", job)? {
+        match cycle.stop_for(Cause::Operation, "stop for the switch", job)? {
             Ok(id) => cycle.tell_of_stop(id),
             Err(_) => cycle.wake_within(RETRY),
         }

@@ -19,7 +19,7 @@ use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{ServerClaim, StartEvent};
 use crate::ha::rewind::RewindState;
 use crate::ha::rules::sync;
-use crate::ha::{Command, Job, Outcome, Rule};
+use crate::ha::{Cause, Command, Job, Outcome, Rule};
 use std::time::Duration;
 
 /// How long a primary that has just started waits for its standbys.
@@ -181,7 +181,7 @@ fn awaits_checkpoint(cycle: &Cycle<'_>) -> bool {
 
 /// Starts a job that stops the server.
 fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> Maybe {
-    match cycle.start("stop for the upgrade", job)? {
+    match cycle.stop_for(Cause::Operation, "stop for the upgrade", job)? {
         Ok(id) => cycle.tell_of_stop(id),
         Err(_) => cycle.wake_within(RETRY),
     }
