@@ -66,9 +66,6 @@ pub struct NodeStatus {
     /// The last periods in which no synchronous standby confirmed the commits that waited, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub commit_waits: Vec<CommitWait>,
-    /// When the synchronous standbys were last seen to connect to a primary that had too few of them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub standbys_connected_at: Option<Wall>,
     /// When a primary's background processes started (10+).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process_starts: Option<ProcessStarts>,

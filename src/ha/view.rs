@@ -142,9 +142,6 @@ pub struct ServerReport {
     /// After crash recovery in single-user mode: the WAL switch or the shutdown checkpoint with which it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_until: Option<crate::types::Lsn>,
-    /// After crash recovery in single-user mode: when the crashed server last wrote WAL.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_wal_write: Option<Wall>,
 }
 
 impl ServerReport {

@@ -351,11 +351,6 @@ pub trait PostgresControl {
     /// Archives ready WAL segments, then runs pg_rewind. The server must be stopped.
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd;
 
-    /// When a WAL segment was last modified.
-    async fn last_wal_write(&self) -> Option<crate::types::Wall> {
-        None
-    }
-
     /// Runs crash recovery in single-user mode, which leaves the server cleanly shut down.
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError>;
 

@@ -389,11 +389,6 @@ impl PostgresControl for Server {
         rewind::run(&self.instance, &self.control, &self.progress, leader, &cancel).await
     }
 
-    async fn last_wal_write(&self) -> Option<crate::types::Wall> {
-        let directory = self.instance.wal_dir();
-        tokio::task::spawn_blocking(move || single_user::last_wal_write(&directory)).await.ok()?
-    }
-
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
         rewind_marker::refuse_start(&self.instance)?;
         self.prepare_directory().await;

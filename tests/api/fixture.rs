@@ -84,7 +84,6 @@ pub fn snapshot() -> Snapshot {
             no_clients: false,
             last_stop: None,
             recovered_until: None,
-            last_wal_write: None,
         },
         status: None,
         replica_timeline: Some(Timeline(2)),

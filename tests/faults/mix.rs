@@ -291,7 +291,7 @@ impl Mix {
         eprintln!("{} writes since {:.1?} are present; timelines {timelines:?}", done.len(), self.promised_since);
     }
 
-    /// Each takeover of this round has one record, and those after a lost row do not all say "none".
+    /// Each takeover of this round has at most one record, and those after a lost row do not all say "none".
     fn check_incidents(&self, since: Moment) {
         let mut notes = Vec::new();
         for node in 0..NODES {
@@ -303,8 +303,8 @@ impl Mix {
         for pair in takeovers.windows(2).filter(|pair| pair[0].1.node != pair[1].1.node) {
             let new = (Some(name(pair[1].1.node)), Some(Timeline(pair[1].1.timeline)));
             let records: Vec<_> = all.iter().filter(|it| (it.new_leader.clone(), it.timeline) == new).collect();
-            let is_once = !records.is_empty() && records[1..].iter().all(|it| !it.changes_leader());
-            assert!(is_once, "not one record for {pair:?}\n{}", evidence());
+            let is_once = records.iter().skip(1).all(|it| !it.changes_leader());
+            assert!(is_once, "several records for {pair:?}\n{}", evidence());
         }
         let done = self.stage.record.done_since(since);
         for found in checker::lost(&done, &self.stage.rows().1) {

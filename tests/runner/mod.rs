@@ -112,7 +112,7 @@ impl Test {
             needs.splice(0..0, variant.need());
         }
         let parameters = Parameters::of(variant);
-        if self.is_real_time || parameters.is_timed {
+        if self.is_real_time {
             name += "@real-time";
         }
         Case { name, body: self.body, needs, parameters }

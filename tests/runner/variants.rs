@@ -43,13 +43,11 @@ pub struct Parameters {
     pub dcs: Dcs,
     /// The major version of PostgreSQL. `None` stands for `PATRONI_TEST_PG_BIN`, or else the newest installed version.
     pub major: Option<u32>,
-    /// Whether the test also checks the accuracy of measured times, which holds only on an idle machine.
-    pub is_timed: bool,
 }
 
 impl Parameters {
     pub fn of(variant: Option<Variant>) -> Self {
-        let usual = Self { dcs: Dcs::selected().unwrap_or(Dcs::Etcd3), major: None, is_timed: false };
+        let usual = Self { dcs: Dcs::selected().unwrap_or(Dcs::Etcd3), major: None };
         match variant {
             None => usual,
             Some(Variant::Consul) => Self { dcs: Dcs::Consul, ..usual },
@@ -58,7 +56,6 @@ impl Parameters {
             Some(Variant::Raft) => Self { dcs: Dcs::Raft, ..usual },
             Some(Variant::ZooKeeper) => Self { dcs: Dcs::ZooKeeper, ..usual },
             Some(Variant::Postgres18) => Self { major: Some(18), ..usual },
-            Some(Variant::Timed) => Self { is_timed: true, ..usual },
         }
     }
 }
@@ -72,14 +69,12 @@ pub enum Variant {
     Raft,
     ZooKeeper,
     Postgres18,
-    Timed,
 }
 
 impl Variant {
     pub fn name(self) -> &'static str {
         match self {
             Self::Postgres18 => "pg18",
-            Self::Timed => "timed",
             _ => Parameters::of(Some(self)).dcs.name(),
         }
     }
@@ -87,7 +82,6 @@ impl Variant {
     pub fn need(self) -> Option<Need> {
         match self {
             Self::Postgres18 => Some(Need::Postgres18),
-            Self::Timed => Some(Need::Full),
             _ => None,
         }
     }
@@ -95,7 +89,6 @@ impl Variant {
     /// A run that selects a DCS or a version for all tests has no variants of them.
     pub fn is_wanted(self) -> bool {
         match self {
-            Self::Timed => true,
             Self::Postgres18 => Dcs::selected().is_none() && variable("PATRONI_TEST_PG_BIN").is_none(),
             _ => Dcs::selected().is_none(),
         }

@@ -3,7 +3,7 @@
 
 use super::wal::Position;
 use super::world::{Inner, World};
-use patroni::diagnosis::incident::{Incident, Note, Observer, incidents, merge};
+use patroni::diagnosis::incident::{Fact, Incident, Note, Observer, incidents, merge};
 use patroni::ha::{Finish, Outcome, Rule, View};
 use patroni::types::{Timeline, Wall};
 use std::cell::RefCell;
@@ -110,8 +110,8 @@ fn has_agent(inner: &Inner, node: usize) -> bool {
     inner.nodes[node].agent && !inner.nodes[node].stalled
 }
 
-/// Checks that the notes of all members give one record for each change of primary or standby leader, and invent no primary.
-pub fn check_completeness(world: &World) {
+/// Checks that the notes of all members give one record for each noted change of leader, and invent no primary.
+pub fn check_records(world: &World) {
     STATE.with_borrow(|state| {
         let mut notes = Vec::new();
         merge(&mut notes, state.members.values().flat_map(|member| member.notes.clone()).collect());
@@ -127,10 +127,16 @@ pub fn check_completeness(world: &World) {
             it.new_leader.as_ref() == Some(&run.leader)
                 && it.timeline.is_some_and(|it| it == run.timeline || Some(it) == run.by_hand)
         };
+        // A primary that is lost before its notes are saved can have no record.
+        let is_noted = |run: &Run| {
+            let mut own = notes.iter().filter(|note| note.member == run.leader);
+            own.any(|note| matches!(&note.fact, Fact::Resumed(it) if it.timeline == run.timeline && !it.is_standby))
+        };
         let mut faults = Vec::new();
         for runs in state.runs.windows(3).filter(|runs| period.contains(&runs[0].began)) {
             let count = all.iter().filter(|it| it.changes_leader() && describes(it, &runs[1])).count();
-            if runs[0].leader != runs[1].leader && count != 1 {
+            let is_missing = count == 0 && runs[..2].iter().all(is_noted);
+            if runs[0].leader != runs[1].leader && (count > 1 || is_missing) {
                 faults.push(format!("{count} records for the change from {:?} to {:?}", runs[0], runs[1]));
             }
         }

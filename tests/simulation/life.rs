@@ -217,7 +217,7 @@ impl Cluster {
                 self.wait(0, 4_000).await;
             }
             self.episode().await;
-            incidents::check_completeness(&self.world);
+            incidents::check_records(&self.world);
         }
         steps.abort();
         self.outcome()

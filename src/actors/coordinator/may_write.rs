@@ -71,7 +71,6 @@ mod tests {
             no_clients: false,
             last_stop: None,
             recovered_until: None,
-            last_wal_write: None,
         }
     }
 

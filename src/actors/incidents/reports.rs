@@ -44,7 +44,7 @@ pub(super) async fn report_incidents(service: IncidentService, started_at: Wall)
         };
         let (now, key) = (gateway.clock().mono(), (next.duty, next.report.resumed_at));
         learned.take_if(|(known, _)| *known != key);
-        let delay = next.duty.delay(&next.incident, &gateway.snapshot().settings.global);
+        let delay = next.duty.delay(&gateway.snapshot().settings.global);
         let left = (learned.get_or_insert((key, now)).1 + delay).since(now);
         if !left.is_zero() {
             drop(timeout(left.min(RECHECK), changed.changed()).await);

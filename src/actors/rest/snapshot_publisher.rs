@@ -175,6 +175,5 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
         no_clients: false,
         last_stop: None,
         recovered_until: None,
-        last_wal_write: None,
     }
 }

@@ -1,10 +1,10 @@
 //! The WAL that was lost in an incident.
 
 use super::Loss;
-use super::continuity::is_mixed;
 use super::draft::Draft;
-use super::note::{Fact, Gap, Note, until};
+use super::note::{Fact, Gap, until};
 use crate::types::{Lsn, Timeline, Wall};
+use std::collections::BTreeSet;
 
 /// A checkpoint record with a page header. No commit fits into it besides that record.
 const CHECKPOINT_SIZE: u64 = 144;
@@ -20,16 +20,17 @@ impl<'n> Draft<'_, 'n> {
             |known: Option<Lsn>| known.zip(resumed.promoted_from).map_or(0, |(lsn, (_, end))| lsn.ahead_of(end));
         let seen = missing(self.vacancies().filter_map(|it| it.published).chain(resumed.furthest).max());
         // If the old leader leads again, this position can be that of a leader that no note names.
-        let in_dcs = missing(self.gaps().filter_map(|(_, gap)| gap.published).max());
+        let in_dcs = missing(self.gaps().filter_map(|gap| gap.published).max());
         let min = if leads_again { seen } else { seen.max(in_dcs) };
         let own_stop = self.stop().filter(|_| leads_again);
         let unmanaged_since = own_stop.and_then(|(stopped_at, ..)| {
             let unmanaged = self.of_old_leader().filter(|note| matches!(note.fact, Fact::Unmanaged { .. }));
             unmanaged.map(|note| note.at).find(|at| *at >= stopped_at)
         });
-        let unconfirmed_by: Vec<String> = self.unconfirmed().into_iter().map(str::to_owned).collect();
+        // The DCS cannot prove that no member has led during a gap, because it can have been restored from a backup.
+        let has_gap = self.gaps().next().is_some();
         let max = match resumed.promoted_from {
-            _ if !unconfirmed_by.is_empty() || !self.excludes_other_leader() => None,
+            _ if has_gap || !self.is_next_timeline() => None,
             // Both positions would come from the disk with which the host has returned.
             _ if leads_again && own_stop.is_none() => None,
             // The same data directory was started again.
@@ -38,39 +39,46 @@ impl<'n> Draft<'_, 'n> {
             Some((timeline, switch)) => self.beyond(timeline, switch, unmanaged_since.unwrap_or(Wall::MAX)),
             None => None,
         };
-        // A synchronous commit of an unknown leader takes two members.
-        let synchronous = resumed.is_synchronous && self.has_dcs_kept_keys() && unconfirmed_by.len() < 2;
-        Loss { unconfirmed_by, ..Loss::new(min, max.filter(|max| *max >= in_dcs), synchronous) }
+        let unconfirmed_by = if has_gap { self.unconfirmed() } else { Vec::new() };
+        Loss { unconfirmed_by, ..Loss::new(min, max, resumed.is_synchronous && !has_gap) }
     }
 
     /// The takeovers since the old leader last noted that it leads.
-    pub fn gaps(&self) -> impl Iterator<Item = (&'n Note, &'n Gap)> {
+    fn gaps(&self) -> impl Iterator<Item = &'n Gap> {
         let led_at =
             self.of_old_leader().filter(|note| matches!(note.fact, Fact::Observed { .. })).last().map(|it| it.at);
         self.notes().filter(move |note| Some(note.at) > led_at).filter_map(|note| match &note.fact {
-            Fact::Gap(gap) => Some((note, gap)),
+            Fact::Gap(gap) => Some(gap),
             _ => None,
         })
     }
 
-    /// Whether the timeline numbers and the DCS show no leader between the old and the new one. They are the only evidence
-    /// about a member that has joined during a gap.
-    fn excludes_other_leader(&self) -> bool {
+    /// A skipped number can be that of a leader in between.
+    fn is_next_timeline(&self) -> bool {
         let Some((old, new)) = self.old.zip(self.new) else { return false };
-        let has_asked = self.gaps().next().is_none() || self.inquiry().is_some();
-        let all_reserve = self.gaps().all(|(note, gap)| !gap.is_mixed && !is_mixed(until(note.at, self.all)));
-        let is_next = old.timeline == old.last_timeline && new.timeline.0 <= old.timeline.0.saturating_add(1);
-        is_next && has_asked && all_reserve && self.has_dcs_kept_keys()
+        old.timeline == old.last_timeline && new.timeline.0 <= old.timeline.0.saturating_add(1)
     }
 
-    /// A DCS that was wiped has no position in `status`, and one that was restored from a backup has an earlier one.
-    fn has_dcs_kept_keys(&self) -> bool {
-        let last_own = self.notes().rev().find_map(|note| match note.fact {
-            Fact::Published { lsn, .. } => Some(lsn),
-            _ => None,
-        });
-        let before = self.vacancies().filter_map(|it| it.published).chain(last_own).max().unwrap_or_default();
-        self.gaps().all(|(_, gap)| gap.published >= Some(before))
+    /// The known members that can have led during a gap.
+    fn unconfirmed(&self) -> Vec<String> {
+        let Some((old, new)) = self.old.zip(self.new) else { return Vec::new() };
+        let mut names = BTreeSet::new();
+        for note in until(new.start.at, self.all) {
+            names.insert(&note.member);
+            if let Fact::Member { name, .. } = &note.fact {
+                names.insert(name);
+            }
+        }
+        // Version 0.1 has asked them.
+        for note in self.all {
+            if let Fact::Confirmed { resumed_at, timeline: Some(timeline) } = note.fact
+                && resumed_at == new.start.at
+                && timeline <= old.timeline
+            {
+                names.remove(&note.member);
+            }
+        }
+        names.into_iter().filter(|name| *name != new.leader).cloned().collect()
     }
 
     /// How much WAL the old leader has after this position, if it has reported its end before this time.

@@ -1,6 +1,5 @@
-//! Incidents: one record for each change of leader and each outage, put together from the notes of all members.
+//! Incidents: records of changes of leader and of outages, put together from the notes of all members.
 
-mod confirmation;
 mod continuity;
 mod draft;
 mod findings;

@@ -20,6 +20,7 @@ pub struct Note {
 }
 
 /// Add variants, not fields. An older agent skips an unknown variant, but would send back a copy without the field.
+/// Those marked "0.1" are written only by that version. They stay, so that its notes are read and passed on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fact {
@@ -40,7 +41,7 @@ pub enum Fact {
         timeline: Timeline,
         lsn: Lsn,
         after_crash: bool,
-        /// When it last wrote WAL before the crash.
+        /// 0.1: when it last wrote WAL before the crash.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_write: Option<Wall>,
     },
@@ -52,32 +53,31 @@ pub enum Fact {
     Blocked { cause: Cause },
     /// It completes commits again. An outage between two cycles has only this note.
     Unblocked { cause: Cause, timeline: Timeline, since: Wall },
-    /// The DCS or the author's data directory shows a leader that has not reported its start.
+    /// 0.1: the DCS or the author's data directory shows a leader that has not reported its start.
     Promoted {
         leader: String,
         timeline: Timeline,
         /// The note has the time of the promotion.
         is_timed: bool,
     },
-    /// Another member has reserved this timeline, and has lost the lock before it published the timeline.
+    /// 0.1: another member has reserved this timeline, and has lost the lock before it published the timeline.
     Reserved {
         leader: String,
         timeline: Timeline,
         /// The note has the time of the reservation.
         is_timed: bool,
     },
-    /// The position in the `status` key when the author's server stopped as the leader, or a lower one that it wrote then.
+    /// 0.1: the position in the `status` key when the author's server stopped as the leader.
     Published { timeline: Timeline, lsn: Lsn },
     /// The author holds the leader lock, and cannot tell from its own reads that no member has led unnoticed.
     Gap(Gap),
     /// A member has joined, or has changed between this agent and Python Patroni or an older agent.
     Member { name: String, reserves_timelines: bool },
-    /// The author's start, which has the same time, follows a gap. These are the members that it knows.
+    /// 0.1: the author asks these members whether they have led during a gap.
     Inquiry { members: BTreeSet<String> },
-    /// A note that arrived after that inquiry names this member too.
+    /// 0.1: it asks this member too.
     Asked { resumed_at: Wall, name: String },
-    /// The response to an inquiry: the author has noted each timeline after this one that it has begun.
-    /// `None`: it cannot tell.
+    /// 0.1: the response.
     Confirmed { resumed_at: Wall, timeline: Option<Timeline> },
     /// The author begins a series of attempts to post that incident. If one is accepted, `Posted` has the same `until`.
     Posting { resumed_at: Wall, until: Wall },
@@ -92,7 +92,7 @@ pub enum Fact {
 pub struct Gap {
     /// The position in the `status` key.
     pub published: Option<Lsn>,
-    /// A present or former member does not reserve timelines.
+    /// A member does not reserve timelines. Only version 0.1 reads this.
     pub is_mixed: bool,
 }
 

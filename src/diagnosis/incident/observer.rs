@@ -1,15 +1,14 @@
 //! Derives this member's notes from its cycles. No I/O.
 
-use super::confirmation::{Confirmer, additions, inquiry};
 use super::continuity::{Continuity, is_first_agent, running_leader};
 use super::note::open_stop;
 use super::terms::ANY_TIMELINE;
 use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
-use crate::cluster::{Cluster, ControlState, Operation, PgState, Postmaster, Role, Status};
+use crate::cluster::{Cluster, ControlState, Operation, PgState, Postmaster, Role};
 use crate::diagnosis::succession::verdict;
 use crate::ha::election::Verdict;
-use crate::ha::{Command, Event, Finish, JobKind, JobResult, Rule, Victory, View};
+use crate::ha::{Event, Finish, JobKind, JobResult, Rule, Victory, View};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 
 /// In a large cluster only this many standbys note a vacancy, besides the winner.
@@ -32,10 +31,7 @@ pub struct Observer {
     pending: Option<Term>,
     /// A note says that this member leads, and it has kept the lock since.
     is_announced: bool,
-    /// The position in `status` when this member last led. It is cleared by the next election.
-    published: Option<Lsn>,
     continuity: Continuity,
-    confirmer: Confirmer,
     /// When the term's checkpointer started.
     checkpointer: Option<Wall>,
     /// Why the term is ending, and the operation's requester.
@@ -71,19 +67,12 @@ fn has_lease(view: &View, finish: &Finish) -> bool {
     finish.memory.leads_until() > Some(view.now)
 }
 
-/// Since when a new primary can commit, if it has had a lease since the last cycle.
-fn commits_since(view: &View) -> Option<Wall> {
-    let status = view.status.as_ref().filter(|_| view.memory.leads_until() > Some(view.now))?;
-    let recovered = status.process_starts?.wal_writer?;
-    Some(recovered.max(status.standbys_connected_at.unwrap_or(recovered)).min(view.wall))
-}
-
 impl Observer {
     /// The new notes of this cycle. `notes` are the known ones.
     pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
         let Decisions { has_won, victory, stop_cause } = Decisions::of(&finish.events);
         if has_won {
-            (self.victory, self.is_announced, self.published) = (victory.cloned(), false, None);
+            (self.victory, self.is_announced) = (victory.cloned(), false);
         }
         // The server can have been started manually while the agent was down.
         self.was_idle |= self.flushed.is_none() && open_stop(&view.me.name, notes.iter()).is_some();
@@ -94,7 +83,7 @@ impl Observer {
         let restoring = restore::awaiting_primary(view, notes);
         // A restored directory looks like that of a primary that was shut down.
         let end = self.end_of_wal(view).filter(|_| restoring.is_none());
-        let mut facts = vec![self.published(view, &finish.commands, notes, stop.as_ref()), stop, end];
+        let mut facts = vec![stop, end];
         let is_unmanaged = stray_has_stopped || self.term.is_none() && restore::is_possible(view, self.flushed);
         if self.term.is_some_and(|term| !term.is_standby) {
             facts.extend(outage::observe(view, notes, &mut self.checkpointer).into_iter().map(Some));
@@ -102,9 +91,7 @@ impl Observer {
         if let Ok(cluster) = &view.cluster {
             facts.extend(self.other_leader(view, cluster, has_won).map(|fact| fact.map(|fact| (view.wall, fact))));
         }
-        let own = notes.iter().filter(|note| note.member == view.me.name).map(|note| note.at);
-        let last_note = own.chain(facts.iter().flatten().map(|(at, _)| *at)).max();
-        let mut start = self.start(view, finish, last_note).or_else(|| self.announce(view, finish));
+        let mut start = self.start(view, finish).or_else(|| self.announce(view, finish));
         if let (Some((_, Fact::Resumed(resumed))), Some(operation)) = (&mut start, restoring) {
             (resumed.cause, resumed.requested_by) = (Some(Cause::Restore), Some(requester(operation)));
             resumed.others.clear();
@@ -114,11 +101,7 @@ impl Observer {
         }
         // They describe the time before the start.
         let latest = start.as_ref().map_or(view.wall, |(at, _)| *at);
-        facts.extend(
-            self.continuity.cycle(view, notes, has_won).into_iter().map(|(at, fact)| Some((at.min(latest), fact))),
-        );
-        facts.extend(self.confirmer.cycle(view, has_lease(view, finish), start.is_some(), notes).into_iter().map(Some));
-        facts.extend(additions(view.wall, notes).into_iter().map(Some));
+        facts.extend(self.continuity.cycle(view, notes, has_won).into_iter().map(|fact| Some((latest, fact))));
         facts.extend([start, self.redundancy(view)]);
         if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
             self.flushed = Some(status.write_lsn);
@@ -134,7 +117,6 @@ impl Observer {
         }
         let mut new: Vec<Note> =
             facts.into_iter().flatten().map(|(at, fact)| Note { at, member: view.me.name.clone(), fact }).collect();
-        new.extend(inquiry(view, notes, &new));
         if is_unmanaged {
             new.extend(restore::note(view, notes, &new));
         }
@@ -167,35 +149,6 @@ impl Observer {
         Some((wall(view, at), Fact::Stopped { cause, timeline: term.timeline, requested_by }))
     }
 
-    fn published(
-        &mut self,
-        view: &View,
-        tail: &[Command],
-        notes: &[Note],
-        stop: Option<&(Wall, Fact)>,
-    ) -> Option<(Wall, Fact)> {
-        let leads = self.term.or(self.pending).is_some() || stop.is_some();
-        if let Some(cluster) = view.cluster.as_ref().ok().filter(|_| leads && has_lock(view)) {
-            self.published = cluster.status.optime;
-        }
-        // If the last record is a WAL switch, a stopped leader publishes its position, which is an earlier one.
-        let written = view.done.iter().map(|(command, _)| command).chain(tail).filter_map(|command| match command {
-            Command::ReleaseLeader { optime } | Command::WriteStatus(Status { optime, .. }) => *optime,
-            _ => None,
-        });
-        let lowered = written.min().filter(|lsn| Some(*lsn) < self.published);
-        self.published = lowered.or(self.published);
-        let (at, timeline) = match stop {
-            Some((at, Fact::Stopped { timeline, .. })) => (*at, *timeline),
-            _ if lowered.is_some() && self.term.is_none() => match open_stop(&view.me.name, notes.iter())?.fact {
-                Fact::Stopped { timeline, .. } | Fact::Unmanaged { timeline } => (view.wall, timeline),
-                _ => return None,
-            },
-            _ => return None,
-        };
-        Some((at, Fact::Published { timeline, lsn: self.published? }))
-    }
-
     /// A primary that keeps its role and its lock will write to the same timeline again.
     fn end_of_wal(&mut self, view: &View) -> Option<(Wall, Fact)> {
         let server = &view.server;
@@ -213,8 +166,7 @@ impl Observer {
         let after_crash =
             server.ended.iter().any(|end| end.job.kind() == JobKind::CrashRecovery && end.result == JobResult::Done);
         let lsn = server.recovered_until.filter(|_| after_crash).unwrap_or(end.1);
-        let last_write = server.last_wal_write.filter(|_| after_crash);
-        Some((view.wall, Fact::Ended { timeline: end.0, lsn, after_crash, last_write }))
+        Some((view.wall, Fact::Ended { timeline: end.0, lsn, after_crash, last_write: None }))
     }
 
     fn other_leader(&mut self, view: &View, cluster: &Cluster, has_won: bool) -> [Option<Fact>; 2] {
@@ -250,7 +202,7 @@ impl Observer {
         }
     }
 
-    fn start(&mut self, view: &View, finish: &Finish, last_note: Option<Wall>) -> Option<(Wall, Fact)> {
+    fn start(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
         let server = &view.server;
         let starts = [JobKind::Promote, JobKind::StartPrimary, JobKind::Restart];
         let started =
@@ -306,9 +258,7 @@ impl Observer {
             requested_by: switch.map(|operation| operation.requested_by.clone()),
             ..of_election
         };
-        // A stalled agent can have noticed the last server's stop after this one's start. The notes must stay in order.
-        let inferred = commits_since(view).filter(|at| Some(*at) > last_note);
-        Some((started_at.or(inferred).unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
+        Some((started_at.unwrap_or(view.wall), Fact::Resumed(Box::new(resumed))))
     }
 
     /// Notes a leader that was bootstrapped, ran before its agent started, or has taken the lock again.
@@ -383,26 +333,5 @@ pub(super) fn of_victory(victory: Victory, me: &str, promoted_from: Option<(Time
         is_synchronous: victory.is_synchronous,
         furthest: victory.furthest,
         ..Resumed::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ha::{StoreFailure, testing};
-
-    #[test]
-    fn each_way_to_publish_an_earlier_position_is_noted() {
-        let view =
-            View { cluster: Err(StoreFailure { reason: "timeout".to_owned(), is_revoked: false }), ..testing::view() };
-        let (timeline, optime) = (Timeline(1), Some(Lsn(700)));
-        let fact = Fact::Stopped { cause: Cause::Shutdown, timeline, requested_by: None };
-        let notes = [Note { at: view.wall, member: view.me.name.clone(), fact }];
-        for command in [Command::ReleaseLeader { optime }, Command::WriteStatus(Status { optime, ..Status::default() })]
-        {
-            let mut observer = Observer { published: Some(Lsn(800)), ..Observer::default() };
-            let noted = observer.published(&view, &[command], &notes, None);
-            assert_eq!(noted, Some((view.wall, Fact::Published { timeline, lsn: Lsn(700) })));
-        }
     }
 }

@@ -110,13 +110,11 @@ pub enum Duty {
 impl Duty {
     /// How long an agent must have had this duty before it acts.
     #[must_use]
-    pub fn delay(self, incident: &Incident, global: &Global) -> Duration {
+    pub fn delay(self, global: &Global) -> Duration {
         match self {
             // By then, the other agents have seen this one in the DCS, and leave the report to it.
             Self::Ask => global.ttl,
-            // Members confirm in their next cycle.
-            _ if !incident.wal_lost.unconfirmed_by.is_empty() => DELAY + global.loop_wait,
-            _ => DELAY,
+            Self::None | Self::Wait | Self::Report => DELAY,
         }
     }
 }

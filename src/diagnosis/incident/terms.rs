@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 /// Matches every timeline. That of a standby leader says nothing about the order of the leaders.
 pub(super) const ANY_TIMELINE: Timeline = Timeline(0);
 /// How late a member can still see the previous leader in the DCS, with the offset of its clock.
-pub(super) const MAX_DELAY: SignedDuration = SignedDuration::from_secs(5);
+const MAX_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
 /// The time in which one server leads, and the outage that follows it.
 pub(super) struct Term<'n> {

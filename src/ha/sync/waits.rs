@@ -21,8 +21,6 @@ pub struct Waits {
     waits: Vec<CommitWait>,
     /// The position that was confirmed when the last wait began.
     blocked_at: Option<Lsn>,
-    lacks_standbys: bool,
-    connected_at: Option<Wall>,
 }
 
 /// A statement that was seen waiting. PostgreSQL shows when the statement began, but not when its wait did.
@@ -35,8 +33,7 @@ struct Suspect {
 }
 
 impl Waits {
-    /// Records a status and sets its `commit_waits` and `standbys_connected_at`. Returns how soon the primary has to be
-    /// queried again.
+    /// Records a status and sets its `commit_waits`. Returns how soon the primary has to be queried again.
     pub fn note(&mut self, status: &mut NodeStatus, now: Wall) -> Option<Duration> {
         let (confirmed, before) = (status.confirmed(), self.last_status_at.replace(now));
         if let Some(wait) = self.waits.last_mut().filter(|wait| wait.until.is_none()) {
@@ -60,13 +57,9 @@ impl Waits {
             }
         }
         status.commit_waits.clone_from(&self.waits);
-        if std::mem::replace(&mut self.lacks_standbys, status.lacks_standbys()) && !self.lacks_standbys {
-            self.connected_at = Some(now);
-        }
-        status.standbys_connected_at = self.connected_at;
         // A busy primary nearly always has a commit that has just begun to wait.
         let is_suspect = |it: Suspect| confirmed.is_none() || now.duration_since(it.since) >= POLL_INTERVAL;
-        let is_blocked = self.lacks_standbys || self.waits.last().is_some_and(|wait| wait.until.is_none());
+        let is_blocked = status.lacks_standbys() || self.waits.last().is_some_and(|wait| wait.until.is_none());
         if is_blocked || self.suspect.is_some_and(is_suspect) {
             return Some(POLL_INTERVAL.unsigned_abs());
         }
@@ -112,19 +105,6 @@ mod tests {
         let stalled = [(0, Some(100), None), (9000, Some(10), Some(4000)), (9250, Some(10), Some(4000))];
         assert_eq!(after(&stalled[..2]), (vec![], true));
         assert_eq!(after(&stalled), (vec![(4000, None)], true));
-    }
-
-    #[test]
-    fn the_connection_of_a_missing_standby_is_dated_without_a_waiting_commit() {
-        let mut waits = Waits::default();
-        let mut note = |second, is_connected: bool| {
-            let mut status = NodeStatus { synchronous_standby_names: "b".to_owned(), ..NodeStatus::default() };
-            status.replication.extend(is_connected.then(|| standby("b", "sync", 0)));
-            let poll = waits.note(&mut status, Wall::from_second(second).unwrap());
-            (status.standbys_connected_at.map(Wall::as_second), poll == Some(POLL_INTERVAL.unsigned_abs()))
-        };
-        let seen = [note(1, true), note(2, false), note(3, true), note(4, true)];
-        assert_eq!(seen, [(None, false), (None, true), (Some(3), false), (Some(3), false)]);
     }
 
     #[test]

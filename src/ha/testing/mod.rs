@@ -123,7 +123,6 @@ fn server() -> ServerReport {
         no_clients: false,
         last_stop: None,
         recovered_until: None,
-        last_wal_write: None,
     }
 }
 

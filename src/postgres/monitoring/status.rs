@@ -234,7 +234,6 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         stalled_senders: Vec::new(),
         oldest_sync_wait: None,
         commit_waits: Vec::new(),
-        standbys_connected_at: None,
         process_starts: None,
         archive: None,
     })

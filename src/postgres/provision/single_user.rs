@@ -11,14 +11,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tracing::{error, info, warn};
 
-/// When a segment in this directory was last modified. Before crash recovery, this is about the time of the crash.
-pub fn last_wal_write(directory: &std::path::Path) -> Option<crate::types::Wall> {
-    let is_segment = |name: &[u8]| name.len() == 24 && name.iter().all(u8::is_ascii_hexdigit);
-    let segments =
-        std::fs::read_dir(directory).ok()?.flatten().filter(|it| is_segment(it.file_name().as_encoded_bytes()));
-    segments.filter_map(|segment| segment.metadata().ok()?.modified().ok()).max()?.try_into().ok()
-}
-
 /// Recovers the stopped server and shuts it down cleanly. Ready WAL is archived first. Archiving is blocked during
 /// recovery, because WAL that the leader does not have must not be archived under the old timeline.
 pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> Result<(), PgError> {

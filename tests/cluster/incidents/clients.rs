@@ -1,27 +1,17 @@
 //! A writing client for each member, and a receiver for the webhook.
 
 use crate::cluster::harness::Cluster;
-use jiff::Timestamp;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio_postgres::{Client, NoTls};
 
-struct Attempt {
-    node: usize,
-    row: u64,
-    began: Timestamp,
-    ended: Timestamp,
-    is_committed: bool,
-}
-
 #[derive(Default)]
 struct Shared {
-    attempts: Mutex<Vec<Attempt>>,
+    committed: Mutex<Vec<u64>>,
     next_row: AtomicU64,
     stops: AtomicBool,
 }
@@ -39,13 +29,14 @@ async fn insert(client: &mut Option<Client>, port: u16, row: u64) -> Option<()> 
     client.as_ref()?.batch_execute(&format!("INSERT INTO t VALUES ({row})")).await.ok()
 }
 
-async fn write(shared: &Shared, node: usize, port: u16) {
+async fn write(shared: &Shared, port: u16) {
     let mut client = None;
     while !shared.stops.load(Ordering::Relaxed) {
-        let (row, began) = (shared.next_row.fetch_add(1, Ordering::Relaxed), Timestamp::now());
+        let row = shared.next_row.fetch_add(1, Ordering::Relaxed);
         let result = tokio::time::timeout(Duration::from_secs(5), insert(&mut client, port, row)).await;
-        let attempt = Attempt { node, row, began, ended: Timestamp::now(), is_committed: result == Ok(Some(())) };
-        shared.attempts.lock().unwrap().push(attempt);
+        if result == Ok(Some(())) {
+            shared.committed.lock().unwrap().push(row);
+        }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }
@@ -54,42 +45,21 @@ impl Writers {
     pub fn start(cluster: &Cluster) -> Self {
         cluster.nodes[cluster.leader().unwrap()].sql("CREATE TABLE t (n bigint)").unwrap();
         let writers = Self(Arc::default());
-        for (node, port) in cluster.nodes.iter().map(|node| node.pg_port).enumerate() {
+        for port in cluster.nodes.iter().map(|node| node.pg_port) {
             let shared = Arc::clone(&writers.0);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            std::thread::spawn(move || runtime.block_on(write(&shared, node, port)));
+            std::thread::spawn(move || runtime.block_on(write(&shared, port)));
         }
         writers
     }
 
-    /// Waits for some commits, and returns a time after them.
-    pub fn wait_commits(&self, cluster: &Cluster) -> Timestamp {
+    pub fn wait_commits(&self, cluster: &Cluster) {
         let before = self.committed().len();
         cluster.wait("commits", 60, || self.committed().len() > before + 20);
-        Timestamp::now()
     }
 
     pub fn committed(&self) -> Vec<u64> {
-        self.0.attempts.lock().unwrap().iter().filter(|it| it.is_committed).map(|it| it.row).collect()
-    }
-
-    /// The longest time without a commit since the last one before `since`, in seconds.
-    pub fn longest_gap(&self, since: Timestamp) -> f64 {
-        let attempts = self.0.attempts.lock().unwrap();
-        let commits: Vec<Timestamp> = attempts.iter().filter(|it| it.is_committed).map(|it| it.ended).collect();
-        let gaps = commits.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1].duration_since(pair[0]));
-        gaps.max().unwrap().as_secs_f64()
-    }
-
-    /// The bounds of the first outage after `since` in seconds. It began and ended between two attempts of a client.
-    pub fn outage(&self, since: Timestamp, old: usize, new: usize) -> RangeInclusive<f64> {
-        let attempts = self.0.attempts.lock().unwrap();
-        let of = |node| attempts.iter().filter(move |it| it.node == node);
-        let failed = of(old).find(|it| !it.is_committed && it.ended > since).unwrap();
-        let last = of(old).rfind(|it| it.is_committed && it.row < failed.row).unwrap();
-        let first = of(new).find(|it| it.is_committed && it.ended > failed.began && it.row != last.row).unwrap();
-        let refused = of(new).rfind(|it| it.row < first.row).unwrap();
-        refused.began.duration_since(failed.ended).as_secs_f64()..=first.ended.duration_since(last.began).as_secs_f64()
+        self.0.committed.lock().unwrap().clone()
     }
 }
 

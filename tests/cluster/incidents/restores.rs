@@ -56,15 +56,14 @@ fn while_the_agent_is_down() {
     wait_whole_cycle(&cluster);
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.nodes[0].start();
-    assert_eq!(loss(&cluster, 1)["text"], "none");
+    assert_eq!(loss(&cluster, 1)["text"], "unknown");
 
     run(&cluster, BASE_BACKUP);
     write_rows(&cluster);
     assert_eq!(cluster.nodes[0].stop(), 0);
     run(&cluster, RESTORE);
     cluster.nodes[0].start();
-    let loss = loss(&cluster, 2);
-    assert!(loss["max_bytes"].as_u64().is_some_and(|bytes| bytes > 100_000), "{loss}");
+    assert_eq!(loss(&cluster, 2)["text"], "unknown");
 }
 
 #[apply(system_test)]

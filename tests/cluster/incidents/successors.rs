@@ -53,29 +53,24 @@ fn both_changes() -> Value {
 }
 
 #[apply(system_test)]
-fn both_changes_are_recorded_and_posted_once() {
+fn both_changes_are_recorded_when_the_successor_returns() {
     let (receiver, mut config) = (Receiver::start(), config());
     config["webhook"] = json!({"url": receiver.url});
     let mut cluster = start("incidents-successor", 2, &config);
-    // After a WAL switch, the lock is released with an earlier position. That must not look like a restored DCS.
-    cluster.nodes[0].sql("CHECKPOINT; SELECT pg_switch_wal()").unwrap();
-    wait_published(&cluster);
     lose_successor(&mut cluster, |it| receiver.received("incident").len() == 1 && has_saved(it, "posted"));
-    let incident = restart_old_leader(&mut cluster, 2);
+    let incident = restart_old_leader(&mut cluster, 1);
     assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
-    assert_eq!(changes(&listed(&cluster)), both_changes());
     cluster.wait("the reports", 40, || receiver.received("incident").len() >= 2);
-    assert_eq!(changes(&receiver.received("incident")), both_changes());
-    // The old leader cannot know that the first change was posted.
-    assert_eq!(changes(receiver.field("incident", "preceding")[1].as_array().unwrap()), json!([both_changes()[0]]));
+    let posted = json!([both_changes()[0], ["shutdown", "postgres-0", "postgres-0"]]);
+    assert_eq!(changes(&receiver.received("incident")), posted);
 
-    // The successor's own notes complete the first record.
+    // The successor's own notes show that it has led.
     cluster.nodes[1].start();
     cluster.wait("its notes", 40, || listed(&cluster).first().is_some_and(|it| it["wal_lost"]["text"] == "none"));
     (0..2).for_each(|node| cluster.wait_cycles(node, 2));
     assert_eq!(changes(&listed(&cluster)), both_changes());
     assert_ne!(listed(&cluster)[1]["wal_lost"]["text"], "none");
-    assert_eq!(changes(&receiver.received("incident")), both_changes());
+    assert_eq!(changes(&receiver.received("incident")), posted);
 }
 
 #[apply(system_test)]
@@ -110,7 +105,7 @@ fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
     std::fs::remove_dir_all(&cluster.nodes[1].data_dir).unwrap();
     std::fs::remove_file(notes_of_successor(&cluster)).unwrap();
     cluster.nodes[1].start();
-    cluster.wait("its response", 60, || cluster.nodes[0].get("/incidents").body.contains("\"confirmed\""));
+    cluster.wait_streaming(1, 60);
     assert_eq!(loss(wait_incident(&cluster, 1, |_| true)), json!(["unknown", ["postgres-1"]]));
 }
 

@@ -12,11 +12,9 @@ pub(super) async fn run(context: &JobContext) -> Result<JobResult, PgError> {
             "cannot run crash recovery in single-user mode: the server is running".to_owned(),
         ));
     }
-    let last_write = async { Ok(context.control().last_wal_write().await) };
-    let last_write = context.step("reading the WAL directory", last_write).await?;
     let step = context.control().crash_recovery(context.cancel.clone());
     let end = context.program("crash recovery in single-user mode", step).await?;
-    context.server.note_recovered(context.control().shutdown_point().await.map(|point| point.release), last_write);
+    context.server.note_recovered(context.control().shutdown_point().await.map(|point| point.release));
     context.server.look().await;
     end.map(|()| JobResult::Done)
 }

@@ -129,7 +129,6 @@ impl Server {
             no_clients: false,
             last_stop: None,
             recovered_until: None,
-            last_wal_write: None,
         };
         control.configure(Arc::clone(&settings));
         let inner = Inner {

@@ -46,9 +46,8 @@ impl Server {
         }
     }
 
-    pub fn note_recovered(&self, until: Option<crate::types::Lsn>, last_write: Option<crate::types::Wall>) {
-        let report = &mut self.inner_mut().report;
-        (report.recovered_until, report.last_wal_write) = (until, last_write);
+    pub fn note_recovered(&self, until: Option<crate::types::Lsn>) {
+        self.inner_mut().report.recovered_until = until;
     }
 
     /// Records the postmaster's exit. Updates the state, unless a job that stops or starts the server does that.

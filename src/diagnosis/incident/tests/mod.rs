@@ -1,6 +1,5 @@
 //! `a` leads timeline 1 at first. Times are seconds.
 
-mod confirmations;
 mod promotions;
 mod reports;
 mod successors;
@@ -48,15 +47,6 @@ fn observed(seconds: i64, leader: &str, timeline: u32) -> Note {
 
 fn joined(seconds: i64, name: &str, reserves_timelines: bool) -> Note {
     note(seconds, "c", Fact::Member { name: name.to_owned(), reserves_timelines })
-}
-
-/// That of `a`, which has started at 200.
-fn inquiry(members: &[&str]) -> Note {
-    note(200, "a", Fact::Inquiry { members: members.iter().map(ToString::to_string).collect() })
-}
-
-fn confirmed(member: &str, timeline: Option<u32>) -> Note {
-    note(201, member, Fact::Confirmed { resumed_at: time(200), timeline: timeline.map(Timeline) })
 }
 
 fn of(unsorted: Vec<Note>) -> Vec<Incident> {
@@ -263,4 +253,20 @@ fn the_file_of_an_older_agent_gives_the_same_records() {
     let expected: serde_json::Value = serde_json::from_str(include_str!("format-1-records.json")).unwrap();
     assert_eq!(json!(all), expected);
     assert!(all.iter().all(|incident| incident.report.is_none()), "{all:#?}");
+}
+
+/// The file and the expected records are those of commit 63df470, after a restart of all agents and a switchover.
+#[test]
+fn a_gap_in_the_file_of_an_older_agent_names_the_other_members() {
+    let all = incidents(&parse_notes(&serde_json::from_str(include_str!("gap.json")).unwrap()));
+    let mut expected: serde_json::Value = serde_json::from_str(include_str!("gap-records.json")).unwrap();
+    expected[0]["wal_lost"]["unconfirmed_by"] = json!(["postgresql1", "postgresql2"]);
+    assert_eq!(json!(all), expected);
+    assert!(all.iter().all(|incident| incident.report.is_none()), "{all:#?}");
+}
+
+#[test]
+fn notes_that_only_an_older_agent_writes_are_passed_on_unchanged() {
+    let file = serde_json::from_str(include_str!("posted.json")).unwrap();
+    assert_eq!(json!(parse_notes(&file)), file);
 }

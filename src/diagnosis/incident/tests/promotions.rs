@@ -29,27 +29,6 @@ fn writes_do_not_resume_when_the_wait_for_a_promotion_times_out() {
 }
 
 #[test]
-fn writes_resume_between_two_cycles_when_recovery_has_ended_and_the_standbys_are_connected() {
-    for (wal_writer, connected, had_lease, expected) in [
-        (Some(121), None, true, 121),
-        (Some(121), Some(50), true, 121),
-        (Some(121), Some(125), true, 125),
-        (Some(121), None, false, 130),
-        (Some(140), None, true, 130),
-        (None, Some(50), true, 130),
-    ] {
-        let (mut standby, mut primary) = (testing::view().leader("a"), testing::view().leader("a").primary());
-        (standby.wall, primary.wall) = (time(120), time(130));
-        primary.memory.lease_until = had_lease.then(|| primary.now + Duration::from_secs(20));
-        let status = primary.status.as_mut().unwrap();
-        status.process_starts = Some(ProcessStarts { checkpointer: time(0), wal_writer: wal_writer.map(time) });
-        status.standbys_connected_at = connected.map(time);
-        let resumed = notes_of(&[standby, primary]).into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
-        assert_eq!(resumed.map(|note| note.at), Some(time(expected)), "{wal_writer:?}, {connected:?}, {had_lease}");
-    }
-}
-
-#[test]
 fn writes_do_not_resume_before_a_stop_that_was_noticed_late() {
     let [mut old, mut new] = [(); 2].map(|()| testing::view().leader("a").primary());
     (old.wall, new.wall, new.memory.lease_until) = (time(120), time(130), Some(new.now + Duration::from_secs(20)));

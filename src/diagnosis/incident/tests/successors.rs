@@ -65,30 +65,24 @@ fn a_reservation_alone_is_no_change_of_leader() {
 }
 
 #[test]
-fn after_a_gap_the_dcs_must_show_that_no_other_member_has_led() {
-    let gap = |lsn: Option<u64>, is_mixed| note(199, "a", Fact::Gap(Gap { published: lsn.map(Lsn), is_mixed }));
-    let member = |at, reserves_timelines| joined(at, "p", reserves_timelines);
-    let all_confirm = vec![inquiry(&[]), confirmed("c", Some(1)), confirmed("p", Some(1))];
-    let lowered = note(101, "a", Fact::Published { timeline: Timeline(1), lsn: Lsn(700) });
+fn the_loss_is_unknown_after_a_gap() {
+    let gap = |lsn: Option<u64>| note(199, "a", Fact::Gap(Gap { published: lsn.map(Lsn), is_mixed: false }));
     for (case, notes, expected) in [
-        ("intact", vec![gap(Some(880), false)], ("none", true)),
-        ("wiped", vec![gap(None, false)], ("unknown", false)),
-        ("restored", vec![gap(Some(700), false)], ("unknown", false)),
-        ("released with a lower position", vec![lowered, gap(Some(700), false)], ("none", true)),
-        ("position of an unknown leader", vec![gap(Some(5000), false)], ("unknown", true)),
-        ("Python member", vec![gap(Some(880), true)], ("unknown", true)),
-        ("Python member that another has seen", vec![member(150, false), gap(Some(880), false)], ("unknown", true)),
-        ("upgraded member", vec![member(50, false), member(60, true), gap(Some(880), false)], ("none", true)),
-        ("Python member, no gap", vec![member(50, false)], ("none", true)),
+        ("no gap", vec![joined(50, "p", false)], ("none", "", true)),
+        ("other members", vec![joined(50, "p", false), gap(Some(880))], ("unknown", "cp", false)),
+        ("joined later", vec![gap(Some(880)), joined(250, "d", true)], ("unknown", "", false)),
+        ("wiped", vec![gap(None)], ("unknown", "", false)),
+        ("restored", vec![gap(Some(700))], ("unknown", "", false)),
+        ("position of an unknown leader", vec![gap(Some(5000))], ("unknown", "", false)),
     ] {
-        let loss = &returns(2, &[notes, all_confirm.clone()].concat())[0].wal_lost;
-        assert_eq!((loss.text.as_str(), loss.synchronous), expected, "{case}");
+        let loss = &returns(2, &notes)[0].wal_lost;
+        assert_eq!((loss.text.as_str(), loss.unconfirmed_by.concat().as_str(), loss.synchronous), expected, "{case}");
     }
 }
 
 /// One character for each cycle of `a`, which takes the lock at `!` and at the end. A letter is its holder: the known primary
 /// `b`, the standby `c`, the primary `p` without a timeline in its key, or the primary `q` that no note names.
-/// `-` is a free lock, `?` a failed read, and `.` a cycle that did not run. At `+`, the server receives timeline 2.
+/// `-` is a free lock, `?` a failed read, and `.` a cycle that did not run.
 fn facts(cycles: &str) -> Vec<Fact> {
     let (mut continuity, mut view) = (Continuity::default(), testing::view());
     let mut cluster = Cluster::clone(view.cluster.as_ref().unwrap());
@@ -104,24 +98,12 @@ fn facts(cycles: &str) -> Vec<Fact> {
         cluster.leader = cycle.is_alphabetic().then_some(holder);
         view.cluster = match cycle {
             '.' => continue,
-            '+' => {
-                view.server.facts.newest_timeline = Some(Timeline(2));
-                continue;
-            }
             '?' => Err(StoreFailure { reason: "timeout".to_owned(), is_revoked: false }),
             _ => Ok(Arc::new(cluster.clone())),
         };
-        facts.extend(continuity.cycle(&view, &[observed(1, "b", 1)], cycle == '!').into_iter().map(|(_, fact)| fact));
+        facts.extend(continuity.cycle(&view, &[observed(1, "b", 1)], cycle == '!'));
     }
     facts
-}
-
-#[test]
-fn a_new_timeline_on_a_standby_shows_that_the_holder_of_the_lock_was_promoted() {
-    let promoted = Fact::Promoted { leader: "p".to_owned(), timeline: Timeline(2), is_timed: true };
-    for (cycles, count) in [("bp+", 1), ("bp+p--", 1), ("bp-", 0), ("b+p-", 0), ("bp!+", 0)] {
-        assert_eq!(facts(cycles).iter().filter(|fact| **fact == promoted).count(), count, "{cycles}");
-    }
 }
 
 #[test]
