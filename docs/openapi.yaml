@@ -347,7 +347,7 @@ paths:
                   proxy_hba_gaps:
                     type: array
                     description: The pg_hba rules that the member's proxy cannot apply; absent without a proxy
-                    items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}}}
+                    items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}, advice: {type: string}}}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   vip:
                     type: object
