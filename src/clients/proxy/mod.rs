@@ -4,6 +4,7 @@ mod admission;
 mod balance;
 mod listeners;
 mod protocol;
+mod rule_cache;
 mod server_rules;
 mod session;
 mod session_port;

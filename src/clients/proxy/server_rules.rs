@@ -1,18 +1,15 @@
 //! Gets the pg_hba rules of a server from its agent. They can differ from those of the proxy's own member.
 
+use super::rule_cache::Source;
 use super::shared::Shared;
 use crate::clients::routes::Server;
 use crate::config::hba::{Coverage, LoadedRules, Policy};
-use crate::net::{HttpClient, HttpError, HttpOptions, HttpRequest};
+use crate::net::{HttpError, HttpRequest};
 use crate::types::Mono;
 use crate::types::address::UrlParts;
 use futures_util::future::join_all;
-use std::cell::RefCell;
-use std::collections::HashMap;
 use std::io;
-use std::rc::Rc;
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,41 +26,6 @@ pub enum Need {
     Recent,
     /// All that a backend can have inherited whose connection was opened at this time.
     Since(Mono),
-}
-
-#[derive(Default)]
-struct Known {
-    /// The last response, and when it arrived.
-    rules: LoadedRules,
-    received_at: Mono,
-    /// When the last request was sent.
-    asked_at: Option<Mono>,
-    is_failing: bool,
-}
-
-#[derive(Default)]
-struct Source {
-    known: RefCell<Known>,
-    /// Clients that arrive during a request share the next one.
-    requesting: Mutex<()>,
-}
-
-#[derive(Default)]
-pub struct ServerRules {
-    sources: RefCell<HashMap<String, Rc<Source>>>,
-    http: RefCell<Option<(HttpOptions, Rc<HttpClient>)>>,
-}
-
-impl ServerRules {
-    fn source(&self, server: &Server) -> Rc<Source> {
-        Rc::clone(self.sources.borrow_mut().entry(server.name.clone()).or_default())
-    }
-
-    fn http(&self, options: &HttpOptions) -> Rc<HttpClient> {
-        let mut http = self.http.borrow_mut();
-        http.take_if(|(former, _)| former != options);
-        Rc::clone(&http.get_or_insert_with(|| (options.clone(), Rc::new(HttpClient::new(options.clone())))).1)
-    }
 }
 
 /// The policies that must all admit a client of this server. They are this member's, and those of the last
@@ -128,7 +90,7 @@ async fn request(shared: &Shared, server: &Server, source: &Source) -> Result<()
 
 /// Requests the rules of all servers regularly, and after a change of the routes. Never returns.
 pub async fn refresh(shared: &Shared) {
-    let (mut routes, sources) = (shared.routes.clone(), &shared.server_rules.sources);
+    let mut routes = shared.routes.clone();
     loop {
         let now = routes.borrow_and_update().clone();
         let mut servers = now.members;
@@ -142,7 +104,7 @@ pub async fn refresh(shared: &Shared) {
         });
         join_all(requests).await;
         let due = shared.clock.mono() + REFRESH;
-        let is_failing = |it: &Server| sources.borrow().get(&it.name).is_some_and(|it| it.known.borrow().is_failing);
+        let is_failing = |it: &Server| shared.server_rules.source(it).known.borrow().is_failing;
         loop {
             sleep(RETRY).await;
             if shared.clock.mono() >= due || routes.has_changed().unwrap_or(false) || servers.iter().any(is_failing) {

@@ -2,7 +2,7 @@
 
 use super::admission::Admission;
 use super::balance::{self, Port, Usage};
-use super::server_rules::ServerRules;
+use super::rule_cache::RuleCache;
 use crate::clients::metrics::{CONNECT_FAILURES, CONNECTIONS};
 use crate::clients::routes::{Routes, Server};
 use crate::clients::sessions::SessionPort;
@@ -52,7 +52,7 @@ pub struct Shared {
     pub silent: Silent,
     pub cancels: Semaphore,
     pub admission: Admission,
-    pub server_rules: ServerRules,
+    pub server_rules: RuleCache,
     pub session_port: SessionPort,
     /// Reaches the member's other proxies.
     pub forward_cancel: OnceCell<ForwardCancel>,
@@ -77,7 +77,7 @@ impl Shared {
             silent: Silent::default(),
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
             admission: Admission::default(),
-            server_rules: ServerRules::default(),
+            server_rules: RuleCache::default(),
             session_port: SessionPort::default(),
             forward_cancel: OnceCell::new(),
             sessions: Cell::new(0),
