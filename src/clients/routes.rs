@@ -7,7 +7,7 @@ use crate::cluster::operation::{RemoteServer, Side};
 use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
 use crate::config::python;
 use crate::config::settings::Proxy;
-use crate::types::{Lsn, Mono, Standstill};
+use crate::types::{Lsn, Mono, UnchangedLsn};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +132,7 @@ pub struct Knowledge {
     /// Another member has claimed the lead since the agent has gone.
     is_deposed: bool,
     /// The standbys that are behind and not streaming, each with its position and since when it has been there.
-    stalled: BTreeMap<String, Standstill>,
+    stalled: BTreeMap<String, UnchangedLsn>,
 }
 
 impl Knowledge {
@@ -213,7 +213,7 @@ impl Knowledge {
             let (name, data) = (member.name.as_str(), self.data(member));
             let position = data.replay_lsn.or(data.xlog_location).filter(|position| Some(*position) < leader)?;
             let is_fed = data.replication_state.as_deref() == Some(STREAMING) || data.tags.nostream();
-            let standstill = Standstill::observe(self.stalled.get(name).copied(), position, self.now);
+            let standstill = UnchangedLsn::observe(self.stalled.get(name).copied(), position, self.now);
             (!is_fed && self.last_leader.is_some()).then(|| (name.to_owned(), standstill))
         });
         self.stalled = stalled.collect();

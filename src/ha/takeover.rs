@@ -1,7 +1,7 @@
 //! The state of a change of leader: on the standby that holds the lock, and on the standbys that follow it.
 
 use crate::cluster::{ArchiveAccess, Failover, Member, Revision};
-use crate::types::{Lsn, Mono, Standstill, Timeline};
+use crate::types::{Lsn, Mono, Timeline, UnchangedLsn};
 use serde::{Deserialize, Serialize};
 
 /// From the moment at which a standby has the lock until it is a primary.
@@ -45,12 +45,12 @@ pub struct CatchUp {
     /// The position of the source at the start. A source that cannot detach may keep moving.
     pub goal: Lsn,
     #[serde(flatten, with = "PositionKeys")]
-    pub position: Standstill,
+    pub position: UnchangedLsn,
 }
 
 /// The keys of [`CatchUp::position`] in the journal.
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Standstill")]
+#[serde(remote = "UnchangedLsn")]
 struct PositionKeys {
     #[serde(rename = "position")]
     lsn: Lsn,

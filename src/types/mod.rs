@@ -7,14 +7,14 @@ pub mod lease;
 mod lsn;
 pub mod quantity;
 pub mod secrets;
-mod standstill;
 mod time;
+mod unchanged_lsn;
 mod version;
 mod version_text;
 
 pub use lsn::{Lsn, LsnParseError, Timeline};
-pub use standstill::Standstill;
 pub use time::{Mono, Wall};
+pub use unchanged_lsn::UnchangedLsn;
 pub use version::PgVersion;
 pub use version_text::check_version;
 

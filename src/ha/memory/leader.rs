@@ -1,7 +1,7 @@
 //! The state of a member that holds the leader lock, or competes for it.
 
 use crate::cluster::FailsafeCall;
-use crate::types::{Lsn, Mono, Standstill, Timeline};
+use crate::types::{Lsn, Mono, Timeline, UnchangedLsn};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub struct PromotionMemory {
     pub reserving_since: Option<Mono>,
     /// The replay position during a promotion.
     #[serde(rename = "promotion_replay", default, skip_serializing_if = "Option::is_none")]
-    pub replay: Option<Standstill>,
+    pub replay: Option<UnchangedLsn>,
 }
 
 /// For how long this member has held the leader lock without serving clients.
@@ -91,7 +91,7 @@ pub struct HealthMemory {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WalStall {
     #[serde(flatten, with = "FlushKeys")]
-    pub flush: Standstill,
+    pub flush: UnchangedLsn,
     /// Since when every status has shown a process that waits for WAL I/O.
     pub waiting_since: Option<Mono>,
     /// A commit was written to force a flush.
@@ -102,7 +102,7 @@ pub struct WalStall {
 
 /// The keys of [`WalStall::flush`] in the journal.
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Standstill")]
+#[serde(remote = "UnchangedLsn")]
 struct FlushKeys {
     lsn: Lsn,
     since: Mono,

@@ -1,6 +1,6 @@
 //! The state of a stored operation on this member.
 
-use crate::types::{Mono, Standstill};
+use crate::types::{Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};
 
 /// This member's view of the operation that is under way.
@@ -14,7 +14,7 @@ pub struct OperationMemory {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absent_since: Option<Mono>,
     /// The replay position of a standby that is about to stop.
-    pub replay: Option<Standstill>,
+    pub replay: Option<UnchangedLsn>,
     /// What the operation does with the local server.
     pub claim: Option<ServerClaim>,
 }

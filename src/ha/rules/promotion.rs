@@ -7,7 +7,7 @@ use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Origin, Stage};
 use crate::ha::{Cause, Command, Job, Rule};
-use crate::types::{Standstill, Timeline};
+use crate::types::{Timeline, UnchangedLsn};
 use std::time::Duration;
 
 /// Queries that conflict with recovery are terminated when replay has stalled for this long.
@@ -111,7 +111,7 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();
-    let replay = Standstill::observe(cycle.memory.promotion.replay, replayed, view.now);
+    let replay = UnchangedLsn::observe(cycle.memory.promotion.replay, replayed, view.now);
     cycle.memory.promotion.replay = Some(replay);
     cycle.wake_within(CONFLICT_TIMEOUT);
     let standstill = replay.duration(view.now);

@@ -12,7 +12,7 @@ use crate::ha::election::{Candidate, Election, ElectionResult, Obstacle, Occasio
 use crate::ha::memory::DemoteMode;
 use crate::ha::takeover::{CatchUp, Origin, Stage, Takeover};
 use crate::ha::{Cause, Rule, upstream};
-use crate::types::{Lsn, Standstill};
+use crate::types::{Lsn, UnchangedLsn};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -233,7 +233,7 @@ fn catch_up(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>) -> Op
     if count.own.obstacle().is_none() && has_caught_up(takeover, count) {
         return None;
     }
-    let position = Standstill::observe(takeover.catch_up.map(|before| before.position), position, view.now);
+    let position = UnchangedLsn::observe(takeover.catch_up.map(|before| before.position), position, view.now);
     takeover.catch_up.get_or_insert(CatchUp { goal, position }).position = position;
     // PostgreSQL tries `restore_command` before it streams.
     let timeout = CATCH_UP_TIMEOUT + if view.me.has_restore_command { archive::TIMEOUT } else { Duration::ZERO };

@@ -6,7 +6,7 @@ use crate::cluster::{NodeStatus, WalFlush};
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::{DemoteMode, WalStall};
 use crate::ha::{Cause, Command, Rule};
-use crate::types::{Mono, Standstill};
+use crate::types::{Mono, UnchangedLsn};
 use std::time::Duration;
 
 /// A shorter stall is no reason to fail over, even with short leases.
@@ -37,7 +37,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
         return Ok(None);
     }
     let now = cycle.view.now;
-    let flush = Standstill { lsn: status.write_lsn, since: now };
+    let flush = UnchangedLsn { lsn: status.write_lsn, since: now };
     let first_seen = WalStall { flush, waiting_since: None, forced: false, is_overdue: false };
     let mut stall = cycle.memory.health.wal_stall.take().unwrap_or(first_seen);
     stall.waiting_since = (status.wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));

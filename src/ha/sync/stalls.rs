@@ -1,7 +1,7 @@
 //! Finds standbys whose position does not advance while another standby is ahead.
 
 use crate::cluster::NodeStatus;
-use crate::types::{Lsn, Mono, Standstill};
+use crate::types::{Lsn, Mono, UnchangedLsn};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct Stalls {
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     /// Its position while another standby is ahead.
-    behind: Option<Standstill>,
+    behind: Option<UnchangedLsn>,
     /// Stays set until the standby has caught up, so that a high `sync_priority` does not bring it back earlier.
     stalled: bool,
 }
@@ -37,7 +37,7 @@ impl Stalls {
         let mut is_news = false;
         for (row, lsn) in rows() {
             let last = before.senders.get(&row.pid);
-            let behind = (lsn < self.furthest).then(|| Standstill::observe(last.and_then(|it| it.behind), lsn, now));
+            let behind = (lsn < self.furthest).then(|| UnchangedLsn::observe(last.and_then(|it| it.behind), lsn, now));
             let was_stalled = last.is_some_and(|last| last.stalled);
             let stalled = behind.is_some_and(|behind| behind.duration(now) >= STALL_TIMEOUT)
                 || was_stalled && lsn < before.furthest;

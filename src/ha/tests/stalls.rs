@@ -6,7 +6,7 @@ use crate::config::settings::SynchronousMode::On;
 use crate::ha::memory::WalStall;
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Rule, View};
-use crate::types::{Lsn, Standstill};
+use crate::types::{Lsn, UnchangedLsn};
 
 fn successor() -> World {
     world().peer(peer("b", 1000))
@@ -41,7 +41,7 @@ fn unflushed(wal_flush: WalFlush, lsn: u64, seconds: u64, waiting: Option<u64>) 
         v.status.as_mut().unwrap().wal_flush = wal_flush;
         let (since, waiting_since) = (v.now - secs(seconds), waiting.map(|seconds| v.now - secs(seconds)));
         v.memory.health.wal_stall = Some(WalStall {
-            flush: Standstill { lsn: Lsn(lsn), since },
+            flush: UnchangedLsn { lsn: Lsn(lsn), since },
             waiting_since,
             forced: false,
             is_overdue: false,
@@ -86,7 +86,7 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
     let promoting = |lsn, seconds| {
         view().member("b", 1000).leader("a").change(|v| {
             v.server.role = Role::Promoted;
-            v.memory.promotion.replay = Some(Standstill { lsn: Lsn(lsn), since: v.now - secs(seconds) });
+            v.memory.promotion.replay = Some(UnchangedLsn { lsn: Lsn(lsn), since: v.now - secs(seconds) });
         })
     };
     let in_job = promoting(1000, 1).job(Job::Promote { wait: secs(10), timeline: None }, JobPhase::Promoting);

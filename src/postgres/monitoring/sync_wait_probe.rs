@@ -4,7 +4,7 @@ use crate::clock::Clock;
 use crate::cluster::NodeStatus;
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::SqlError;
-use crate::types::{Mono, PgVersion, Standstill};
+use crate::types::{Mono, PgVersion, UnchangedLsn};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) struct SyncWaitProbe {
     /// The standby start that has replayed all of its local WAL.
     replayed: RefCell<Option<Replayed>>,
     /// The replay position of a standby that is still replaying.
-    replaying: Cell<Option<Standstill>>,
+    replaying: Cell<Option<UnchangedLsn>>,
 }
 
 /// Identifies one start of a standby. A postmaster can restart its children, which resets the received position.
@@ -156,7 +156,7 @@ async fn replays(
     }
     // A standby that keeps retrying a slow archive never shows those waits.
     let (now, at) = (clock.mono(), status.replay_lsn.unwrap_or_default());
-    let replay = Standstill::observe(probe.replaying.get(), at, now);
+    let replay = UnchangedLsn::observe(probe.replaying.get(), at, now);
     probe.replaying.set(Some(replay));
     let held = status.replay_paused || place == "RecoveryApplyDelay";
     Ok(held || replay.duration(now) < STANDSTILL)

@@ -6,7 +6,7 @@ use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
 use crate::cluster::{ControlState, PgState, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::{Command, Job};
-use crate::types::{Lsn, Standstill};
+use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
 
 /// Includes the checkpoint before the stop.
@@ -167,7 +167,7 @@ fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 /// Whether the standby has replayed the checkpoint, or has stopped making progress. Its control file decides later.
 fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
     let (replayed, now) = (cycle.view.status.as_ref().and_then(|s| s.replay_lsn).unwrap_or_default(), cycle.view.now);
-    let replay = Standstill::observe(cycle.memory.operation.replay, replayed, now);
+    let replay = UnchangedLsn::observe(cycle.memory.operation.replay, replayed, now);
     cycle.memory.operation.replay = Some(replay);
     cycle.wake_within(REPLAY_POLL);
     replayed > checkpoint || replay.duration(now) >= REPLAY_TIMEOUT

@@ -7,12 +7,12 @@ use std::time::Duration;
 /// A position, and since when it is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(Lsn, Mono)", into = "(Lsn, Mono)")]
-pub struct Standstill {
+pub struct UnchangedLsn {
     pub lsn: Lsn,
     pub since: Mono,
 }
 
-impl Standstill {
+impl UnchangedLsn {
     /// Continues `before` if the position is the same, and otherwise begins now.
     #[must_use]
     pub fn observe(before: Option<Self>, lsn: Lsn, now: Mono) -> Self {
@@ -25,14 +25,14 @@ impl Standstill {
     }
 }
 
-impl From<(Lsn, Mono)> for Standstill {
+impl From<(Lsn, Mono)> for UnchangedLsn {
     fn from((lsn, since): (Lsn, Mono)) -> Self {
         Self { lsn, since }
     }
 }
 
-impl From<Standstill> for (Lsn, Mono) {
-    fn from(standstill: Standstill) -> Self {
+impl From<UnchangedLsn> for (Lsn, Mono) {
+    fn from(standstill: UnchangedLsn) -> Self {
         (standstill.lsn, standstill.since)
     }
 }
