@@ -83,6 +83,7 @@ pub(super) fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
             next: Some("b".into()),
             missing: Some(0),
             tied: Vec::new(),
+            missing_is_minimum: false,
             commits_are_safe: false,
         },
         store: Duration::from_millis(10),

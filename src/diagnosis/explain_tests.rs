@@ -51,6 +51,7 @@ fn succession() -> Succession {
         next: Some("b".into()),
         missing: Some(2048),
         tied: Vec::new(),
+        missing_is_minimum: false,
         commits_are_safe: false,
     }
 }
@@ -152,6 +153,8 @@ fn prospects_name_the_reason_why_nobody_takes_over() {
     }
     let caught_up = prospects(Succession { missing: Some(0), ..succession() });
     assert!(caught_up[3].starts_with("No data would be lost."), "{caught_up:?}");
+    let cut_off = prospects(Succession { missing: Some(0), missing_is_minimum: true, ..succession() });
+    assert!(cut_off[3].starts_with("The leader's last commits may be lost"), "{cut_off:?}");
     let safe = prospects(Succession { commits_are_safe: true, ..succession() });
     assert!(
         safe[3].starts_with("No acknowledged commit would be lost") && safe[4].ends_with("lost: 2.0 kB."),

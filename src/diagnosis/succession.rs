@@ -42,14 +42,24 @@ pub fn loss(succession: &Succession) -> Vec<String> {
     let mut lines = Vec::new();
     if succession.commits_are_safe {
         lines.push("No acknowledged commit would be lost: commits wait for a synchronous standby.".to_owned());
-        if let Some(missing) = succession.missing {
+        if let Some(missing) = succession.missing.filter(|_| !succession.missing_is_minimum) {
             lines.push(format!("Unacknowledged WAL that would be lost: {}.", bytes(missing)));
         }
-    } else if succession.missing == Some(0) {
-        lines.push("No data would be lost. Replication is asynchronous, so this can change at any time.".to_owned());
-    } else if let Some(missing) = succession.missing {
-        lines.push(format!("About {} of WAL would be lost (replication is asynchronous).", bytes(missing)));
+        return lines;
     }
+    lines.extend(succession.missing.map(|missing| {
+        match (missing, succession.missing_is_minimum) {
+            (0, true) => {
+                "The leader's last commits may be lost: replication is asynchronous, and its position is unknown."
+                    .to_owned()
+            }
+            (0, false) => {
+                "No data would be lost. Replication is asynchronous, so this can change at any time.".to_owned()
+            }
+            (_, true) => format!("At least {} of WAL would be lost (replication is asynchronous).", bytes(missing)),
+            (_, false) => format!("About {} of WAL would be lost (replication is asynchronous).", bytes(missing)),
+        }
+    }));
     lines
 }
 

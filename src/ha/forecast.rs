@@ -56,6 +56,9 @@ pub struct Succession {
     pub tied: Vec<String>,
     /// Bytes of the leader's WAL that the winner lacks; `None` without a winner or comparable positions.
     pub missing: Option<u64>,
+    /// The leader's present position is unknown, so `missing` counts from the last one that it published.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missing_is_minimum: bool,
     /// The winner has every acknowledged commit.
     pub commits_are_safe: bool,
 }
@@ -117,6 +120,7 @@ pub fn succession(cluster: &Cluster, global: &Global, position: Option<Lsn>, pee
         next: winners.first().cloned(),
         tied: if winners.len() > 1 { winners.to_vec() } else { Vec::new() },
         missing: least.zip(position.or(cluster.status.optime)).map(|(least, written)| written.ahead_of(least)),
+        missing_is_minimum: position.is_none(),
         commits_are_safe: election.mode() != SynchronousMode::Off && !winners.is_empty(),
     }
 }
