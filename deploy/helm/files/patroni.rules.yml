@@ -121,7 +121,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) has a pending restart"
-          description: Changed settings are not in effect yet. `patronictl restart --pending` applies them.
+          description: Changed settings are not in effect yet. `patronictl restart CLUSTER --pending` applies them.
   # Python Patroni members lack these metrics and raise none of these alerts.
   - name: patroni-agent
     rules:

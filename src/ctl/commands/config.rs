@@ -89,7 +89,9 @@ async fn check(
     let version = status.and_then(|status| u32::try_from(status.get("server_version")?.as_u64()?).ok()).map(PgVersion);
     let restarts = config_check::restarts(&changed, version).join(", ");
     if !restarts.is_empty() {
-        tracing::warn!("A restart is needed for {restarts}: run patronictl restart --rolling --pending afterwards");
+        tracing::warn!(
+            "A restart is needed for {restarts}: run patronictl restart CLUSTER --rolling --pending afterwards"
+        );
     }
     [config_check::problems(before, after, version), hba_check::problems(context, cluster, before, after).await]
         .concat()

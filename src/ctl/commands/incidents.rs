@@ -66,11 +66,14 @@ fn details(incident: &Incident) -> String {
     let mut lines = vec![format!("The last incident was {kind}:"), format!("  {}", incident.summary)];
     lines.extend(incident.requested_by.iter().map(|by| format!("  Requested by {by}.")));
     let times = [
-        ("Writes stopped", incident.writes_stopped_at),
-        ("Writes resumed", incident.writes_resumed_at),
-        ("A standby streamed again", incident.redundant_at),
+        ("Writes stopped at", incident.writes_stopped_at),
+        (
+            if incident.downtime_is_estimate { "Writes resumed by" } else { "Writes resumed at" },
+            incident.writes_resumed_at,
+        ),
+        ("A standby streamed again at", incident.redundant_at),
     ];
-    lines.extend(times.into_iter().filter_map(|(what, at)| Some(format!("  {what} at {}.", local(at?, "%T%.3f")))));
+    lines.extend(times.into_iter().filter_map(|(what, at)| Some(format!("  {what} {}.", local(at?, "%T%.3f")))));
     if incident.wal_lost.synchronous {
         lines.push("  No commit was lost that a synchronous standby had confirmed.".to_owned());
     }

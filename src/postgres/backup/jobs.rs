@@ -63,7 +63,7 @@ pub async fn register(
         _ => {}
     }
     if session.query("SHOW archive_mode").await?.first().and_then(|row| row.text(0)) != Some("on") {
-        return failure("archive_mode needs a restart; run patronictl restart --rolling --pending");
+        return failure("archive_mode needs a restart; run patronictl restart CLUSTER --rolling --pending");
     }
     Ok(())
 }
