@@ -1,3 +1,6 @@
+#[path = "doctor_machine_tests.rs"]
+mod machines;
+
 use super::*;
 use crate::cluster::{CertificateFile, Disk, Leader, MemberData, PgState, Revision, ServerCheckup, SlotUse, Status};
 use crate::config::settings::SynchronousMode;
@@ -299,81 +302,6 @@ fn clocks_are_compared_with_each_other() {
         sick(|w| w.members.iter_mut().for_each(|m| m.clock = Some((99.9, 100.1)))).is_empty(),
         "the local clock is wrong"
     );
-}
-
-#[test]
-fn stores_disks_and_wal_are_examined() {
-    one("WARNING store a: a DCS read takes 1.500 s", |w| {
-        w.members[0].checkup.as_mut().unwrap().store_seconds = Some(1.5)
-    });
-    one("CRITICAL store writes: a write failed: full", |w| w.dcs.write = Some(Err(DcsError::Unknown("full".into()))));
-    assert!(sick(|w| w.dcs.write = Some(Err(DcsError::Refused("read-only".into())))).is_empty());
-    one("CRITICAL store: a DCS read takes 6.000 s", |w| w.store = Duration::from_secs(6));
-    one("CRITICAL store b: the DCS does not respond", |w| w.members[1].checkup.as_mut().unwrap().store_seconds = None);
-    one("WARNING disk a: /d (data and WAL): 9.0 GB free of 100 GB, 9 %", |w| server(w, 0).disks[0].free = 9 * GB);
-    one("CRITICAL disk a: /d (data and WAL): 4.0 GB free", |w| server(w, 0).disks[0].free = 4 * GB);
-    one("WARNING disk a: /d (data and WAL): 50 GB free of 100 GB, 50 %; WAL may grow by 60 GB", |w| {
-        server(w, 0).max_wal_size = Some(60 * GB + GB / 2);
-    });
-    one("WARNING archiving a: 000000010000000000000007 cannot be archived", |w| {
-        server(w, 0).archiver_fails_at = Some("000000010000000000000007".into());
-    });
-    one("UNKNOWN machine b: not checked: disks: hung", |w| server(w, 1).missing.push("disks: hung".into()));
-    one("CRITICAL watchdog b: a watchdog is required", |w| {
-        w.members[1].checkup.as_mut().unwrap().watchdog_failed = true
-    });
-    assert!(sick(|w| w.members[1].checkup = None).is_empty(), "an older agent is not a problem");
-}
-
-#[test]
-fn slots_that_hold_wal_are_found() {
-    let with = |held, active, wal_status: Option<&str>| {
-        let status = wal_status.map(str::to_owned);
-        SlotUse { name: "s".into(), kind: "physical".into(), active, held, wal_status: status, doubt: None }
-    };
-    let doubtful = SlotUse { doubt: Some("no WAL".into()), ..with(Some(4096), false, Some("reserved")) };
-    for (slot, wanted) in [
-        (
-            with(Some(2 * GB), false, Some("extended")),
-            "WARNING slot a: physical slot s retains 2.0 GB of WAL, and is inactive",
-        ),
-        (with(Some(2 * GB), true, None), "WARNING slot a: physical slot s retains 2.0 GB of WAL"),
-        (
-            with(Some(60 * GB), false, None),
-            "CRITICAL slot a: physical slot s retains 60 GB of WAL, more than the free disk space",
-        ),
-        (
-            with(Some(GB), false, Some("unreserved")),
-            "CRITICAL slot a: physical slot s retains 1.0 GB of WAL, more than max_slot",
-        ),
-        (with(None, false, Some("lost")), "CRITICAL slot a: physical slot s has lost WAL"),
-        (doubtful, "WARNING slot a: physical slot s may be unsafe to use after a failover to this member: no WAL"),
-    ] {
-        one(wanted, |w| server(w, 0).slots.push(slot));
-    }
-    assert!(sick(|w| server(w, 0).slots.push(with(Some(4096), false, Some("reserved")))).is_empty());
-}
-
-#[test]
-fn certificates_are_renewed_in_time() {
-    let ends = |days: i64| CertificateFile {
-        setting: "restapi.certfile".into(),
-        path: "/c.pem".into(),
-        expires: Some(wall().checked_add(jiff::SignedDuration::from_hours(24 * days + 1)).unwrap()),
-        error: None,
-    };
-    for (days, wanted) in [
-        (20, "WARNING certificate a: restapi.certfile (/c.pem) expires in 20 d 1 h"),
-        (6, "CRITICAL certificate a: restapi.certfile (/c.pem) expires in 6 d 1 h"),
-        (-1, "CRITICAL certificate a: restapi.certfile (/c.pem) has expired"),
-    ] {
-        one(wanted, |w| server(w, 0).certificates.push(ends(days)));
-    }
-    one("CRITICAL certificate: restapi.certfile: cannot read it", |w| {
-        w.own_certificates.push(CertificateFile { expires: None, error: Some("cannot read it".into()), ..ends(0) });
-    });
-    one("WARNING certificate b: restapi.certfile (/c.pem) expires in 9 d", |w| w.members[1].shown = Some(ends(9)));
-    assert!(sick(|w| w.own_certificates.push(ends(40))).is_empty());
 }
 
 #[test]
