@@ -4,7 +4,7 @@ use super::note::{Fact, Gap, Note};
 use super::terms::{ANY_TIMELINE, subject};
 use crate::cluster::{Cluster, Member, Role};
 use crate::ha::View;
-use crate::types::{Lsn, Mono, Timeline};
+use crate::types::{Lsn, Mono, Timeline, Wall};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -13,20 +13,45 @@ pub(super) struct Continuity {
     watched: Option<String>,
     /// The time of the last read, and the position in `status`.
     last_read: Option<(Mono, Option<Lsn>)>,
+    holder: Option<Holder>,
+}
+
+/// A holder of the lock that takes no notes, until the DCS shows that its server leads.
+#[derive(Debug)]
+struct Holder {
+    name: String,
+    since: Wall,
+    /// The highest timeline that an earlier leader can have begun.
+    timeline_before: Timeline,
 }
 
 impl Continuity {
     /// `has_won`: this member has taken the leader lock in this cycle.
-    pub fn cycle(&mut self, view: &View, notes: &[Note], has_won: bool) -> Vec<Fact> {
+    pub fn cycle(&mut self, view: &View, notes: &[Note], has_won: bool) -> Vec<(Wall, Fact)> {
         let Ok(cluster) = &view.cluster else {
-            self.last_read = None;
+            (self.last_read, self.holder) = (None, None);
             return Vec::new();
         };
+        let short_term = self.short_term(view, cluster);
         let mut facts: Vec<Fact> = self.gap(view, cluster, notes, has_won).map(Fact::Gap).into_iter().collect();
         if has_won || is_first_agent(&view.me.name, cluster) {
             facts.extend(changed_members(view, cluster, notes));
         }
-        facts
+        facts.into_iter().map(|fact| (view.wall, fact)).chain(short_term).collect()
+    }
+
+    /// A Python member can lead between two cycles. Its timeline in the local data directory shows that it did.
+    fn short_term(&mut self, view: &View, cluster: &Cluster) -> Option<(Wall, Fact)> {
+        let (timeline, leader) = (view.server.facts.newest_timeline.unwrap_or_default(), cluster.leader_member());
+        let former = self.holder.take_if(|holder| leader.is_none_or(|leader| leader.name != holder.name.as_str()));
+        if running_leader(cluster).is_some() || view.global.standby_cluster.is_some() {
+            self.holder = None;
+        } else if let Some(leader) = leader.filter(|it| !reserves_timelines(it)) {
+            let timeline_before = cluster.lineage().timeline().max(timeline);
+            self.holder.get_or_insert(Holder { name: leader.name.to_string(), since: view.wall, timeline_before });
+        }
+        let former = former.filter(|former| former.timeline_before < timeline && leader.is_none())?;
+        Some((former.since, Fact::Promoted { leader: former.name, timeline, is_timed: true }))
     }
 
     fn gap(&mut self, view: &View, cluster: &Cluster, notes: &[Note], has_won: bool) -> Option<Gap> {

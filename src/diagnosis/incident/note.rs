@@ -53,7 +53,7 @@ pub enum Fact {
     Blocked { cause: Cause },
     /// It completes commits again. An outage between two cycles has only this note.
     Unblocked { cause: Cause, timeline: Timeline, since: Wall },
-    /// 0.1: the DCS or the author's data directory shows a leader that has not reported its start.
+    /// The author's data directory, or in 0.1 the DCS, shows a leader that has not reported its start.
     Promoted {
         leader: String,
         timeline: Timeline,

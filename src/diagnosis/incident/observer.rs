@@ -101,7 +101,9 @@ impl Observer {
         }
         // They describe the time before the start.
         let latest = start.as_ref().map_or(view.wall, |(at, _)| *at);
-        facts.extend(self.continuity.cycle(view, notes, has_won).into_iter().map(|fact| Some((latest, fact))));
+        facts.extend(
+            self.continuity.cycle(view, notes, has_won).into_iter().map(|(at, fact)| Some((at.min(latest), fact))),
+        );
         facts.extend([start, self.redundancy(view)]);
         if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
             self.flushed = Some(status.write_lsn);

@@ -50,3 +50,18 @@ fn a_new_leader_is_not_noted_with_the_timeline_that_it_had_as_a_standby() {
     let observed: Vec<_> = facts.filter(|fact| matches!(fact, Fact::Observed { .. })).collect();
     assert_eq!(observed, [Fact::Observed { leader: "b".to_owned(), timeline: Timeline(2) }]);
 }
+
+#[test]
+fn a_python_member_that_has_led_between_two_cycles_is_noted() {
+    for (newest, expected) in [(1, None), (2, Some(time(100)))] {
+        let mut promoting = testing::view().leader("b").member_with("b", |b| {
+            (b.data.role, b.data.reserves_timelines) = (Some(Role::Replica), None);
+        });
+        let mut released = testing::view();
+        (promoting.wall, promoting.server.facts.newest_timeline) = (time(100), Some(Timeline(1)));
+        (released.wall, released.server.facts.newest_timeline) = (time(105), Some(Timeline(newest)));
+        let promoted = Fact::Promoted { leader: "b".to_owned(), timeline: Timeline(newest), is_timed: true };
+        let note = notes_of(&[promoting, released]).into_iter().find(|note| note.fact == promoted);
+        assert_eq!(note.map(|note| note.at), expected);
+    }
+}

@@ -101,7 +101,7 @@ fn facts(cycles: &str) -> Vec<Fact> {
             '?' => Err(StoreFailure { reason: "timeout".to_owned(), is_revoked: false }),
             _ => Ok(Arc::new(cluster.clone())),
         };
-        facts.extend(continuity.cycle(&view, &[observed(1, "b", 1)], cycle == '!'));
+        facts.extend(continuity.cycle(&view, &[observed(1, "b", 1)], cycle == '!').into_iter().map(|(_, fact)| fact));
     }
     facts
 }
