@@ -122,7 +122,7 @@ fn the_primary_moves_to_the_standby_cluster_and_back_without_a_failed_transactio
     switch_under_load("switch", 2, &json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true}));
 }
 
-/// Prints the figures of docs/reference/performance.md.
+/// Prints the write downtime of a switch.
 #[apply(system_test)]
 #[needs(Request)]
 fn benchmark() {
