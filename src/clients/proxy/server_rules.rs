@@ -69,7 +69,7 @@ async fn request(shared: &Shared, server: &Server, source: &Source) -> Result<()
     let mut known = source.known.borrow_mut();
     known.asked_at = Some(asked_at);
     let response = match result {
-        Ok(response) if matches!(response.status, 401 | 403 | 504) => {
+        Ok(response) if !matches!(response.status, 200 | 503) => {
             return Err(format!("status {}", response.status));
         }
         Ok(response) => response,

@@ -294,3 +294,21 @@ fn a_login_is_read_as_the_server_reads_it() {
         assert_eq!(packet.login(), expected.map(|(user, database)| Login { user, database }), "{parameters}");
     }
 }
+
+#[tokio::test]
+async fn an_error_of_a_servers_agent_does_not_erase_its_rules() {
+    let api = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (_publisher, routes) = watch::channel(routes(1, |_| ()));
+    let api_url = Some(format!("http://{}/patroni", api.local_addr().unwrap()));
+    let server = Server { api_url, ..routes.borrow().leader.clone().unwrap() };
+    let shared = Shared::new(Clock::system(), routes, Arc::default());
+    let trust = Policy::new(hba::rules("host all all all trust").unwrap(), Unlisted::Auto, &BTreeSet::new());
+    let report = serde_json::json!({"versions": [{"policy": trust}], "coverage": "complete"}).to_string();
+    for (status, body) in [(200, report.as_str()), (500, "")] {
+        let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let asked = server_rules::policies(&shared, &server, server_rules::Need::Since(shared.clock.mono()));
+        let both = join(asked, answer(&api, b"GET /pg_hba", response.as_bytes()));
+        let (policies, _connection) = timeout(Duration::from_secs(60), both).await.unwrap();
+        assert!(policies.unwrap().contains(&trust), "{status}");
+    }
+}
