@@ -14,7 +14,7 @@ demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync"
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/patroni" demo $(DEMO)
 
 check: ## Check formatting and clippy, and run the unit tests; do this before each commit
-	@scripts/install-deps build
+	@scripts/install-deps build tools
 	@scripts/check
 
 test: ## Also check the documentation, and run the simulation and the tests on real servers; ONLY=NAME selects tests
@@ -34,7 +34,7 @@ test-kubernetes: ## Test the Helm chart on the cluster in KUBECONFIG, with the i
 	@scripts/test-kubernetes $(PART)
 
 lint: ## Check formatting, clippy and documentation, with warnings as errors
-	@scripts/install-deps build
+	@scripts/install-deps build tools
 	@scripts/lint
 
 deny: ## Check the dependencies' advisories, licences and sources; DENY="bans licenses" selects checks
