@@ -18,10 +18,9 @@ check: ## Check formatting and clippy, and run the unit tests; do this before ea
 	@scripts/check
 
 test: ## Also check the documentation, and run the simulation and the tests on real servers; ONLY=NAME selects tests
-	@scripts/install-deps
 	@scripts/test $(ONLY)
 
-test-full: ## Also run 20,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
+test-full: ## Also run 5,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
 	@scripts/install-deps
 	@scripts/install-deps drivers
 	@scripts/test-full $(PART)

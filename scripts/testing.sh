@@ -2,22 +2,28 @@
 # Functions for scripts/check, scripts/test and scripts/test-full.
 
 # Usage: run_tests PROFILE ARGUMENT... The profile is one of .config/nextest.toml.
-run_tests() {
-    if cargo nextest --version >/dev/null 2>&1; then
-        cargo nextest run --no-fail-fast --profile "$@"
-    else
-        echo "The tests run one at a time. They are much faster with https://nexte.st installed."
-        RUST_TEST_THREADS=1 cargo test --no-fail-fast "${@:2}"
-    fi
+run_tests() { cargo nextest run --no-fail-fast --profile "$@"; }
+
+# Usage: skip WHAT REMEDY. Reports a check that cannot run on this machine. With PATRONI_TEST_REQUIRE=all, that is a failure.
+skip() {
+    echo "Skipped: $1. To run it, $2." >&2
+    [ "${PATRONI_TEST_REQUIRE:-}" != all ]
 }
 
-# The agents and the simulation take much less CPU time with this. The unit tests do not repay the longer build.
-optimised=(--config profile.test.package.patroni.opt-level=1)
+# Usage: timed NAME COMMAND... Records the time of a part for print_times.
+timed() {
+    local began=$SECONDS status=0 result=
+    "${@:2}" || { status=$? result=failed; }
+    times+=$(printf '%5d:%02d  %s %s' $(((SECONDS - began) / 60)) $(((SECONDS - began) % 60)) "$1" "${result:+($result)}")$'\n'
+    return $status
+}
+times=
+print_times() { printf '\nMinutes and seconds of each part:\n%s%5d:%02d  in total\n' "$times" $((SECONDS / 60)) $((SECONDS % 60)); }
 
-# Usage: install_postgres MAJOR. Prints the binary directory, or nothing if this machine has no source for it.
+# Usage: install_postgres MAJOR. Prints the binary directory, or nothing if it cannot be installed. Its tests are then skipped.
 install_postgres() {
     local given=PATRONI_TEST_PG$1_BIN
-    if [ -n "${!given:-}" ]; then echo "${!given}"; else scripts/postgres-majors --install "$1" || [ $? -eq 3 ]; fi
+    if [ -n "${!given:-}" ]; then echo "${!given}"; else scripts/postgres-majors --install "$1" || true; fi
 }
 
 # Waits for other runs, because each run finally removes the leftovers of all tests. Pass the script's arguments.

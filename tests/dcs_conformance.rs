@@ -99,6 +99,7 @@ async fn zookeeper_keeps_the_contract() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 #[real_time]
 async fn consul_keeps_the_contract() {
     let server = consul::Server::start(serde_json::json!({})).await;

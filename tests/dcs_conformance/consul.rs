@@ -184,6 +184,7 @@ impl Bench for ConsulBench {
 
 /// The lock must not pass to another member while a lease lasts.
 #[apply(system_test)]
+#[needs(Consul)]
 async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
     let server = Server::start(json!({})).await;
     let (a, b) = (server.member("lease", "a", TTL), server.member("lease", "b", TTL));
@@ -198,6 +199,7 @@ async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn a_time_to_live_below_the_minimum_is_raised() {
     let server = Server::start(json!({"session_ttl_min": "10s"})).await;
     let a = server.member("short", "a", Duration::from_secs(8));
@@ -211,6 +213,7 @@ async fn a_time_to_live_below_the_minimum_is_raised() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     let mut server = Server::start(json!({})).await;
     let a = server.member("faults", "a", Duration::from_secs(60));
@@ -246,6 +249,7 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
 
 /// Consul deregisters a node whose agent leaves, and a server that the others cannot reach.
 #[apply(system_test)]
+#[needs(Consul)]
 async fn a_node_that_consul_forgets_costs_no_lock() {
     let server = Server::start(json!({})).await;
     let a = server.member("far away", "a", Duration::from_secs(60));
@@ -263,6 +267,7 @@ async fn a_node_that_consul_forgets_costs_no_lock() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn an_answer_that_was_lost_is_found_out() {
     let server = Server::start(json!({})).await;
     let proxy = Proxy::start(server.host()).await;
@@ -327,6 +332,7 @@ fn serving(role: Role, state: PgState) -> MemberData {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn members_are_services() {
     let server = Server::start(json!({})).await;
     let section = json!({"host": server.host(), "register_service": true, "service_tags": ["own"]});
@@ -368,6 +374,7 @@ async fn members_are_services() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn tags_that_consul_reverts_are_registered_again() {
     let server = Server::start(json!({})).await;
     let section = json!({"host": server.host(), "register_service": true});
@@ -392,6 +399,7 @@ async fn tags_that_consul_reverts_are_registered_again() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn tokens_and_certificates_are_used_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     certificate(dir.path());
@@ -440,6 +448,7 @@ async fn tokens_and_certificates_are_used_and_reloaded() {
 }
 
 #[apply(system_test)]
+#[needs(Consul)]
 async fn a_member_leads_in_another_datacenter_than_its_agent() {
     let wan = free_ports(2);
     let options = |name: &str, own: u16, other: u16| {

@@ -125,11 +125,14 @@ impl Case {
         self.needs.iter().copied().find(|need| !need.is_required() && !need.is_met(self.parameters))
     }
 
-    fn run_here(self) -> Result<(), Failed> {
+    fn run_here(mut self) -> Result<(), Failed> {
         // `--ignored` and `PATRONI_TEST_REQUIRE` select tests whose needs may not be met.
         let mut needs = self.needs.iter().filter(|need| !need.is_choice());
         if let Some(need) = needs.find(|need| !need.is_met(self.parameters)) {
             return Err(format!("this test needs {}", need.description()).into());
+        }
+        if self.needs.contains(&Need::FailoverSlots) {
+            self.parameters = self.parameters.with_at_least(17).expect("the need is met");
         }
         crate::common::scratch::use_memory();
         let body = self.body;
@@ -167,7 +170,7 @@ pub fn main() -> ExitCode {
     let mut cases: Vec<Case> = inventory::iter::<Test>().flat_map(Test::cases).collect();
     for name in Need::required() {
         let is_used = cases.iter().flat_map(|case| &case.needs).any(|need| format!("{need:?}") == name);
-        assert!(is_used, "PATRONI_TEST_REQUIRE: no test needs {name}; see tests/runner/needs.rs");
+        assert!(is_used || name == "all", "PATRONI_TEST_REQUIRE: no test needs {name}; see tests/runner/needs.rs");
     }
     cases.sort_by(|one, other| one.name.cmp(&other.name));
     let is_selected = |name: &str, filter: &str| if arguments.exact { name == filter } else { name.contains(filter) };
@@ -197,6 +200,14 @@ fn print_skipped(cases: &[Case]) {
     skipped.sort();
     for group in skipped.chunk_by(|one, other| one.0 == other.0) {
         println!("Skipped without {}:", group[0].0.description());
-        group.iter().for_each(|(_, name)| println!("    {name}"));
+        // Hundreds of tests are reserved for other commands.
+        match group[0].0 {
+            Need::Full => println!("    {} tests", group.len()),
+            _ => group.iter().for_each(|(_, name)| println!("    {name}")),
+        }
+    }
+    let uses_citus = cases.iter().any(|case| case.needs.contains(&Need::Citus) && case.lacks().is_none());
+    if uses_citus && !crate::cluster::citus::uses_extension(&crate::common::installed::default_postgres()) {
+        println!("The tests of Citus used a stand-in for the extension. Install Citus to test the real one.");
     }
 }

@@ -1,6 +1,6 @@
 //! The conditions without which a test is skipped.
 //!
-//! The packages of `scripts/install-deps` are not among them: a test fails if one is missing.
+//! The distribution's packages that `scripts/install-deps` installs are not among them: a test fails if one is missing.
 
 use super::{Dcs, Parameters, is_full};
 use crate::common::installed;
@@ -21,13 +21,14 @@ pub enum Need {
     NotKubernetes,
     KubernetesMock,
 
-    /// The test's version of PostgreSQL is at least 17.
+    /// PostgreSQL 17 or later. The test runs on 17 if the default version is older and was not selected.
     FailoverSlots,
     Postgres18,
     /// The packages of backup programs may not know other versions.
     PackagedPostgres,
     TwoMajors,
     Citus,
+    Consul,
     Python,
 
     Root,
@@ -68,11 +69,12 @@ impl Need {
             Self::NotRaft => "a DCS other than the embedded store",
             Self::NotKubernetes => "a DCS other than Kubernetes",
             Self::KubernetesMock => "the mock API server (unset KUBECONFIG)",
-            Self::FailoverSlots => "PostgreSQL 17 or later as the default version",
+            Self::FailoverSlots => "PostgreSQL 17 or later (set PATRONI_TEST_PG17_BIN)",
             Self::Postgres18 => "PostgreSQL 18 (set PATRONI_TEST_PG18_BIN)",
             Self::PackagedPostgres => "the distribution's version of PostgreSQL (unset PATRONI_TEST_PG_BIN)",
             Self::TwoMajors => "PostgreSQL 17 and 18 (or set PATRONI_TEST_UPGRADE_FROM and PATRONI_TEST_UPGRADE_TO)",
             Self::Citus => "Citus, or a relocatable build of PostgreSQL such as Debian's",
+            Self::Consul => "consul in PATH",
             Self::Python => "Python Patroni (scripts/python-patroni)",
             Self::Root => "root",
             Self::Containers => "root and PID namespaces",
@@ -95,13 +97,20 @@ impl Need {
         matches!(self, Self::Full | Self::Request)
     }
 
+    /// Whether the machine has to provide it. The other needs depend on how the tests were started.
+    fn is_prerequisite(self) -> bool {
+        let is_about_dcs = (Self::Etcd..=Self::KubernetesMock).contains(&self);
+        !(self.is_choice() || is_about_dcs || matches!(self, Self::Image | Self::PackagedPostgres))
+    }
+
     /// With `PATRONI_TEST_REQUIRE="Docker Helm"`, a test that lacks one of these fails instead of being skipped.
+    /// `all` stands for every prerequisite.
     pub fn required() -> Vec<String> {
         std::env::var("PATRONI_TEST_REQUIRE").unwrap_or_default().split_whitespace().map(str::to_owned).collect()
     }
 
     pub fn is_required(self) -> bool {
-        Self::required().contains(&format!("{self:?}"))
+        Self::required().iter().any(|name| *name == format!("{self:?}") || name == "all" && self.is_prerequisite())
     }
 
     pub fn is_met(self, parameters: Parameters) -> bool {
@@ -115,11 +124,12 @@ impl Need {
             Self::NotRaft => dcs != Dcs::Raft,
             Self::NotKubernetes => dcs != Dcs::Kubernetes,
             Self::KubernetesMock => crate::dcs_conformance::kubernetes::uses_mock(),
-            Self::FailoverSlots => major.unwrap_or_else(|| installed::major_of(&installed::default_postgres())) >= 17,
+            Self::FailoverSlots => parameters.with_at_least(17).is_some(),
             Self::Postgres18 => installed::postgres(18).is_some(),
             Self::PackagedPostgres => major.is_none() && std::env::var_os("PATRONI_TEST_PG_BIN").is_none(),
             Self::TwoMajors => installed::upgrade_versions().is_some(),
             Self::Citus => crate::cluster::citus::is_available(&installed::default_postgres()),
+            Self::Consul => succeeds(&["sh", "-c", "command -v consul"]),
             Self::Python => installed::python().is_some(),
             Self::Root => rustix::process::geteuid().is_root(),
             Self::Containers => works_in_namespaces("true"),

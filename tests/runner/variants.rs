@@ -1,7 +1,7 @@
 //! The parameters of a test: its DCS and its version of PostgreSQL.
 
 use super::Need;
-use crate::common::installed::variable;
+use crate::common::installed::{self, variable};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dcs {
@@ -58,6 +58,15 @@ impl Parameters {
             Some(Variant::Postgres18) => Self { major: Some(18), ..usual },
         }
     }
+
+    /// Replaces an older default version of PostgreSQL with `major`. `None` if that is missing or not wanted.
+    pub fn with_at_least(self, major: u32) -> Option<Self> {
+        if self.major.unwrap_or_else(|| installed::major_of(&installed::default_postgres())) >= major {
+            return Some(self);
+        }
+        let is_available = variable("PATRONI_TEST_PG_BIN").is_none() && installed::postgres(major).is_some();
+        is_available.then_some(Self { major: Some(major), ..self })
+    }
 }
 
 /// A further run of a test, with one parameter changed.
@@ -81,6 +90,7 @@ impl Variant {
 
     pub fn need(self) -> Option<Need> {
         match self {
+            Self::Consul => Some(Need::Consul),
             Self::Postgres18 => Some(Need::Postgres18),
             _ => None,
         }

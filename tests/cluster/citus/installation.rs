@@ -41,7 +41,7 @@ impl Installation {
 }
 
 /// `PATRONI_TEST_CITUS=stand-in` selects the stand-in even if Citus is installed.
-fn uses_extension(bin: &Path) -> bool {
+pub fn uses_extension(bin: &Path) -> bool {
     let wants_real = std::env::var_os("PATRONI_TEST_CITUS").is_none_or(|kind| kind != "stand-in");
     wants_real && pg_config(bin, "--sharedir").join("extension/citus.control").exists()
 }

@@ -5,7 +5,7 @@ mod installation;
 use super::harness::{Cluster, NodeOptions};
 use crate::common::installed::python_bin;
 use installation::Installation;
-pub use installation::is_available;
+pub use installation::{is_available, uses_extension};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
