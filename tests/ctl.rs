@@ -142,6 +142,7 @@ fn clusters_are_treated_as_the_original_does() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn groups_of_citus_are_treated_as_the_original_does() {
     let stage = Stage::set();
     compare(&stage, "groups", &groups::plays());

@@ -69,7 +69,8 @@ use std::time::Duration;
 
 /// The duration of one run.
 const LIFE: Duration = Duration::from_secs(2 * 3600);
-const DEFAULT_HOURS: u64 = 240;
+/// The same seeds in every run find little, so `make test` has only a sample.
+const DEFAULT_HOURS: u64 = 8;
 
 /// A DCS for one cluster.
 fn memory_store(clock: &Clock) -> StoreClients {
@@ -207,7 +208,7 @@ fn turning(seed: u64, length: Duration) -> Options {
     Options { standby, ..options(seed, length) }
 }
 
-/// Simulates the configured hours divided by `divisor`.
+/// Simulates the configured hours divided by `divisor`, and at least one run.
 fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     if let Some(seed) = number("PATRONI_SIM_SEED") {
         let (mut totals, outcome) = (Totals::default(), life(options(seed, LIFE)));
@@ -216,7 +217,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
         return totals;
     }
     let hours = number("PATRONI_SIM_HOURS").unwrap_or(DEFAULT_HOURS) / divisor;
-    let lives = (hours * 3600).div_ceil(LIFE.as_secs());
+    let lives = (hours * 3600).div_ceil(LIFE.as_secs()).max(1);
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let first = number("PATRONI_SIM_FROM").unwrap_or(0);
     let end = first + lives;
@@ -242,7 +243,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     let failed = failed.into_inner().unwrap();
     let totals = totals.into_inner().unwrap();
     let tried = next.into_inner().min(end) - first;
-    println!("{} of {hours} cluster-hours: {totals:?}", tried * LIFE.as_secs() / 3600);
+    println!("{} cluster-hours: {totals:?}", tried * LIFE.as_secs() / 3600);
     if let Some((seed, outcome)) = failed.first() {
         panic!("{}", report(*seed, outcome));
     }

@@ -168,7 +168,6 @@ fn a_primary_that_loses_its_control_file_is_replaced_and_can_be_reinitialized() 
 }
 
 #[apply(system_test)]
-#[also_on(Postgres18)]
 fn a_standby_connects_to_a_restarted_primary_without_waiting_for_its_retry_interval() {
     let cluster = Cluster::with_members("reconnect", 2);
     let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);

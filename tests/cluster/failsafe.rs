@@ -34,6 +34,7 @@ fn stays(cluster: &Cluster, leader: usize, time: Duration) {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_single_member_continues_without_the_dcs() {
     let mut cluster = cluster("fs1", 1, |o| o);
     assert!(!cluster.nodes[0].log().contains("failsafe_mode is not supported"));
@@ -81,7 +82,7 @@ fn two_members_continue_and_the_primary_steps_down_when_one_is_lost() {
 }
 
 #[apply(system_test)]
-#[needs(Etcd)]
+#[needs(Full, Etcd)]
 fn a_primary_that_alone_lost_the_dcs_stays_the_leader() {
     let mut cluster = Cluster::new("fsalone");
     let way = Way::to(cluster.store.etcd_port());

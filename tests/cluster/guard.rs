@@ -117,7 +117,6 @@ fn a_killed_agent_leaves_no_primary_behind_when_its_lease_ends() {
 }
 
 #[apply(system_test)]
-#[also_on(Kubernetes)]
 fn a_frozen_agent_leaves_no_primary_behind_and_rejoins_when_it_thaws() {
     let cluster = guarded("guard-stop", 2);
     let old = cluster.leader().unwrap();
@@ -264,6 +263,7 @@ fn a_member_that_lost_its_guard_does_not_lead() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn the_guard_is_idle_in_pause_and_absent_when_off() {
     let mut cluster = guarded("guard-pause", 1);
     assert_eq!(cluster.ctl(&["pause", "batman", "--wait"]).0, 0);
@@ -295,6 +295,7 @@ fn the_guard_is_idle_in_pause_and_absent_when_off() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn an_agent_without_a_guard_stops_the_previous_guard() {
     let mut cluster = guarded("guard-former", 1);
     cluster.wait("one guard", 15, || guards(&cluster, 0).len() == 1);

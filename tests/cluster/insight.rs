@@ -130,6 +130,7 @@ fn the_doctor_finds_what_is_wrong() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_copy_reports_its_progress() {
     let mut cluster = Cluster::new("progress");
     let slow = json!({"postgresql": {"basebackup": [{"max-rate": "2M"}, {"checkpoint": "fast"}]}});

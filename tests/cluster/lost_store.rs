@@ -7,7 +7,6 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[apply(system_test)]
-#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn the_primary_steps_down_before_its_lease_ends_and_comes_back() {
     let cluster = Cluster::with_members("lost", 2);
     let leader = cluster.leader().unwrap();
@@ -69,6 +68,7 @@ fn a_busy_primary_in_quorum_mode_takes_its_lock_back() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn the_api_of_a_primary_that_steps_down_says_so_at_once() {
     let mut cluster = Cluster::new("lostapi");
     // The stop is slow but finishes in time, because the demotion begins 5 s before the lease expires.

@@ -49,6 +49,7 @@ fn diverge(cluster: &mut Cluster) -> usize {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_member_that_cannot_be_rewound_is_copied_again() {
     let settings = json!({"use_pg_rewind": false, "remove_data_directory_on_diverged_timelines": true});
     // The rewind user, with which a member queries the leader, is not admitted.

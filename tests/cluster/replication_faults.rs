@@ -30,6 +30,7 @@ fn a_standby_with_missing_wal_is_reported_and_copied_again_if_allowed() {
 
 /// pg_rewind can leave a former primary without the WAL of the checkpoint at which its recovery begins.
 #[apply(system_test)]
+#[needs(Full)]
 fn a_standby_that_lacks_the_wal_to_finish_its_start_is_copied_again_too() {
     missing_wal("wal-gone-start", |wal_dir| {
         let files = std::fs::read_dir(wal_dir).unwrap().map(|entry| entry.unwrap().path());

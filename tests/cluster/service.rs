@@ -51,6 +51,7 @@ fn monotonic() -> u64 {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_silent_dcs_does_not_hold_up_the_boot() {
     let mut cluster = Cluster::new("notify-boot");
     let (mut manager, socket) = (Manager::listen(&cluster), cluster.dir.join("notify"));
@@ -134,6 +135,7 @@ fn a_signal_while_the_store_is_silent_ends_the_start() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_blocked_log_loses_lines_but_no_heartbeat_and_reports_it() {
     let mut cluster = Cluster::new("stuck");
     let log = json!({"log": {"level": "DEBUG", "max_queue_size": 20}});

@@ -66,7 +66,7 @@ impl Drop for Mount {
 }
 
 #[apply(system_test)]
-#[needs(Fuse)]
+#[needs(Full, Fuse)]
 fn a_heartbeat_stands_in_for_locks_that_other_hosts_do_not_see() {
     let mut cluster = Cluster::new("no-locks");
     let volume = cluster.dir.join("volume");

@@ -114,6 +114,7 @@ impl Subscriber {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn slots_of_others_stay_and_without_retention_those_of_members_go_with_them() {
     let mut cluster = Cluster::new("foreign-slots");
     let logical = json!({"postgresql": {"parameters": {"wal_level": "logical"}}});

@@ -27,6 +27,7 @@ fn member(cluster: &mut Cluster, number: usize, name: &str) {
 
 /// Cloning, replication, rewinding and synchronous commits still work.
 #[apply(system_test)]
+#[needs(Full)]
 fn neither_variables_nor_names_nor_defaults_are_in_the_way() {
     let mut cluster = Cluster::new("surroundings");
     // The name of a pod is ASCII.

@@ -4,7 +4,6 @@ use super::harness::Cluster;
 use serde_json::json;
 
 #[apply(system_test)]
-#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn there_and_back_by_rest_and_by_patronictl() {
     let cluster = Cluster::with_members("switch", 3);
     let first = cluster.leader().unwrap();

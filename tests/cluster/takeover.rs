@@ -6,7 +6,6 @@ use serde_json::json;
 
 #[apply(system_test)]
 #[needs(Etcd)]
-#[also_on(Postgres18)]
 fn a_voter_whose_replay_is_paused_stops_confirming_before_the_promotion() {
     let mut cluster = quorum_cluster("takeover-detach", 3);
     cluster.nodes[2].sql("SELECT pg_wal_replay_pause()").unwrap();

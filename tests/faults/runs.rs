@@ -114,7 +114,7 @@ fn a_stalled_etcd_leader_causes_no_takeover_during_a_lease() {
 
 /// Shows that the checker detects the split brain that the other tests rule out.
 #[apply(system_test)]
-#[needs(Network)]
+#[needs(Full, Network)]
 fn without_a_guard_the_checker_finds_two_primaries() {
     let mut stage = Stage::set("faults-bare", Make::unguarded(Mode::Asynchronous));
     for fault in [Fault::AgentKilled, Fault::AgentFrozen] {

@@ -246,6 +246,7 @@ fn recovery_passes_a_number_whose_real_file_is_archived_first() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn recovery_passes_a_number_whose_real_file_arrives_later() {
     as_postgres(recovery_passes_a_skipped_number(RealFile::ArrivesLater));
 }
@@ -310,7 +311,7 @@ fn shell(command: &str) -> String {
 }
 
 #[apply(system_test)]
-#[needs(PackagedPostgres)]
+#[needs(Full, PackagedPostgres)]
 fn barman_and_pgbackrest_recover_past_skipped_numbers() {
     as_postgres(async {
         let dir = tempfile::tempdir().unwrap();

@@ -221,7 +221,7 @@ fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_l
 }
 
 #[apply(system_test)]
-#[needs(Hosts)]
+#[needs(Full, Hosts)]
 fn bad_input_changes_nothing_and_names_the_remedy() {
     let mut lab = Lab::new();
     let lab = &mut lab;
@@ -348,7 +348,7 @@ fn repair_two_hosts(lab: &mut Lab) {
 }
 
 #[apply(system_test)]
-#[needs(Full, Hosts)]
+#[needs(Full, Full, Hosts)]
 #[real_time]
 fn a_distant_cluster_survives_a_new_authority_and_a_standby_that_returns_too_late() {
     let lab = &mut Lab::new();
@@ -449,7 +449,7 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
 }
 
 #[apply(system_test)]
-#[needs(Hosts)]
+#[needs(Full, Hosts)]
 fn an_existing_dcs_and_own_certificates_are_used() {
     let mut lab = Lab::new();
     let lab = &mut lab;

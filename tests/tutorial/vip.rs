@@ -83,7 +83,7 @@ fn an_ipv4_address_with_etcd() {
 }
 
 #[apply(system_test)]
-#[needs(Full, Hosts)]
+#[needs(Full, Full, Hosts)]
 #[real_time]
 fn an_ipv6_address_with_the_embedded_store() {
     stays_on_one_working_proxy("", 2222, "fd00::");

@@ -169,19 +169,19 @@ fn mixed(test: &str, python: &[usize]) {
 }
 
 #[apply(system_test)]
-#[needs(Python, Citus, NotKubernetes, NotRaft)]
+#[needs(Full, Python, Citus, NotKubernetes, NotRaft)]
 fn a_python_coordinator_is_notified() {
     mixed("citus-python-0", &[0]);
 }
 
 #[apply(system_test)]
-#[needs(Python, Citus, NotKubernetes, NotRaft)]
+#[needs(Full, Python, Citus, NotKubernetes, NotRaft)]
 fn a_worker_in_python_is_heard() {
     mixed("citus-python-1", &[1]);
 }
 
 #[apply(system_test)]
-#[needs(Citus, NotKubernetes)]
+#[needs(Full, Citus, NotKubernetes)]
 fn clients_are_let_go_when_the_agent_of_the_coordinator_hangs() {
     let mut groups = Groups::start("citus-hang", &[0, 1]);
     groups.wait_table(40, &["0 primary 0", "1 primary 1"]);
@@ -214,7 +214,7 @@ fn events_come_by_either_path() {
 }
 
 #[apply(system_test)]
-#[needs(Citus, NotKubernetes)]
+#[needs(Full, Citus, NotKubernetes)]
 fn clients_are_let_go_when_no_primary_comes_back() {
     let mut groups = Groups::start("citus-deadline", &[0, 1]);
     groups.wait_table(40, &["0 primary 0", "1 primary 1"]);
@@ -230,7 +230,7 @@ fn clients_are_let_go_when_no_primary_comes_back() {
 }
 
 #[apply(system_test)]
-#[needs(Citus, NotKubernetes)]
+#[needs(Full, Citus, NotKubernetes)]
 fn the_page_shows_all_groups() {
     let mut browser = super::ui::browser::Browser::start();
     let groups = Groups::start("citus-ui", &[0, 1]);

@@ -158,6 +158,7 @@ fn pools_leave_a_lost_primary() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn all_processes_of_a_port_follow_and_are_resumed_without_their_agent() {
     let (mut cluster, ports, mut poolers) = start("pools-shared", 2, 3);
     let (dir, port) = (cluster.dir.join("pgbouncer-0"), free_ports(1)[0]);

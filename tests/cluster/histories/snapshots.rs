@@ -60,7 +60,7 @@ fn a_restored_primary_that_was_started_as_a_standby_before_its_agent_is_not_prom
 }
 
 #[apply(system_test)]
-#[needs(Etcd)]
+#[needs(Full, Etcd)]
 fn a_restored_primary_that_is_the_only_candidate_catches_up() {
     let mut cluster = start("restored-alone", 2, synchronous());
     restore_primary(&mut cluster);
@@ -108,7 +108,7 @@ fn a_leader_restored_to_before_its_unpublished_promotion_gets_its_commits_from_a
 }
 
 #[apply(system_test)]
-#[needs(Etcd)]
+#[needs(Full, Etcd)]
 fn a_lock_holder_restored_to_before_its_unpublished_promotion_gets_its_commits_from_a_standby() {
     restore_to_before_promotion("own-lock", true);
 }

@@ -189,6 +189,7 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
     let dcs = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true, "ttl": 40, "loop_wait": 15});
     let cluster = start("incidents-quorum", 2, &json!({"bootstrap": {"dcs": dcs}}));
@@ -212,6 +213,7 @@ fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn outages_of_a_running_primary_are_recorded() {
     let receiver = Receiver::start();
     let dcs = json!({"synchronous_mode": true, "synchronous_mode_strict": true});

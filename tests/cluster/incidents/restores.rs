@@ -51,6 +51,7 @@ fn unobserved(cluster: &Cluster, commands: &[&str]) {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn while_the_agent_is_down() {
     let mut cluster = single_member("incidents-restore");
     wait_whole_cycle(&cluster);
@@ -67,6 +68,7 @@ fn while_the_agent_is_down() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn with_a_manual_start_before_that_of_the_agent() {
     let mut cluster = single_member("incidents-manual");
     snapshot(&cluster);

@@ -29,6 +29,7 @@ fn the_downtime_ends_with_a_promotion_that_takes_longer_than_loop_wait() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn the_downtime_of_a_restart_ends_when_the_synchronous_standby_has_connected() {
     let dcs = json!({"synchronous_mode": true, "synchronous_mode_strict": true, "ttl": 30, "loop_wait": 10});
     let mut cluster = start("incidents-strict", 2, &json!({"bootstrap": {"dcs": dcs}}));

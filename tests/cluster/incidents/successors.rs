@@ -53,6 +53,7 @@ fn both_changes() -> Value {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn both_changes_are_recorded_when_the_successor_returns() {
     let (receiver, mut config) = (Receiver::start(), config());
     config["webhook"] = json!({"url": receiver.url});
@@ -74,7 +75,7 @@ fn both_changes_are_recorded_when_the_successor_returns() {
 }
 
 #[apply(system_test)]
-#[needs(Etcd)]
+#[needs(Full, Etcd)]
 fn the_loss_is_unknown_after_the_dcs_was_wiped() {
     let mut cluster = start("incidents-wiped", 2, &config());
     lose_successor(&mut cluster, |it| has_saved(it, "resumed"));
@@ -88,7 +89,7 @@ fn the_loss_is_unknown_after_the_dcs_was_wiped() {
 }
 
 #[apply(system_test)]
-#[needs(Etcd3)]
+#[needs(Full, Etcd3)]
 fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
     let mut cluster = start("incidents-backup", 2, &config());
     wait_published(&cluster);
@@ -110,7 +111,7 @@ fn the_loss_is_unknown_after_the_dcs_was_restored_from_a_backup() {
 }
 
 #[apply(system_test)]
-#[needs(Etcd, Python)]
+#[needs(Full, Etcd, Python)]
 fn the_loss_is_unknown_if_a_python_member_can_have_led() {
     let bin = python_bin();
     let mut cluster = start("incidents-python", 1, &config());

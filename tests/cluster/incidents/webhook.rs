@@ -9,6 +9,7 @@ use serde_json::json;
 use std::process::Command;
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_restarted_sender_continues_a_post_until_it_is_accepted() {
     let receiver = Receiver::start();
     receiver.set_down(true);
@@ -31,6 +32,7 @@ fn a_restarted_sender_continues_a_post_until_it_is_accepted() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_sender_that_is_killed_before_it_learns_of_the_acceptance_repeats_the_same_id() {
     let receiver = Receiver::start();
     receiver.set_silent(true);
@@ -47,6 +49,7 @@ fn a_sender_that_is_killed_before_it_learns_of_the_acceptance_repeats_the_same_i
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_new_leader_does_not_post_a_finding_again() {
     let receiver = Receiver::start();
     let config = json!({"webhook": {"url": receiver.url}, "postgresql": {"parameters": {"full_page_writes": "off"}}});
@@ -117,7 +120,7 @@ fn with_python(test: &str, receiver: &Receiver) -> Cluster {
 }
 
 #[apply(system_test)]
-#[needs(Etcd, Python)]
+#[needs(Full, Etcd, Python)]
 fn one_agent_posts_for_a_python_leader() {
     let receiver = Receiver::start();
     let cluster = with_python("incidents-deputy", &receiver);
@@ -131,7 +134,7 @@ fn one_agent_posts_for_a_python_leader() {
 }
 
 #[apply(system_test)]
-#[needs(Etcd, Python)]
+#[needs(Full, Etcd, Python)]
 fn an_agent_that_was_down_posts_for_a_python_leader() {
     let receiver = Receiver::start();
     let mut cluster = with_python("incidents-late", &receiver);

@@ -162,7 +162,7 @@ impl Trial {
 }
 
 #[apply(system_test)]
-#[needs(TwoMajors)]
+#[needs(Full, TwoMajors)]
 fn an_upgrade_survives_a_few_kills() {
     let mut trial = Trial::new("kills");
     if trial.upgrade(2, Victim::LeaderAgent) {

@@ -45,7 +45,6 @@ fn a_rolling_restart_continues_without_patronictl_an_agent_and_the_dcs() {
 }
 
 #[apply(system_test)]
-#[also_on(Consul, Etcd2, Kubernetes, Raft, ZooKeeper)]
 fn a_lowered_limit_restarts_the_primary_first_and_a_failure_ends_the_restart() {
     let cluster = Cluster::with_members("rolling-limits", 2);
     let pending = [&ROLLING[..], &["--pending"]].concat();

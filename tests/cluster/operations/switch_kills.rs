@@ -169,6 +169,7 @@ impl Trial {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_switch_survives_a_few_kills() {
     let mut trial = Trial::new("switch-kills");
     for (step, victim) in [(4, Victim::Host(0)), (5, Victim::Host(1)), (5, Victim::Dcs)] {
@@ -177,6 +178,7 @@ fn a_switch_survives_a_few_kills() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn a_switch_is_settled_when_a_cut_link_is_back() {
     let mut trial = Trial::new("switch-link");
     let steps = if crate::runner::is_full() { 0..STEPS.len() } else { 4..5 };

@@ -150,7 +150,7 @@ fn a_rollback_returns_to_the_kept_standby_in_debians_layout_and_on_a_mount_point
 }
 
 #[apply(system_test)]
-#[needs(TwoMajors)]
+#[needs(Full, TwoMajors)]
 fn obstacles_are_reported_and_failures_return_to_the_old_version() {
     let (mut cluster, mut versions) = Versions::install("obstacles");
     let parameters = json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"max_prepared_transactions": 2}}}}});
@@ -214,7 +214,7 @@ fn obstacles_are_reported_and_failures_return_to_the_old_version() {
 }
 
 #[apply(system_test)]
-#[needs(TwoMajors, Etcd)]
+#[needs(Full, TwoMajors, Etcd)]
 fn a_restored_dcs_is_corrected_and_a_member_that_was_away_is_copied() {
     let (mut cluster, mut versions) = Versions::install("generation");
     versions.fill(&mut cluster, 3, |_, _| json!({}));

@@ -85,7 +85,7 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
 }
 
 #[apply(system_test)]
-#[needs(Etcd3)]
+#[needs(Full, Etcd3)]
 fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
     let (cluster, mut browser) = start("ui-many", &[json!({}), json!({})]);
     cluster.wait_streaming(1, 60);
@@ -104,6 +104,7 @@ fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
 }
 
 #[apply(system_test)]
+#[needs(Full)]
 fn each_site_has_a_tile_for_its_loss() {
     let members = ["east", "east", "west"].map(|site| json!({"site": site}));
     let (cluster, mut browser) = start("ui-sites", &members);
@@ -116,7 +117,7 @@ fn each_site_has_a_tile_for_its_loss() {
 }
 
 #[apply(system_test)]
-#[needs(PackagedPostgres)]
+#[needs(Full, PackagedPostgres)]
 fn backups_have_tiles_and_their_texts_stay_text() {
     let dcs = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "true"}}});
     let (cluster, mut browser) = start("ui-backups", &[json!({"bootstrap": {"dcs": dcs}})]);

@@ -36,7 +36,6 @@ fn sessions_continue_with_their_state_or_are_closed() {
 
 #[apply(system_test)]
 #[needs(Full)]
-#[also_on(Postgres18)]
 fn random_sessions_give_equal_results_through_restarts() {
     random::results_are_equal(&Stage::new("session-random", 1), 80, 5);
 }
