@@ -1,17 +1,20 @@
 //! Fails over after a crash if a synchronous standby would accept writes sooner than the primary.
 
 use super::{candidates, demote};
-use crate::cluster::{ControlState, Role};
+use crate::cluster::{ControlState, Readiness, Role};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Command, Outcome, Rule};
 
 /// The bytes of WAL that crash recovery of this primary has to replay, up to its last published position.
 fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
     let facts = &cycle.view.server.facts;
     let control = facts.control.as_ref().filter(|_| cycle.role == Role::Primary && !facts.recovery_files)?;
-    let has_crashed = matches!(control.state, ControlState::InProduction | ControlState::InCrashRecovery);
+    // A server that runs normally is "in production" too, and a busy one can miss a probe.
+    let is_out_of_service = !cycle.facts.running || cycle.view.server.readiness == Readiness::Rejecting;
+    let has_crashed =
+        is_out_of_service && matches!(control.state, ControlState::InProduction | ControlState::InCrashRecovery);
     cycle.cluster.status.optime?.0.checked_sub(control.redo_lsn.0).filter(|_| has_crashed)
 }
 
@@ -32,6 +35,10 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         standby.is_some_and(|peer| end.0.saturating_sub(peer.replayed.0) < own - limit)
     };
     if !cycle.cluster.sync.sync_standby.iter().all(is_faster) {
+        return Ok(None);
+    }
+    // The recovery can have ended while the standbys were asked.
+    if cycle.facts.running && matches!(cycle.ask(Command::QueryOwnStatus)?, Outcome::Status(_)) {
         return Ok(None);
     }
     cycle.info(format!("Crash recovery would replay {} MB of WAL (maximum_wal_on_crash_recovery)", own >> 20));

@@ -141,9 +141,8 @@ impl World {
                 let (change, restart) = self.recovery.unwrap_or((false, false));
                 Outcome::RecoveryCheck { change, restart }
             }
-            Command::QueryOwnStatus => {
-                Outcome::Status(Box::new(self.own_status.clone().or(view.status.clone()).unwrap_or_default()))
-            }
+            Command::QueryOwnStatus => (self.own_status.clone().or(view.status.clone()))
+                .map_or(Outcome::Unreachable("no".to_owned()), |status| Outcome::Status(Box::new(status))),
             Command::QueryOwnTimeline => {
                 self.own_timeline.map_or_else(|| Outcome::Failed("no".to_owned()), |t| Outcome::Timeline(Timeline(t)))
             }

@@ -81,6 +81,9 @@ fn a_long_crash_recovery_is_avoided_only_if_all_synchronous_standbys_are_faster(
     }
     let recovering = |since| with(view().primary().member("b", 1000).leader("a").starting(since), &["b"]);
     assert!(fails_over(recovering(1), 1000) && !fails_over(recovering(60), 1000));
+    assert!(!fails_over(recovering(1).change(|v| v.server.readiness = Readiness::NoResponse), 1000), "only busy");
+    let recovered = world().peer(peer("b", 1000)).change(|w| w.own_status = view().primary().status);
+    assert_eq!(run(&recovering(1), &recovered).job(), None);
 }
 
 #[test]
