@@ -202,7 +202,11 @@ fn ask_holder(cycle: &mut Cycle<'_>, holder: &Upstream) -> Result<Verdict, Stop>
     let mut questions = vec![Command::QuerySender(Box::new(holder.clone()))];
     questions.extend(cycle.view.status.as_ref().map(|_| Command::QueryOwnStatus));
     let mut outcomes = cycle.ask_all(questions)?.into_iter();
-    let Some(Outcome::SenderWal(sender)) = outcomes.next() else { return Ok(Verdict::Wait) };
+    let sender = match outcomes.next() {
+        Some(Outcome::SenderWal(sender)) => Some(sender),
+        _ => published_wal(cycle),
+    };
+    let Some(sender) = sender else { return Ok(Verdict::Wait) };
     let status = match outcomes.next() {
         Some(Outcome::Status(status)) => Some(status),
         Some(_) => return Ok(Verdict::Wait),
@@ -222,6 +226,18 @@ fn ask_holder(cycle: &mut Cycle<'_>, holder: &Upstream) -> Result<Verdict, Stop>
         std::cmp::Ordering::Greater if has_switched => Verdict::Diverged,
         _ => Verdict::Wait,
     })
+}
+
+/// The leader's WAL according to the DCS, for a login that libpq supports and the agent does not. A primary has all WAL
+/// up to each switch point that it has published.
+fn published_wal(cycle: &Cycle<'_>) -> Option<SenderWal> {
+    let (leader, lineage) = (cycle.cluster.leader_member()?, cycle.cluster.lineage());
+    let timeline = lineage.timeline();
+    let is_publisher = lineage.published().is_none_or(|current| leader.name == current.leader.as_str());
+    let is_current = is_publisher && !lineage.is_history_pending() && writes_to(leader, Some(timeline));
+    let lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
+    let history = lines.map(|line| (line.timeline, line.lsn)).collect();
+    Some(SenderWal { timeline, lsn: leader.data.xlog_location?, history }).filter(|_| is_current)
 }
 
 /// For a server that cannot report the end of its WAL. It may need WAL from the leader to accept connections.

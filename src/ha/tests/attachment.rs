@@ -43,6 +43,8 @@ fn a_running_standby_attaches_when_the_holder_has_all_its_wal() {
         ("the holder's server is silent", elected(900), world(), false),
         ("a primary of the same timeline", led_by(Role::Primary, 1).replica(5000), world(), true),
         ("at the switch point", promoted(1000), holder(1000, true), true),
+        ("the agent's login fails", published(promoted(1000), 1000), world(), true),
+        ("the same, past the switch point", published(promoted(1001), 1000), world(), false),
         ("past it", promoted(1001), holder(1000, true), false),
         ("an incomplete record after it", receiving(promoted(1000)), holder(1000, true), true),
         ("it may replay past it", receiving(promoted(900)), holder(1000, true), false),
