@@ -5,6 +5,7 @@
 
 use super::facts::Facts;
 use super::failsafe::with_caller;
+use super::invariant::{self, Violation};
 use super::memory::StopEvent;
 use super::{
     Answer, AnswerKind, Cause, Command, Event, Exit, Finish, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory,
@@ -26,6 +27,8 @@ pub(super) enum Stop {
     End(Box<Rule>),
     /// The recorded outcomes do not match the commands.
     Bug(String),
+    /// A job would violate an invariant.
+    Refused(Violation),
 }
 
 /// The rule that ends the cycle, or why there is none yet.
@@ -70,6 +73,7 @@ pub(super) struct Cycle<'a> {
     pub election_answers: Option<Vec<PeerStatus>>,
     /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
     pub is_lock_attended: bool,
+    pub refused: Option<Violation>,
     log: Vec<LogLine>,
     events: Vec<Event>,
     tail: Vec<Command>,
@@ -99,6 +103,7 @@ impl<'a> Cycle<'a> {
             slots_to_copy: Vec::new(),
             election_answers: None,
             is_lock_attended: false,
+            refused: None,
             log: Vec::new(),
             events: Vec::new(),
             tail: Vec::new(),
@@ -268,6 +273,12 @@ impl<'a> Cycle<'a> {
 
     /// Starts a job that the log calls `action`. The inner `Err` means that it could not be started.
     pub fn start(&mut self, action: &str, job: Job) -> Result<Result<JobId, Rule>, Stop> {
+        // A later pass only repeats the path to a job that has been started.
+        if self.asked == self.view.done.len()
+            && let Some(violation) = invariant::forbids(self.view, &job)
+        {
+            return Err(Stop::Refused(violation));
+        }
         let stops = job.kind().stops_on_its_way();
         match self.ask(Command::StartJob(job))? {
             Outcome::JobStarted(id) => {
@@ -399,6 +410,7 @@ impl<'a> Cycle<'a> {
             answers: self.answers,
             wake_in: self.wake_in,
             exit: self.exit,
+            refused: self.refused,
         }))
     }
 }

@@ -1,4 +1,5 @@
-//! Safety invariants. They are checked in tests, in the simulation and at run time.
+//! Safety invariants. They are checked in tests, in the simulation and at run time. A promotion, rewind or deletion
+//! that violates one is refused. Any other violation is only logged, so that no stop is ever prevented.
 
 use super::{Command, Job, Outcome, Round, Rule, View, failsafe};
 use crate::cluster::{DataDir, Role, Unfinished};
@@ -38,6 +39,11 @@ pub enum Invariant {
 }
 
 impl Invariant {
+    #[must_use]
+    pub fn forbids_promotion(self) -> bool {
+        matches!(self, Self::PromotesOnlyWithLease | Self::PromotesOnlyWatched | Self::StandbyClusterHasNoPrimary)
+    }
+
     /// The id in logs and metrics.
     #[must_use]
     pub fn id(self) -> &'static str {
@@ -80,35 +86,15 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
         Round::Done(finish) => (&[][..], Some(finish)),
     };
     let jobs: Vec<&Job> = asked.iter().filter_map(job_of).collect();
-    let mut violations = Vec::new();
+    let mut violations: Vec<Violation> = jobs.iter().filter_map(|job| forbids(view, job)).collect();
+    violations.extend(finish.and_then(|finish| finish.refused.clone()));
     let mut broken = |invariant, detail: &str| violations.push(Violation { invariant, detail: detail.to_owned() });
 
-    for job in &jobs {
-        if job.kind().is_part_of_promotion() && !lease_in(view) {
-            broken(Invariant::PromotesOnlyWithLease, "a promotion without a lease from this cycle");
-        }
-        if matches!(job, Job::Promote { .. }) && !view.global.pause && !is_watched(view) {
-            broken(Invariant::PromotesOnlyWatched, "a promotion without the required watchdog");
-        }
-        if view.global.pause && !was_asked_for(view) && touches_server(view, job) {
-            broken(Invariant::PausedLeavesServer, &format!("{:?} in pause", job.kind()));
-        }
-        if !may_destroy(view, job) {
-            broken(Invariant::KeepsData, &format!("{:?} on existing data", job.kind()));
-        }
-        if let Job::Rewind { upstream } = job
-            && upstream.is_member
-            && (upstream.name == view.me.name || lease_in(view))
-        {
-            broken(Invariant::RewindsFromAnotherLeader, &format!("from {}", upstream.name));
-        }
+    for job in jobs.iter().filter(|job| view.global.pause && !was_asked_for(view) && touches_server(view, job)) {
+        broken(Invariant::PausedLeavesServer, &format!("{:?} in pause", job.kind()));
     }
     if failsafe::caller(view).is_some() && asked.contains(&Command::AcquireLeader) {
         broken(Invariant::KeepsPromise, "tries to acquire the lock despite a failsafe consent");
-    }
-    let makes_primary = |job: &&&Job| matches!(job, Job::Promote { .. } | Job::StartPrimary { .. } | Job::Bootstrap);
-    if let Some(job) = jobs.iter().find(makes_primary).filter(|_| view.global.standby_cluster.is_some()) {
-        broken(Invariant::StandbyClusterHasNoPrimary, &format!("{:?}", job.kind()));
     }
     let released = view.done.iter().any(|(c, _)| matches!(c, Command::ReleaseLeader { .. }));
     if released && asked.iter().any(|c| matches!(c, Command::RenewLeader | Command::AcquireLeader)) {
@@ -139,6 +125,29 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
     violations
 }
 
+/// The violation for which this job must not start after the commands in [`View::done`].
+#[must_use]
+pub fn forbids(view: &View, job: &Job) -> Option<Violation> {
+    let kind = job.kind();
+    let (invariant, detail) = match job {
+        _ if kind.is_part_of_promotion() && !lease_in(view) => {
+            (Invariant::PromotesOnlyWithLease, "a promotion without a lease from this cycle".to_owned())
+        }
+        Job::Promote { .. } if !view.global.pause && !is_watched(view) => {
+            (Invariant::PromotesOnlyWatched, "a promotion without the required watchdog".to_owned())
+        }
+        Job::Promote { .. } | Job::StartPrimary { .. } | Job::Bootstrap if view.global.standby_cluster.is_some() => {
+            (Invariant::StandbyClusterHasNoPrimary, format!("{kind:?}"))
+        }
+        Job::Rewind { upstream } if upstream.is_member && (upstream.name == view.me.name || lease_in(view)) => {
+            (Invariant::RewindsFromAnotherLeader, format!("from {}", upstream.name))
+        }
+        _ if !may_destroy(view, job) => (Invariant::KeepsData, format!("{kind:?} on existing data")),
+        _ => return None,
+    };
+    Some(Violation { invariant, detail })
+}
+
 fn job_of(command: &Command) -> Option<&Job> {
     match command {
         Command::StartJob(job) => Some(job),
@@ -166,6 +175,8 @@ fn was_asked_for(view: &View) -> bool {
     let memory = &view.memory;
     key || !view.requests.is_empty()
         || view.stopping
+        // The `failover` key is cleared when the candidate takes the lock.
+        || memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some())
         || memory.demotion.is_some()
         || memory.pause.has_switched_over
         || memory.process_end.is_some()

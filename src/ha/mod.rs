@@ -109,6 +109,9 @@ pub struct Finish {
     pub wake_in: Option<Duration>,
     /// Set when the agent must exit.
     pub exit: Option<Exit>,
+    /// The cycle has ended because a job would have violated this invariant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused: Option<invariant::Violation>,
 }
 
 /// Makes the agent exit after the commands of [`Finish`] have been executed.

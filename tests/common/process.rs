@@ -176,3 +176,12 @@ pub fn tail(file: &Path, lines: usize) -> String {
     all.dedup_by(|line, previous| line.contains("no action") && previous.contains("no action"));
     all[all.len().saturating_sub(lines)..].join("\n")
 }
+
+/// Fails the test if one of these logs of agents reports a violated invariant.
+pub fn check_invariants(logs: impl IntoIterator<Item = impl AsRef<Path>>) {
+    for log in logs.into_iter().filter(|_| !std::thread::panicking()) {
+        let text = std::fs::read(log).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        assert_eq!(text.lines().find(|line| line.contains("violates an invariant")), None);
+    }
+}

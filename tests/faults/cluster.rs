@@ -443,6 +443,7 @@ impl Drop for Cluster {
             (self.nodes[node].agent, self.nodes[node].server) = (None, None);
         }
         kill_everything_below(&self.dir);
+        process::check_invariants(self.nodes.iter().map(|node| &node.log_file));
         let keep = std::env::var_os("PATRONI_TEST_KEEP").is_some();
         if keep {
             eprintln!("kept: {}", self.dir.display());

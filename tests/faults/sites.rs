@@ -190,6 +190,7 @@ impl Sites {
 impl Drop for Sites {
     fn drop(&mut self) {
         self.kill(&[0, 1, 2, 3, VOTER]);
+        process::check_invariants((0..VOTER).map(|node| self.home(node).join("log")));
         if std::env::var_os("PATRONI_TEST_KEEP").is_none() {
             std::fs::remove_dir_all(&self.dir).ok();
         }

@@ -49,6 +49,13 @@ impl Holder {
     }
 }
 
+impl Drop for Lab {
+    fn drop(&mut self) {
+        let hosts = std::fs::read_dir(self.dir.path()).into_iter().flatten().flatten();
+        crate::common::process::check_invariants(hosts.map(|host| host.path().join("log/patroni.log")));
+    }
+}
+
 impl Drop for Holder {
     fn drop(&mut self) {
         drop(self.0.stdin.take());

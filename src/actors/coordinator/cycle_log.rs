@@ -25,8 +25,8 @@ pub(super) fn sentence(sentence: &str) {
     }
 }
 
-/// Logs and counts the invariant violations of a round, and returns their number. The round still runs, because
-/// aborting a cycle halfway would leave a worse state.
+/// Logs and counts the invariant violations of a round, and returns their number. The rules have refused the
+/// promotions, rewinds and deletions among them.
 pub(super) fn violations(view: &View, round: &Round) -> usize {
     let found = check_round(view, round);
     for violation in &found {

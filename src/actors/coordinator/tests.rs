@@ -189,6 +189,7 @@ fn finish(memory: Memory) -> Finish {
         events: Vec::new(),
         answers: Vec::new(),
         wake_in: None,
+        refused: None,
         exit: None,
     }
 }

@@ -49,6 +49,7 @@ fn decide(view: &View) -> Round {
             answers: Vec::new(),
             wake_in: None,
             exit: None,
+            refused: None,
         })),
     }
 }

@@ -47,7 +47,8 @@ mod unresponsive;
 mod wal_stall;
 
 use super::cycle::{Cycle, Maybe, Step, Stop};
-use super::{Level, Round, Rule, View};
+use super::invariant::Violation;
+use super::{Command, Level, Round, Rule, View};
 
 /// A stage of the cycle. The first stage that returns a rule ends the cycle.
 struct Stage {
@@ -144,12 +145,27 @@ pub(super) fn walk(view: &View) -> Round {
             cycle.log(Level::Error, text);
             Rule::Bug
         }
+        Err(Stop::Refused(violation)) => refuse(&mut cycle, violation),
     };
     lock::record(&mut cycle, &rule);
     requests::refuse_rest(&mut cycle);
     diverged::note_fault(&mut cycle);
     let member_key = member_key::command(&mut cycle, &rule);
     cycle.into_finish(rule, member_key)
+}
+
+/// Ends a cycle whose job was refused. A member that must not be promoted leaves the lock to the others, unless its
+/// server may already accept writes.
+fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Rule {
+    if violation.invariant.forbids_promotion() && !demote::may_write(cycle) {
+        cycle.tail(Command::ReleaseLeader { optime: None });
+        cycle.forget_lease();
+        cycle.disable_watchdog();
+        cycle.memory.takeover = None;
+        cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+    }
+    cycle.refused = Some(violation);
+    Rule::Bug
 }
 
 pub(super) fn walk_as_witness(view: &View) -> Round {
@@ -198,3 +214,5 @@ pub(super) fn precedence() -> impl Iterator<Item = (&'static str, &'static str)>
 
 #[cfg(test)]
 mod docs_tests;
+#[cfg(test)]
+mod refusal_tests;

@@ -1,0 +1,41 @@
+//! What happens if a rule asks for a job that violates an invariant.
+
+use super::refuse;
+use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::invariant::check_round;
+use crate::ha::testing::{secs, view};
+use crate::ha::{Command, Job, Round, View};
+
+/// The invariants that are logged, and whether the lock is released. `None`: the job is started.
+fn attempt(view: &View, job: Job) -> Option<(Vec<&'static str>, bool)> {
+    let mut cycle = Cycle::new(view);
+    let Err(Stop::Refused(violation)) = cycle.start("test", job) else { return None };
+    let rule = refuse(&mut cycle, violation);
+    let round = cycle.into_finish(rule, None);
+    let Round::Done(finish) = &round else { unreachable!() };
+    let releases = finish.commands.contains(&Command::ReleaseLeader { optime: None });
+    Some((check_round(view, &round).iter().map(|it| it.invariant.id()).collect(), releases))
+}
+
+#[test]
+fn promotions_and_deletions_are_refused_but_no_stop() {
+    let promote = || Job::Promote { wait: secs(10), timeline: None };
+    assert_eq!(attempt(&view().leader("a"), promote()), Some((vec!["INV-2"], true)));
+    assert_eq!(attempt(&view().leader("a").primary(), promote()), Some((vec!["INV-2"], false)));
+    let start = Job::StartPrimary { timeout: secs(10) };
+    assert_eq!(attempt(&view().leader("a").standby_cluster(), start), Some((vec!["INV-14"], true)));
+    assert_eq!(attempt(&view().leader("b"), Job::RemoveData), Some((vec!["INV-5"], false)));
+    let stop = Job::Stop { mode: crate::cluster::StopMode::Fast, checkpoint: false, timeout: None, role: None };
+    assert_eq!(attempt(&view().paused(), stop), None);
+}
+
+#[test]
+fn a_manual_failover_in_maintenance_mode_violates_nothing() {
+    use crate::ha::testing::{run, world};
+    let paused = || view().paused().change(|v| v.me.has_pre_promote = true);
+    let memory = run(&paused().failover(None, Some("a")), &world()).finish.memory;
+    let prepared = crate::ha::JobResult::Prepared { archived: crate::types::Timeline(0) };
+    let next = paused().change(|v| v.memory = memory).leader("a");
+    let course = run(&next.ended(Job::PreparePromotion { timeline: None, timeout: None }, prepared), &world());
+    assert!(matches!(course.job(), Some(Job::Promote { .. })), "{course:?}");
+}
