@@ -13,6 +13,13 @@ pub const RECOVERY_LIMIT: (&str, &str) = ("maximum_wal_on_crash_recovery", "256M
 pub const KEEPALIVES: [(&str, u32); 3] =
     [("tcp_keepalives_idle", 5), ("tcp_keepalives_interval", 2), ("tcp_keepalives_count", 3)];
 
+/// The dynamic keys that depend neither on the DCS nor on the hosts.
+#[must_use]
+pub fn dynamic() -> Value {
+    let postgresql = json!({"use_pg_rewind": true, "basebackup": {"checkpoint": "fast"}, "parameters": Value::from_iter(KEEPALIVES)});
+    json!({"failsafe_mode": true, "synchronous_mode": "quorum", RECOVERY_LIMIT.0: RECOVERY_LIMIT.1, "postgresql": postgresql})
+}
+
 /// The dynamic keys for a lease of `ttl` seconds.
 #[must_use]
 pub fn timing(ttl: u32) -> [(&'static str, Value); 4] {

@@ -12,7 +12,7 @@ use super::wait::{BUDGET, Observer};
 use super::{block_on, default_server, files, programs, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
-use crate::cluster::defaults::{self, KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, USUAL_TTL, sizes_in};
+use crate::cluster::defaults::{self, SHORT_TTL, USUAL_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
 use crate::config::backup::DISCARD;
 use crate::config::{CtlConfig, environment, yaml};
@@ -163,13 +163,7 @@ fn timing(ttl: Option<u32>, store: &str) -> Result<Value, String> {
 /// The first dynamic configuration.
 fn dynamic(timing: &Value, shared: &Value) -> Value {
     let mut tree = timing.clone();
-    let postgresql = json!({"use_pg_rewind": true, "basebackup": {"checkpoint": "fast"},
-        "parameters": Value::from_iter(KEEPALIVES)});
-    merge(
-        &mut tree,
-        &json!({"failsafe_mode": true, "synchronous_mode": "quorum",
-        RECOVERY_LIMIT.0: RECOVERY_LIMIT.1, "postgresql": postgresql}),
-    );
+    merge(&mut tree, &defaults::dynamic());
     merge(&mut tree, shared);
     tree
 }
