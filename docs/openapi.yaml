@@ -1156,6 +1156,9 @@ components:
         ballot:
           type: integer
           description: 'In quorum mode, the ballot of the lock holder for which this standby has detached, or 0'
+        shutdown_checkpoint:
+          type: integer
+          description: The position of the shutdown checkpoint of a primary that the agent has stopped, until it is started again
         replication_fault:
           type: string
           enum: [diverged, missing_wal]

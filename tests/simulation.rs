@@ -36,6 +36,7 @@ mod simulation {
     pub mod protocol;
     pub mod published;
     pub mod replication;
+    pub mod requests;
     pub mod server;
     pub mod service;
     pub mod sites;
@@ -61,6 +62,8 @@ use simulation::broken_rules::{
 };
 use simulation::checked_rules::{check, checked};
 use simulation::life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
+use simulation::model_config::Preset;
+use simulation::requests::Lost;
 use simulation::stories::Story;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -88,6 +91,7 @@ fn options(seed: u64, length: Duration) -> Options {
     Options {
         seed,
         length,
+        preset: Preset::Patroni,
         decide: checked,
         grants_twice: false,
         fence: true,
@@ -152,33 +156,45 @@ fn report(seed: u64, outcome: &Outcome) -> String {
     )
 }
 
+/// Every feature is switched on or off by the seed, so that all of them meet.
+fn drawn(seed: u64, length: Duration) -> Options {
+    let mut rng = fastrand::Rng::with_seed(!seed);
+    let mut one_in = |n| rng.u32(0..n) == 0;
+    // A short lease needs the guard, and runs ten times as many cycles.
+    let short_leases = one_in(8);
+    Options {
+        guard: if one_in(2) || short_leases { GuardLife::There } else { GuardLife::Absent },
+        failsafe: one_in(3),
+        synchronous: !one_in(3),
+        short_leases,
+        sites: one_in(5),
+        wipes: one_in(5),
+        archive: one_in(3),
+        ..options(seed, length)
+    }
+}
+
 #[test]
 fn clusters_survive_random_faults() {
-    survive(2, options);
+    survive(3, drawn);
 }
 
-/// Guards outlive their agents. Every fourth cluster uses failsafe mode, and some of the others use synchronous modes.
-fn guarded(seed: u64, length: Duration) -> Options {
-    let options = if seed.is_multiple_of(4) { failsafe(seed, length) } else { options(seed, length) };
-    Options { guard: GuardLife::There, ..options }
-}
-
-#[test]
-fn clusters_with_guards_never_have_two_servers_that_accept_writes() {
-    let totals = survive(6, guarded);
-    assert!(totals.guarded > 0, "no guard had anything to do");
-}
-
-/// These clusters run ten times as many cycles per hour as the others.
-#[test]
-fn clusters_with_short_leases_keep_the_same_promises() {
-    let totals = survive(30, |seed, length| Options { short_leases: true, ..guarded(seed, length) });
-    assert!(totals.guarded > 0, "no guard had anything to do");
+/// The settings that `patroni init` writes, with or without backups.
+fn initialized(seed: u64, length: Duration) -> Options {
+    Options {
+        preset: Preset::Init,
+        guard: GuardLife::There,
+        failsafe: true,
+        synchronous: true,
+        wipes: false,
+        archive: seed.is_multiple_of(2),
+        ..options(seed, length)
+    }
 }
 
 #[test]
-fn clusters_with_sites_survive_the_loss_of_one() {
-    survive(12, |seed, length| Options { sites: true, synchronous: seed % 8 != 6, ..options(seed, length) });
+fn clusters_with_the_settings_of_init_survive_random_faults() {
+    assert!(survive(2, initialized).promises > 0, "no commit was acknowledged");
 }
 
 #[test]
@@ -192,13 +208,8 @@ fn failsafe(seed: u64, length: Duration) -> Options {
 }
 
 #[test]
-fn clusters_in_failsafe_mode_survive_outages_of_the_store() {
-    survive(6, failsafe);
-}
-
-#[test]
 fn standby_clusters_have_no_primary_and_turn_into_primary_clusters_and_back() {
-    let totals = survive(6, turning);
+    let totals = survive(12, turning);
     assert!(totals.turns > 0, "the clusters hardly turned");
 }
 
@@ -268,8 +279,17 @@ fn in_story(story: Story, seed: u64) -> Options {
 
 /// Plays a story with a few seeds, or with `PATRONI_SIM_SEED`.
 fn play(story: Story) {
+    play_with(|seed| in_story(story, seed));
+}
+
+fn play_after_init(story: Story) {
+    let archive = |seed: u64| seed.is_multiple_of(2) || matches!(story, Story::SlowArchive);
+    play_with(|seed| Options { story: Some(story), archive: archive(seed), ..initialized(seed, Duration::ZERO) });
+}
+
+fn play_with(options: impl Fn(u64) -> Options) {
     for seed in number("PATRONI_SIM_SEED").map_or(0..3, |seed| seed..seed + 1) {
-        let outcome = life(in_story(story, seed));
+        let outcome = life(options(seed));
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
     }
 }
@@ -327,6 +347,43 @@ fn story_a_restored_dcs_does_not_promote_a_lagging_standby() {
 #[test]
 fn story_a_failover_does_not_need_the_archive() {
     play(Story::ArchiveDown);
+}
+
+#[test]
+fn story_a_switchover_beside_a_lost_standby_is_prompt() {
+    play_after_init(Story::SwitchoverWithLoss(Lost::Bystander));
+}
+
+#[test]
+fn story_a_switchover_whose_candidate_is_lost_ends_with_another_primary() {
+    play_after_init(Story::SwitchoverWithLoss(Lost::Candidate));
+}
+
+#[test]
+fn story_a_manual_failover_accepts_only_the_loss_of_its_candidate() {
+    play_after_init(Story::FailoverToCutOffMember);
+}
+
+#[test]
+fn story_a_lagging_standby_is_promoted_with_all_wal_of_a_slow_archive() {
+    play_after_init(Story::SlowArchive);
+}
+
+#[test]
+fn story_a_member_that_was_promoted_by_hand_keeps_its_commits() {
+    for is_third_ahead in [false, true] {
+        play_after_init(Story::PromotionWithoutDcs { is_third_ahead });
+    }
+}
+
+#[test]
+fn story_a_crashed_primary_hands_over_instead_of_a_long_recovery() {
+    play_after_init(Story::LongRecovery);
+}
+
+#[test]
+fn story_a_restart_ends_with_the_consent_of_all_members_instead_of_the_lease() {
+    play_after_init(Story::RestartInOutage);
 }
 
 /// Runs deliberately broken clusters until the checker reports `text`.

@@ -203,6 +203,19 @@ impl<'a> Lineage<'a> {
         Some((key.reserved, key.reserved_by.as_deref()?))
     }
 
+    /// Whether no holder of the lock has begun the timeline with this number.
+    #[must_use]
+    pub fn is_unreserved(self, timeline: Timeline) -> bool {
+        let is_beyond_all = timeline > self.highest() && self.key.is_none_or(|key| timeline > key.reserved);
+        is_beyond_all || self.key.is_some_and(|key| key.unreserved == Some(timeline))
+    }
+
+    /// The timeline on which this member ran as a primary after a promotion outside an election.
+    #[must_use]
+    pub fn promoted_by_hand(self, member: &str) -> Option<Timeline> {
+        self.key?.promoted_by_hand.get(member).copied()
+    }
+
     /// How far a member on a later timeline has the WAL of the cluster's history. `None`: it does not report that.
     #[must_use]
     pub fn fork_point(self, peer: &PeerStatus) -> Option<Lsn> {

@@ -317,6 +317,9 @@ pub struct ServerFacts {
     pub recovery_target: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade_files: Option<Box<UpgradeFiles>>,
+    /// The size of the segment that `restore_command` is writing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetched_bytes: Option<u64>,
 }
 
 /// Which files a standby's `restore_command` may fetch.

@@ -57,6 +57,12 @@ pub struct PeerStatus {
     pub site: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_id: Option<SystemId>,
+    /// The member's server runs, but did not respond to its agent in time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_busy: bool,
+    /// The start of the last WAL record of a primary that has shut down cleanly and has not been started again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown_checkpoint: Option<Lsn>,
 }
 
 impl PeerStatus {
@@ -85,6 +91,8 @@ impl PeerStatus {
             unfenced_primary: None,
             site: None,
             system_id: None,
+            is_busy: false,
+            shutdown_checkpoint: None,
         }
     }
 
@@ -130,6 +138,8 @@ impl PeerStatus {
                 system_id,
                 tags,
                 at: Some(now),
+                is_busy: answer.get("state").and_then(Value::as_str) == Some("unknown"),
+                shutdown_checkpoint: typed(&answer, "shutdown_checkpoint"),
                 ..Self::unreachable(name)
             });
         };
@@ -159,6 +169,8 @@ impl PeerStatus {
             unfenced_primary: answer.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
             site: answer.get("site").and_then(Value::as_str).map(str::to_owned),
             system_id,
+            is_busy: false,
+            shutdown_checkpoint: None,
         })
     }
 }

@@ -4,6 +4,7 @@
 use super::{Revision, TimelineStart};
 use crate::types::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The value of the key. It is written by compare-and-swap only.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +34,12 @@ pub struct TimelineState {
     /// commits, so members that diverged earlier keep their data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unverified_until: Option<(Timeline, Lsn)>,
+    /// The newest number that a leader has skipped although no member had reserved it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreserved: Option<Timeline>,
+    /// The members that ran as a primary after a promotion outside an election, with that timeline.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub promoted_by_hand: BTreeMap<String, Timeline>,
 }
 
 /// A primary's timeline.

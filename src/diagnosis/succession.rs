@@ -110,7 +110,7 @@ pub fn verdict(verdict: &Verdict) -> String {
         Verdict::Outranked { member } => {
             format!("{member} has the same WAL, and a better site or priority, or has replayed more")
         }
-        Verdict::Undecided { member, .. } => format!("it waits for the timeline of {member}"),
+        Verdict::Undecided { awaited: member, .. } => format!("it waits for the timeline of {member}"),
         Verdict::Superseded { member, newer, .. } => format!("{member} has seen the newer timeline {newer}"),
         Verdict::Ineligible(obstacle) => reason(*obstacle),
     }

@@ -15,6 +15,7 @@ fn finish(rule: Rule, sentence: &str) -> Finish {
         answers: Vec::new(),
         wake_in: None,
         exit: None,
+        refused: None,
     }
 }
 

@@ -88,7 +88,8 @@ pub fn succession(cluster: &Cluster, global: &Global, position: Option<Lsn>, pee
     let former_leader = cluster.leader_name().map(|name| name.as_str());
     let names = cluster.members.iter().map(|member| member.name.as_str()).filter(|name| Some(*name) != former_leader);
     let answer = |name| peers.iter().find(|peer| peer.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
-    let answers: Vec<PeerStatus> = names.map(answer).collect();
+    // A busy member delays the result by one `loop_wait` at most.
+    let answers: Vec<PeerStatus> = names.map(|name| PeerStatus { is_busy: false, ..answer(name) }).collect();
     let unpaused = Global { pause: false, ..global.clone() };
     let occasion = Occasion::Vacancy { former_leader, elapsed: Duration::ZERO };
     let election = Election { cluster, global: &unpaused, answers: &answers, request: None, occasion };

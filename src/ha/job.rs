@@ -39,6 +39,9 @@ pub enum Job {
     PreparePromotion {
         /// The first number to look for. `None`: there is no `restore_command`.
         timeline: Option<Timeline>,
+        /// The timeout of each lookup.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        timeout: Option<Duration>,
     },
     /// Promote, and wait for the end of recovery.
     Promote {

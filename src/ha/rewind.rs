@@ -118,15 +118,54 @@ pub fn compare(local: LocalPoint, leader: LeaderHistory<'_>) -> Option<Verdict> 
     })
 }
 
+/// How the local history differs from the leader's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Divergence {
+    /// It has WAL after a switch point of the leader, or a timeline that the leader lacks.
+    Fork,
+    /// An ancestor of the leader's timeline has the local number and began at another point. pg_rewind finds that.
+    AncestorTwin,
+    /// The leader has a timeline with the local number, and pg_rewind cannot tell them apart.
+    Twin,
+}
+
+/// A position in a timeline history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HistoryPoint {
+    pub timeline: Timeline,
+    pub lsn: Lsn,
+}
+
+impl From<(Timeline, Lsn)> for HistoryPoint {
+    fn from((timeline, lsn): (Timeline, Lsn)) -> Self {
+        Self { timeline, lsn }
+    }
+}
+
+impl HistoryPoint {
+    /// For two points in the same history.
+    #[must_use]
+    pub fn is_at_or_before(self, other: Self) -> bool {
+        self.timeline < other.timeline || self.timeline == other.timeline && self.lsn <= other.lsn
+    }
+}
+
 /// The last position that both histories have. `own` are the lines of the local history file.
 #[must_use]
-pub fn divergence(local: LocalPoint, own: &[(Timeline, Lsn)], leader: LeaderHistory<'_>) -> (Timeline, Lsn) {
-    let own = own.iter().copied().chain([(local.timeline, local.lsn)]);
+pub fn last_common_point(
+    local: LocalPoint,
+    own: &[(Timeline, Lsn)],
+    leader: LeaderHistory<'_>,
+    divergence: Divergence,
+) -> HistoryPoint {
+    // The local timeline of a twin is not the leader's, even if it has the same number and start.
+    let own_end = (divergence == Divergence::Fork).then_some((local.timeline, local.lsn));
+    let own = own.iter().copied().chain(own_end);
     let theirs = leader.lines.iter().copied().chain([(leader.timeline, Lsn(u64::MAX))]);
-    let mut common = (Timeline(0), Lsn(0));
-    for (own, theirs) in own.zip(theirs).take_while(|(own, theirs)| own.0 == theirs.0) {
-        common = own.min(theirs);
-        if own != theirs {
+    let mut common = HistoryPoint::default();
+    for ((timeline, own_end), (_, their_end)) in own.zip(theirs).take_while(|(own, theirs)| own.0 == theirs.0) {
+        common = HistoryPoint { timeline, lsn: own_end.min(their_end) };
+        if own_end != their_end {
             break;
         }
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Takeover {
     pub since: Mono,
     pub origin: Origin,
-    /// The switchover or manual failover that was due. Its key is cleared when the lock is taken.
+    /// The switchover that was due, or the manual failover to this member. Its key is cleared when the lock is taken.
     pub request: Option<Failover>,
     /// The members to ask. Their keys may have expired.
     pub members: Vec<Member>,
@@ -19,6 +19,9 @@ pub struct Takeover {
     pub stage: Stage,
     /// `pre_promote` has succeeded, and this was the newest timeline in the archive.
     pub prepared: Option<Timeline>,
+    /// The election under the lock has shown that it has every acknowledged commit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_all_commits: bool,
 }
 
 /// How the standby came to hold the lock.
@@ -62,7 +65,17 @@ impl Takeover {
     #[must_use]
     pub fn new(since: Mono, origin: Origin, request: Option<Failover>, members: Vec<Member>) -> Self {
         let stage = Stage::Checking;
-        Self { since, origin, request, members, ballot: None, catch_up: None, stage, prepared: None }
+        Self {
+            since,
+            origin,
+            request,
+            members,
+            ballot: None,
+            catch_up: None,
+            stage,
+            prepared: None,
+            has_all_commits: false,
+        }
     }
 
     #[must_use]
@@ -101,13 +114,18 @@ pub struct ArchiveMemory {
     pub access: Option<ArchiveAccess>,
     pub stall: Option<ArchiveStall>,
     pub closed_until: Option<Mono>,
+    /// When the running server was last seen streaming.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub streamed_at: Option<Mono>,
 }
 
-/// A standby that neither streams nor replays.
+/// A standby that neither streams, replays nor fetches.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ArchiveStall {
     pub leader: String,
     pub replayed: Lsn,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetched: Option<u64>,
     pub since: Mono,
     /// How often the archive was closed without streaming starting.
     pub closings: u32,

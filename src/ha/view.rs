@@ -142,6 +142,12 @@ pub struct ServerReport {
     /// After crash recovery in single-user mode: the WAL switch or the shutdown checkpoint with which it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_until: Option<crate::types::Lsn>,
+    /// The shutdown checkpoint of the primary that a job has stopped, until the next job or start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown_checkpoint: Option<crate::types::Lsn>,
+    /// How long a new connection to the primary has been waiting for the postmaster.
+    #[serde(default, skip_serializing_if = "std::time::Duration::is_zero")]
+    pub connection_wait: std::time::Duration,
 }
 
 impl ServerReport {

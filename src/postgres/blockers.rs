@@ -2,8 +2,8 @@
 
 use super::connection::local::LocalConnection;
 use super::process::activity;
-use super::{LogicalSender, PgError};
-use crate::cluster::Postmaster;
+use super::{LogicalSender, PgError, SenderProcess, SenderProgress};
+use crate::cluster::{Postmaster, WAL_PAGE};
 use crate::sys::{self, Process};
 use rustix::process::Signal;
 use tracing::warn;
@@ -60,16 +60,34 @@ pub(super) async fn logical_senders(connection: &LocalConnection) -> Result<Vec<
     let senders = rows.iter().filter_map(|row| {
         let process = sys::stat(row.parse(0)?)?;
         let (slot, backlog) = (row.text(1)?.to_owned(), row.parse(2)?);
-        Some(LogicalSender { pid: process.pid, start_ticks: process.start_ticks, slot, backlog })
+        Some(LogicalSender {
+            process: SenderProcess { pid: process.pid, start_ticks: process.start_ticks },
+            slot,
+            backlog,
+        })
     });
     Ok(senders.collect())
 }
 
 /// Sends SIGTERM, because a server that is shutting down accepts no connections. Returns whether the process still
 /// existed.
-pub(super) fn end_sender(sender: &LogicalSender) -> bool {
+pub(super) fn end_sender(sender: SenderProcess) -> bool {
     let Ok(Some(process)) = Process::open(sender.pid, sender.start_ticks) else { return false };
     process.signal(Signal::TERM).unwrap_or(false)
+}
+
+/// Omits the senders for which there is no I/O accounting.
+pub(super) fn sender_progress(postmaster: Postmaster) -> Vec<SenderProgress> {
+    let is_sender = |title: String| title.contains(": walsender ") || title.contains(": wal sender process ");
+    let mut senders = sys::children_of(postmaster.pid);
+    senders.retain(|child| sys::command_line(child.pid).is_some_and(is_sender));
+    let progress = |sender: &sys::ProcessStat| {
+        let process = SenderProcess { pid: sender.pid, start_ticks: sender.start_ticks };
+        // Each wakeup reads a few bytes too.
+        let pages = activity::io_of_tree(sender.pid)? / WAL_PAGE;
+        Some(SenderProgress { process, pages, unsent: activity::unsent_bytes(sender.pid) })
+    };
+    senders.iter().filter_map(progress).collect()
 }
 
 /// The bytes that the checkpointer has written. `None` if there is no checkpointer or no I/O accounting.

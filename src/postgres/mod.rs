@@ -113,12 +113,27 @@ pub struct ShutdownPoint {
     pub release: Lsn,
 }
 
-/// The WAL sender of a logical replication client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogicalSender {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SenderProcess {
     pub pid: i32,
     /// The process start time in clock ticks since boot.
     pub start_ticks: u64,
+}
+
+/// What changes while a WAL sender makes progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SenderProgress {
+    pub process: SenderProcess,
+    /// The pages that it has read.
+    pub pages: u64,
+    /// The bytes in its TCP socket that the other host has not acknowledged.
+    pub unsent: u64,
+}
+
+/// The WAL sender of a logical replication client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogicalSender {
+    pub process: SenderProcess,
     pub slot: String,
     /// Bytes of WAL that it has not decoded yet.
     pub backlog: u64,
@@ -226,14 +241,22 @@ pub trait PostgresControl {
     /// Whether all client backends have exited. WAL senders do not count.
     async fn no_clients(&self, postmaster: Postmaster) -> bool;
 
+    /// Returns when the postmaster has responded to a new connection in any way, or the attempt has failed locally.
+    async fn await_new_connection(&self) {}
+
     /// The WAL senders of logical replication clients. A fast shutdown waits until each client has confirmed everything.
     async fn logical_senders(&self) -> Result<Vec<LogicalSender>, PgError> {
         Ok(Vec::new())
     }
 
     /// Terminates a WAL sender. Returns whether it was still running.
-    fn end_sender(&self, _sender: &LogicalSender) -> bool {
+    fn end_sender(&self, _sender: SenderProcess) -> bool {
         false
+    }
+
+    /// All WAL senders. This needs no connection, so it works during a shutdown.
+    fn sender_progress(&self, _postmaster: Postmaster) -> Vec<SenderProgress> {
+        Vec::new()
     }
 
     /// The bytes that the checkpointer has written so far, as a measure of the progress of a shutdown.

@@ -28,14 +28,14 @@ pub(super) async fn signal(
     instance: &Instance,
     files: &TimelineFiles,
     timeline: Option<Timeline>,
-    cancel: &Cancel,
 ) -> Result<(), PgError> {
     let placeholders = match timeline {
         Some(timeline) => files.skip_to(timeline).await,
         None => Vec::new(),
     };
     let program = Program::of_server(instance, "pg_ctl").args(["promote", "-W", "-D"]).arg(instance.data_dir());
-    let error = match program.keep_output().within(PROMOTE_TIMEOUT).run(cancel).await {
+    let program = program.keep_output().within(PROMOTE_TIMEOUT);
+    let error = match super::uncancelled(async |cancel| program.run(&cancel).await).await {
         Ok(finished) if finished.success() => return Ok(()),
         Ok(finished) => PgError::Program(format!("pg_ctl promote failed: {}{}", finished.stdout, finished.stderr)),
         // The server may have received the signal, so the placeholders must stay.

@@ -3,7 +3,7 @@
 use super::archiving::ArchiveKeeper;
 use super::backup::{self, Activity};
 use super::configuration::places::postgresql_conf;
-use super::configuration::restore_gate::RestoreGate;
+use super::configuration::restore_gate::{self, RestoreGate};
 use super::configuration::state::Configuration;
 use super::configuration::{config_files, config_writer, parameters, recovery_target, sync_names};
 use super::connection::local::{self, LocalConnection};
@@ -27,8 +27,8 @@ use super::slots::{copy, reconcile};
 use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
-    Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers, detach,
-    programs, promotion, replica, uncancelled, upgrade,
+    Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress,
+    ShutdownPoint, StartAs, blockers, detach, programs, promotion, replica, uncancelled, upgrade,
 };
 use crate::clock::Clock;
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
@@ -122,9 +122,7 @@ impl PostgresControl for Server {
 
     async fn look(&self) -> ServerFacts {
         let instance = &*self.instance;
-        let directory = instance.data_dir();
-        let recovery = ["standby.signal", "recovery.signal", "recovery.conf"];
-        let data_dir = directory::look(&directory);
+        let (directory, data_dir) = (instance.data_dir(), directory::look(&instance.data_dir()));
         if let Some(major) = data_dir.major() {
             programs::select(instance, major).await;
         }
@@ -132,7 +130,8 @@ impl PostgresControl for Server {
         let at = instance.clock().mono();
         let newest_timeline = self.newest_timeline.look(instance, &data_dir, control.as_ref()).await;
         let postmaster = postmaster::find(instance);
-        let recovery_files = recovery.iter().any(|name| instance.has_file(name));
+        let recovery_files =
+            ["standby.signal", "recovery.signal", "recovery.conf"].iter().any(|name| instance.has_file(name));
         let facts = ServerFacts {
             at,
             newest_timeline,
@@ -144,6 +143,7 @@ impl PostgresControl for Server {
             disk_full: self.disk_room.is_full(&directory, recovery_files),
             recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
             upgrade_files: backup::saved::look(instance),
+            fetched_bytes: recovery_files.then(|| restore_gate::fetched_bytes(instance)).flatten(),
             unfinished: None,
             start_failure: self.start_log.failure(&directory, postmaster.is_some()),
         };
@@ -199,6 +199,10 @@ impl PostgresControl for Server {
         readiness
     }
 
+    async fn await_new_connection(&self) {
+        readiness::await_new_connection(&self.connection).await;
+    }
+
     async fn write_config(&self, start: &StartAs) -> Result<(), PgError> {
         config_writer::write(&self.configuration, start).await
     }
@@ -251,8 +255,9 @@ impl PostgresControl for Server {
         self.restore_gate.write(instance).await?;
         let parameters = config_writer::effective(&self.configuration, start).await?.parameters;
         let (file, options) = (postgresql_conf(instance), parameters::command_line(&parameters));
-        let launched = launch::launch(instance, &self.start_log, &file, &options).await;
-        launched.inspect_err(|error| self.start_log.refused(error))
+        launch::launch(instance, &self.start_log, &file, &options)
+            .await
+            .inspect_err(|error| self.start_log.refused(error))
     }
 
     async fn signal_stop(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
@@ -271,8 +276,12 @@ impl PostgresControl for Server {
         blockers::logical_senders(&self.connection).await
     }
 
-    fn end_sender(&self, sender: &LogicalSender) -> bool {
+    fn end_sender(&self, sender: SenderProcess) -> bool {
         blockers::end_sender(sender)
+    }
+
+    fn sender_progress(&self, postmaster: Postmaster) -> Vec<SenderProgress> {
+        blockers::sender_progress(postmaster)
     }
 
     fn checkpointer_writes(&self, postmaster: Postmaster) -> Option<u64> {
@@ -308,8 +317,7 @@ impl PostgresControl for Server {
     }
 
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
-        uncancelled(async |cancel| promotion::signal(&self.instance, &self.timeline_files, timeline, &cancel).await)
-            .await
+        promotion::signal(&self.instance, &self.timeline_files, timeline).await
     }
 
     fn placeholders_due(&self) -> bool {
@@ -432,9 +440,8 @@ impl PostgresControl for Server {
     }
 
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
-        let startup = async {
-            Some((blockers::awaited_segment(postmaster::find(&self.instance)?).await?, self.control.read().await?))
-        };
+        let segment = async { blockers::awaited_segment(postmaster::find(&self.instance)?).await };
+        let startup = async { Some((segment.await?, self.control.read().await?)) };
         super::connection::wal_probe::is_removed(&self.connection, startup, upstream, from).await
     }
 

@@ -1,6 +1,7 @@
 //! Servers and clients that are alive but make no progress.
 
 use super::harness::{Cluster, Node, NodeOptions, as_postgres, kill, pg_bin};
+use super::votes::quorum_cluster;
 use crate::common::process::Program;
 use serde_json::json;
 use std::process::Command;
@@ -87,4 +88,52 @@ fn neither_a_logical_client_nor_a_long_query_holds_up_a_switchover() {
     cluster.wait("writes on the new primary", 30, || standby.sql("INSERT INTO locked VALUES (1)").is_ok());
     assert!(primary.log().contains("Disconnected the client of logical slot cdc"), "{}", cluster.logs());
     assert!(standby.log().matches("it blocked WAL replay").count() >= 2, "{}", cluster.logs());
+}
+
+#[apply(system_test)]
+fn a_primary_whose_postmaster_hangs_ends_its_sessions_and_fails_over() {
+    let cluster = Cluster::with_members("hung-postmaster", 2);
+    let primary = &cluster.nodes[0];
+    let backend = pid(primary, "SELECT pg_backend_pid()");
+    kill("STOP", primary.postmaster().unwrap());
+    cluster.wait("the promotion", 90, || cluster.nodes[1].is_writable());
+    assert!(primary.log().contains("has accepted no new connection"), "{}", cluster.logs());
+    let command = patroni::sys::command_line(i32::try_from(backend).unwrap());
+    assert!(command.is_none_or(|it| !it.starts_with("postgres")), "a session of the former primary is left");
+}
+
+/// Freezes the agent and the server of `lost` while the primary fills its socket, and switches over to member 1.
+fn switch_over_and_lose(test: &str, lost: usize) {
+    let cluster = quorum_cluster(test, 3);
+    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[3 - lost]);
+    let config = json!({"postgresql": {"parameters": {"wal_sender_timeout": 0}}});
+    assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
+    cluster.wait("the setting", 30, || primary.sql("SHOW wal_sender_timeout").as_deref() == Ok("0"));
+    kill("STOP", pid(&cluster.nodes[lost], "SELECT pid FROM pg_stat_wal_receiver"));
+    primary.sql("CREATE TABLE heavy AS SELECT repeat('x', 1000) FROM generate_series(1, 30000)").unwrap();
+    // A candidate that lags would be refused.
+    let config = json!({"maximum_lag_on_failover": 1_u64 << 30});
+    assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
+    (0..3).for_each(|node| cluster.wait_cycles(node, 1));
+    let request = json!({"leader": primary.name, "candidate": cluster.nodes[1].name});
+    std::thread::scope(|scope| {
+        let port = primary.api_port;
+        scope.spawn(move || super::harness::http::request(port, "POST", "/switchover", Some(&request)));
+        cluster.wait("the shutdown", 30, || primary.log().contains("received fast shutdown request"));
+        cluster.nodes[lost].agent.signal("STOP");
+        cluster.wait("a new primary", 60, || other.is_writable());
+    });
+    assert!(primary.log().contains("Terminating WAL sender"), "{}", cluster.logs());
+    assert_eq!(other.sql("SELECT count(*) FROM heavy").as_deref(), Ok("30000"));
+}
+
+#[apply(system_test)]
+fn a_lost_standby_does_not_hold_up_a_switchover_under_heavy_writes() {
+    switch_over_and_lose("third-lost", 2);
+}
+
+#[apply(system_test)]
+#[needs(Full)]
+fn another_member_takes_over_if_the_candidate_is_lost_under_heavy_writes() {
+    switch_over_and_lose("candidate-lost", 1);
 }

@@ -72,3 +72,44 @@ fn a_recovery_target_in_a_restored_data_directory_is_not_dropped() {
     cluster.wait_leader(60);
     assert!(!settings().contains("recovery_target"));
 }
+
+#[apply(system_test)]
+fn a_truncated_segment_in_the_archive_does_not_stop_a_promotion() {
+    let mut cluster = Cluster::new("takeover-truncated");
+    let dir = cluster.dir.clone();
+    let config =
+        json!({"postgresql": {"recovery_conf": {"restore_command": format!("cp {}/archive/%f %p", dir.display())}}});
+    assert_eq!(shell(&dir, "mkdir archive").0, 0);
+    for number in 0..2 {
+        cluster.add(NodeOptions::new(number).with(config.clone()));
+        cluster.wait_leader(40);
+    }
+    cluster.wait_streaming(1, 60);
+    cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
+    cluster.wait("the row", 30, || cluster.nodes[1].sql("TABLE t").is_ok());
+    let segment = cluster.nodes[0].sql("SELECT pg_walfile_name(pg_current_wal_lsn())").unwrap();
+    let source = cluster.nodes[0].data_dir.join("pg_wal").join(&segment);
+    assert_eq!(shell(&dir, &format!("head -c 16384 {} > archive/{segment}", source.display())).0, 0);
+
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    assert_eq!(cluster.wait_other_leader(0, 60), 1);
+    assert_eq!(cluster.nodes[1].sql("TABLE t").as_deref(), Ok("1"));
+    let log = cluster.nodes[1].log();
+    assert!(
+        log.contains("has the wrong size, so it is treated as missing") && !log.contains("FATAL:  archive file"),
+        "{log}"
+    );
+}
+
+#[apply(system_test)]
+fn a_standby_that_is_promoted_beside_the_primary_is_rewound() {
+    let cluster = Cluster::with_members("takeover-stray", 2);
+    // This keeps the first checkpoint on the new timeline from ending before the agent stops the server.
+    let checkpointer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let checkpointer = cluster.nodes[1].sql(checkpointer).unwrap().parse().unwrap();
+    super::harness::kill("STOP", checkpointer);
+    cluster.nodes[1].sql("SELECT pg_promote(false)").unwrap();
+    cluster.wait("the rewind", 90, || cluster.nodes[1].log().contains("running pg_rewind from"));
+    cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
+    cluster.wait("the row", 60, || cluster.nodes[1].sql("TABLE t").as_deref() == Ok("1"));
+}

@@ -21,6 +21,8 @@ pub struct Excuses {
 pub struct Availability {
     /// The member was not operational.
     pub impaired: Mono,
+    /// It had a fault between itself and the DCS.
+    pub without_dcs: Mono,
     /// Its agent was stalled.
     pub stalled: Mono,
     /// Its server was not a standby that accepts connections and has replayed its own WAL.
@@ -56,6 +58,7 @@ impl Inner {
             let replayed = server.process.as_ref().is_some_and(|p| now >= p.replayed_at);
             let conditions = [
                 (&mut last.impaired, !operational),
+                (&mut last.without_dcs, it.store != StoreFault::default()),
                 (&mut last.stalled, it.stalled),
                 (&mut last.running, server.process.is_some()),
                 (&mut last.no_standby, !server.is_standby(now) || !replayed),

@@ -1,6 +1,6 @@
 //! The invariants, which are checked after every step of the world.
 
-use super::world::{Inner, World};
+use super::world::{DEFAULT_TTL, Inner, World};
 use patroni::types::Mono;
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ fn check_primaries(inner: &mut Inner, now: Mono) {
 /// With guards, two servers never accept writes at once, whatever happens to their agents. The exceptions are manual
 /// changes in maintenance mode, and the remaining time of a lease that was wiped with the DCS.
 fn check_split(inner: &mut Inner, now: Mono) {
-    let was_paused = inner.resumed_at.is_some_and(|at| now.since(at) < AFTER_PAUSE);
+    let was_paused = inner.resumed_at.is_some_and(|at| now.since(at) < inner.grace(AFTER_PAUSE));
     let wiped = (0..inner.members()).any(|n| inner.has_wiped_lease(n, now));
     if !inner.guards || inner.paused_since.is_some() || was_paused || wiped {
         return;
@@ -112,7 +112,7 @@ pub fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     let since = *inner.nodes[node].unleased_since.get_or_insert(now);
     // An agent that has just started or left maintenance mode needs a cycle to find out, and the read may take its full
     // timeout.
-    let since = since.max(inner.nodes[node].agent_since + Duration::from_secs(30));
+    let since = since.max(inner.nodes[node].agent_since + inner.grace(DEFAULT_TTL));
     if now.since(since) > UNLEASED_BOUND {
         let name = inner.name(node);
         inner.violate_once(now, format!("{name} is a writable primary without a lease for too long"));

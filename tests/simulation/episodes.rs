@@ -11,7 +11,7 @@ impl Cluster {
         if self.options.returns_only {
             return self.lose_successor().await;
         }
-        if self.options.failsafe && self.world.lock().rng.bool() {
+        if self.options.failsafe && self.world.lock().rng.u32(0..4) == 0 {
             return self.outage().await;
         }
         if self.options.sites && self.world.lock().rng.u32(0..4) == 0 {
@@ -24,11 +24,11 @@ impl Cluster {
             _ => {}
         }
         let is_primary_cluster = !self.world.lock().standby.section;
-        let extra = self.world.lock().rng.u32(0..14);
+        let extra = self.world.lock().rng.u32(0..16);
         match extra {
             0..=2 if is_primary_cluster => return self.events_in_a_row().await,
             3 if is_primary_cluster => return self.lose_primary_as_predicted().await,
-            4 | 5 if self.options.standby == StandbyLife::Never => return self.mishap().await,
+            4..=7 if self.options.standby == StandbyLife::Never => return self.mishap().await,
             _ => {}
         }
         let turns = self.options.standby != StandbyLife::Never;

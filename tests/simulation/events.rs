@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     /// A manual failover. There is at most one in an episode, so that the accepted loss is that of one candidate.
-    async fn fail_over(&self, candidate: usize) {
+    pub async fn fail_over(&self, candidate: usize) {
         let name = {
             let mut world = self.world.lock();
             if world.promise.forced.is_some() || world.has_lease(candidate, self.world.now()) {

@@ -89,7 +89,9 @@ pub fn step(world: &World) {
     let (wall, mut inner) = (world.clock.wall(), world.lock());
     STATE.with_borrow_mut(|state| {
         for node in 0..inner.members() {
-            if inner.serves_writes(node, world.now()) {
+            let it = &inner.nodes[node];
+            // A standby that was promoted without its agent is a primary before it has the lock.
+            if inner.serves_writes(node, world.now()) || it.is_unguarded && it.server.writable(world.now()) {
                 state.extend_run(&inner, node, wall);
             }
             let member = state.members.get_mut(&inner.nodes[node].name).filter(|_| has_agent(&inner, node));
@@ -186,7 +188,7 @@ impl State {
             by_hand: parent.filter(is_foreign),
             began,
             end,
-            has_commits: !inner.idle,
+            has_commits: !inner.idle && !inner.is_foreign(end),
         });
     }
 

@@ -5,7 +5,7 @@ use super::checked_rules::take_violations;
 use super::checker::check;
 use super::faulty_dcs::FaultyDcs;
 use super::incidents;
-use super::model_config::{NO_SYNC, SyncWish};
+use super::model_config::{NO_SYNC, Preset, SyncWish};
 use super::node::{Agent, Build};
 use super::operator::CATCH_UP;
 use super::standby::REMOTE;
@@ -37,6 +37,7 @@ pub type StoreClients = Rc<dyn Fn(Option<&str>) -> Arc<dyn Dcs>>;
 pub struct Options {
     pub seed: u64,
     pub length: Duration,
+    pub preset: Preset,
     pub decide: fn(&View) -> Round,
     pub grants_twice: bool,
     pub fence: bool,
@@ -117,9 +118,9 @@ pub struct Cluster {
 
 /// Runs one cluster on its own paused clock. Blocks the thread.
 pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'static) -> Outcome {
-    // Other features are tested in separate runs.
-    let synchronous = options.synchronous && options.standby == StandbyLife::Never && !options.failsafe;
-    let wipes = options.wipes && options.standby == StandbyLife::Never && !options.failsafe;
+    // The model of the remote server supports neither.
+    let synchronous = options.synchronous && options.standby == StandbyLife::Never;
+    let wipes = options.wipes && options.standby == StandbyLife::Never;
     let options = Options { synchronous, wipes, ..options };
     on_paused_clock(async move |clock| {
         let clients = clients(&clock);
@@ -127,6 +128,7 @@ pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'sta
         let count = if options.standby == StandbyLife::Never { 3 } else { 4 };
         let world = World::new(clock, options.seed, &names[..count]);
         world.lock().archive.is_used = options.archive && options.standby == StandbyLife::Never;
+        world.lock().preset = options.preset;
         world.lock().guards = options.guard != GuardLife::Absent;
         world.lock().failsafe.begin(options.failsafe, options.forgets);
         if options.sites {
@@ -204,13 +206,16 @@ impl Cluster {
         if self.options.wipes {
             self.write_config().await;
         }
-        match self.options.story {
-            Some(story) => self.play(story).await,
-            None if self.options.synchronous => self.change_sync().await,
-            None => {}
+        if self.options.preset == Preset::Init || self.options.synchronous && self.options.story.is_none() {
+            self.change_sync().await;
+        }
+        if let Some(story) = self.options.story {
+            self.note_ttl();
+            self.play(story).await;
         }
         while self.world.now() < end && self.world.lock().violations.is_empty() {
             self.wait(5_000, 60_000).await;
+            self.note_ttl();
             if self.options.short_leases && self.world.lock().rng.u32(0..3) == 0 {
                 self.change_ttl().await;
                 // The next episode may start during the change.
@@ -221,6 +226,12 @@ impl Cluster {
         }
         steps.abort();
         self.outcome()
+    }
+
+    /// For a healthy cluster: the checker's grace periods follow the configured `ttl` from now on.
+    fn note_ttl(&self) {
+        let ttl = self.config()["ttl"].as_u64().unwrap();
+        self.world.lock().ttl = Duration::from_secs(ttl);
     }
 
     /// Executes the releases of leader keys that guards have started.
@@ -250,7 +261,8 @@ impl Cluster {
             self.restart_ended();
             self.discard_kept_data().await;
             let mut state = self.is_whole();
-            if state.is_ok() && self.options.synchronous {
+            // Before the first mode is requested, the operator does not know what to expect.
+            if state.is_ok() && self.options.synchronous && what != "bootstrap" {
                 state = self.sync_settled().await;
             }
             match state {

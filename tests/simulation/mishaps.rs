@@ -4,8 +4,10 @@
 use super::faults::Fault;
 use super::faulty_dcs::FaultyDcs;
 use super::life::{BUDGET, Cluster, HEAL_BOUND};
+use super::model_config::Preset;
 use super::model_peers::facts;
 use super::promise::Level;
+use super::requests::Lost;
 use patroni::api::call::Target;
 use patroni::api::health;
 use patroni::cluster::{SyncState, TimelineState};
@@ -14,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// From the loss of the primary's host to a writable primary, if nothing else is wrong: `ttl`, the replay of a standby
-/// that has just started, and a few requests that time out.
-const PROMPT_FAILOVER: Duration = Duration::from_secs(30 + 15);
+/// From the loss of the primary's host to a writable primary, if nothing else is wrong, this much more than `ttl` passes:
+/// the replay of a standby that has just started, and a few requests that time out.
+const PROMPT_FAILOVER: Duration = Duration::from_secs(15);
 /// How long a promotion waits for an archive that does not respond.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Every member has published its state, and has read that of the others.
@@ -26,7 +28,7 @@ impl Cluster {
     pub async fn mishap(&self) {
         let (kind, has_archive, has_guards) = {
             let mut world = self.world.lock();
-            (world.rng.u32(0..7), world.archive.is_used, world.guards)
+            (world.rng.u32(0..14), world.archive.is_used, world.guards)
         };
         self.members_known().await;
         self.catch_up().await;
@@ -40,6 +42,12 @@ impl Cluster {
             3 if has_guards => self.lose_agent_and_guard().await,
             0 | 4 => self.stray_promotion().await,
             1 | 5 => self.restore_dcs().await,
+            7 => self.switchover_with_loss(Lost::Bystander).await,
+            8 => self.switchover_with_loss(Lost::Candidate).await,
+            9 => self.failover_to_cut_off_member().await,
+            10 | 11 => self.promotion_without_dcs(kind == 11).await,
+            12 if has_archive => self.failover_with_slow_archive().await,
+            13 if self.options.preset == Preset::Init => self.crash_after_bulk_load().await,
             _ => self.restart_host_of_primary().await,
         };
         (0..self.nodes()).filter(|node| self.world.lock().nodes[*node].off).for_each(|n| Fault::NodeLost(n).end(self));
@@ -54,7 +62,7 @@ impl Cluster {
     /// Only the primary's host is lost, so nothing justifies a further wait.
     async fn expect_prompt_failover(&self, primary: usize, extra: Duration) {
         Fault::NodeLost(primary).begin(self);
-        let bound = PROMPT_FAILOVER + extra;
+        let bound = self.world.lock().ttl + PROMPT_FAILOVER + extra;
         if self.wait_for(bound, || self.primary()).await.is_none() {
             self.violate(format!("no fault justifies a wait of more than {} s for a failover", bound.as_secs()));
         }
@@ -200,7 +208,7 @@ impl Cluster {
 
     /// The host is back well within `ttl`.
     async fn restart_host_of_primary(&self) -> Option<()> {
-        let primary = self.primary().filter(|_| self.short_ttl.get().is_none())?;
+        let primary = self.primary().filter(|_| self.config()["ttl"] == 30)?;
         Fault::NodeLost(primary).begin(self);
         self.wait(500, 5_000).await;
         Fault::NodeLost(primary).end(self);

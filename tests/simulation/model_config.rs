@@ -4,8 +4,9 @@ use super::model_peers::api_address;
 use super::world::Inner;
 use crate::test_settings;
 use patroni::actors::config_store::ConfigSource;
+use patroni::cluster::defaults;
 use patroni::config::settings::{Bootstrap, SynchronousMode};
-use patroni::config::{Global, Settings, StandbyCluster};
+use patroni::config::{Global, Settings};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
@@ -14,28 +15,36 @@ pub const MAXIMUM_LAG: u64 = 1024 * 1024;
 /// The setting that repairs twin timelines.
 pub const REMOVE_DIVERGED: &str = "remove_data_directory_on_diverged_timelines";
 
-/// The dynamic configuration of a primary cluster, or of a standby cluster.
-pub fn dynamic_for(standby: bool) -> Map<String, Value> {
-    let mut data = dynamic();
-    if standby {
-        data.insert("standby_cluster".to_owned(), json!({"host": super::standby::REMOTE}));
+/// The settings with which a cluster begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Preset {
+    /// Patroni's defaults, with pg_rewind.
+    #[default]
+    Patroni,
+    /// What `patroni init` writes. The operator does not change these.
+    Init,
+}
+
+impl Inner {
+    /// The dynamic configuration before any change by the operator, for a primary cluster or a standby cluster.
+    pub fn first_config(&self, standby: bool) -> Map<String, Value> {
+        let mut data = match self.preset {
+            Preset::Patroni => json!({
+                "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": MAXIMUM_LAG,
+                "postgresql": {"use_pg_rewind": true, "use_slots": true}
+            }),
+            Preset::Init => defaults::dynamic(),
+        };
+        if self.preset == Preset::Init {
+            defaults::timing(defaults::SHORT_TTL).into_iter().for_each(|(key, value)| data[key] = value);
+        } else if self.failsafe.on {
+            data["failsafe_mode"] = true.into();
+        }
+        if standby {
+            data["standby_cluster"] = json!({"host": super::standby::REMOTE});
+        }
+        data.as_object().cloned().unwrap()
     }
-    data
-}
-
-fn dynamic() -> Map<String, Value> {
-    let value = json!({
-        "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": MAXIMUM_LAG,
-        "postgresql": {"use_pg_rewind": true, "use_slots": true}
-    });
-    value.as_object().cloned().unwrap()
-}
-
-/// The dynamic configuration with failsafe mode on.
-pub fn failsafe() -> Map<String, Value> {
-    let mut data = dynamic();
-    data.insert("failsafe_mode".to_owned(), true.into());
-    data
 }
 
 /// Configures short leases of `ttl` seconds.
@@ -89,7 +98,7 @@ impl SyncWish {
         data.insert("synchronous_cross_site".to_owned(), self.sites.into());
     }
 
-    fn of(data: &Map<String, Value>) -> Self {
+    pub fn of(data: &Map<String, Value>) -> Self {
         let mode = match data.get("synchronous_mode") {
             Some(Value::Bool(true)) => SynchronousMode::On,
             Some(Value::String(_)) => SynchronousMode::Quorum,
@@ -102,33 +111,7 @@ impl SyncWish {
 }
 
 fn global(data: &Map<String, Value>) -> Global {
-    let sync = SyncWish::of(data);
-    let Global {
-        ttl, loop_wait, retry_timeout, short_leases, synchronous_cross_site, strict_placeholder, slots, ..
-    } = Global::of_dynamic(data).0;
-    Global {
-        ttl,
-        loop_wait,
-        retry_timeout,
-        short_leases,
-        synchronous_cross_site,
-        strict_placeholder,
-        slots,
-        failsafe_mode: data.get("failsafe_mode").and_then(Value::as_bool).unwrap_or(false),
-        pause: data.get("pause").and_then(Value::as_bool).unwrap_or(false),
-        use_pg_rewind: data["postgresql"]["use_pg_rewind"] == true,
-        remove_data_directory_on_diverged_timelines: data["postgresql"][REMOVE_DIVERGED] == true,
-        standby_cluster: data.get("standby_cluster").map(|section| StandbyCluster {
-            host: Some(section["host"].to_string()),
-            primary_slot_name: section["primary_slot_name"].as_str().map(str::to_owned),
-            ..StandbyCluster::default()
-        }),
-        maximum_lag_on_failover: data.get("maximum_lag_on_failover").and_then(Value::as_u64).unwrap_or(MAXIMUM_LAG),
-        synchronous_mode: sync.mode,
-        synchronous_mode_strict: sync.strict,
-        synchronous_node_count: sync.count,
-        ..Global::default()
-    }
+    Global::of_dynamic(data).0
 }
 
 /// The layers of one member.

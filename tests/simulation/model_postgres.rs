@@ -13,7 +13,9 @@ use patroni::cluster::{
 use patroni::config::Settings;
 use patroni::net::HttpOptions;
 use patroni::postgres::backup::Activity;
-use patroni::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
+use patroni::postgres::{
+    Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress, ShutdownPoint, StartAs,
+};
 use patroni::types::{Lsn, Timeline};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -133,6 +135,7 @@ impl PostgresControl for ModelPostgres {
             start_failure: None,
             unfinished: None,
             recovery_target: None,
+            fetched_bytes: None,
             upgrade_files: server.extras.files(),
         }
     }
@@ -224,6 +227,21 @@ impl PostgresControl for ModelPostgres {
 
     async fn no_clients(&self, _: Postmaster) -> bool {
         self.server(|s| s.process.as_ref().is_none_or(|p| p.stopping.is_some()))
+    }
+
+    fn sender_progress(&self, _: Postmaster) -> Vec<SenderProgress> {
+        let inner = self.world.lock();
+        let progress = |standby| SenderProgress {
+            process: SenderProcess { pid: i32::try_from(standby).unwrap(), start_ticks: 0 },
+            pages: 0,
+            unsent: inner.heavy_writes.into(),
+        };
+        inner.stalled_senders(self.node, self.world.now()).into_iter().map(progress).collect()
+    }
+
+    fn end_sender(&self, sender: SenderProcess) -> bool {
+        self.world.lock().nodes[usize::try_from(sender.pid).unwrap()].sender = None;
+        false
     }
 
     async fn shutdown_point(&self) -> Option<ShutdownPoint> {

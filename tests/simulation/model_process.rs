@@ -17,7 +17,8 @@ impl ModelPostgres {
         let replay = if inner.rng.u32(0..3) == 0 { inner.span(100, 8000) } else { Duration::ZERO };
         let left = if replay.is_zero() { 0 } else { inner.rng.u64(0..300) * 1024 };
         let name = inner.name(self.node);
-        let leased = inner.may_lead(self.node, now);
+        // The consent of all members in failsafe mode is the same right as the lease.
+        let leased = inner.may_lead(self.node, now) || inner.is_promised(self.node, now);
         let paused = inner.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40));
         let server = &mut inner.nodes[self.node].server;
         if server.process.is_some() {

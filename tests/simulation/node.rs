@@ -1,7 +1,7 @@
 //! One agent: the real actors on top of the model, in a task set that can be dropped at once to simulate SIGKILL.
 
 use super::faulty_dcs::FaultyDcs;
-use super::model_config::{ModelConfig, dynamic_for, failsafe, settings};
+use super::model_config::{ModelConfig, settings};
 use super::model_fence::{FenceState, ModelFence};
 use super::model_guard::ModelGuard;
 use super::model_peers::ModelPeers;
@@ -157,7 +157,7 @@ impl Handler<DataDirSeen> for Lifecycle {
 fn wire(build: &Build) -> Addr<Coordinator> {
     let (world, node) = (Arc::clone(&build.world), build.node);
     let clock = world.clock.clone();
-    let first = if world.lock().failsafe.on { failsafe() } else { dynamic_for(build.standby) };
+    let first = world.lock().first_config(build.standby);
     let settings = settings(&world.lock(), node, first);
     let control: Rc<dyn PostgresControl> = Rc::new(ModelPostgres { world: Arc::clone(&world), node });
     let dcs =

@@ -2,7 +2,8 @@
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP};
-use super::model_config::{REMOVE_DIVERGED, SyncWish, dynamic_for, failsafe};
+use super::model_config::{Preset, REMOVE_DIVERGED, SyncWish};
+use super::world::DEFAULT_TTL;
 use patroni::ha::sync::names;
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -81,8 +82,10 @@ impl Cluster {
     /// The dynamic configuration without `pause`.
     pub fn config(&self) -> Map<String, Value> {
         let section = self.world.lock().standby.section;
-        let mut data = if self.options.failsafe { failsafe() } else { dynamic_for(section) };
-        self.sync.get().into_config(&mut data);
+        let mut data = self.world.lock().first_config(section);
+        if self.options.preset == Preset::Patroni {
+            self.sync.get().into_config(&mut data);
+        }
         if let Some(ttl) = self.short_ttl.get() {
             super::model_config::shorten(&mut data, ttl);
         }
@@ -94,9 +97,9 @@ impl Cluster {
         data
     }
 
-    /// After the DCS was wiped, a diverged member keeps its data until the operator reinitializes it.
+    /// A diverged member that may have the last copy of commits keeps its data until the operator reinitializes it.
     pub async fn discard_kept_data(&self) {
-        for node in (0..self.nodes()).filter(|_| self.options.wipes) {
+        for node in (0..self.nodes()).filter(|_| self.options.wipes || self.world.lock().has_promotion_by_hand) {
             let name = self.world.lock().name(node);
             if super::checked_rules::keeps_data(&name) && self.primary().is_some_and(|primary| primary != node) {
                 self.world.log(format!("operator reinitializes {name}"));
@@ -118,6 +121,8 @@ impl Cluster {
     pub async fn change_ttl(&self) {
         let ttl = self.world.lock().rng.choice([Some(3), Some(3), Some(3), Some(5), Some(10), None]).flatten();
         self.short_ttl.set(ttl);
+        // Until the cluster has healed, members may have either value.
+        self.world.lock().ttl = DEFAULT_TTL;
         self.world.log(format!("operator wants a short ttl of {ttl:?}"));
         self.operator.write_config(&self.config(), None, BUDGET).await.unwrap();
     }

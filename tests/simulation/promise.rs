@@ -138,7 +138,7 @@ impl Inner {
         let leader = self.holder(now).filter(|_| self.promise.level == Level::NoLoss);
         for node in 0..self.members() {
             let healthy = |leader: &usize| {
-                self.could_replicate(node, *leader, now - HEALTHY)
+                self.could_replicate(node, *leader, now - self.grace(HEALTHY))
                     && self.may_be_synchronous(self.promise.wish.sites, node, *leader)
             };
             let term = leader.filter(healthy).map(|leader| (leader, self.nodes[leader].acquired));
@@ -168,13 +168,18 @@ impl Inner {
         }
     }
 
-    /// In quorum mode, a standby may confirm an old primary's writes after it has reported its position to the new one.
-    /// Only the expiry of the old lease prevents that, and only the agent or the guard enforces it. The same holds
-    /// after a manual failover, a change of mode or a wiped DCS.
+    /// After a manual failover, a change of mode or a wiped DCS, a member can have been promoted without votes. Only the
+    /// expiry of the old lease then stops the former primary, and only its agent or guard enforces that.
     fn is_fenced(&self, node: usize, now: Mono) -> bool {
         let it = &self.nodes[node];
-        let watched = self.guards || it.agent && now.since(it.agent_since) > DETECTION_TIME;
+        let watched = self.guards || it.agent && now.since(it.agent_since) > self.grace(DETECTION_TIME);
         self.has_lease(node, now) || watched && !self.has_wiped_lease(node, now)
+    }
+
+    /// A voter learns from the DCS that it must detach. Until it can read that again, it votes with its present position.
+    fn has_voter_without_dcs(&self, connections: &[Connection], now: Mono) -> bool {
+        let is_cut_off = |n: usize| now.since(self.nodes[n].availability.without_dcs) < self.grace(DETECTION_TIME);
+        self.promise.quorum && connections.iter().filter_map(|connection| connection.member).any(is_cut_off)
     }
 
     /// Acknowledges the confirmed commits to the clients of this server.
@@ -188,7 +193,7 @@ impl Inner {
         if let Some(process) = self.process(node) {
             process.in_flight = process.in_flight.min(end.lsn.0 - confirmed.0);
         }
-        let needs_fence = self.promise.quorum || self.promise.unsettled;
+        let needs_fence = self.promise.unsettled || self.has_voter_without_dcs(&connections, now);
         if self.promise.level != Level::NoLoss || needs_fence && !self.is_fenced(node, now) {
             return;
         }
@@ -242,6 +247,11 @@ impl Inner {
     /// So does a primary that reacquires the key after another member was promoted. In quorum mode it may do so if that
     /// member acknowledged nothing, and in asynchronous mode always. Its WAL is authoritative from then on.
     pub(super) fn judge_return(&mut self, node: usize, now: Mono) {
+        // A primary that was promoted by hand has taken the key.
+        if let Some(at) = self.nodes[node].server.end().filter(|at| self.is_foreign(*at) && self.leads(node, now)) {
+            self.foreign_branches.retain(|branch| *branch != at.branch);
+            self.judge_takeover(node, at, at.branch, "leads", now);
+        }
         let may_return = self.promise.level != Level::NoLoss || self.promise.quorum;
         if !may_return || !self.leads(node, now) {
             return;
@@ -260,7 +270,7 @@ impl Inner {
         if !self.promise.restored {
             return Some(last);
         }
-        let since = self.nodes[node].acquired - REACHABLE;
+        let since = self.nodes[node].acquired - self.grace(REACHABLE);
         let reachable = (0..self.members()).filter(|other| self.could_fetch(node, *other, since));
         let copies = reachable.filter_map(|other| self.nodes[other].server.end()).chain(self.published.confirmed);
         Some(self.wal.along(last, copies.map(|copy| self.wal.common(copy, last)).max()?))

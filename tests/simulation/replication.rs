@@ -3,7 +3,7 @@
 use super::server::Source;
 use super::wal::Position;
 use super::world::Inner;
-use patroni::cluster::StopMode;
+use patroni::cluster::{Postmaster, StopMode};
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
@@ -14,6 +14,16 @@ const CARRIED_SLOWLY: u64 = 96 * 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The time in which a leader reacts to a foreign connection: one `loop_wait` and the cycle itself.
 const FOREIGN_REACTION: Duration = Duration::from_secs(15);
+
+/// `wal_sender_timeout`.
+const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The WAL sender of a standby. It outlasts a standby that is lost without closing its connection.
+#[derive(Clone, Copy)]
+pub struct Sender {
+    postmaster: Postmaster,
+    last_reply: Mono,
+}
 
 /// A row of `pg_stat_replication`.
 pub struct Connection {
@@ -118,9 +128,23 @@ impl Inner {
         }
     }
 
+    /// The standbys that have stopped responding to a WAL sender of this server.
+    pub fn stalled_senders(&self, node: usize, now: Mono) -> Vec<usize> {
+        let postmaster = self.nodes[node].server.process.as_ref().map(|process| process.postmaster);
+        let is_stalled = |other: &usize| {
+            let is_own = |it: Sender| Some(it.postmaster) == postmaster && now.since(it.last_reply) < SENDER_TIMEOUT;
+            let it = &self.nodes[*other];
+            it.sender.is_some_and(is_own) && (it.server.frozen || !self.linked(node, *other))
+        };
+        (0..self.nodes.len()).filter(is_stalled).collect()
+    }
+
     pub(super) fn stream(&mut self, node: usize, now: Mono) {
         self.fetch_history(node, now);
         let source = self.streams_from(node, now);
+        if let Some(process) = source.and_then(|source| self.nodes[source].server.process.as_ref()) {
+            self.nodes[node].sender = Some(Sender { postmaster: process.postmaster, last_reply: now });
+        }
         let failed = source.is_none() && self.is_receiving(node, now);
         let server = &mut self.nodes[node].server;
         let Some(process) = &mut server.process else { return };

@@ -27,8 +27,10 @@ impl Inner {
             self.leaderless_since = None;
             return;
         };
-        if now.since(*self.leaderless_since.get_or_insert(now)) > TAKEOVER_BOUND {
-            let (name, bound) = (self.name(fit), TAKEOVER_BOUND.as_secs());
+        // The agents wait at least 20 s for absent members, whatever `ttl` is.
+        let bound = self.grace(TAKEOVER_BOUND).max(TAKEOVER_BOUND * 2 / 3);
+        if now.since(*self.leaderless_since.get_or_insert(now)) > bound {
+            let (name, bound) = (self.name(fit), bound.as_secs());
             self.violate_once(now, format!("no primary for {bound} s although {name} is fit to lead"));
         }
     }
@@ -121,6 +123,7 @@ impl Inner {
     pub(super) fn check_readers(&mut self, now: Mono) {
         // After a later promotion the published timeline is itself out of date.
         let published = self.published.branch.filter(|(branch, _)| self.promise.newest == Some(*branch));
+        let bound = self.grace(LEARN_BOUND);
         for node in 0..self.members() {
             let served = published.and_then(|(_, at)| Some((at, self.diverged_data_served(node, now)?)));
             let it = &mut self.nodes[node];
@@ -132,9 +135,9 @@ impl Inner {
             let impaired = it.availability.impaired;
             // A new agent reads the DCS before it starts its server. One that was cut off starts it without the DCS.
             let started = it.server.process.as_ref().map_or(now, |p| p.started);
-            let has_read = it.agent_since >= impaired || started > impaired + LEARN_BOUND;
-            let informed = has_read && started >= impaired && started > published_at + LEARN_BOUND;
-            if informed || now.since(since.max(impaired).max(published_at)) > LEARN_BOUND {
+            let has_read = it.agent_since >= impaired || started > impaired + bound;
+            let informed = has_read && started >= impaired && started > published_at + bound;
+            if informed || now.since(since.max(impaired).max(published_at)) > bound {
                 let (name, at) = (self.name(node), self.wal.show(replayed));
                 let text = format!("readers are routed to diverged data: {name} answers 200 on /replica");
                 if !self.violations.iter().any(|known| known.starts_with(&text)) {

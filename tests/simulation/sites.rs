@@ -2,7 +2,7 @@
 
 use super::faults::Fault;
 use super::life::{BUDGET, Cluster, HEAL_BOUND};
-use super::model_config::SyncWish;
+use super::model_config::{Preset, SyncWish};
 use super::service::TAKEOVER_BOUND;
 use super::world::Inner;
 use patroni::config::settings::SynchronousMode;
@@ -57,6 +57,9 @@ impl Inner {
 
 impl Cluster {
     pub fn draw_sync(&self) -> SyncWish {
+        if self.options.preset == Preset::Init {
+            return SyncWish::of(&self.config());
+        }
         let rng = &mut self.world.lock().rng;
         let wish = SyncWish::draw(rng);
         if self.options.sites { SyncWish { sites: POLICIES[rng.usize(..POLICIES.len())], ..wish } } else { wish }

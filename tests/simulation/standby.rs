@@ -4,7 +4,6 @@
 
 use super::checker::whole;
 use super::life::Cluster;
-use super::model_config::dynamic_for;
 use super::model_postgres::FIRST_LSN;
 use super::server::{Data, Process, Source};
 use super::wal::Position;
@@ -245,7 +244,8 @@ impl Cluster {
             world.standby.section = section;
             world.standby.settled = false;
         }
-        if let Err(error) = self.operator.write_config(&dynamic_for(section), None, super::life::BUDGET).await {
+        let config = self.world.lock().first_config(section);
+        if let Err(error) = self.operator.write_config(&config, None, super::life::BUDGET).await {
             let now = self.world.now();
             self.world.lock().violate(now, format!("the operator failed: {error}"));
         }

@@ -4,6 +4,7 @@ use super::events::TOMORROW;
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND};
 use super::model_config::SyncWish;
+use super::requests::Lost;
 use patroni::cluster::ControlState;
 use patroni::config::settings::SynchronousMode;
 use std::time::Duration;
@@ -40,6 +41,18 @@ pub enum Story {
     ArchiveDown,
     /// The primary crashes, and its control file is gone.
     ControlFileLost,
+    /// A standby is lost just before or during a switchover.
+    SwitchoverWithLoss(Lost),
+    /// The candidate of a manual failover cannot reach the DCS.
+    FailoverToCutOffMember,
+    /// A lagging standby is promoted while one fetch from the archive is slow.
+    SlowArchive,
+    /// The primary and the DCS are lost, and a standby is promoted by hand. The other standby may have more WAL.
+    PromotionWithoutDcs { is_third_ahead: bool },
+    /// The primary crashes after a bulk load.
+    LongRecovery,
+    /// In failsafe mode, a hung disk delays a restart of the primary until its lease has expired in a DCS outage.
+    RestartInOutage,
 }
 
 impl Cluster {
@@ -64,6 +77,12 @@ impl Cluster {
             }
             Story::RestoredDcs => self.restore_dcs().await,
             Story::ControlFileLost => self.lose_control_file().await,
+            Story::SwitchoverWithLoss(lost) => self.switchover_with_loss(lost).await,
+            Story::FailoverToCutOffMember => self.failover_to_cut_off_member().await,
+            Story::SlowArchive => self.failover_with_slow_archive().await,
+            Story::PromotionWithoutDcs { is_third_ahead } => self.promotion_without_dcs(is_third_ahead).await,
+            Story::LongRecovery => self.crash_after_bulk_load().await,
+            Story::RestartInOutage => self.restart_in_outage().await,
             Story::ArchiveDown => self.failover_without_archive().await,
         };
         if played.is_none() {
@@ -152,6 +171,17 @@ impl Cluster {
         self.expect_primary("both standbys are healthy").await;
         Fault::DiskReplaced(primary).begin(self);
         Some(())
+    }
+
+    async fn restart_in_outage(&self) -> Option<()> {
+        let primary = self.primary()?;
+        Fault::Restarted(primary).begin(self);
+        self.wait_for(FAILOVER, || self.primary().is_none().then_some(())).await?;
+        let faults = [Fault::DiskDead(primary), Fault::StoreDown];
+        faults.iter().for_each(|fault| fault.begin(self));
+        sleep(Duration::from_secs(15)).await;
+        faults.iter().for_each(|fault| fault.end(self));
+        self.expect_primary("all members are healthy").await.map(drop)
     }
 
     async fn primary_restart(&self) -> Option<()> {

@@ -2,12 +2,13 @@
 
 use super::archive::Archive;
 use super::availability::{Availability, Excuses};
+use super::model_config::Preset;
 use super::model_fence::FenceState;
 use super::model_guard::ModelGuard;
 use super::outage::{Failsafe, Word};
 use super::promise::{IN_FLIGHT, Promise};
 use super::published::Published;
-use super::replication::Foreign;
+use super::replication::{Foreign, Sender};
 use super::server::{Data, Process, Server, Stopping};
 use super::standby::{REMOTE, Standby};
 use super::wal::{BranchId, Position, WalTree};
@@ -25,6 +26,7 @@ use tokio::sync::{Notify, watch};
 const CHECKPOINT_RECORD: u64 = 120;
 /// Bytes of the smallest commit record.
 pub(super) const COMMIT_RECORD: u64 = 40;
+pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// Lines that are kept for a failure's report.
 const KEPT_LINES: usize = 400;
 
@@ -66,11 +68,18 @@ pub struct Node {
     /// Its guard was killed together with its agent, so nothing can stop its server.
     pub is_unguarded: bool,
     pub word: Word,
+    pub sender: Option<Sender>,
 }
 
 /// All mutable state.
 pub struct Inner {
     pub rng: fastrand::Rng,
+    pub preset: Preset,
+    /// The longest `ttl` that a member can have.
+    pub ttl: Duration,
+    /// The socket of a standby that is lost fills up.
+    pub heavy_writes: bool,
+    pub has_promotion_by_hand: bool,
     pub wal: WalTree,
     /// The branches that no holder of the leader key began.
     pub foreign_branches: Vec<BranchId>,
@@ -150,9 +159,14 @@ impl World {
             guard: None,
             is_unguarded: false,
             word: Word::default(),
+            sender: None,
         };
         let inner = Inner {
             rng: fastrand::Rng::with_seed(seed),
+            preset: Preset::default(),
+            ttl: DEFAULT_TTL,
+            heavy_writes: false,
+            has_promotion_by_hand: false,
             wal: WalTree::default(),
             foreign_branches: Vec::new(),
             archive: Archive::default(),
@@ -287,6 +301,11 @@ impl Inner {
         Duration::from_millis(self.rng.u64(least_ms..=most_ms))
     }
 
+    /// Scales a grace period that holds for the default `ttl`. Timeouts that do not depend on `ttl` take a third of it.
+    pub fn grace(&self, at_default: Duration) -> Duration {
+        at_default.mul_f64(self.ttl.div_duration_f64(DEFAULT_TTL).max(1.0 / 3.0))
+    }
+
     pub fn linked(&self, a: usize, b: usize) -> bool {
         !self.cut[a][b] && !self.nodes[a].off && !self.nodes[b].off
     }
@@ -372,10 +391,12 @@ impl Inner {
     }
 
     fn move_stop(&mut self, node: usize, stopping: Stopping, now: Mono) -> bool {
-        if stopping.mode == StopMode::Fast && !stopping.shut && now >= stopping.shut_at {
+        let is_delayed = stopping.mode == StopMode::Fast && !self.stalled_senders(node, now).is_empty();
+        let is_due = now >= stopping.shut_at && !(is_delayed && self.heavy_writes);
+        if stopping.mode == StopMode::Fast && !stopping.shut && is_due {
             self.shut_down(node, now);
         }
-        if now >= stopping.exit_at {
+        if now >= stopping.exit_at && !is_delayed {
             let how = if stopping.mode == StopMode::Fast { "stopped" } else { "stopped at once" };
             return self.end_process(node, now, how);
         }
@@ -414,6 +435,7 @@ impl Inner {
     }
 
     fn finish_promotion(&mut self, node: usize, now: Mono) {
+        self.use_archive(node, now);
         let Some((at, newest)) = self.nodes[node].server.data.as_ref().map(|d| (d.end, d.newest_timeline)) else {
             return;
         };
@@ -440,6 +462,7 @@ impl Inner {
         };
         let branch = self.wal.fork(at, newest.max(self.archive.newest()));
         self.foreign_branches.push(branch);
+        self.has_promotion_by_hand = true;
         self.log(now, format!("{} is promoted by hand", self.name(node)));
         self.begin_branch(node, at, branch, now);
         // Like an agent that has just started, its agent needs a cycle to find out.

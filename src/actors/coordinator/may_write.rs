@@ -58,6 +58,7 @@ mod tests {
                 newest_timeline: None,
                 start_failure: None,
                 recovery_target: None,
+                fetched_bytes: None,
                 upgrade_files: None,
                 unfinished: None,
             },
@@ -71,6 +72,8 @@ mod tests {
             no_clients: false,
             last_stop: None,
             recovered_until: None,
+            shutdown_checkpoint: None,
+            connection_wait: std::time::Duration::ZERO,
         }
     }
 

@@ -162,6 +162,7 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
             newest_timeline: None,
             start_failure: None,
             recovery_target: None,
+            fetched_bytes: None,
             upgrade_files: None,
             unfinished: None,
         },
@@ -175,5 +176,7 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
         no_clients: false,
         last_stop: None,
         recovered_until: None,
+        shutdown_checkpoint: None,
+        connection_wait: std::time::Duration::ZERO,
     }
 }

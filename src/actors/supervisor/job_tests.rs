@@ -262,13 +262,16 @@ fn a_promotion_can_be_cancelled_until_the_script_has_passed_and_a_failed_script_
         let stage = Stage::stopped().await;
         stage.run(follow(None)).await;
         *stage.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
-        stage.start(Job::PreparePromotion { timeline: None }).await;
+        stage.start(Job::PreparePromotion { timeline: None, timeout: None }).await;
         sleep(SECOND).await;
         assert_eq!(stage.observe().await.job.unwrap().phase, JobPhase::PrePromote);
         assert_eq!(stage.execute(Command::CancelJob).await, Outcome::Ok);
         assert_eq!(stage.ended().await.0, JobResult::Cancelled);
         *stage.postgres.pre_promote.borrow_mut() = Err(PgError::Program("exited with code=1".to_owned()));
-        assert_eq!(stage.run(Job::PreparePromotion { timeline: None }).await.0, JobResult::PrePromoteFailed);
+        assert_eq!(
+            stage.run(Job::PreparePromotion { timeline: None, timeout: None }).await.0,
+            JobResult::PrePromoteFailed
+        );
         assert!(!stage.postgres.was_called("promote"));
         *stage.postgres.pre_promote.borrow_mut() = Ok(Duration::ZERO);
         stage.postgres.promote_takes.set(2 * SECOND);
@@ -413,8 +416,10 @@ fn a_restart_keeps_role_and_recovery_settings() {
 #[test]
 fn an_immediate_stop_takes_the_place_of_whatever_runs() {
     paused(async {
-        let (script, promotion) =
-            (Job::PreparePromotion { timeline: None }, Job::Promote { wait: 10 * SECOND, timeline: None });
+        let (script, promotion) = (
+            Job::PreparePromotion { timeline: None, timeout: None },
+            Job::Promote { wait: 10 * SECOND, timeline: None },
+        );
         for (job, phase) in [(script, JobPhase::PrePromote), (promotion, JobPhase::Promoting)] {
             let stage = Stage::stopped().await;
             stage.run(follow(None)).await;

@@ -173,6 +173,7 @@ impl PostgresControl for ScriptedPostgres {
             newest_timeline: None,
             start_failure: None,
             recovery_target: None,
+            fetched_bytes: None,
             upgrade_files: None,
             unfinished: None,
         }

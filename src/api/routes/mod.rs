@@ -65,9 +65,10 @@ const HEALTH_CHECK: StatusPolicy = StatusPolicy {
     timeout: Duration::from_millis(30),
     extension: Some(Duration::from_secs(2)),
 };
-/// A member compares WAL positions in the leader race, and waits 2 s for the response.
+/// A member compares WAL positions in the leader race, and waits 2 s for the response. Even on a busy host, the state
+/// "unknown" must arrive within that time, because the election waits for such a member.
 const MEMBER: StatusPolicy =
-    StatusPolicy { freshness: Freshness::Current, timeout: Duration::from_millis(1500), extension: None };
+    StatusPolicy { freshness: Freshness::Current, timeout: Duration::from_secs(1), extension: None };
 /// Margin for a gateway that exceeds its own timeout.
 const GATEWAY_SLACK: Duration = Duration::from_millis(10);
 /// Maximum wait for the coordinator to accept a request that needs no work.

@@ -254,8 +254,11 @@ impl<'n> Sequence<'n> {
         let index = index + self.terms.iter().skip(index).take_while(is_older).count();
         let (before, after) = self.terms.split_at_mut(index);
         let is_later = before.last().is_some_and(|previous| previous.last_timeline < new.timeline);
+        let is_twin = before.last().is_some_and(|it| it.timeline == new.timeline && it.leader != new.leader);
         match note.fact {
             Fact::Redundant | Fact::Unmanaged { .. } => return,
+            // It was promoted by hand, to the number that the leader has too.
+            Fact::Stopped { .. } if is_twin && new.timeline != ANY_TIMELINE => return,
             Fact::Reserved { .. } => return self.add_by_time(note),
             // A copy of a stopped primary has such a note too, but on the timeline of that primary.
             Fact::Ended { .. } if !is_later && index > 0 => return,

@@ -1,65 +1,150 @@
-//! Whether one member may become the leader, before it is compared with the others.
+//! Whether a standby may become the leader, before it is compared with the others. Each occasion has one function,
+//! and the first obstacle that it finds is the verdict.
 
 use super::{Election, Entry, Obstacle, Occasion, Verdict};
-use crate::cluster::{Branch, PeerStatus, WalEnd};
+use crate::cluster::{Branch, TimelineState, WalEnd};
 use crate::config::settings::SynchronousMode::{Off, On, Quorum};
 use crate::types::Lsn;
 
+pub(super) type Check = Result<(), Obstacle>;
+
 impl Election<'_> {
     pub(super) fn eligibility(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Verdict {
-        match self.occasion {
-            Occasion::Vacancy { .. } if entry.is_primary() => self.returning_primary(entry, all),
-            _ => self.standby_obstacle(entry, all).err().map_or(Verdict::Eligible, Verdict::Ineligible),
-        }
+        let check = match self.occasion {
+            Occasion::Vacancy { .. } if entry.is_primary() => return self.returning_primary(entry, all),
+            Occasion::Takeover { holder, .. } if holder == entry.peer.name => self.as_holder(entry, all),
+            Occasion::Vacancy { .. } | Occasion::Takeover { .. } => self.in_leader_race(entry, all),
+            Occasion::Handover { reached } => self.as_successor(entry, all, reached),
+        };
+        check.err().map_or(Verdict::Eligible, Verdict::Ineligible)
     }
 
-    fn standby_obstacle(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Result<(), Obstacle> {
-        let (peer, global) = (entry.peer, self.global);
-        let has_tag = self.cluster.member(&peer.name).is_some_and(|member| member.data.tags.nofailover());
-        refuse(!peer.reachable, if peer.answered { Obstacle::NoServer } else { Obstacle::NotReachable })?;
-        // Other rules decide whether the holder of the lock keeps it despite its tags, its watchdog or its disk.
-        let is_holder = matches!(self.occasion, Occasion::Takeover { holder, .. } if holder == peer.name);
-        refuse(!is_holder && (has_tag || peer.tags.nofailover()), Obstacle::NoFailover)?;
-        refuse(!is_holder && peer.watchdog_failed, Obstacle::NoWatchdog)?;
-        refuse(entry.is_primary(), Obstacle::NotStandby)?;
-        let is_forced = self.is_requested(entry) && self.request.is_some_and(|request| request.leader.is_none());
-        let reached = match self.occasion {
-            // The operator accepts the loss of whatever this member lacks.
-            Occasion::Vacancy { .. } | Occasion::Takeover { .. } if is_forced => return Ok(()),
-            Occasion::Takeover { .. } => None,
-            Occasion::Vacancy { .. } => {
-                let map = self.cluster.failsafe.as_ref().filter(|map| global.failsafe_mode && !map.is_empty());
-                refuse(map.is_some_and(|map| !map.contains_key(&peer.name)), Obstacle::NotInFailsafeMap)?;
-                None
-            }
-            Occasion::Handover { reached } => reached,
-        };
-        let (own, cluster) = (peer.wal_end().timeline().unwrap_or_default(), self.cluster.timeline());
-        let is_old = global.check_timeline && global.standby_cluster.is_none() && (own.0 == 0 || own < cluster);
-        refuse(is_old, Obstacle::OldTimeline { own, cluster })?;
-        refuse(entry.position.is_none() && !is_forced, Obstacle::Diverged)?;
-        let is_replaying = peer.replays_own_wal || entry.position.is_some_and(|at| peer.replayed < at.lsn);
-        refuse(self.may_exceed_switch_point(entry) && is_replaying && !is_forced, Obstacle::StillReplaying)?;
-        refuse(reached.is_some_and(|reached| peer.position < reached), Obstacle::NotCaughtUp)?;
-
-        // In a planned handover the clean shutdown of the leader sends the rest of the WAL.
-        let is_planned = self.request.is_some() && matches!(self.occasion, Occasion::Handover { .. });
-        let needs_key = self.mode() == On || self.mode() == Quorum && self.request.is_some() && !is_forced;
-        refuse(needs_key && !is_forced && !self.cluster.sync.matches(&peer.name, true), Obstacle::NotSynchronous)?;
-        let confirmed = self.confirmed().filter(|_| !is_planned);
-        self.has_reached(entry, confirmed)?;
-        let behind = self.lost_own_wal(entry, all);
-        refuse(behind > 0, Obstacle::LacksConfirmedCommits { behind })?;
-        // The former leader can have acknowledged commits without any standby.
-        if reached.is_none() && (confirmed.is_none() || self.is_former_leader(&peer.name)) {
-            let behind = self.cluster.last_lsn().ahead_of(self.shared_with_leader(entry));
-            let allowed = global.maximum_lag_on_failover;
-            refuse(behind > allowed, Obstacle::Lagging { behind, allowed })?;
+    /// The last primary is gone, so the standby must already have every commit that was promised.
+    fn in_leader_race(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Check {
+        self.may_lead(entry)?;
+        if self.is_forced(entry) {
+            return Ok(());
         }
-        if !(is_planned && self.is_requested(entry)) {
+        self.is_in_failsafe_map(entry)?;
+        self.has_promised_commits(entry, all)?;
+        refuse(entry.peer.disk_full, Obstacle::DiskFull)
+    }
+
+    /// The same for the holder of the lock. Other rules decide whether it keeps the lock despite its tags, its watchdog
+    /// or its disk.
+    fn as_holder(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Check {
+        responds(entry)?;
+        refuse(entry.is_primary(), Obstacle::NotStandby)?;
+        if self.is_forced(entry) { Ok(()) } else { self.has_promised_commits(entry, all) }
+    }
+
+    /// The leader still holds the lock, and asks whether this standby could take over. `reached` is its shutdown
+    /// checkpoint, once it has written one.
+    fn as_successor(&self, entry: &Entry<'_>, all: &[Entry<'_>], reached: Option<Lsn>) -> Check {
+        let is_forced = self.is_forced(entry);
+        self.may_lead(entry)?;
+        self.is_on_current_timeline(entry)?;
+        if !is_forced {
+            self.has_not_diverged(entry)?;
+        }
+        refuse(reached.is_some_and(|reached| entry.peer.position < reached), Obstacle::NotCaughtUp)?;
+        if !is_forced {
+            self.is_in_sync_key(entry)?;
+        }
+        // After a request the leader shuts down cleanly, which sends the WAL up to the confirmed position and beyond.
+        let confirmed = self.confirmed().filter(|_| self.request.is_none());
+        self.has_confirmed_wal(entry, all, confirmed)?;
+        // A member that keeps its diverged data never catches up, and a manual failover is the way to continue from it.
+        if reached.is_none() && !(is_forced && self.may_keep_its_data(entry)) {
+            self.is_within_lag(entry, confirmed)?;
+        }
+        // The shutdown checkpoint will replace the votes of a requested member.
+        if !self.is_requested(entry) {
             self.has_quorum(entry, all)?;
         }
-        refuse(!is_holder && peer.disk_full, Obstacle::DiskFull)
+        refuse(entry.peer.disk_full, Obstacle::DiskFull)
+    }
+
+    /// Whether a manual failover names this member. The operator then accepts the loss of what it lacks, but not of what
+    /// any other member lacks.
+    fn is_forced(&self, entry: &Entry<'_>) -> bool {
+        self.request.is_some_and(|request| request.leader.is_none()) && self.is_requested(entry)
+    }
+
+    fn may_keep_its_data(&self, entry: &Entry<'_>) -> bool {
+        let has_reason =
+            |key: &TimelineState| key.unverified_until.is_some() || key.promoted_by_hand.contains_key(&entry.peer.name);
+        entry.position.is_none() && self.cluster.timeline_key().is_some_and(has_reason)
+    }
+
+    /// The conditions that no request overrides.
+    fn may_lead(&self, entry: &Entry<'_>) -> Check {
+        let peer = entry.peer;
+        let has_tag = self.cluster.member(&peer.name).is_some_and(|member| member.data.tags.nofailover());
+        responds(entry)?;
+        refuse(has_tag || peer.tags.nofailover(), Obstacle::NoFailover)?;
+        refuse(peer.watchdog_failed, Obstacle::NoWatchdog)?;
+        refuse(entry.is_primary(), Obstacle::NotStandby)
+    }
+
+    /// A primary in failsafe mode keeps running with the consent of the members in the map, so no other may replace it.
+    fn is_in_failsafe_map(&self, entry: &Entry<'_>) -> Check {
+        let applies = self.global.failsafe_mode && matches!(self.occasion, Occasion::Vacancy { .. });
+        let map = self.cluster.failsafe.as_ref().filter(|map| applies && !map.is_empty());
+        refuse(map.is_some_and(|map| !map.contains_key(&entry.peer.name)), Obstacle::NotInFailsafeMap)
+    }
+
+    /// In a synchronous mode these are all acknowledged commits. Otherwise they are those that are more than
+    /// `maximum_lag_on_failover` before the published position.
+    fn has_promised_commits(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Check {
+        self.is_on_current_timeline(entry)?;
+        self.has_not_diverged(entry)?;
+        self.is_in_sync_key(entry)?;
+        self.has_confirmed_wal(entry, all, self.confirmed())?;
+        self.is_within_lag(entry, self.confirmed())?;
+        self.has_quorum(entry, all)
+    }
+
+    /// `check_timeline`.
+    fn is_on_current_timeline(&self, entry: &Entry<'_>) -> Check {
+        let applies = self.global.check_timeline && self.global.standby_cluster.is_none();
+        let (own, cluster) = (entry.peer.wal_end().timeline(), self.cluster.timeline());
+        let is_old = own.is_none_or(|own| own < cluster);
+        refuse(applies && is_old, Obstacle::OldTimeline { own: own.unwrap_or_default(), cluster })
+    }
+
+    /// A promotion replays all local WAL, so a standby must not have WAL left that leads past the switch point either.
+    fn has_not_diverged(&self, entry: &Entry<'_>) -> Check {
+        let position = entry.position.ok_or(Obstacle::Diverged)?;
+        let is_replaying = entry.peer.replays_own_wal || entry.peer.replayed < position.lsn;
+        refuse(is_replaying && self.may_exceed_switch_point(entry), Obstacle::StillReplaying)
+    }
+
+    /// With `synchronous_mode: on`, every commit waits for all members of the key, so each of them has all commits. In
+    /// quorum mode the votes prove that, and only a switchover is limited to the key, as in Patroni.
+    fn is_in_sync_key(&self, entry: &Entry<'_>) -> Check {
+        let applies = match self.mode() {
+            Off => false,
+            On => true,
+            Quorum => self.request.is_some_and(|request| request.leader.is_some()),
+        };
+        refuse(applies && !self.cluster.sync.matches(&entry.peer.name, true), Obstacle::NotSynchronous)
+    }
+
+    /// The `sync` key says nothing about a member that was restored from a snapshot, so its position is checked too.
+    fn has_confirmed_wal(&self, entry: &Entry<'_>, all: &[Entry<'_>], confirmed: Option<Lsn>) -> Check {
+        self.has_reached(entry, confirmed)?;
+        let behind = self.lost_own_wal(entry, all);
+        refuse(behind > 0, Obstacle::LacksConfirmedCommits { behind })
+    }
+
+    /// A confirmed position replaces this limit, except for the former leader: it can have acknowledged commits without
+    /// any standby.
+    fn is_within_lag(&self, entry: &Entry<'_>, confirmed: Option<Lsn>) -> Check {
+        let applies = confirmed.is_none() || self.is_former_leader(&entry.peer.name);
+        let behind = self.cluster.last_lsn().ahead_of(self.shared_with_leader(entry));
+        let allowed = self.global.maximum_lag_on_failover;
+        refuse(applies && behind > allowed, Obstacle::Lagging { behind, allowed })
     }
 
     /// How far this member has the WAL of the last leader.
@@ -77,52 +162,14 @@ impl Election<'_> {
         is_on_ancestor && has_more && self.global.standby_cluster.is_none()
     }
 
-    /// A primary that runs without the lock takes it back, unless another member may have been promoted since.
-    fn returning_primary(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Verdict {
-        if self.global.pause {
-            return Verdict::Eligible;
-        }
-        let lineage = self.cluster.lineage();
-        let (own, cluster) = (entry.peer.timeline.unwrap_or_default(), lineage.timeline());
-        if own < cluster {
-            return Verdict::Ineligible(Obstacle::OldTimeline { own, cluster });
-        }
-        if entry.position.is_none() {
-            return Verdict::Ineligible(Obstacle::Diverged);
-        }
-        // In an empty DCS, the members' disks are the only record of a later primary.
-        let has_no_record = self.cluster.is_without_past();
-        let others = all.iter().map(|other| other.peer).filter(|peer| peer.answered && peer.name != entry.peer.name);
-        let witnesses = others.filter(|_| has_no_record);
-        let seen = witnesses.clone().filter_map(|peer| Some((peer.evidence()?, peer.name.as_str())));
-        if let Some((newer, member)) = seen.chain(lineage.reservation()).find(|(timeline, _)| *timeline > own) {
-            return Verdict::Superseded { member: member.to_owned(), own, newer };
-        }
-        // In a synchronous mode a member writes the `sync` key before it is promoted.
-        let key = &self.cluster.sync;
-        let writer = all.iter().find(|other| key.leader_matches(&other.peer.name)).and_then(|it| it.peer.evidence());
-        let is_excluded = self.mode() == On && !key.matches(&entry.peer.name, true) && writer != Some(own);
-        let obstacle = refuse(is_excluded, Obstacle::NotSynchronous).and(self.has_quorum(entry, all));
-        let awaited = match self.has_reached(entry, self.confirmed()).and(obstacle) {
-            Ok(()) => witnesses.clone().find(|peer| peer.evidence().is_none()).map(|peer| peer.name.as_str()),
-            Err(Obstacle::NotSynchronous) if writer.is_none() => key.leader.as_deref(),
-            Err(Obstacle::NoQuorum { .. }) if !self.has_voter_ahead(entry, all) => Some("the members of the sync key"),
-            Err(obstacle) => return Verdict::Ineligible(obstacle),
-        };
-        match awaited.zip(self.left_of(self.global.loop_wait)) {
-            Some((member, left)) => Verdict::Undecided { member: member.to_owned(), left },
-            None => obstacle.err().map_or(Verdict::Eligible, Verdict::Ineligible),
-        }
-    }
-
     /// The confirmed position that the leader published, as far as it is in the cluster's history.
-    fn confirmed(&self) -> Option<Lsn> {
+    pub(super) fn confirmed(&self) -> Option<Lsn> {
         let confirmed = self.cluster.status.confirmed.filter(|at| at.lsn.0 > 0 && self.mode() != Off)?;
         let end = WalEnd { timeline: Some(confirmed.timeline), received: confirmed.lsn, ..WalEnd::default() };
         self.cluster.lineage().locate(end).filter(|at| at.branch == Branch::Published).map(|at| at.lsn)
     }
 
-    fn has_reached(&self, entry: &Entry<'_>, confirmed: Option<Lsn>) -> Result<(), Obstacle> {
+    pub(super) fn has_reached(&self, entry: &Entry<'_>, confirmed: Option<Lsn>) -> Check {
         let (Some(confirmed), Some(position)) = (confirmed, entry.position) else { return Ok(()) };
         let shared = match position.branch {
             Branch::Unknown | Branch::Published => position.lsn,
@@ -134,7 +181,7 @@ impl Election<'_> {
     }
 
     /// How many bytes the last leader lacks if it was restored to a state before its unpublished promotion.
-    fn lost_own_wal(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> u64 {
+    pub(super) fn lost_own_wal(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> u64 {
         let name = entry.peer.name.as_str();
         let has_reserved = self.cluster.lineage().reservation().is_some_and(|(_, member)| member == name);
         if self.mode() == Off || !self.is_former_leader(name) || !has_reserved || entry.is_on_reserved_timeline() {
@@ -143,64 +190,12 @@ impl Election<'_> {
         let followers = all.iter().filter(|other| other.is_on_reserved_timeline());
         followers.map(|other| other.peer.position.ahead_of(entry.peer.position)).max().unwrap_or(0)
     }
-
-    /// The members of the `sync` key that are proven to have no commit that `entry` lacks. Ineligible members vote too.
-    pub(super) fn votes<'e>(&self, entry: &'e Entry<'e>, all: &'e [Entry<'e>]) -> impl Iterator<Item = &'e Entry<'e>> {
-        all.iter().filter(move |voter| self.is_voter(voter) && self.votes_for(voter, entry, all))
-    }
-
-    fn votes_for(&self, voter: &Entry<'_>, entry: &Entry<'_>, all: &[Entry<'_>]) -> bool {
-        let peer = voter.peer;
-        if peer.name == entry.peer.name {
-            return true;
-        }
-        if !peer.reachable {
-            // A standby that an upgrade keeps on the old version has confirmed no commit of the new one.
-            return self.cluster.kept_version(&peer.name).is_some();
-        }
-        if voter.is_primary() || peer.position.0 == 0 || self.is_still_to_detach(peer) {
-            return false;
-        }
-        let may_have_more =
-            peer.replays_own_wal || self.may_be_on_newer_timeline(voter, entry) || self.lost_own_wal(voter, all) > 0;
-        !may_have_more && voter.shares_history(entry) && !voter.is_ahead_of(entry)
-    }
-
-    /// Whether this member can detach for the ballot of a takeover, and has not yet. It may still confirm commits.
-    #[must_use]
-    pub fn is_still_to_detach(&self, peer: &PeerStatus) -> bool {
-        let Occasion::Takeover { ballot: Some(ballot), .. } = self.occasion else { return false };
-        self.cluster.sync.matches(&peer.name, true) && peer.ballot.is_some_and(|cast| cast != ballot)
-    }
-
-    fn is_voter(&self, entry: &Entry<'_>) -> bool {
-        self.mode() == Quorum && self.cluster.sync.matches(&entry.peer.name, true)
-    }
-
-    /// Whether a voter may have confirmed commits that `entry` lacks, even those of a later primary.
-    fn has_voter_ahead(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> bool {
-        all.iter().filter(|voter| self.is_voter(voter) && voter.peer.reachable).any(|voter| {
-            let is_elsewhere = voter.is_on_unproven_timeline() && !voter.shares_history(entry);
-            let may_follow_successor = is_elsewhere && self.has_reached(voter, self.confirmed()).is_ok();
-            voter.is_ahead_of(entry) || may_follow_successor || self.may_be_on_newer_timeline(voter, entry)
-        })
-    }
-
-    /// Without the identity of its timeline, a member that has a newer history file may already be on that timeline.
-    fn may_be_on_newer_timeline(&self, voter: &Entry<'_>, entry: &Entry<'_>) -> bool {
-        let known = entry.peer.evidence().max(Some(self.cluster.lineage().highest()));
-        voter.peer.timeline_start.is_none() && voter.peer.evidence() > known
-    }
-
-    fn has_quorum(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Result<(), Obstacle> {
-        let key = &self.cluster.sync;
-        let (votes, quorum) = (u32::try_from(self.votes(entry, all).count()).unwrap_or(u32::MAX), key.quorum);
-        // The primary that wrote the key has all commits that were acknowledged under it.
-        let is_writer = key.leader_matches(&entry.peer.name) && !self.has_voter_ahead(entry, all);
-        refuse(self.mode() == Quorum && votes <= quorum && !is_writer, Obstacle::NoQuorum { votes, quorum })
-    }
 }
 
-fn refuse(condition: bool, obstacle: Obstacle) -> Result<(), Obstacle> {
+fn responds(entry: &Entry<'_>) -> Check {
+    refuse(!entry.peer.reachable, if entry.peer.answered { Obstacle::NoServer } else { Obstacle::NotReachable })
+}
+
+pub(super) fn refuse(condition: bool, obstacle: Obstacle) -> Check {
     if condition { Err(obstacle) } else { Ok(()) }
 }

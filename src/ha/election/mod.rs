@@ -3,9 +3,11 @@
 
 mod catch_up;
 mod eligibility;
+mod returning;
 mod verdict;
+mod votes;
 
-pub use verdict::{Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
+pub use verdict::{Awaited, Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
 
 use crate::cluster::{Branch, Cluster, Failover, PeerStatus, Role, WalPosition};
 use crate::config::Global;
@@ -145,6 +147,8 @@ impl<'a> Election<'a> {
             votes: self.votes(entry, &entries).map(name).collect(),
             source: self.source_for(entry, &entries).map(name),
             must_catch_up: false,
+            has_all_commits: self.has_shutdown_checkpoint(entry, &entries)
+                || self.mode() != SynchronousMode::Off && !entry.is_on_unproven_timeline(),
             ahead: entries.iter().filter(|other| other.is_ahead_of(entry)).map(name).collect(),
             verdict,
         };
@@ -253,6 +257,14 @@ impl<'a> Election<'a> {
             && best > Some(Rank::Requested)
         {
             return wait(&other.peer.name, WaitReason::Starting { left });
+        }
+        // A member that is only slow to query its server may have more WAL or a higher priority.
+        let is_busy =
+            |peer: &&PeerStatus| peer.is_busy && !peer.tags.nofailover() && !self.is_former_leader(&peer.name);
+        if let Some((other, left)) = self.answers.iter().find(is_busy).zip(self.left_of(self.global.loop_wait))
+            && best > Some(Rank::Requested)
+        {
+            return wait(&other.name, WaitReason::Busy { left });
         }
         Choice::among(winners.iter().map(|winner| winner.peer.name.clone()).collect())
     }

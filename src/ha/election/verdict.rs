@@ -57,12 +57,29 @@ pub enum Verdict {
     OnOlderTimeline { member: String },
     /// It could take over, but `member` has the same WAL and a better site or priority, or has replayed more.
     Outranked { member: String },
-    /// A running primary that waits for the state of `member`, for `left` at most.
-    Undecided { member: String, left: Duration },
+    /// A running primary that waits for a response, for `left` at most.
+    Undecided { awaited: Awaited, left: Duration },
     /// A running primary on timeline `own`, after `member` has reserved timeline `newer`, or shows it in an empty DCS.
     Superseded { member: String, own: Timeline, newer: Timeline },
     /// It cannot take over.
     Ineligible(Obstacle),
+}
+
+/// The responses that could still show whether another member was promoted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    Member(String),
+    /// The members of the `sync` key.
+    Voters,
+}
+
+impl std::fmt::Display for Awaited {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Member(name) => f.write_str(name),
+            Self::Voters => f.write_str("the members of the sync key"),
+        }
+    }
 }
 
 impl Verdict {
@@ -86,6 +103,8 @@ pub struct Candidate {
     pub source: Option<String>,
     /// It wins only because it can catch up from `source`.
     pub must_catch_up: bool,
+    /// If it is eligible, it has every acknowledged commit.
+    pub has_all_commits: bool,
     /// The standbys that have WAL that it lacks. They diverge if it is promoted.
     pub ahead: Vec<String>,
 }
@@ -126,6 +145,8 @@ pub enum WaitReason {
     Unfenced,
     /// It has a newer timeline on disk and cannot report its position yet. The wait ends after `left`.
     Starting { left: Duration },
+    /// Its server runs, but its agent could not read the position in time. The wait ends after `left`.
+    Busy { left: Duration },
 }
 
 /// The output of [`super::elect`].

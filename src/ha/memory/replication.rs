@@ -17,6 +17,9 @@ pub struct RepairMemory {
     /// The cluster's timeline for which the standby was restarted to leave an abandoned one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted_for: Option<Timeline>,
+    /// The timeline on which the local server last ran as a primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary_timeline: Option<Timeline>,
     /// A rewind failed, and a setting requires removing the data directory.
     pub remove_data: bool,
     /// When the data directory was last reinitialized because of missing WAL.

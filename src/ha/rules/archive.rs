@@ -4,16 +4,20 @@
 //! that timeline forks earlier. So it gets no history file above the cluster's timeline. PostgreSQL also waits for
 //! `restore_command` before it streams and before it ends recovery, so an archive that delivers nothing is skipped.
 
-use super::diverged;
-use crate::cluster::{ArchiveAccess, PgState};
+use super::last_copy;
+use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
 use crate::ha::cycle::{Cycle, Maybe, describe};
-use crate::ha::takeover::ArchiveStall;
+use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
 use crate::ha::{Command, Outcome};
 use crate::types::Timeline;
 use std::time::Duration;
 
-/// How long replay may stand still before the archive is skipped, and for how long it is then skipped.
+/// How long a fetch may make no progress before the archive is skipped, and for how long it is then skipped.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+/// The same in the promotion of a standby that may depend on the archive for most of its missing WAL.
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the search for later timelines may delay a promotion that needs no WAL from the archive.
+const SHORT_SEARCH: Duration = Duration::from_secs(3);
 /// The timeout doubles up to this many times, so that a slow archive can still supply what the leader no longer has.
 const MAX_DOUBLINGS: u32 = 10;
 
@@ -38,13 +42,58 @@ pub(super) fn is_closed(cycle: &Cycle<'_>) -> bool {
     cycle.memory.archive.closed_until.is_some()
 }
 
+/// For a standby that is about to be promoted: an earlier timeout must not cost it the WAL in the archive.
+pub(super) fn reopen(cycle: &mut Cycle<'_>) {
+    if cycle.memory.archive.closed_until.take().is_some() {
+        cycle.memory.archive.stall = None;
+    }
+}
+
+/// For how long the archive has been skipped. `None`: the server may be waiting for a fetch.
+pub(super) fn closed_for(cycle: &Cycle<'_>) -> Option<Duration> {
+    cycle.memory.archive.closed_until.map(|until| (cycle.view.now + TIMEOUT).since(until))
+}
+
+/// How long the promotion waits for one fetch that makes no progress. The less is known about the WAL that the standby
+/// lacks, the more the archive can add.
+fn promotion_timeout(cycle: &Cycle<'_>, takeover: &Takeover) -> Duration {
+    let global = &cycle.view.global;
+    // The lock of a lost leader lasts for up to `ttl`, and both times are read once per cycle.
+    let is_recent = |at| takeover.since.since(at) <= global.usual_ttl() + global.loop_wait * 2;
+    let has_streamed = cycle.memory.archive.streamed_at.is_some_and(is_recent);
+    let lag = cycle.cluster.last_lsn().ahead_of(cycle.facts.position.unwrap_or_default());
+    match (takeover.has_all_commits, has_streamed) {
+        (true, true) => Duration::ZERO,
+        // It can have been restored from a snapshot.
+        (true, false) => TIMEOUT,
+        (false, true) if lag <= global.maximum_lag_on_failover => TIMEOUT,
+        (false, _) => LONG_TIMEOUT,
+    }
+}
+
+/// The timeout of each lookup of a history file before the promotion.
+pub(super) fn search_timeout(cycle: &Cycle<'_>) -> Duration {
+    let needs_no_wal = cycle.memory.takeover.as_ref().is_some_and(|it| promotion_timeout(cycle, it).is_zero());
+    if needs_no_wal { SHORT_SEARCH } else { TIMEOUT }
+}
+
+/// How long one fetch may make no progress.
+fn fetch_timeout(cycle: &Cycle<'_>, closings: u32) -> Duration {
+    match cycle.memory.takeover.as_deref() {
+        _ if !cycle.facts.has_lock => TIMEOUT * (1 << closings.min(MAX_DOUBLINGS)),
+        // Another standby has the WAL, and the fetch only delays the connection to it.
+        Some(Takeover { stage: Stage::Checking, catch_up: Some(_), .. }) | None => TIMEOUT,
+        Some(takeover) => promotion_timeout(cycle, takeover),
+    }
+}
+
 fn by_timeline(cycle: &Cycle<'_>) -> ArchiveAccess {
     // A backup that is restored into a new cluster must reach the newest timeline.
     if cycle.in_standby_cluster() || cycle.cluster.is_without_past() {
         return ArchiveAccess::Open;
     }
     // The WAL receiver fetches the later history files once the standby is known not to have diverged.
-    if let Some(own) = diverged::unverified_timeline(cycle).filter(|_| !cycle.view.me.tags.nostream()) {
+    if let Some(own) = last_copy::unverified_timeline(cycle).filter(|_| !cycle.view.me.tags.nostream()) {
         return ArchiveAccess::UpTo(own);
     }
     // `history` gives only a lower bound if the leader does not publish its timeline.
@@ -54,6 +103,11 @@ fn by_timeline(cycle: &Cycle<'_>) -> ArchiveAccess {
 
 fn watch_progress(cycle: &mut Cycle<'_>) {
     let now = cycle.view.now;
+    if cycle.view.status.as_ref().is_some_and(NodeStatus::is_streaming) {
+        cycle.memory.archive.streamed_at = Some(now);
+    } else if !cycle.facts.running {
+        cycle.memory.archive.streamed_at = None;
+    }
     if let Some(until) = cycle.memory.archive.closed_until {
         let stays_closed = now < until || cycle.is_promoting() && !cycle.facts.unlocked;
         if stays_closed {
@@ -65,8 +119,7 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
         cycle.memory.archive.stall = None;
         return;
     };
-    let doublings = if cycle.facts.has_lock { 0 } else { stall.closings.min(MAX_DOUBLINGS) };
-    let deadline = stall.since + TIMEOUT * (1 << doublings);
+    let deadline = stall.since + fetch_timeout(cycle, stall.closings);
     if now < deadline {
         cycle.wake_at(deadline);
     } else {
@@ -95,6 +148,8 @@ fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
         None => return None,
     };
     let before = cycle.memory.archive.stall.as_ref().filter(|before| before.leader == leader);
-    let since = before.filter(|before| before.replayed == replayed).map_or(view.now, |before| before.since);
-    Some(ArchiveStall { leader, replayed, since, closings: before.map_or(0, |before| before.closings) })
+    let fetched = facts.fetched_bytes;
+    let unchanged = before.filter(|before| before.replayed == replayed && before.fetched == fetched);
+    let since = unchanged.map_or(view.now, |before| before.since);
+    Some(ArchiveStall { leader, replayed, fetched, since, closings: before.map_or(0, |before| before.closings) })
 }

@@ -4,7 +4,7 @@
 //! confirmation. That is also its vote. It attaches when the holder's server has all of its WAL: PostgreSQL takes the
 //! position of a standby that connects as a confirmation, even if that WAL is of another history.
 
-use super::{diverged, sync};
+use super::{diverged, last_copy, sync};
 use crate::cluster::{ControlState, Member, NodeStatus, SenderWal, Upstream, WalEnd};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
@@ -26,25 +26,14 @@ enum Verdict {
 }
 
 fn applies(cycle: &Cycle<'_>) -> bool {
-    let is_needed = sync::mode(cycle) != SynchronousMode::Off || diverged::unverified_timeline(cycle).is_some();
+    let is_needed = sync::mode(cycle) != SynchronousMode::Off || last_copy::unverified_timeline(cycle).is_some();
     is_needed && !cycle.facts.paused && !cycle.facts.has_lock
 }
 
 /// Whether the local timeline has a number from the cluster's history and another identity. PostgreSQL would stream in
 /// any mode, overwrite its own WAL with the leader's, and confirm it.
 fn is_twin(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    let has_identities = cycle.cluster.lineage().published().is_some_and(|current| !current.starts.is_empty());
-    if !has_identities || cycle.facts.paused || cycle.facts.has_lock || cycle.in_standby_cluster() {
-        return Ok(false);
-    }
-    let start = match &cycle.view.status {
-        Some(status) => status.timeline_start,
-        None => match cycle.ask(Command::ReadIdentity)? {
-            Outcome::Identity(start) => start,
-            _ => None,
-        },
-    };
-    Ok(cycle.cluster.lineage().is_twin(WalEnd { start, ..WalEnd::default() }))
+    Ok(!cycle.facts.paused && !cycle.facts.has_lock && diverged::has_other_identity(cycle)?)
 }
 
 /// A twin can have connected before the leader published its timeline.

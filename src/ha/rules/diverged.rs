@@ -1,12 +1,14 @@
-//! Runs the divergence check of `rewind.rs` and repairs a diverged data directory.
+//! Runs the divergence check of `rewind.rs` and repairs a diverged data directory. A repair discards the WAL that
+//! the leader lacks, so it begins only after the histories were compared and `last_copy.rs` has found no reason against it.
 
+use super::last_copy;
 use crate::cluster::{
     ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream, WalEnd,
 };
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::{
-    LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, divergence, history_excerpt,
+    Divergence, LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, history_excerpt,
 };
 use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
 use crate::types::{Lsn, Timeline};
@@ -38,17 +40,29 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(None)
 }
 
+/// Runs a pending check if possible. Returns whether it has found a divergence that will be repaired.
+pub(super) fn is_found_now(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    let is_due = cycle.memory.rewind == RewindState::Check && cycle.facts.can_repair;
+    let Some((leader, to_leader)) = upstream::to_compare(cycle.view, &cycle.cluster).filter(|_| is_due) else {
+        return Ok(false);
+    };
+    check(cycle, leader.as_ref(), &to_leader)?;
+    Ok(cycle.memory.rewind == RewindState::Need)
+}
+
 /// Whether the check is pending or has found a divergence, and a repair is possible.
 pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
     cycle.memory.rewind.is_needed() && cycle.facts.can_repair
 }
 
 /// Whether another member was promoted while this one was a primary, which was then not shut down cleanly. Started
-/// before pg_rewind, it would stream for a moment and confirm WAL that it does not have.
+/// before pg_rewind, it would stream for a moment and confirm WAL that it does not have. The same applies before the
+/// first checkpoint after its own promotion, without which pg_rewind would take it for a server on the old timeline.
 pub(super) fn is_superseded(cycle: &Cycle<'_>) -> bool {
     let (server, facts) = (&cycle.view.server, &cycle.facts);
     let is_behind = |control: &ControlData| {
-        control.state == ControlState::InProduction && control.timeline < facts.cluster_timeline
+        let newest = facts.cluster_timeline.max(server.facts.newest_timeline.unwrap_or_default());
+        control.state == ControlState::InProduction && control.timeline < newest
     };
     may_rewind(cycle) && !facts.paused && !facts.has_lock && server.facts.control.as_ref().is_some_and(is_behind)
 }
@@ -137,19 +151,38 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         },
     };
     cycle.info(format!("primary_timeline={timeline}"));
-    conclude(cycle, local, timeline, &history)?;
-    let has_diverged = matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin);
-    if has_diverged && may_have_last_copy(cycle, local, LeaderHistory { timeline, lines: &history })? {
-        let (me, leader) = (cycle.me(), &to_leader.name);
-        let text = format!(
-            "This member has WAL that {leader} lacks. The DCS was empty when that history was chosen, or out of date, so \
-             the WAL can hold acknowledged commits, and the data directory is kept. Decide before you reinitialize it: \
-             `patronictl failover --candidate {me}` continues from its data, and `patronictl reinit` discards that"
-        );
-        cycle.log(Level::Error, text);
-        cycle.memory.rewind = RewindState::Kept;
-    }
+    let leader_history = LeaderHistory { timeline, lines: &history };
+    let (divergence, twin_error) = match compare_histories(cycle, local, leader_history)? {
+        Comparison::Undecided => return Ok(()),
+        Comparison::Contained => {
+            cycle.memory.rewind = RewindState::NotNeed;
+            return Ok(());
+        }
+        Comparison::Diverged(divergence) => (divergence, None),
+        Comparison::Twin(difference) => (Divergence::Twin, Some(difference)),
+    };
+    cycle.memory.rewind = match (last_copy::reason_to_keep(cycle, local, leader_history, divergence)?, twin_error) {
+        (Some(reason), _) => keep(cycle, &to_leader.name, reason),
+        (None, None) => RewindState::Need,
+        (None, Some(difference)) => {
+            let own = local.timeline;
+            let text = format!("Timeline {own} {difference} This member must be reinitialized");
+            cycle.log(Level::Error, text);
+            RewindState::Twin
+        }
+    };
     Ok(())
+}
+
+fn keep(cycle: &mut Cycle<'_>, leader: &str, reason: last_copy::Reason) -> RewindState {
+    let (me, reason) = (cycle.me(), reason.text());
+    let text = format!(
+        "This member has WAL that {leader} lacks. {reason}, so the WAL can hold acknowledged commits, and the data \
+         directory is kept. Decide before you reinitialize it: `patronictl failover --candidate {me}` continues from its \
+         data, and `patronictl reinit` discards that"
+    );
+    cycle.log(Level::Error, text);
+    RewindState::Kept
 }
 
 /// The history of a leader that admits no SQL connection. A copy needs none, unlike pg_rewind. A replication connection
@@ -175,100 +208,70 @@ fn may_rewind(cycle: &Cycle<'_>) -> bool {
     cycle.view.global.use_pg_rewind && cycle.facts.rewindable && cycle.view.server.pg_rewind_works != Some(false)
 }
 
-/// The local timeline, if this member may turn out to have the last copy of commits. It must then get no history file of
-/// the leader before their histories are compared: it would drop WAL, or no longer start.
-pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
-    let facts = &cycle.view.server.facts;
-    let control = facts.control.as_ref().filter(|_| !facts.backup_label && !cycle.in_standby_cluster())?;
-    let running = cycle.view.status.as_ref().and_then(|status| status.wal_end().timeline());
-    let own = control.timeline.max(control.min_recovery_timeline).max(running.unwrap_or_default());
-    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
-    // The leader was elected while the DCS was older than the restore.
-    let forgotten_restore = cycle.view.restored(&cycle.cluster).filter(|restored| {
-        let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
-        let is_in_history = lines.any(|line| restored.history.last() == Some(&(line.timeline, line.lsn)));
-        cycle.cluster.timeline() > restored.timeline && !is_in_history
-    });
-    let is_unverified = unverified_until.is_some_and(|(limit, _)| own <= limit)
-        || forgotten_restore.is_some_and(|restored| own >= restored.timeline);
-    is_unverified.then_some(own)
+enum Comparison {
+    /// The leader's history is not available yet.
+    Undecided,
+    /// The leader has all local WAL.
+    Contained,
+    /// pg_rewind can repair it.
+    Diverged(Divergence),
+    /// How the leader's timeline of the same number differs.
+    Twin(&'static str),
 }
 
-/// Whether this diverged member may have commits that the leader lacks only because the DCS had lost its keys.
-fn may_have_last_copy(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>) -> Result<bool, Stop> {
-    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
-    // A leader without the restored timeline was elected while the DCS was older than the restore.
-    let restored = cycle.view.restored(&cycle.cluster).filter(|restored| local.timeline >= restored.timeline);
-    let unverified_until = unverified_until.max(restored.map(|restored| (restored.timeline, Lsn(0))));
-    let Some(unverified_until) = unverified_until.filter(|_| !cycle.in_standby_cluster()) else { return Ok(false) };
-    let Outcome::History(file) = cycle.ask(Command::ReadHistory(local.timeline))? else { return Ok(true) };
-    let own: Vec<(Timeline, Lsn)> = file.lines.iter().map(|line| (line.timeline, line.lsn)).collect();
-    let mut point = divergence(local, &own, leader);
-    if cycle.memory.rewind == RewindState::Twin {
-        point = point.min(own.last().copied().unwrap_or_default());
+fn compare_histories(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>) -> Result<Comparison, Stop> {
+    if local.timeline < leader.timeline && !leader.lines.is_empty() {
+        cycle.info(format!("primary: history={}", history_excerpt(local.timeline, leader.lines)));
     }
-    let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
-    let is_operators_restore = lines.any(|line| (line.timeline, line.lsn) == point && line.is_recovery_target());
-    let has_more = point.0 != local.timeline || local.lsn > point.1;
-    Ok(point <= unverified_until && has_more && !is_operators_restore)
-}
-
-fn conclude(
-    cycle: &mut Cycle<'_>,
-    local: LocalPoint,
-    timeline: Timeline,
-    history: &[(Timeline, Lsn)],
-) -> Result<(), Stop> {
-    if local.timeline < timeline && !history.is_empty() {
-        cycle.info(format!("primary: history={}", history_excerpt(local.timeline, history)));
+    if let Some(twin) = find_twin(cycle, local.timeline, leader)? {
+        return Ok(twin);
     }
-    if local.timeline <= timeline && local.timeline.0 > 1 && is_twin(cycle, local.timeline, history)? {
-        if local.timeline < timeline {
-            // The leader is on a later timeline, so pg_rewind compares the histories and finds the point of divergence.
-            cycle.info(format!(
-                "Timeline {} in the leader's history started at another point in WAL than the local one",
-                local.timeline
-            ));
-            cycle.memory.rewind = RewindState::Need;
-            return Ok(());
-        }
-        cycle.log(
-            Level::Error,
-            format!(
-                "Timeline {timeline} of the leader started at another point in WAL than the local one. \
-                 This member must be reinitialized"
-            ),
-        );
-        cycle.memory.rewind = RewindState::Twin;
-        return Ok(());
-    }
-    let status = cycle.view.status.as_ref().filter(|_| !cycle.in_standby_cluster());
-    if status.is_some_and(|status| cycle.cluster.lineage().is_twin(status.wal_end())) {
-        let own = local.timeline;
-        let text = format!(
-            "Timeline {own} of the leader comes from a different promotion than the local one. \
-             This member must be reinitialized"
-        );
-        cycle.log(Level::Error, text);
-        cycle.memory.rewind = RewindState::Twin;
-        return Ok(());
-    }
-    let need = match compare(local, LeaderHistory { timeline, lines: history }) {
-        None => return Ok(()),
-        Some(Verdict::Need) => true,
-        Some(Verdict::NotNeed) => false,
+    let is_contained = match compare(local, leader) {
+        None => return Ok(Comparison::Undecided),
+        Some(Verdict::Need) => false,
+        Some(Verdict::NotNeed) => true,
         Some(Verdict::IfCheckpointEndsAt(end)) => {
-            let read = Command::QueryCheckpointEnd { timeline: local.timeline, lsn: local.lsn };
-            cycle.ask(read)? != Outcome::Lsn(end)
+            cycle.ask(Command::QueryCheckpointEnd { timeline: local.timeline, lsn: local.lsn })? == Outcome::Lsn(end)
         }
     };
-    cycle.memory.rewind = if need { RewindState::Need } else { RewindState::NotNeed };
-    Ok(())
+    Ok(if is_contained { Comparison::Contained } else { Comparison::Diverged(Divergence::Fork) })
+}
+
+/// Numbers and LSNs do not tell twins apart. Their history files or their identities do.
+fn find_twin(cycle: &mut Cycle<'_>, own: Timeline, leader: LeaderHistory<'_>) -> Result<Option<Comparison>, Stop> {
+    let has_number = own == leader.timeline || leader.lines.iter().any(|(timeline, _)| *timeline == own);
+    let starts_elsewhere = has_number && own.0 > 1 && has_other_start(cycle, own, leader.lines)?;
+    if starts_elsewhere && own < leader.timeline {
+        cycle
+            .info(format!("Timeline {own} in the leader's history started at another point in WAL than the local one"));
+        return Ok(Some(Comparison::Diverged(Divergence::AncestorTwin)));
+    }
+    if starts_elsewhere {
+        return Ok(Some(Comparison::Twin("of the leader started at another point in WAL than the local one.")));
+    }
+    Ok(has_other_identity(cycle)?
+        .then_some(Comparison::Twin("of the leader comes from a different promotion than the local one.")))
+}
+
+/// Whether the local timeline has a number from the cluster's history and was begun by another promotion.
+pub(super) fn has_other_identity(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    let has_identities = cycle.cluster.lineage().published().is_some_and(|current| !current.starts.is_empty());
+    if !has_identities || cycle.in_standby_cluster() {
+        return Ok(false);
+    }
+    let start = match &cycle.view.status {
+        Some(status) => status.timeline_start,
+        None => match cycle.ask(Command::ReadIdentity)? {
+            Outcome::Identity(start) => start,
+            _ => None,
+        },
+    };
+    Ok(cycle.cluster.lineage().is_twin(WalEnd { start, ..WalEnd::default() }))
 }
 
 /// Whether the local timeline differs from the leader's timeline with the same number. That happens when a member is
 /// promoted without having seen another member's promotion.
-fn is_twin(cycle: &mut Cycle<'_>, timeline: Timeline, leader: &[(Timeline, Lsn)]) -> Result<bool, Stop> {
+fn has_other_start(cycle: &mut Cycle<'_>, timeline: Timeline, leader: &[(Timeline, Lsn)]) -> Result<bool, Stop> {
     let Outcome::History(mine) = cycle.ask(Command::ReadHistory(timeline))? else { return Ok(false) };
     let mine: Vec<(Timeline, Lsn)> = mine.lines.iter().map(|line| (line.timeline, line.lsn)).collect();
     let before: Vec<(Timeline, Lsn)> = leader.iter().copied().filter(|(earlier, _)| *earlier < timeline).collect();

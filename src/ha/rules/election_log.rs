@@ -40,6 +40,9 @@ pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &Elec
                  `patronictl failover --candidate {me}` ends the wait, which may lose data"
             ));
         }
+        (Choice::Wait { member, reason: WaitReason::Busy { left } }, _) => {
+            cycle.info(format!("Waiting up to {:.1} s for the WAL position of {member}", left.as_secs_f32()));
+        }
         (Choice::Nobody, _) if !election.global.pause => cycle.warn(
             "No member may take over. `patronictl explain` shows why; \
              `patronictl failover --candidate NAME` promotes a member anyway, which may lose data",
@@ -102,8 +105,8 @@ fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict
                 false => format!("{member} has the same WAL position and has replayed more of it"),
             });
         }
-        Verdict::Undecided { member, .. } => {
-            cycle.info(format!("Waiting for {member} to report whether another member was promoted"));
+        Verdict::Undecided { awaited, .. } => {
+            cycle.info(format!("Waiting for {awaited} to report whether another member was promoted"));
         }
         Verdict::Superseded { member, own, newer } => {
             cycle.warn(format!("My timeline {own} is behind timeline {newer} of {member}"));

@@ -36,6 +36,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     super::takeover::bookkeeping(cycle);
     super::attachment::bookkeeping(cycle);
     super::restored::bookkeeping(cycle);
+    super::last_copy::bookkeeping(cycle);
     requests::settle(cycle);
     Ok(None)
 }

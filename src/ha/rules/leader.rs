@@ -101,6 +101,9 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> St
     }
     if cycle.facts.is_primary {
         let Some(status) = &cycle.view.status else { return unresponsive::rule(cycle) };
+        if let Some(rule) = unresponsive::hung_postmaster(cycle)? {
+            return Ok(rule);
+        }
         if let Some(rule) = full_disk::rule(cycle)? {
             return Ok(rule);
         }

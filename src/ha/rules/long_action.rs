@@ -1,7 +1,7 @@
 //! The cycle while a job is running. It never waits for the job.
 
-use super::{candidates, demote, leader, promotion};
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use super::{candidates, demote, diverged, leader, promotion};
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::DemoteMode;
 use crate::ha::{Cause, Command, Job, JobKind, JobPhase, JobReport, Rule};
 
@@ -32,7 +32,19 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.info("not healthy enough for leader race");
     }
     leave_lost_source(cycle, &job);
+    end_diverged_start(cycle, &job)?;
     Ok(Some(Rule::JobInProgress(action)))
+}
+
+/// A standby that was started while there was no primary can wait for WAL of a history that it has left. It would be
+/// repaired only after the timeout of its start.
+fn end_diverged_start(cycle: &mut Cycle<'_>, job: &JobReport) -> Result<(), Stop> {
+    let is_waiting = job.job.kind() == JobKind::Follow && job.phase == JobPhase::WaitReady && !job.cancelled;
+    let is_slow = cycle.view.now.since(job.since) >= cycle.view.global.loop_wait;
+    if is_waiting && is_slow && !cycle.facts.paused && diverged::is_found_now(cycle)? {
+        cycle.tail(Command::CancelJob);
+    }
+    Ok(())
 }
 
 /// Cancels a rewind whose source has left the cluster. It is repeated from the new leader.

@@ -15,6 +15,7 @@ mod failsafe;
 mod full_disk;
 mod history;
 mod jobs;
+mod last_copy;
 mod leader;
 mod lock;
 mod long_action;
@@ -150,6 +151,7 @@ pub(super) fn walk(view: &View) -> Round {
     lock::record(&mut cycle, &rule);
     requests::refuse_rest(&mut cycle);
     diverged::note_fault(&mut cycle);
+    timelines::record_promotion_by_hand(&mut cycle);
     let member_key = member_key::command(&mut cycle, &rule);
     cycle.into_finish(rule, member_key)
 }

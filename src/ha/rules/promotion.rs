@@ -1,6 +1,6 @@
 //! The promotion of the standby that holds the lock: its steps in order, and the limits that keep it from blocking.
 
-use super::{candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines, unresponsive};
+use super::{archive, candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines, unresponsive};
 use crate::cluster::NodeStatus;
 use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
@@ -47,7 +47,11 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
             let timeline = me.has_restore_command.then(|| timelines::next_number(cycle, status, Timeline(0)));
             // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
             cycle.memory.promotion.pre_promote_failed = false;
-            return Ok(cycle.start("promote", Job::PreparePromotion { timeline })?.err().unwrap_or(announcement));
+            let timeout = me.has_restore_command.then(|| archive::search_timeout(cycle));
+            return Ok(cycle
+                .start("promote", Job::PreparePromotion { timeline, timeout })?
+                .err()
+                .unwrap_or(announcement));
         }
     };
     if let Some(delay) = promote(cycle, status, archived)? {
@@ -119,7 +123,12 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.tail(Command::EndRecoveryConflicts);
     }
     let timeout = view.global.primary_start_timeout.max(view.global.usual_ttl());
-    if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
+    // A fetch from the archive has its own timeout.
+    let stalled = match view.me.has_restore_command {
+        true => archive::closed_for(cycle).unwrap_or_default().min(standstill),
+        false => standstill,
+    };
+    if stalled < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;

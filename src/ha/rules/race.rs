@@ -154,9 +154,11 @@ fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory
     // Nothing shows that an unproven timeline has the commits after the published position.
     let is_unproven = own.is_some_and(|own| matches!(own.branch, Branch::Unproven(..)));
     let is_manual_failover = election.request.is_some_and(|request| request.leader.is_none());
+    let is_chosen = |request: Request<'_>| election.answers.iter().any(|peer| peer.name == me && request.selects(peer));
+    let is_forced = is_manual_failover && election.request.is_some_and(is_chosen);
     Victory {
         cause: election.request.map(|_| if is_manual_failover { Cause::ManualFailover } else { Cause::Switchover }),
-        is_synchronous: election.mode() != SynchronousMode::Off && !is_manual_failover && !is_unproven,
+        is_synchronous: election.mode() != SynchronousMode::Off && !is_forced && !is_unproven,
         furthest: election.answers.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
         result,
     }

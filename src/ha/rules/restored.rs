@@ -58,10 +58,16 @@ fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<
 }
 
 /// A start as a standby would drop the recovery target of a restored data directory, and replay what the restore was
-/// meant to undo. So the agent leaves it to the operator until that recovery has ended.
+/// meant to undo. So the agent leaves it to the operator until that recovery has ended, or until another member runs as
+/// the primary and so decides the cluster's history.
 pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> Maybe {
     let Some(target) = cycle.view.server.facts.recovery_target.clone() else { return Ok(None) };
     if cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery) {
+        return Ok(None);
+    }
+    let leader = cycle.cluster.leader_member().filter(|_| !cycle.facts.has_lock && !cycle.facts.running);
+    if let Some(leader) = leader.filter(|leader| leader.is_primary() && leader.is_running()) {
+        cycle.info(format!("Ignoring the recovery target ({target}), because {} is the primary", leader.name));
         return Ok(None);
     }
     cycle.warn(format!(

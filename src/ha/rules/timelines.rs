@@ -1,6 +1,6 @@
 //! The `timeline` key: a promotion reserves its number there, and the primary publishes the identity of its timeline.
 
-use crate::cluster::{History, NodeStatus, PublishedTimeline, TimelineState};
+use crate::cluster::{Branch, History, NodeStatus, PublishedTimeline, TimelineState};
 use crate::ha::cycle::{Cycle, Stop, describe};
 use crate::ha::{Command, Outcome};
 use crate::types::{Lsn, Timeline};
@@ -51,6 +51,10 @@ pub(super) fn reserve(
     let is_reserved = state.reserved == number && state.reserved_by.as_deref() == Some(me);
     if is_reserved && state.reserved_at <= status.replay_lsn {
         return Ok(Some(number));
+    }
+    let skipped = Timeline(number.0.saturating_sub(1));
+    if lineage.is_unreserved(skipped) && Some(skipped) != status.wal_end().timeline() {
+        state.unreserved = Some(skipped);
     }
     (state.reserved, state.reserved_by, state.reserved_at) = (number, Some(me.to_owned()), status.replay_lsn);
     if cycle.facts.paused || cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover()) {
@@ -122,12 +126,18 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
         false => Some(stored_end.unwrap_or_default()),
     };
     let current = PublishedTimeline { timeline, leader: cycle.me().to_owned(), parent, replaces, highest, starts };
+    // The timeline of this member is the cluster's now, however it began.
+    let mut promoted_by_hand = state.promoted_by_hand.clone();
+    promoted_by_hand.remove(cycle.me());
+    let abandoned = Some(highest).filter(|it| *it > timeline && cycle.cluster.lineage().is_unreserved(*it));
     let wanted = TimelineState {
         revision: state.revision,
         system_id: state.system_id.clone(),
         reserved: highest,
         current: Some(current),
         unverified_until,
+        unreserved: abandoned.or(state.unreserved),
+        promoted_by_hand,
         ..TimelineState::default()
     };
     if wanted != state {
@@ -178,4 +188,27 @@ pub(super) fn withdraw_outdated(cycle: &mut Cycle<'_>) {
     if is_settled && leader.name != current.leader.as_str() {
         cycle.tail(Command::WriteTimeline(Box::new(TimelineState { current: None, ..stored(cycle) })));
     }
+}
+
+/// At the end of a cycle, records that this member was promoted outside an election. The other members then vote for
+/// it, and a restart of its agent does not make its data look disposable.
+pub(super) fn record_promotion_by_hand(cycle: &mut Cycle<'_>) {
+    let writes_key = cycle.facts.is_leader || cycle.will(|command| matches!(command, Command::WriteTimeline(_)));
+    if writes_key {
+        return;
+    }
+    // The record ends when the member streams on another timeline, or on the cluster's own one of that number.
+    let is_repaired = cycle.view.status.as_ref().is_some_and(|status| {
+        let position = cycle.cluster.lineage().locate(status.wal_end());
+        status.is_streaming() && position.is_some_and(|at| at.branch == Branch::Published)
+    }) && cycle.memory.repair.replication_fault.is_none();
+    let wanted = match super::last_copy::unrecorded_promotion(cycle) {
+        Some(timeline) => Some(timeline),
+        None if is_repaired && cycle.cluster.lineage().promoted_by_hand(cycle.me()).is_some() => None,
+        None => return,
+    };
+    let mut state = stored(cycle);
+    state.promoted_by_hand.remove(cycle.me());
+    state.promoted_by_hand.extend(wanted.map(|timeline| (cycle.me().to_owned(), timeline)));
+    cycle.tail(Command::WriteTimeline(Box::new(state)));
 }

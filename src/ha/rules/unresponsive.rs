@@ -1,8 +1,8 @@
-//! Fails over when the leader does not respond at all, because the server or its host is frozen.
+//! Fails over when the leader does not respond, because its postmaster, the whole server or its host is frozen.
 
 use super::{candidates, demote};
 use crate::cluster::Readiness;
-use crate::ha::cycle::{Cycle, Step};
+use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::{Cause, Rule};
 use crate::types::lease;
@@ -42,4 +42,18 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Rule::DemotedMute)
+}
+
+/// For a primary whose existing sessions work. The demotion ends all of them before it releases the lock.
+pub(super) fn hung_postmaster(cycle: &mut Cycle<'_>) -> Maybe {
+    if !demote::accepts_no_connection(cycle) {
+        return Ok(None);
+    }
+    let seconds = cycle.view.server.connection_wait.as_secs();
+    cycle.warn(format!("PostgreSQL has accepted no new connection for {seconds} s. Check the postmaster process"));
+    if cycle.facts.paused || !candidates::exists(cycle, None)? {
+        return Ok(None);
+    }
+    demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
+    Ok(Some(Rule::DemotedMute))
 }

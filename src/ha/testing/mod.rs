@@ -110,6 +110,7 @@ fn server() -> ServerReport {
             newest_timeline: Some(Timeline(1)),
             start_failure: None,
             recovery_target: None,
+            fetched_bytes: None,
             upgrade_files: None,
             unfinished: None,
         },
@@ -123,6 +124,8 @@ fn server() -> ServerReport {
         no_clients: false,
         last_stop: None,
         recovered_until: None,
+        shutdown_checkpoint: None,
+        connection_wait: std::time::Duration::ZERO,
     }
 }
 

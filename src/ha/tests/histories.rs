@@ -415,3 +415,20 @@ fn a_standby_that_passes_the_switch_point_during_the_cycle_is_not_elected() {
     does(at_switch_point(), world(), WON, Some(JobKind::Promote));
     says(at_switch_point(), world().change(|w| w.own_status = view().replica(1200).status), NOT_FIRST);
 }
+
+#[test]
+fn a_start_that_hangs_on_a_diverged_member_is_cancelled_when_there_is_a_primary() {
+    for (switch_point, is_cancelled) in [(500, true), (1000, false)] {
+        let follow = Job::Follow { upstream: None, role: Role::Replica, timeout: None };
+        let view =
+            published(cluster(), switch_point).leader("b").starting(20).job(follow, crate::ha::JobPhase::WaitReady);
+        let view = view.change(|v| {
+            (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::Check);
+            v.server.job.as_mut().unwrap().since = v.now - secs(20);
+        });
+        let history = vec![(Timeline(1), Lsn(switch_point))];
+        let point = Outcome::LeaderPoint { read_write: true, timeline: Timeline(2), lsn: Lsn(2000), history };
+        let course = run(&view, &world().change(|w| w.leader_point = Some(point)));
+        assert_eq!(course.finish.commands.contains(&Command::CancelJob), is_cancelled);
+    }
+}

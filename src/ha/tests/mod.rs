@@ -2,6 +2,7 @@
 
 mod attachment;
 mod begin;
+mod by_hand;
 mod cut_off;
 mod demotion;
 mod down;

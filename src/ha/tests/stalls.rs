@@ -112,3 +112,12 @@ fn a_status_from_before_the_end_of_a_promotion_starts_no_second_one() {
     let course = run(&standby().ended(Job::Promote { wait: secs(10), timeline: None }, JobResult::Done), &world());
     assert!(course.job().is_none() && course.finish.wake_in == Some(secs(0)));
 }
+
+#[test]
+fn a_primary_that_accepts_no_connection_steps_down_after_ttl_if_there_is_a_successor() {
+    for (seconds, successor, stops) in [(29, true, false), (30, true, true), (30, false, false)] {
+        let view = view().primary().member("b", 1000).leader("a").change(|v| v.server.connection_wait = secs(seconds));
+        let course = run(&view, &if successor { world().peer(peer("b", 1000)) } else { world() });
+        assert_eq!((course.job().is_some(), course.release()), (stops, None), "{seconds} {successor}");
+    }
+}

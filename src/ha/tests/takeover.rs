@@ -1,6 +1,6 @@
 //! What the standby that holds the lock does before its promotion: votes, catching up, `pre_promote`, the archive.
 
-use super::histories::{NOT_FIRST, PROMOTED, WON, cluster, on, promoted_to, synchronous, written};
+use super::histories::{NOT_FIRST, PROMOTED, WON, cluster, on, promoted_to, reserved, synchronous, written};
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{On, Quorum};
 use crate::ha::testing::*;
@@ -114,7 +114,7 @@ fn a_later_timeline_that_no_leader_reserved_must_have_the_confirmed_commits() {
 fn the_number_is_reserved_after_pre_promote_and_above_those_in_the_archive() {
     let view = || cluster().change(|v| (v.me.has_pre_promote, v.me.has_restore_command) = (true, true));
     let first = does(view(), world(), WON, Some(JobKind::PreparePromotion));
-    let job = Job::PreparePromotion { timeline: Some(Timeline(2)) };
+    let job = Job::PreparePromotion { timeline: Some(Timeline(2)), timeout: Some(secs(10)) };
     assert_eq!((first.job(), written(&first)), (Some(&job), None));
     let next = |result| {
         let end = |v: &View| JobEnd { id: JobId(41), job: job.clone(), result, at: v.now };
@@ -165,12 +165,89 @@ fn the_archive_is_limited_to_the_cluster_s_timeline_and_skipped_while_it_deliver
 }
 
 #[test]
-fn a_pending_recovery_target_keeps_the_server_stopped() {
-    for view in [cluster(), cluster().leader("a"), cluster().leader("b")] {
+fn a_pending_recovery_target_keeps_the_server_stopped_until_there_is_a_primary() {
+    let elected = cluster().leader("b").member_with("b", |b| b.data.role = Some(Role::Replica));
+    for (view, starts) in
+        [(cluster(), false), (cluster().leader("a"), false), (elected, false), (cluster().leader("b"), true)]
+    {
         let target = Some("recovery_target_name = 'good'".to_owned());
         let view = view.down(ControlState::InProduction).change(|v| v.server.facts.recovery_target = target);
         let course = run(&view, &world());
-        assert!(course.job().is_none() && course.logged("recovery_target_name = 'good'"), "{course:?}");
+        assert!(course.job().is_some() == starts && course.logged("recovery_target_name = 'good'"), "{course:?}");
+    }
+}
+
+#[test]
+fn a_manual_failover_to_another_member_gives_no_right() {
+    let view = synchronous(Quorum, 1000, 1000).failover(None, Some("b"));
+    assert_eq!(run(&view, &voter(Some(0), 1000)).finish.rule, Rule::AwaitingVotes);
+    let waited = view.change(|v| v.memory.race.since = Some(v.now - secs(10)));
+    assert_eq!(run(&waited, &voter(None, 2000)).finish.rule, Rule::CatchingUp("c".to_owned()));
+}
+
+/// The agent of `b`, whose server is down.
+fn stopped(shutdown_checkpoint: Option<u64>) -> World {
+    let (shutdown_checkpoint, newest_timeline) = (shutdown_checkpoint.map(Lsn), Some(Timeline(1)));
+    world().peer(PeerStatus { answered: true, shutdown_checkpoint, newest_timeline, ..PeerStatus::unreachable("b") })
+}
+
+#[test]
+fn the_shutdown_checkpoint_of_a_switchover_replaces_the_votes() {
+    let view = || synchronous(Quorum, 900, 900).failover(Some("b"), Some("a"));
+    for (case, view, checkpoint, is_promoted) in [
+        ("it has the record", view(), Some(1000), true),
+        ("it lacks the record", view(), Some(1001), false),
+        ("the position is withdrawn", view(), None, false),
+        ("no request", synchronous(Quorum, 900, 900), Some(1000), false),
+        ("another leader", view().cluster_with(|c| c.sync.leader = Some("d".to_owned())), Some(1000), false),
+        ("a later timeline", reserved(view(), 2, Some("c")), Some(1000), false),
+    ] {
+        assert_eq!(run(&view, &stopped(checkpoint)).job().is_some(), is_promoted, "{case}");
+    }
+}
+
+#[test]
+fn a_candidate_that_has_missed_the_last_wal_waits_for_the_former_leader() {
+    let view = || cluster().failover(Some("b"), Some("a")).cluster_with(|c| c.status.optime = Some(Lsn(1100)));
+    let first = run(&view(), &stopped(Some(1100)));
+    assert!(first.asked.contains(&Command::AcquireLeader) && first.job().is_none());
+    let next = |world: World, seconds| run(&later(view(), &first, seconds), &world);
+    assert_eq!(next(world().peer(peer("b", 1200)), 3).finish.rule, Rule::CatchingUp("b".to_owned()));
+    assert_eq!(promoted_to(&next(stopped(None), 30)), Some(2));
+}
+
+#[test]
+fn a_member_whose_position_is_not_known_yet_delays_the_election_for_one_loop_wait() {
+    let busy = PeerStatus::parse("c", br#"{"state":"unknown","role":"replica"}"#, view().wall).unwrap();
+    for (seconds, expected) in [(9, NOT_FIRST), (10, WON)] {
+        let view = cluster().change(|v| v.memory.race.since = Some(v.now - secs(seconds)));
+        assert_eq!(run(&view, &world().peer(busy.clone())).sentence(), expected);
+    }
+}
+
+#[test]
+fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
+    let detached = |view: View| view.change(|v| v.status.as_mut().unwrap().receiver = None);
+    let lagging = cluster().cluster_with(|c| c.status.optime = Some(Lsn(9 << 20))).failover(None, Some("a"));
+    for (view, timeout) in [
+        (synchronous(On, 1000, 1000), 0),
+        (detached(synchronous(On, 1000, 1000)), 10),
+        (cluster(), 10),
+        (detached(cluster()), 60),
+        (lagging, 60),
+    ] {
+        let view = view.change(|v| v.me.has_restore_command = true);
+        let next = |course: &Course, seconds, fetched| {
+            let view = later(view.clone(), course, seconds).change(|v| v.server.facts.fetched_bytes = fetched);
+            run(&view.job(Job::Promote { wait: secs(10), timeline: None }, crate::ha::JobPhase::Promoting), &world())
+        };
+        let closes = |course: &Course| access(course) == Some(ArchiveAccess::Closed);
+        let waiting = next(&run(&view, &world()), 0, None);
+        assert_eq!(closes(&waiting), timeout == 0);
+        if timeout > 0 {
+            assert!(!closes(&next(&waiting, timeout - 1, None)) && closes(&next(&waiting, timeout, None)), "{timeout}");
+            assert!(!closes(&next(&waiting, timeout, Some(8192))), "the fetch makes progress");
+        }
     }
 }
 

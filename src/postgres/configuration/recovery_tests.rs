@@ -44,7 +44,8 @@ fn old_versions_have_their_own_names() {
         "primary_conninfo=dbname=postgres user=replicator password=rep-pass host=127.0.0.1 port=5433 sslmode=prefer \
          application_name=node1\nprimary_slot_name=node1\nrecovery_target_timeline=latest\n\
          restore_command=trap \"exit 1\" WINCH; test ! -f pg_xlog/patroni.restore || \
-             sh pg_xlog/patroni.restore %f || exit 1; cp '%f' %p\nstandby_mode=on\ntrigger_file=/tmp/t\n"
+             sh pg_xlog/patroni.restore %f || exit 1; test ! -f pg_xlog/patroni.restore || \
+             trap 'test $? != 0 || sh pg_xlog/patroni.restore %f fetched || exit 1' EXIT; cp '%f' %p\nstandby_mode=on\ntrigger_file=/tmp/t\n"
     );
     let newest = PgVersion(160_000);
     let names: Vec<String> =

@@ -1,7 +1,8 @@
 //! The wrapper around a standby's `restore_command`, with which the agent limits what it fetches.
 //!
-//! The wrapper runs a script in the WAL directory first. Base backups omit that file, and without it the command is not
-//! limited. A change of the script needs no reload, and takes effect while the startup process waits for the archive.
+//! The wrapper runs a script in the WAL directory before and after the command. Base backups omit that file, and
+//! without it the command is not limited. A change of the script needs no reload, and takes effect while the startup
+//! process waits for the archive.
 
 use super::parameters;
 use crate::cluster::ArchiveAccess;
@@ -14,6 +15,7 @@ use crate::sys::{self, Process, ProcessStat};
 use crate::types::PgVersion;
 use rustix::process::Signal;
 use std::cell::Cell;
+use std::path::Path;
 use tokio::sync::Mutex;
 use tracing::warn;
 
@@ -28,37 +30,51 @@ pub fn configured(settings: &Settings) -> Option<&str> {
     parameters::get(&settings.postgresql.recovery_conf, "restore_command").filter(|command| !command.trim().is_empty())
 }
 
-fn prefix(wal_dir: &str) -> String {
+/// The wrapper of version 0.2, which can still be in the configuration of a running server.
+fn check_before(wal_dir: &str) -> String {
     format!("{TRAP}test ! -f {wal_dir}/{SCRIPT} || sh {wal_dir}/{SCRIPT} %f || exit 1; ")
+}
+
+/// A trap runs after any command, even one that ends in a comment or in `exit`.
+fn check_after(wal_dir: &str) -> String {
+    format!("test ! -f {wal_dir}/{SCRIPT} || trap 'test $? != 0 || sh {wal_dir}/{SCRIPT} %f fetched || exit 1' EXIT; ")
 }
 
 #[must_use]
 pub fn wrap(command: &str, version: PgVersion) -> String {
-    prefix(if version.at_least(100_000) { "pg_wal" } else { "pg_xlog" }) + unwrap(command)
+    let wal_dir = if version.at_least(100_000) { "pg_wal" } else { "pg_xlog" };
+    check_before(wal_dir) + &check_after(wal_dir) + unwrap(command)
 }
 
 /// The user's command.
 #[must_use]
 pub fn unwrap(command: &str) -> &str {
-    ["pg_wal", "pg_xlog"].into_iter().find_map(|wal_dir| command.strip_prefix(&prefix(wal_dir))).unwrap_or(command)
+    let without = |wal_dir| {
+        let rest = command.strip_prefix(&check_before(wal_dir))?;
+        Some(rest.strip_prefix(&check_after(wal_dir)).unwrap_or(rest))
+    };
+    ["pg_wal", "pg_xlog"].into_iter().find_map(without).unwrap_or(command)
 }
 
-/// The script gets the file name, and fails if the file is withheld.
-fn script(access: ArchiveAccess) -> Option<String> {
-    let test = match access {
-        ArchiveAccess::Open => return None,
-        ArchiveAccess::Closed => "exit 1".to_owned(),
-        // The archive can have another timeline of the same number, whose file would replace the local one.
-        // It may replace a placeholder, which is empty or names the parent 0.
-        ArchiveAccess::UpTo(timeline) => format!(
-            r#"case "$1" in *.history) ;; *) exit 0 ;; esac
-test "$((0x${{1%.history}}))" -le {timeline} || exit 1
-test -s "${{0%/*}}/$1" || exit 0
-read -r parent rest <"${{0%/*}}/$1"
-test "$parent" = 0"#
-        ),
+/// The size of the segment that `restore_command` is writing.
+#[must_use]
+pub fn fetched_bytes(instance: &Instance) -> Option<u64> {
+    configured(&instance.settings())?;
+    Some(std::fs::metadata(instance.wal_dir().join("RECOVERYXLOG")).ok()?.len())
+}
+
+fn script(access: ArchiveAccess, host: &[u8], data_dir: &Path) -> Vec<u8> {
+    let quoted = |text: &[u8]| {
+        [b"'", &text.split(|byte| *byte == b'\'').collect::<Vec<_>>().join(&b"'\\''"[..])[..], b"'"].concat()
     };
-    Some(format!("# Written by Patroni: the files that restore_command may fetch.\n{test}\n"))
+    let limit = match access {
+        ArchiveAccess::Open => "open".to_owned(),
+        ArchiveAccess::Closed => "closed".to_owned(),
+        ArchiveAccess::UpTo(timeline) => timeline.to_string(),
+    };
+    let head = format!("# Written by Patroni: the files that restore_command may fetch.\nlimit={limit} host=");
+    let directory = quoted(data_dir.as_os_str().as_encoded_bytes());
+    [head.as_bytes(), &quoted(host), b" data_dir=", &directory, b"\n", include_bytes!("restore_gate.sh")].concat()
 }
 
 /// The limit in force.
@@ -78,7 +94,7 @@ impl RestoreGate {
         }
         self.write(instance).await?;
         if access == ArchiveAccess::Closed && end_commands(instance) {
-            warn!("Ended restore_command, which has delivered nothing and holds up recovery. Check the WAL archive");
+            warn!("Ended restore_command, which was delaying recovery. Check the WAL archive if this repeats");
         }
         Ok(())
     }
@@ -86,9 +102,12 @@ impl RestoreGate {
     pub async fn write(&self, instance: &Instance) -> Result<(), PgError> {
         let _turn = self.turn.lock().await;
         let path = instance.wal_dir().join(SCRIPT);
-        let step = match script(self.access.get()) {
-            Some(text) => Step::Write { path, content: text.into(), mode: files::data_file_mode(&instance.data_dir()) },
-            None => Step::Remove(path),
+        let step = if configured(&instance.settings()).is_some() {
+            let data_dir = std::path::absolute(instance.data_dir()).unwrap_or_else(|_| instance.data_dir());
+            let content = script(self.access.get(), rustix::system::uname().nodename().to_bytes(), &data_dir);
+            Step::Write { path, content, mode: files::data_file_mode(&data_dir) }
+        } else {
+            Step::Remove(path)
         };
         files::carry_out(vec![step]).await.map(drop)
     }
@@ -119,8 +138,17 @@ fn end_command(shell: &ProcessStat) {
 mod tests {
     use super::*;
     use crate::types::Timeline;
-    use std::path::Path;
     use std::process::Command;
+
+    /// A standby's data directory with this limit. Its name needs quoting.
+    fn standby(access: ArchiveAccess) -> tempfile::TempDir {
+        let dir = tempfile::Builder::new().prefix("it's $a ").tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("pg_wal")).unwrap();
+        std::fs::write(dir.path().join("standby.signal"), "").unwrap();
+        let text = script(access, rustix::system::uname().nodename().to_bytes(), dir.path());
+        std::fs::write(dir.path().join("pg_wal").join(SCRIPT), text).unwrap();
+        dir
+    }
 
     fn shell(data_dir: &Path, command: &str, file: &str) -> Command {
         let mut shell = Command::new("sh");
@@ -130,11 +158,6 @@ mod tests {
 
     #[test]
     fn only_files_within_the_limit_reach_the_command() {
-        let dir = tempfile::tempdir().unwrap();
-        let wal_dir = dir.path().join("pg_wal");
-        std::fs::create_dir(&wal_dir).unwrap();
-        std::fs::write(wal_dir.join("00000002.history"), "1\t0/1\tx\n").unwrap();
-        std::fs::write(wal_dir.join("00000003.history"), crate::postgres::data_dir::history::PLACEHOLDER).unwrap();
         let files = [
             "0000000B0000000000000001",
             "00000002.history",
@@ -147,15 +170,62 @@ mod tests {
             (ArchiveAccess::UpTo(Timeline(10)), [7, 1, 7, 7, 1]),
             (ArchiveAccess::Closed, [1; 5]),
         ] {
-            script(access).inspect(|text| std::fs::write(wal_dir.join(SCRIPT), text).unwrap());
+            let dir = standby(access);
+            let wal_dir = dir.path().join("pg_wal");
+            std::fs::write(wal_dir.join("00000002.history"), "1\t0/1\tx\n").unwrap();
+            std::fs::write(wal_dir.join("00000003.history"), crate::postgres::data_dir::history::PLACEHOLDER).unwrap();
             let codes = files.map(|file| shell(dir.path(), "exit 7 # a comment", file).status().unwrap().code());
             assert_eq!(codes, expected.map(Some), "{access:?}");
         }
     }
 
     #[test]
+    fn a_copy_of_the_data_directory_is_not_limited() {
+        let (dir, other) = (standby(ArchiveAccess::Closed), standby(ArchiveAccess::Open));
+        let fetches = |dir: &Path| shell(dir, "exit 7", "00000002.history").status().unwrap().code() == Some(7);
+        let script_in = |dir: &Path| dir.join("pg_wal").join(SCRIPT);
+        assert!(!fetches(dir.path()));
+        std::fs::copy(script_in(dir.path()), script_in(other.path())).unwrap();
+        assert!(fetches(other.path()), "another path");
+        std::fs::write(script_in(other.path()), script(ArchiveAccess::Closed, b"other host", other.path())).unwrap();
+        assert!(fetches(other.path()), "another host");
+        std::fs::rename(dir.path().join("standby.signal"), dir.path().join("recovery.signal")).unwrap();
+        assert!(fetches(dir.path()), "no standby");
+        std::fs::remove_file(dir.path().join("recovery.signal")).unwrap();
+        assert!(!fetches(dir.path()), "the end of a promotion");
+        std::fs::write(dir.path().join("recovery.conf"), "standby_mode = 'on'\n").unwrap();
+        assert!(!fetches(dir.path()), "a standby before PostgreSQL 12");
+    }
+
+    #[test]
+    fn a_damaged_segment_counts_as_missing() {
+        const NAME: &str = "000000010000000000000003";
+        const SIZE: usize = 64 * 1024;
+        let segment = |written: usize, rest: u8| {
+            let mut bytes: Vec<u8> = (0..SIZE).map(|at| if at < written { 1 } else { rest }).collect();
+            bytes[32..36].copy_from_slice(&u32::try_from(SIZE).unwrap().to_ne_bytes());
+            bytes
+        };
+        for (case, fetched, local, is_used) in [
+            ("complete", segment(SIZE, 0), None, true),
+            ("the same", segment(20_000, 0), Some(segment(20_000, 0)), true),
+            ("more than the local one", segment(30_000, 0), Some(segment(20_000, 9)), true),
+            ("truncated", segment(SIZE, 0)[..20_000].to_vec(), None, false),
+            ("empty", Vec::new(), None, false),
+            ("less than the local one", segment(20_000, 0), Some(segment(30_000, 0)), false),
+        ] {
+            let dir = standby(ArchiveAccess::Open);
+            std::fs::write(dir.path().join("archived"), fetched).unwrap();
+            local.inspect(|bytes| std::fs::write(dir.path().join("pg_wal").join(NAME), bytes).unwrap());
+            let output = shell(dir.path(), "cp archived pg_wal/RECOVERYXLOG; exit # done", NAME).output().unwrap();
+            let warns = String::from_utf8_lossy(&output.stderr).contains(NAME);
+            assert_eq!((output.status.code(), warns), (Some(i32::from(!is_used)), !is_used), "{case}: {output:?}");
+        }
+    }
+
+    #[test]
     fn an_ended_command_reports_a_missing_file() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = standby(ArchiveAccess::Open);
         for command in ["sleep 1000", "sleep 1000 | cat", "sleep 1000 || sleep 1000", "(sleep 1000; true)"] {
             let mut child = shell(dir.path(), command, "x").spawn().unwrap();
             let pid = i32::try_from(child.id()).unwrap();
@@ -175,5 +245,8 @@ mod tests {
             let wrapped = wrap("cp /a/%f %p", version);
             assert_eq!((wrap(&wrapped, version).as_str(), unwrap(&wrapped)), (wrapped.as_str(), "cp /a/%f %p"));
         }
+        let of_0_2 =
+            r#"trap "exit 1" WINCH; test ! -f pg_wal/patroni.restore || sh pg_wal/patroni.restore %f || exit 1; x"#;
+        assert_eq!(unwrap(of_0_2), "x");
     }
 }

@@ -4,12 +4,14 @@ use super::conninfo::Conninfo;
 use super::local;
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
-use super::wire::{Wire, endpoints, server_error};
+use super::wire::{Endpoint, Wire, endpoints, server_error};
 use crate::cluster::Readiness;
 use crate::postgres::instance::Instance;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
+use std::io::ErrorKind;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tracing::debug;
 
 /// pg_isready's default.
@@ -53,4 +55,28 @@ async fn probe(conn: &Conninfo) -> Result<Readiness, SqlError> {
         }
     }
     Err(last)
+}
+
+/// Returns when the postmaster has accepted a connection, or on a local error. The connection sends nothing, so it needs
+/// no login and no free connection slot.
+pub async fn await_new_connection(connection: &local::LocalConnection) {
+    // Older servers log each connection that sends nothing.
+    let is_quiet = connection.told_version().is_some_and(|version| version.at_least(120_000));
+    let places = endpoints(&local::conninfo(connection.instance())).unwrap_or_default();
+    let Some(place) = places.into_iter().next().filter(|_| is_quiet) else { return };
+    let attempt = async || match &place {
+        Endpoint::Socket(dir, port) => {
+            await_close(tokio::net::UnixStream::connect(dir.join(format!(".s.PGSQL.{port}"))).await?).await
+        }
+        Endpoint::Tcp { address, port, .. } => await_close(crate::net::connect((address.as_str(), *port)).await?).await,
+    };
+    // These errors mean that the queue of waiting connections is full.
+    while attempt().await.is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn await_close(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
+    stream.shutdown().await?;
+    stream.read(&mut [0]).await.map(drop)
 }

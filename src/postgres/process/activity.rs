@@ -17,6 +17,23 @@ fn io_of(pid: i32) -> Option<u64> {
     Some(counters.lines().filter_map(bytes).fold(0, u64::wrapping_add))
 }
 
+/// The bytes in the TCP sockets of a process that their peers have not acknowledged.
+#[must_use]
+pub fn unsent_bytes(pid: i32) -> u64 {
+    let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let links: Vec<PathBuf> = files.filter_map(|file| std::fs::read_link(file.path()).ok()).collect();
+    let inodes: Vec<&str> =
+        links.iter().filter_map(|link| link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')).collect();
+    // The fifth column is `tx_queue:rx_queue`, and the tenth the inode.
+    let unsent = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let (queues, inode) = (columns.nth(4)?, columns.nth(4)?);
+        u64::from_str_radix(queues.split_once(':')?.0, 16).ok().filter(|_| inodes.contains(&inode))
+    };
+    let tables = ["tcp", "tcp6"].map(|name| std::fs::read_to_string(format!("/proc/{pid}/net/{name}")));
+    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(unsent).sum()
+}
+
 /// The total size of the files below a directory, including linked WAL and tablespace directories.
 fn size_of(directory: &Path, depth: u32) -> u64 {
     let size = |entry: std::fs::DirEntry| match std::fs::metadata(entry.path()) {

@@ -14,6 +14,7 @@ mod promote;
 mod reinitialize;
 mod restart;
 mod rewind;
+mod senders;
 mod shutdown;
 mod start_primary;
 mod stop;
@@ -75,7 +76,7 @@ async fn run(context: &JobContext, job: Job) -> Result<JobResult, PgError> {
             stop::run(context, plan, role).await
         }
         Job::Restart { timeout } => restart::run(context, timeout).await,
-        Job::PreparePromotion { timeline } => promote::prepare(context, timeline).await,
+        Job::PreparePromotion { timeline, timeout } => promote::prepare(context, timeline.zip(timeout)).await,
         Job::Promote { wait, timeline } => promote::run(context, wait, timeline).await,
         Job::Rewind { upstream } => rewind::run(context, &upstream).await,
         Job::CrashRecovery => crash_recovery::run(context).await,

@@ -13,8 +13,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long the search for timelines in the archive may delay a promotion.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs `pre_promote`, and searches the archive from timeline `first` upwards.
-pub(super) async fn prepare(context: &JobContext, first: Option<Timeline>) -> Result<JobResult, PgError> {
+/// Runs `pre_promote`, and searches the archive from a timeline upwards, with a timeout for each lookup.
+pub(super) async fn prepare(context: &JobContext, search: Option<(Timeline, Duration)>) -> Result<JobResult, PgError> {
     context.phase(JobPhase::PrePromote);
     let allowed = context.program("pre_promote", context.control().pre_promote(context.cancel.clone())).await?;
     if let Err(error) = allowed {
@@ -22,8 +22,8 @@ pub(super) async fn prepare(context: &JobContext, first: Option<Timeline>) -> Re
         warn!("pre_promote script failed: {error}");
         return Ok(JobResult::PrePromoteFailed);
     }
-    let archived = match first {
-        Some(first) => newest_archived(context, first).await,
+    let archived = match search {
+        Some((first, timeout)) => newest_archived(context, first, timeout).await,
         None => Timeline(0),
     };
     check_cancelled(context)?;
@@ -31,21 +31,23 @@ pub(super) async fn prepare(context: &JobContext, first: Option<Timeline>) -> Re
 }
 
 /// The last of the consecutive timelines from `first` whose history files are in the archive, or 0.
-async fn newest_archived(context: &JobContext, first: Timeline) -> Timeline {
+async fn newest_archived(context: &JobContext, first: Timeline, timeout: Duration) -> Timeline {
     let mut newest = Timeline(0);
-    let search = async {
-        for timeline in (first.0..u32::MAX).map(Timeline) {
-            if !context.control().is_archived(timeline, context.cancel.clone()).await {
+    let (clock, deadline) = (&context.server.clock, context.server.clock.mono() + ARCHIVE_TIMEOUT);
+    for timeline in (first.0..u32::MAX).map(Timeline) {
+        let lookup = context.control().is_archived(timeline, context.cancel.clone());
+        match tokio::time::timeout(timeout.min(deadline.since(clock.mono())), lookup).await {
+            Ok(true) => newest = timeline,
+            Ok(false) => break,
+            Err(_) => {
+                warn!(
+                    "restore_command has not responded within {} s. The promotion goes ahead without knowing whether \
+                     the archive has timeline {timeline}",
+                    timeout.as_secs()
+                );
                 break;
             }
-            newest = timeline;
         }
-    };
-    if tokio::time::timeout(ARCHIVE_TIMEOUT, search).await.is_err() {
-        warn!(
-            "restore_command has not responded within {} s. The promotion goes ahead without the archive",
-            ARCHIVE_TIMEOUT.as_secs()
-        );
     }
     newest
 }

@@ -1,12 +1,12 @@
 //! Stops a server: CHECKPOINT, `before_stop`, the signal, monitoring, and escalation after a timeout.
 
-use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT};
+use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT, senders};
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
 use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
 use crate::postgres::process::activity::unchanged_for;
-use crate::postgres::{LogicalSender, PgError, ShutdownPoint};
+use crate::postgres::{PgError, ShutdownPoint};
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -19,11 +19,6 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 const URGENT_HOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default time between an immediate stop and SIGKILL.
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Listing the logical replication clients must not delay the stop for longer.
-const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for a logical replication client to confirm its position, plus one second per MiB of backlog.
-const SENDER_GRACE: Duration = Duration::from_secs(5);
-const MAX_SENDER_GRACE: Duration = Duration::from_secs(240);
 /// A fast stop that makes no progress for this long becomes an immediate one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The same for a standby that accepted no connection. It may be restarting after the crash of one of its processes.
@@ -97,7 +92,11 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
         }
     }
     end?;
-    Ok(if plan.mode == StopMode::Fast { point(context).await } else { None })
+    let point = if plan.mode == StopMode::Fast { point(context).await } else { None };
+    if let Some(point) = point.as_ref().filter(|_| was_running) {
+        server.note_shutdown_checkpoint(point.checkpoint);
+    }
+    Ok(point)
 }
 
 async fn checkpoint(context: &JobContext, limit: Option<Duration>) -> Result<(), PgError> {
@@ -143,18 +142,20 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
     let is_clean = plan.mode == StopMode::Fast && was_running;
-    let senders = if is_clean { logical_senders(context).await } else { None };
+    let senders = if is_clean { senders::logical(context).await } else { None };
     let is_unready_standby = senders.is_none() && context.server.facts().recovery_files;
     let stall_timeout = if is_unready_standby { UNREADY_STALL_TIMEOUT } else { STALL_TIMEOUT };
     context.phase(JobPhase::Stopping);
     context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
+    let logical = senders.as_deref().unwrap_or_default();
     let watched = async {
         tokio::select! {
             biased;
             () = context.control().exited(postmaster) => {}
             () = watch(context, postmaster, is_clean) => {}
-            () = end_senders(context, senders.unwrap_or_default()) => {}
+            () = senders::end_logical(context, logical) => {}
+            () = senders::end_stalled(context, postmaster, logical), if plan.is_announced && senders.is_some() => {}
         }
     };
     let limit = match plan.mode {
@@ -188,17 +189,6 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
     }
     warn!("Sending SIGKILL to Postmaster and its children");
     bounded(STEP_TIMEOUT, "SIGKILL", context.control().kill_all(postmaster, IMMEDIATE_TIMEOUT)).await
-}
-
-/// `None`: the server does not respond.
-async fn logical_senders(context: &JobContext) -> Option<Vec<LogicalSender>> {
-    match bounded(SENDERS_TIMEOUT, "the query", context.control().logical_senders()).await {
-        Ok(senders) => Some(senders),
-        Err(error) => {
-            warn!("Could not list the logical replication clients, which can delay the shutdown: {error}");
-            None
-        }
-    }
 }
 
 /// Returns when a stopping primary is found in crash recovery. It will write no shutdown checkpoint, and PostgreSQL
@@ -240,31 +230,11 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
             && let Some(point) = point(context).await
         {
             told = true;
+            context.server.note_shutdown_checkpoint(point.checkpoint);
             context.phase(JobPhase::ShutDown { checkpoint: point.checkpoint, release: point.release });
         }
         pause = (pause * 3 / 2).min(SLOWEST_LOOK);
     }
-}
-
-/// Disconnects each logical replication client after its grace period. Never returns.
-async fn end_senders(context: &JobContext, senders: Vec<LogicalSender>) {
-    let end = async |sender: &LogicalSender| {
-        let grace = (SENDER_GRACE + Duration::from_secs(sender.backlog >> 20)).min(MAX_SENDER_GRACE);
-        tokio::time::sleep(grace).await;
-        if context.control().end_sender(sender) {
-            let (slot, seconds) = (&sender.slot, grace.as_secs());
-            warn!("Disconnected the client of logical slot {slot}: it has delayed the shutdown for {seconds} s");
-        }
-        // If the client does not read, the sender blocks on its error message until it is signalled again.
-        loop {
-            tokio::time::sleep(SLOWEST_LOOK).await;
-            if !context.control().end_sender(sender) {
-                return;
-            }
-        }
-    };
-    futures_util::future::join_all(senders.iter().map(end)).await;
-    std::future::pending().await
 }
 
 /// Returns when the stop has made no progress for too long: first the checkpointer, and after the shutdown checkpoint the

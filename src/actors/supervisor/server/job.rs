@@ -19,6 +19,7 @@ impl Server {
         inner.next_job += 1;
         let (raise, cancel) = watch::channel(false);
         inner.cancel = Some(raise);
+        inner.report.shutdown_checkpoint = None;
         let phase = JobPhase::Working;
         inner.report.job = Some(JobReport { id, job: job.clone(), phase, since, cancelled: false });
         Some((id, cancel))

@@ -1,5 +1,6 @@
 //! The supervisor's knowledge of its server, shared on one thread between the actor and the running job.
 
+mod connections;
 mod job;
 mod process;
 mod reconnect;
@@ -64,6 +65,7 @@ pub(super) struct Server {
     checkpointing: Cell<bool>,
     watching_start: Cell<bool>,
     watching_receiver: Cell<bool>,
+    probing_connections: Cell<bool>,
 }
 
 struct Inner {
@@ -111,6 +113,7 @@ impl Server {
             newest_timeline: None,
             start_failure: None,
             recovery_target: None,
+            fetched_bytes: None,
             upgrade_files: None,
             unfinished: None,
         };
@@ -129,6 +132,8 @@ impl Server {
             no_clients: false,
             last_stop: None,
             recovered_until: None,
+            shutdown_checkpoint: None,
+            connection_wait: Duration::ZERO,
         };
         control.configure(Arc::clone(&settings));
         let inner = Inner {
@@ -167,6 +172,7 @@ impl Server {
             checkpointing: Cell::new(false),
             watching_start: Cell::new(false),
             watching_receiver: Cell::new(false),
+            probing_connections: Cell::new(false),
         })
     }
 
@@ -386,6 +392,7 @@ impl Server {
         if answered {
             self.archive_placeholders();
             self.watch_receiver();
+            self.probe_connections();
         }
         let changed = {
             let mut inner = self.inner_mut();

@@ -26,6 +26,7 @@ impl Server {
             inner.known = Some(postmaster);
             inner.left = None;
             inner.report.facts.postmaster = Some(postmaster);
+            inner.report.shutdown_checkpoint = None;
             inner.changes += 1;
             inner.answered = false;
         }
@@ -44,6 +45,16 @@ impl Server {
         if inner.known == Some(postmaster) && inner.report.last_stop.is_none_or(|(known, _)| known != postmaster) {
             inner.report.last_stop = Some((postmaster, self.clock.mono()));
         }
+    }
+
+    /// Publishes the end of the primary's WAL, before the lock is released.
+    pub fn note_shutdown_checkpoint(&self, checkpoint: crate::types::Lsn) {
+        self.inner_mut().report.shutdown_checkpoint = Some(checkpoint);
+        self.moved();
+    }
+
+    pub fn has_shutdown_checkpoint(&self) -> bool {
+        self.inner().report.shutdown_checkpoint.is_some()
     }
 
     pub fn note_recovered(&self, until: Option<crate::types::Lsn>) {

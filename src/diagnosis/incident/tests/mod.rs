@@ -155,8 +155,16 @@ fn a_lost_host_that_leads_again_is_not_compared_with_itself() {
 fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
     for (shared, expected) in [(Some(Lsn(1000)), "none"), (None, "unknown")] {
         let (name, verdict) = ("b".to_owned(), Verdict::Eligible);
-        let winner =
-            Candidate { name, verdict, shared, votes: vec![], source: None, must_catch_up: false, ahead: vec![] };
+        let winner = Candidate {
+            name,
+            verdict,
+            shared,
+            votes: vec![],
+            source: None,
+            must_catch_up: false,
+            has_all_commits: false,
+            ahead: vec![],
+        };
         let result = ElectionResult { candidates: vec![winner], choice: Choice::One("b".to_owned()) };
         let victory = Victory { result, cause: Some(Cause::ManualFailover), is_synchronous: false, furthest: None };
         let resumed =

@@ -154,6 +154,7 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
             true if gives_no_answer(cycle)
+                || accepts_no_connection(cycle)
                 || cycle.memory.health.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) =>
             {
                 Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl))
@@ -186,6 +187,12 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 /// Whether neither the status query nor the port probe got a response.
 pub(super) fn gives_no_answer(cycle: &Cycle<'_>) -> bool {
     cycle.view.status.is_none() && cycle.view.server.readiness == Readiness::NoResponse
+}
+
+/// Whether the postmaster has accepted no connection for `ttl`. An overloaded one is not replaced sooner than after
+/// 20 s, even with a short lease.
+pub(super) fn accepts_no_connection(cycle: &Cycle<'_>) -> bool {
+    cycle.view.server.connection_wait >= cycle.view.global.usual_ttl()
 }
 
 fn failover_action(cycle: &Cycle<'_>) -> String {

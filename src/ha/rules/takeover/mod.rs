@@ -1,0 +1,195 @@
+//! Whether a standby that holds the lock may be promoted.
+//!
+//! The leader race compared positions that could still move, and a restored DCS hands out old keys. So the holder
+//! repeats the election: with the votes of standbys that have detached from the former primary, and after it has caught
+//! up. `tests/simulation/protocol.rs` checks this order of steps.
+
+mod catch_up;
+mod found_lock;
+
+use super::{archive, demote, election_log, poll, replica, timelines};
+use crate::cluster::{Failover, Member, NodeStatus, PeerStatus, Role, Upstream};
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request, elect};
+use crate::ha::memory::DemoteMode;
+use crate::ha::takeover::{Origin, Stage, Takeover};
+use crate::ha::{Cause, Rule};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The interval between two elections under the lock.
+const CHECK: Duration = Duration::from_millis(100);
+
+enum Decision {
+    Promote,
+    AwaitVotes,
+    CatchUp(Upstream),
+    /// A position is not known yet.
+    Wait,
+    Release(String),
+}
+
+/// An election under the lock.
+struct Count<'a> {
+    election: Election<'a>,
+    result: &'a ElectionResult,
+    own: &'a Candidate,
+    status: &'a NodeStatus,
+}
+
+/// In each cycle: an election holds only while the lock is held and the server stays up.
+pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
+    let has_lost_lock = cycle.view.cluster.is_ok() && !cycle.facts.has_lock;
+    let is_promoted = cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery);
+    // Before PostgreSQL 13, catching up needs a restart.
+    let is_down = !cycle.facts.running && cycle.job.is_none();
+    if has_lost_lock || is_promoted || is_down || cycle.in_standby_cluster() {
+        cycle.memory.takeover = None;
+    }
+}
+
+/// The request that this member carries out. A manual failover to another member gives it no right.
+fn own_request(cycle: &Cycle<'_>) -> Option<Failover> {
+    let request = Request::due(&cycle.cluster, &cycle.view.global, cycle.view.wall)?;
+    let me = PeerStatus { site: cycle.view.me.site.clone(), ..PeerStatus::unreachable(cycle.me()) };
+    cycle.cluster.failover.clone().filter(|_| request.leader.is_some() || request.selects(&me))
+}
+
+/// Records the election that this standby has won.
+pub(super) fn begin(cycle: &mut Cycle<'_>, origin: Origin, members: Vec<Member>, responses: Vec<PeerStatus>) {
+    // A member that did not respond would delay every further election by its timeout.
+    let responded = |member: &Member| responses.iter().any(|peer| peer.answered && member.name == peer.name.as_str());
+    let members = members.into_iter().filter(responded).collect();
+    cycle.memory.takeover = Some(Box::new(Takeover::new(cycle.view.now, origin, own_request(cycle), members)));
+    cycle.election_answers = Some(responses);
+    archive::reopen(cycle);
+}
+
+/// The state of a standby whose agent has not won the lock.
+fn found(cycle: &mut Cycle<'_>) -> Takeover {
+    // The response to its attempt to take the lock can have been lost.
+    let request = own_request(cycle).filter(|request| request.candidate.as_deref() == Some(cycle.me()));
+    let mut takeover = Takeover::new(cycle.view.now, Origin::Found, request, poll::members_with_earlier(cycle));
+    if cycle.role == Role::StandbyLeader {
+        takeover.stage = Stage::Final;
+    }
+    archive::reopen(cycle);
+    takeover
+}
+
+/// `None`: the promotion may go ahead, with the `sync` key as it was read in this cycle.
+pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
+    let mut takeover = cycle.memory.takeover.take().unwrap_or_else(|| Box::new(found(cycle)));
+    let is_decided = match takeover.stage {
+        // The operator has chosen this member.
+        Stage::Checking => cycle.facts.paused || takeover.is_manual_failover(),
+        // A former leader that has changed the key may have stopped waiting for this member.
+        Stage::Passed(revision) => revision == cycle.cluster.sync.revision,
+        Stage::Final => true,
+    };
+    let decision = if is_decided { Decision::Promote } else { hold_election(cycle, &mut takeover, status)? };
+    let origin = takeover.origin;
+    cycle.memory.takeover = Some(takeover);
+    let rule = match decision {
+        Decision::Promote => return Ok(None),
+        Decision::Release(reason) => return release(cycle, origin, &reason).map(Some),
+        Decision::AwaitVotes => Rule::AwaitingVotes,
+        Decision::Wait => Rule::JobInProgress("promote".to_owned()),
+        Decision::CatchUp(source) => {
+            let name = source.name.clone();
+            replica::stream_from(cycle, source)?;
+            Rule::CatchingUp(name)
+        }
+    };
+    cycle.wake_within(CHECK);
+    Ok(Some(rule))
+}
+
+fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeStatus) -> Result<Decision, Stop> {
+    let responses = match cycle.election_answers.take() {
+        Some(responses) => responses,
+        None => poll::all_answers(cycle, &takeover.members, status)?,
+    };
+    if let Some(primary) = responses.iter().find(|peer| peer.is_primary()) {
+        return Ok(Decision::Release(format!("{} runs as a primary", primary.name)));
+    }
+    let (cluster, key) = (Arc::clone(&cycle.cluster), takeover.request.clone());
+    let (request, ballot) = (key.as_ref().map(Request::of), ballot(cycle, takeover));
+    let occasion = Occasion::Takeover { holder: cycle.me(), ballot };
+    let election = Election { cluster: &cluster, global: &cycle.view.global, answers: &responses, request, occasion };
+    let result = elect(&election);
+    let own = result.candidate(cycle.me()).ok_or_else(|| Stop::Bug("the election omits this member".to_owned()))?;
+    let decision = decide(cycle, takeover, &Count { election, result: &result, own, status }, ballot);
+    if matches!(decision, Decision::Promote) {
+        if takeover.ballot.is_some() && ballot.is_none() {
+            cycle.warn("A voter has not detached from the former primary within ttl. Its present position counts");
+        }
+        (takeover.stage, takeover.has_all_commits) = (Stage::Passed(cluster.sync.revision), own.has_all_commits);
+        cycle.memory.sync.ahead = result.ahead_of(cycle.me());
+    }
+    Ok(decision)
+}
+
+/// The number with which voters must respond. `None`: their present positions count. After one `ttl` the lease of the
+/// former primary has long expired, so its fence or guard has stopped it.
+fn ballot(cycle: &Cycle<'_>, takeover: &Takeover) -> Option<u64> {
+    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.usual_ttl();
+    has_time.then(|| takeover.ballot.unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
+}
+
+fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, ballot: Option<u64>) -> Decision {
+    let mut obstacle = count.own.obstacle();
+    if takeover.origin == Origin::Found {
+        if let Some(decision) = found_lock::defer_to_others(cycle, takeover, count) {
+            return decision;
+        }
+        obstacle = obstacle.filter(|obstacle| found_lock::is_decisive(cycle, count, *obstacle));
+    }
+    let (election, waited) = (&count.election, cycle.view.now.since(takeover.since));
+    // The votes are requested first, so that the voters detach while this member catches up.
+    let awaits_votes = obstacle.is_some() && election.answers.iter().any(|peer| election.is_still_to_detach(peer));
+    if awaits_votes {
+        takeover.ballot = ballot;
+    }
+    if let Some(source) = catch_up::source(cycle, takeover, count) {
+        return Decision::CatchUp(source);
+    }
+    if awaits_votes {
+        return Decision::AwaitVotes;
+    }
+    if let Some(obstacle) = obstacle {
+        let awaits_position = waited < election.global.loop_wait && election.answers.iter().any(|peer| peer.is_busy);
+        let reason = format!("this member is {}", election_log::limitation(obstacle));
+        return if awaits_position { Decision::Wait } else { refuse(cycle, count.status, reason) };
+    }
+    if catch_up::awaits_former_leader(cycle, takeover, count) {
+        return Decision::Wait;
+    }
+    if takeover.origin == Origin::ElectedToCatchUp && !catch_up::is_complete(takeover, count) {
+        return Decision::Release("this member could not catch up".to_owned());
+    }
+    Decision::Promote
+}
+
+/// The position of a standby that is replaying its own WAL is too low, so it is not judged by it yet.
+fn refuse(cycle: &Cycle<'_>, status: &NodeStatus, reason: String) -> Decision {
+    let view = cycle.view;
+    let has_time = view.now.since(view.server.state_since) < view.global.primary_start_timeout;
+    if status.replays_own_wal && has_time { Decision::Wait } else { Decision::Release(reason) }
+}
+
+fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
+    cycle.warn(format!("Releasing the leader key: {reason}"));
+    cycle.memory.takeover = None;
+    if origin != Origin::Found {
+        cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+        timelines::cancel_reservation(cycle)?;
+    }
+    if cycle.memory.promotion.was_down {
+        // An earlier agent can have begun a promotion, which only a stop prevents from completing.
+        demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
+        return Ok(Rule::NotHealthiestDemoted);
+    }
+    cycle.release(None)?;
+    Ok(Rule::NotHealthiestFollowing)
+}

@@ -1,0 +1,113 @@
+//! A standby that was promoted outside an election.
+
+use super::histories::{cluster, on, published, reserved, synchronous, written};
+use crate::cluster::*;
+use crate::config::settings::SynchronousMode::Quorum;
+use crate::ha::rewind::RewindState;
+use crate::ha::testing::*;
+use crate::ha::{Command, JobKind, Outcome, View};
+use crate::types::{Lsn, Timeline};
+
+/// This member is on timeline 2, which began at 900.
+fn forked(view: View) -> View {
+    on(view, 2, 9).change(|v| v.status.as_mut().unwrap().switch_points = vec![(Timeline(1), Lsn(900))])
+}
+
+fn recorded(view: View, timeline: u32) -> View {
+    view.cluster_with(|c| c.timeline_state.promoted_by_hand = [("a".to_owned(), Timeline(timeline))].into())
+}
+
+#[test]
+fn it_gets_the_votes_of_standbys_that_end_before_its_promotion() {
+    let cluster = || synchronous(Quorum, 900, 900);
+    let primary = || forked(cluster().primary());
+    let old_primary = PeerStatus { in_recovery: Some(false), position: Lsn(0), ..peer("b", 900) };
+    for (case, view, world, wins) in [
+        ("it runs as a primary", primary(), world().peer(peer("c", 900)), true),
+        ("the voter has one more record", primary(), world().peer(peer("c", 901)), false),
+        ("the old primary runs", primary(), world().peer(peer("c", 900)).peer(old_primary), false),
+        ("it was demoted", recorded(reserved(forked(cluster()), 1, None), 2), world().peer(peer("c", 900)), true),
+        ("it has only followed that timeline", forked(cluster()), world().peer(peer("c", 900)), false),
+    ] {
+        assert_eq!(run(&view, &world).asked.contains(&Command::AcquireLeader), wins, "{case}");
+    }
+}
+
+#[test]
+fn the_promotion_is_recorded_unless_a_holder_of_the_lock_reserved_it() {
+    for (number, expected) in [(1, Some(Timeline(2))), (2, None), (3, None)] {
+        let view = forked(reserved(synchronous(Quorum, 900, 900), number, None).primary()).leader("b");
+        let course = run(&view, &world());
+        assert_eq!(written(&course).and_then(|key| key.promoted_by_hand.get("a").copied()), expected, "{number}");
+    }
+}
+
+#[test]
+fn it_keeps_its_data_unless_the_primary_ran_beside_it() {
+    let line =
+        HistoryLine { timeline: Timeline(1), lsn: Lsn(900), reason: String::new(), timestamp: None, new_leader: None };
+    for (leader_timeline, is_recorded, is_kept) in [(2, true, true), (1, true, false), (2, false, false)] {
+        let view = published(synchronous(Quorum, 900, 900), 950).leader("b").down(ControlState::ShutDown).change(|v| {
+            v.global.use_pg_rewind = true;
+            v.server.facts.control.as_mut().unwrap().timeline = Timeline(3);
+        });
+        let history = if leader_timeline == 2 { vec![(Timeline(1), Lsn(950))] } else { Vec::new() };
+        let point =
+            Outcome::LeaderPoint { read_write: true, timeline: Timeline(leader_timeline), lsn: Lsn(999), history };
+        let world = world()
+            .change(|w| (w.leader_point, w.history) = (Some(point), Some(History { lines: vec![line.clone()] })));
+        let course = run(&if is_recorded { recorded(view, 3) } else { view }, &world);
+        let rewinds = course.job().is_some_and(|job| job.kind() == JobKind::Rewind);
+        assert_eq!((course.finish.memory.rewind == RewindState::Kept, rewinds), (is_kept, !is_kept));
+    }
+}
+
+#[test]
+fn a_stopped_twin_with_the_same_start_keeps_its_data() {
+    let lines = [(1, 900), (2, 950)];
+    for (crc, first_leader, is_kept) in
+        [(Some(9), "a", true), (None, "c", true), (Some(7), "a", false), (None, "a", false)]
+    {
+        let view =
+            published(cluster(), 900).history(&lines).leader("b").down(ControlState::ShutDown).cluster_with(|c| {
+                let current = c.timeline_state.current.as_mut().unwrap();
+                (current.timeline, current.highest, current.parent) =
+                    (Timeline(3), Timeline(3), Some((Timeline(2), Lsn(950))));
+                std::sync::Arc::make_mut(c.history.as_mut().unwrap()).lines[0].new_leader =
+                    Some(first_leader.to_owned());
+            });
+        let own = History { lines: view.cluster.as_ref().unwrap().history.as_ref().unwrap().lines[..1].to_vec() };
+        let view = view.change(|v| {
+            let control = v.server.facts.control.as_mut().unwrap();
+            (control.timeline, control.checkpoint_lsn) = (Timeline(2), Lsn(2000));
+            (v.global.use_pg_rewind, v.server.facts.recovery_files) = (true, false);
+        });
+        let history = lines.map(|(timeline, lsn)| (Timeline(timeline), Lsn(lsn))).into();
+        let world = world().change(|w| {
+            w.leader_point =
+                Some(Outcome::LeaderPoint { read_write: true, timeline: Timeline(3), lsn: Lsn(999), history });
+            (w.history, w.identity) = (Some(own), crc.map(|crc| TimelineStart { timeline: Timeline(2), crc }));
+        });
+        let course = run(&view, &world);
+        assert_eq!(course.finish.memory.rewind == RewindState::Kept, is_kept, "{crc:?} {first_leader}");
+        assert!(!course.logged("must be reinitialized"));
+    }
+}
+
+#[test]
+fn a_manual_failover_to_a_member_that_keeps_its_data_is_not_refused_for_its_lag() {
+    for (name, steps_down) in [("b", true), ("c", false)] {
+        let view = reserved(cluster(), 1, None).history(&[(1, 500)]).primary().leader("a").failover(None, Some("b"));
+        let view = view.cluster_with(|c| {
+            c.status.optime = Some(Lsn(16 << 20));
+            c.timeline_state.promoted_by_hand = [(name.to_owned(), Timeline(1))].into();
+        });
+        assert_eq!(run(&view, &world().peer(peer("b", 1000))).job().is_some(), steps_down);
+    }
+}
+
+#[test]
+fn the_record_ends_when_the_member_streams_again() {
+    let course = run(&recorded(reserved(cluster(), 2, None), 2).leader("b"), &world());
+    assert!(written(&course).is_some_and(|key| key.promoted_by_hand.is_empty()));
+}
