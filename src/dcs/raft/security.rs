@@ -16,6 +16,7 @@ use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
 use openssl::ssl::{Ssl, SslConnector, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
+use openssl::x509::{X509Ref, X509VerifyResult};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,8 +62,16 @@ impl Stream for TcpStream {}
 
 impl Stream for SslStream<TcpStream> {
     fn peer_key(&self) -> Option<String> {
-        key_digest(&*self.ssl().peer_certificate()?.public_key().ok()?).ok()
+        key_of(&*self.ssl().peer_certificate()?)
     }
+}
+
+fn key_of(certificate: &X509Ref) -> Option<String> {
+    key_digest(&*certificate.public_key().ok()?).ok()
+}
+
+fn is_listed(keys: &[String], key: Option<&str>) -> bool {
+    key.is_some_and(|key| keys.iter().any(|listed| listed.eq_ignore_ascii_case(key)))
 }
 
 /// Why a connection was rejected.
@@ -140,7 +149,7 @@ impl Security {
 
     /// Takes the result of [`Stream::peer_key`].
     pub(super) fn is_revoked(&self, key: Option<&str>) -> bool {
-        key.is_some_and(|key| self.in_force().revoked_keys.iter().any(|revoked| revoked.eq_ignore_ascii_case(key)))
+        is_listed(&self.in_force().revoked_keys, key)
     }
 
     fn in_force(&self) -> Arc<Means> {
@@ -211,7 +220,9 @@ impl Security {
         let mut stream = ready(&contexts.server, tcp).map_err(|error| unlike(error.to_string()))?;
         Pin::new(&mut stream).accept().await.map_err(|error| unlike(error.to_string()))?;
         let proofs = self.proofs(&means, stream.ssl()).map_err(|error| unlike(error.to_string()))?;
-        if self.is_revoked(stream.peer_key().as_deref()) {
+        // Only a revoked key completes the handshake without a valid certificate.
+        let is_unverified = means.by_certificates && stream.ssl().verify_result() != X509VerifyResult::OK;
+        if is_unverified || self.is_revoked(stream.peer_key().as_deref()) {
             let mut frames = framed(Box::new(stream));
             // Closing with its proof unread would reset the connection. It is rejected whatever happens here.
             drop(hear(&mut frames, &Key::default()).await);
@@ -308,7 +319,7 @@ impl Means {
         let contexts = match (&raft.cacert, &raft.cert, key) {
             (Some(cacert), Some(cert), _) => {
                 let key_pair = KeyPair { cert: cert.clone(), key: raft.key.clone(), password: None };
-                Some(by_certificates(cacert.clone(), key_pair)?)
+                Some(by_certificates(cacert.clone(), key_pair, raft.revoked_keys.clone())?)
             }
             (_, _, Some(key)) => Some(by_password(key)?),
             _ => None,
@@ -317,14 +328,18 @@ impl Means {
     }
 }
 
-/// Accepts any certificate from the CA, regardless of the name in it.
-fn by_certificates(ca_file: PathBuf, key_pair: KeyPair) -> Result<Contexts, TlsError> {
+/// Accepts any certificate from the CA, regardless of the name in it. The server also completes the handshake for a
+/// revoked key whose CA has been replaced, so that [`Security::accept`] can tell that host of its removal.
+fn by_certificates(ca_file: PathBuf, key_pair: KeyPair, revoked: Vec<String>) -> Result<Contexts, TlsError> {
     let (ca_file, verify) = (Some(ca_file), Verify::Chain);
     let ours = ClientTls { ca_file: ca_file.clone(), key_pair: Some(key_pair.clone()), ciphers: None, verify };
     let mut client = SslConnector::builder(SslMethod::tls_client())?;
     ours.apply(&mut client)?;
     let clients = ClientCertificates::Required;
     let mut server = ServerTls { key_pair, ca_file, ciphers: None, clients }.acceptor()?;
+    server.set_verify_callback(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT, move |is_valid, store| {
+        is_valid || is_listed(&revoked, store.chain().and_then(|chain| key_of(chain.get(0)?)).as_deref())
+    });
     modern(&mut client, &mut server)?;
     Ok(Contexts { client: client.build().into_context(), server: server.build().into_context() })
 }

@@ -252,3 +252,17 @@ async fn renewed_certificates_are_taken_up() {
     security.adopt(&settings).unwrap();
     meet(&settings, &raft(None, Some((&new, &new)))).await.unwrap();
 }
+
+#[tokio::test]
+async fn only_a_revoked_key_from_a_replaced_authority_is_told_of_its_removal() {
+    let (new, old, unknown) = (self_signed(), self_signed(), self_signed());
+    let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&old.cert).unwrap()).unwrap();
+    let (address, _, _door) = open(&RaftSettings { revoked_keys: vec![key], ..raft(None, Some((&new, &new))) }).await;
+    for (own, is_removed) in [(&old, true), (&unknown, false)] {
+        let security = security(&raft(None, Some((&new, own))));
+        let result = ask(&Wire::new(Arc::clone(&security), Clock::system()), &address).await;
+        assert!(matches!(result, Err(TransportError::NotSent(_))), "{result:?}");
+        assert_eq!(security.is_removed(), is_removed, "{result:?}");
+    }
+    assert!(is_answered(&wire(&raft(None, Some((&new, &new)))), &address).await);
+}
