@@ -16,7 +16,7 @@ use patroni::postgres::connection::options::SessionOptions;
 use patroni::postgres::connection::replication::{self, ReplicationSession};
 use patroni::postgres::connection::session::{self, Session};
 use patroni::postgres::connection::{local, readiness};
-use patroni::postgres::provision::{bootstrap, rewind, single_user, users};
+use patroni::postgres::provision::{bootstrap, password, rewind, single_user, users};
 use patroni::postgres::slots::reconcile;
 use patroni::postgres::{PgError, PostgresControl, RewindEnd, Server};
 use patroni::types::{Lsn, Timeline};
@@ -350,6 +350,31 @@ fn users_of_a_new_cluster() {
         assert_eq!(sql(&node.server, right).await, "t");
         let log = std::fs::read_to_string(node.dir.path().join("log")).unwrap();
         assert!(!log.contains("rep-pass"), "{log}");
+    });
+}
+
+#[apply(system_test)]
+fn a_password_is_neither_logged_nor_tracked() {
+    as_postgres(async {
+        let mut node = Node::primary("primary").await;
+        node.stop(Signal::INT);
+        node.start(&["shared_preload_libraries=pg_stat_statements", "log_statement=all"]);
+        node.wait(Readiness::Accepting).await;
+        sql(&node.server, "CREATE EXTENSION pg_stat_statements SCHEMA public").await;
+        for (method, prefix) in [("md5", "md5"), ("scram-sha-256", "SCRAM-SHA-256$")] {
+            // Like the session of a restore, which is not the agent's own.
+            let session = local::open(&node.server.instance, &SessionOptions::unlimited()).await.unwrap();
+            let settings = format!("SET pg_stat_statements.track = 'all'; SET password_encryption = '{method}'");
+            session.query(&settings).await.unwrap();
+            users::create_in(&session, &node.server.instance.replication_user(), None).await.unwrap();
+            let hash = sql(&node.server, "SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator'").await;
+            assert!(hash.starts_with(prefix), "{hash}");
+            password::set(&session, "missing", "rep-pass", password::Commit::Local).await.unwrap_err();
+
+            let tracked = sql(&node.server, "SELECT string_agg(query, ' ') FROM public.pg_stat_statements").await;
+            let seen = tracked + &std::fs::read_to_string(node.dir.path().join("log")).unwrap();
+            assert!(seen.contains("CREATE ROLE") && !seen.contains("PASSWORD"), "{seen}");
+        }
     });
 }
 

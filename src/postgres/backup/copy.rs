@@ -8,7 +8,7 @@ use super::scratch::{self, Ending, Installation, Scratch};
 use super::survey::{Contents, Survey};
 use super::target::{self, Resolved, local_history};
 use super::work_directory::tablespaces;
-use super::{failure, on_disk, roles};
+use super::{failure, on_disk};
 use crate::cluster::backup::{Plan, Target};
 use crate::config::settings::PgUser;
 use crate::postgres::PgError;
@@ -18,6 +18,7 @@ use crate::postgres::data_dir::directory;
 use crate::postgres::data_dir::names::is_tablespace_of;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::Program;
+use crate::postgres::provision::password::{self, Commit};
 use crate::postgres::provision::users;
 use crate::postgres::upgrade::layout::{entries, remove};
 use crate::types::Timeline;
@@ -176,8 +177,8 @@ impl<'a> Request<'a> {
     async fn adapt(&self, recovery: &mut Recovery<'_>, roles: &Roles) -> Result<NewCluster, PgError> {
         let (Resolved { plan, mut warnings, .. }, server) = self.recover(recovery).await?;
         let session = server.connect("postgres").await?;
-        if let Some(password) = &roles.superuser_password {
-            roles::set_password(&session, &recovery.installation.superuser, password).await?;
+        if let Some(secret) = &roles.superuser_password {
+            password::set(&session, &recovery.installation.superuser, secret, Commit::Local).await?;
         }
         users::create_in(&session, &roles.replication, Some(&roles.rewind)).await?;
         // A clone would take the changes that are meant for its source.

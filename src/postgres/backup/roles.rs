@@ -6,8 +6,9 @@ use crate::postgres::PgError;
 use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::member_connection;
-use crate::postgres::connection::session::{Session, identifier, literal};
+use crate::postgres::connection::session::Session;
 use crate::postgres::instance::Instance;
+use crate::postgres::provision::password::{self, Commit, alter_role};
 use crate::postgres::provision::users;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,14 +48,6 @@ async fn logins(session: &Session) -> Result<BTreeMap<String, String>, PgError> 
     Ok(rows.iter().filter_map(|row| Some((row.text(0)?.to_owned(), row.text(1)?.to_owned()))).collect())
 }
 
-async fn alter(session: &Session, role: &str, options: &str) -> Result<(), PgError> {
-    Ok(session.query_within(&format!("ALTER ROLE {} {options}", identifier(role)), QUERY_TIMEOUT).await.map(drop)?)
-}
-
-pub(super) async fn set_password(session: &Session, role: &str, password: &str) -> Result<(), PgError> {
-    alter(session, role, &format!("PASSWORD {}", literal(password))).await
-}
-
 /// Returns the warnings. A rollback is meant to bring back the roles that the restore has discarded.
 pub(super) async fn carry_over(
     instance: &Instance,
@@ -65,8 +58,8 @@ pub(super) async fn carry_over(
     let (superuser, rewind) = (instance.superuser(), instance.rewind_user());
     users::create_in(restored, &instance.replication_user(), Some(&rewind).filter(|it| **it != superuser)).await?;
     let Some(live) = current_server(instance, primary).await? else {
-        if let Some((name, password)) = superuser.username.zip(superuser.password) {
-            set_password(restored, &name, password.reveal()).await?;
+        if let Some((name, secret)) = superuser.username.zip(superuser.password) {
+            password::set(restored, &name, secret.reveal(), Commit::Local).await?;
         }
         let text = "no server was running, so roles other than the agent's have the passwords and rights to log in that \
             are in the restored data; review them";
@@ -75,9 +68,9 @@ pub(super) async fn carry_over(
     let (current, mut disabled) = (logins(&live).await?, Vec::new());
     for (role, options) in logins(restored).await? {
         match current.get(&role) {
-            Some(wanted) if *wanted != options => alter(restored, &role, wanted).await?,
+            Some(wanted) if *wanted != options => alter_role(restored, &role, wanted, Commit::Local).await?,
             None if options.starts_with("LOGIN") && !is_rollback => {
-                alter(restored, &role, "NOLOGIN").await?;
+                alter_role(restored, &role, "NOLOGIN", Commit::Local).await?;
                 disabled.push(role);
             }
             _ => {}

@@ -1,5 +1,6 @@
 //! Statements on the local server after the members or their secrets have changed.
 
+use super::password::{self, Commit};
 use crate::config::settings::Postgresql;
 use crate::postgres::connection::conninfo::add_user;
 use crate::postgres::connection::listening::Listening;
@@ -8,7 +9,6 @@ use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use std::time::Duration;
 
-/// The commit may wait for a standby.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn open(postgresql: &Postgresql) -> Result<Session, SqlError> {
@@ -19,12 +19,14 @@ async fn open(postgresql: &Postgresql) -> Result<Session, SqlError> {
     Session::open(&conn, &SessionOptions::unlimited().untracked()).await
 }
 
-/// Gives the superuser the configured password, if there is one. The server sees only the SCRAM verifier.
+/// Gives the superuser the configured password, if there is one.
 pub async fn set_superuser_password(postgresql: &Postgresql) -> Result<(), SqlError> {
-    let Some(password) = &postgresql.superuser.password else { return Ok(()) };
-    let verifier = postgres_protocol::password::scram_sha_256(password.reveal().as_bytes());
-    let sql = format!("SET synchronous_commit = on; ALTER ROLE CURRENT_USER PASSWORD {}", literal(&verifier));
-    open(postgresql).await?.query_within(&sql, TIMEOUT).await.map(drop)
+    let Some(secret) = &postgresql.superuser.password else { return Ok(()) };
+    let session = open(postgresql).await?;
+    // A SCRAM hash works with either method in pg_hba.conf, and init's lines require one.
+    let user = session.query("SET password_encryption = 'scram-sha-256'; SELECT CURRENT_USER").await?;
+    let name = user.first().and_then(|row| row.text(0)).unwrap_or_default();
+    password::set(&session, name, secret.reveal(), Commit::Synchronous).await
 }
 
 /// Terminates the WAL senders of a member, if a server is running.

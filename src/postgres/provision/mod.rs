@@ -5,6 +5,7 @@ pub(super) mod backup_targets;
 pub mod bootstrap;
 pub mod create_replica;
 pub mod members;
+pub mod password;
 pub mod rewind;
 pub mod rewind_marker;
 pub mod single_user;

@@ -1,5 +1,6 @@
 //! The database users of a new cluster.
 
+use super::password::{self, Commit};
 use crate::config::settings::PgUser;
 use crate::postgres::PgError;
 use crate::postgres::connection::local;
@@ -8,7 +9,7 @@ use crate::postgres::connection::session::{Session, identifier, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
 use std::time::Duration;
-use tracing::{debug, warn};
+use tracing::debug;
 
 /// All versions. `{who}` is the name as a literal, `{name}` as an identifier. The commit is local, because a new
 /// cluster may wait for synchronous standbys that do not exist yet.
@@ -38,15 +39,6 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// Keeps passwords out of logs and statistics views, whatever is configured.
-const SILENCE: [&str; 5] = [
-    "SET log_statement TO none",
-    "SET log_min_duration_statement TO -1",
-    "SET log_min_error_statement TO 'log'",
-    "SET pg_stat_statements.track_utility to 'off'",
-    "SET pgaudit.log TO none",
-];
-
 /// Creating roles is quick, but the disk may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -56,7 +48,7 @@ pub async fn set_superuser(instance: &Instance) -> Result<(), PgError> {
     if user.username.is_none() || user.password.is_none() {
         return Ok(());
     }
-    let session = silent_session(instance).await?;
+    let session = local::open(instance, &SessionOptions::unlimited()).await?;
     create_or_update(&session, &user, &["SUPERUSER"]).await?;
     Ok(())
 }
@@ -64,7 +56,12 @@ pub async fn set_superuser(instance: &Instance) -> Result<(), PgError> {
 /// Creates the replication user, and the rewind user with its privileges.
 pub async fn create_others(instance: &Instance) -> Result<(), PgError> {
     let rewind = Some(instance.rewind_user()).filter(|rewind| *rewind != instance.superuser());
-    Ok(create_in(&silent_session(instance).await?, &instance.replication_user(), rewind.as_ref()).await?)
+    Ok(create_in(
+        &local::open(instance, &SessionOptions::unlimited()).await?,
+        &instance.replication_user(),
+        rewind.as_ref(),
+    )
+    .await?)
 }
 
 /// Like [`create_others`], in a superuser's session.
@@ -82,31 +79,20 @@ pub async fn create_in(session: &Session, replication: &PgUser, rewind: Option<&
     Ok(())
 }
 
-async fn silent_session(instance: &Instance) -> Result<Session, SqlError> {
-    let session = local::open(instance, &SessionOptions::unlimited()).await?;
-    for sql in SILENCE {
-        // A rejected setting, such as an extension's, must not prevent the users from being created.
-        if let Err(error) = session.query(sql).await {
-            warn!("{sql}: {error}");
-        }
-    }
-    Ok(session)
-}
-
 async fn create_or_update(session: &Session, user: &PgUser, rights: &[&str]) -> Result<(), SqlError> {
     let Some(name) = user.username.as_deref().filter(|name| !name.is_empty()) else {
         debug!("a user without a name is not created");
         return Ok(());
     };
-    session.query_within(&statement(name, user, rights), TIMEOUT).await.map(|_| ())
+    session.query_within(&statement(name, rights), TIMEOUT).await?;
+    match user.password.as_ref().filter(|it| !it.reveal().is_empty()) {
+        Some(secret) => password::set(session, name, secret.reveal(), Commit::Local).await,
+        None => Ok(()),
+    }
 }
 
-fn statement(name: &str, user: &PgUser, rights: &[&str]) -> String {
-    let mut options: Vec<String> = rights.iter().map(|right| (*right).to_owned()).collect();
-    options.push("LOGIN".to_owned());
-    if let Some(password) = user.password.as_ref().filter(|p| !p.reveal().is_empty()) {
-        options.push(format!("PASSWORD {}", literal(password.reveal())));
-    }
+fn statement(name: &str, rights: &[&str]) -> String {
+    let options = [rights, &["LOGIN"]].concat();
     // Substitute in one pass, so that user-supplied strings are never scanned for placeholders.
     let parts = CREATE_OR_ALTER.split('{').map(|part| match part.split_once('}') {
         Some(("who", rest)) => literal(name) + rest,
@@ -120,16 +106,14 @@ fn statement(name: &str, user: &PgUser, rights: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::settings::Secret;
 
     #[test]
-    fn names_and_passwords_are_quoted_and_nothing_in_them_is_expanded() {
-        let user = PgUser { password: Some(Secret::new("o'{name}")), ..PgUser::default() };
-        let sql = statement("we\"ird", &user, &["REPLICATION"]);
-        assert!(sql.contains("rolname = 'we\"ird';"), "{sql}");
-        assert!(sql.contains(r#"ALTER ROLE "we""ird" WITH REPLICATION LOGIN PASSWORD 'o''{name}';"#), "{sql}");
-        assert!(sql.contains(r#"CREATE ROLE "we""ird" WITH REPLICATION LOGIN PASSWORD"#), "{sql}");
-        let sql = statement("plain", &PgUser::default(), &[]);
+    fn names_are_quoted_and_nothing_in_them_is_expanded() {
+        let sql = statement("we\"{name}", &["REPLICATION"]);
+        assert!(sql.contains("rolname = 'we\"{name}';"), "{sql}");
+        assert!(sql.contains(r#"ALTER ROLE "we""{name}" WITH REPLICATION LOGIN;"#), "{sql}");
+        assert!(sql.contains(r#"CREATE ROLE "we""{name}" WITH REPLICATION LOGIN;"#), "{sql}");
+        let sql = statement("plain", &[]);
         assert!(sql.contains("CREATE ROLE \"plain\" WITH LOGIN;"), "{sql}");
     }
 }
