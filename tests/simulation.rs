@@ -200,7 +200,7 @@ fn clusters_with_the_settings_of_init_survive_random_faults() {
 #[test]
 fn the_checker_sees_a_primary_without_an_agent_beside_another_one() {
     let asleep = |seed| Options { guard: GuardLife::Asleep, ..options(seed, Duration::from_secs(3600)) };
-    caught("two servers accept writes", asleep);
+    caught_from(25, "two servers accept writes", asleep);
 }
 
 fn failsafe(seed: u64, length: Duration) -> Options {
@@ -388,10 +388,16 @@ fn story_a_restart_ends_with_the_consent_of_all_members_instead_of_the_lease() {
 
 /// Runs deliberately broken clusters until the checker reports `text`.
 fn caught(text: &str, broken: impl Fn(u64) -> Options) {
+    caught_from(0, text, broken);
+}
+
+/// Begins with a seed that has shown the fault before, to save the runs up to it.
+fn caught_from(first: u64, text: &str, broken: impl Fn(u64) -> Options) {
     let mut seen = Vec::new();
-    for seed in 0..100 {
+    for seed in first..first + 100 {
         let violations = life(broken(seed)).violations;
         if violations.iter().any(|v| v.contains(text)) {
+            println!("caught with seed {seed}");
             return;
         }
         seen.extend(violations);
@@ -444,7 +450,10 @@ fn the_checker_sees_a_primary_that_continues_without_the_consent_of_all() {
 
 #[test]
 fn the_checker_sees_a_standby_that_breaks_its_promise() {
-    caught("was left in the lead", |seed| Options { forgets: true, ..failsafe(seed, Duration::from_secs(3600)) });
+    caught_from(7, "was left in the lead", |seed| Options {
+        forgets: true,
+        ..failsafe(seed, Duration::from_secs(3600))
+    });
 }
 
 #[test]
@@ -475,22 +484,22 @@ const LOST: &str = "acknowledged commits are lost";
 
 #[test]
 fn the_checker_sees_a_leader_that_lacks_acknowledged_commits() {
-    caught(LOST, synchronous(forgetful));
+    caught_from(2, LOST, synchronous(forgetful));
 }
 
 #[test]
 fn the_checker_sees_a_leader_that_was_not_voted_for() {
-    caught(LOST, synchronous(frugal));
+    caught_from(10, LOST, synchronous(frugal));
 }
 
 #[test]
 fn the_checker_sees_a_standby_in_the_key_that_has_not_confirmed() {
-    caught(LOST, synchronous(credulous));
+    caught_from(21, LOST, synchronous(credulous));
 }
 
 #[test]
 fn the_checker_sees_a_standby_in_the_key_that_is_not_waited_for() {
-    caught(LOST, synchronous(disorderly));
+    caught_from(11, LOST, synchronous(disorderly));
 }
 
 #[test]
@@ -502,7 +511,7 @@ fn the_checker_sees_a_new_primary_that_does_not_wait() {
 fn the_checker_sees_a_primary_that_takes_the_key_back_from_a_newer_timeline() {
     let returns =
         |decide| move |seed| Options { decide, returns_only: true, synchronous: false, ..options(seed, LIFE) };
-    caught("leads on without the timeline", returns(unheeding));
+    caught_from(2, "leads on without the timeline", returns(unheeding));
     let outcome = life(returns(decide)(0));
     assert!(outcome.violations.is_empty(), "{}", report(0, &outcome));
 }

@@ -4,7 +4,7 @@ use super::Layout;
 use crate::simulation::checked_rules::check;
 use crate::simulation::life::{GuardLife, Options};
 use crate::simulation::stories::Story;
-use crate::{LIFE, caught, life, options, survive};
+use crate::{LIFE, caught_from, life, options, survive};
 use patroni::cluster::operation::{MemberProgress, OperationKind, UpgradeStep};
 use patroni::ha::{Command, Round, View, decide};
 use std::time::Duration;
@@ -76,10 +76,10 @@ fn the_checker_sees_an_old_catalog_over_changed_files() {
 
 #[test]
 fn the_checker_sees_a_rollback_to_an_empty_standby() {
-    caught("the cluster is stranded", broken(Layout::Three, trusts_the_kept_standby));
+    caught_from(1, "the cluster is stranded", broken(Layout::Three, trusts_the_kept_standby));
 }
 
 #[test]
 fn the_checker_sees_a_restored_source_beside_the_target() {
-    caught("two servers accept writes", broken(Layout::Pair, trusts_the_dcs));
+    caught_from(1, "two servers accept writes", broken(Layout::Pair, trusts_the_dcs));
 }
