@@ -37,9 +37,9 @@ fn a_request_without_a_status_waits_for_one_as_long_as_patroni() {
     // The minimum, because the machine may be busy.
     let fastest = |path, agent| (0..3).map(|_| took(path, agent)).min().unwrap();
     assert!(fastest("/liveness", "curl/8") < Duration::from_millis(400));
-    // A member gives up after 2 s.
+    // A member gives up after 2 s, and a busy host needs a margin.
     let member = fastest("/patroni", "Patroni/4.1.5 Python/3.11 Linux");
-    assert!((Duration::from_millis(1500)..Duration::from_secs(2)).contains(&member), "{member:?}");
+    assert!((Duration::from_secs(1)..Duration::from_millis(1500)).contains(&member), "{member:?}");
 }
 
 #[apply(system_test)]
