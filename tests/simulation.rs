@@ -194,7 +194,18 @@ fn initialized(seed: u64, length: Duration) -> Options {
 
 #[test]
 fn clusters_with_the_settings_of_init_survive_random_faults() {
-    assert!(survive(2, initialized).promises > 0, "no commit was acknowledged");
+    let totals = survive(2, initialized);
+    assert!(totals.promises > 0, "no commit was acknowledged");
+    assert!(totals.guarded > 0, "no guard had anything to do");
+}
+
+/// Seed 26 has an incident with a promotion by hand, and seed 88 an unguarded primary beside a voter without a DCS.
+#[test]
+fn seeds_that_have_failed_pass() {
+    for seed in [26, 88] {
+        let outcome = life(drawn(seed, LIFE));
+        assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+    }
 }
 
 #[test]
