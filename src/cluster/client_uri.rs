@@ -2,6 +2,8 @@
 
 use super::{Cluster, host_and_port};
 use crate::types::address::join;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Map, Value, json};
 
 /// The server that a client wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,27 @@ pub enum Driver {
     Jdbc,
     Pgx,
     NodePg,
+    Sqlalchemy,
+    Django,
+}
+
+/// The ports that a string names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    /// Those of the proxies, in a cluster that records them.
+    Proxy,
+    /// Those of PostgreSQL.
+    Direct,
+}
+
+/// The application that a string is for.
+#[derive(Clone, Copy, Debug)]
+pub struct Application<'a> {
+    pub target: Target,
+    pub driver: Driver,
+    pub via: Via,
+    pub database: Option<&'a str>,
+    pub user: Option<&'a str>,
 }
 
 /// A lost host is noticed after 12 s, however long a query takes.
@@ -32,6 +55,9 @@ const KEEPALIVES: &str = "keepalives_idle=5&keepalives_interval=2&keepalives_cou
 /// The seconds for all proxies together: longer than the default of `proxy.wait_timeout`.
 const PROXY_WAIT: usize = 36;
 const CONNECT_TIMEOUT: usize = 5;
+/// A lost host delays each direct connection by this many seconds. Less would leave a busy server no margin.
+const DIRECT_TIMEOUT: usize = 3;
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
 
 impl Driver {
     /// What the string cannot express, and what it costs.
@@ -39,9 +65,12 @@ impl Driver {
     pub fn note(self) -> Option<&'static str> {
         match self {
             Self::Libpq | Self::Psycopg => None,
+            Self::Sqlalchemy => Some("Also pass pool_pre_ping=True. For psycopg2, begin with postgresql+psycopg2."),
+            Self::Django => Some("Use this as DATABASES[\"default\"], and add the PASSWORD."),
             Self::Asyncpg => Some(
                 "Also pass command_timeout=15, and terminate() a connection that times out: asyncpg has no keepalives. \
-                 Raise it above your longest query.",
+                 Raise it above your longest query. Try each host separately with timeout=3, because a lost host uses \
+                 up the timeout for all.",
             ),
             Self::Jdbc => {
                 Some("socketTimeout detects a lost host, but also limits queries. Raise it above your longest query.")
@@ -63,46 +92,95 @@ pub fn client_uri(cluster: &Cluster, target: Target) -> Option<String> {
     connection_string(cluster, target, Driver::Libpq)
 }
 
-/// `None` if no member is suitable. In a cluster that `patroni init` created, the string names the proxy's ports,
-/// includes the members that are down, and verifies the server's certificate.
+/// The string for the database `postgres`, through the proxies if they are known.
 #[must_use]
 pub fn connection_string(cluster: &Cluster, target: Target, driver: Driver) -> Option<String> {
-    let hosts = hosts(cluster, target, driver);
-    if hosts.is_empty() {
-        return None;
+    Application { target, driver, via: Via::Proxy, database: None, user: None }.string(cluster)
+}
+
+impl Application<'_> {
+    /// `None` if no member is suitable. In a cluster that `patroni init` created, the string includes the members that
+    /// are down, and verifies the server's certificate.
+    #[must_use]
+    pub fn string(self, cluster: &Cluster) -> Option<String> {
+        let hosts = hosts(cluster, self);
+        if hosts.is_empty() {
+            return None;
+        }
+        let mut parameters = Vec::from_iter(self.parameters(cluster, hosts.len()));
+        parameters.extend(cluster.enrolled().map(|_| "sslmode=verify-full".to_owned()));
+        Some(self.render(&hosts, parameters))
     }
-    let uses_proxy = cluster.enrolled().is_some() && target != Target::Any;
-    let wait = if uses_proxy { PROXY_WAIT.div_ceil(hosts.len()).max(CONNECT_TIMEOUT) } else { CONNECT_TIMEOUT };
-    let (attributes, server_type) = match target {
-        Target::Primary | Target::Sessions => ("target_session_attrs=read-write", "primary"),
-        Target::Standby => ("target_session_attrs=prefer-standby", "preferSecondary"),
-        Target::Any => ("target_session_attrs=any", "any"),
-    };
-    let own = match driver {
-        Driver::Libpq | Driver::Psycopg => Some(format!("{attributes}&connect_timeout={wait}&{KEEPALIVES}")),
-        // Before 0.28 it would send this parameter to the server.
-        Driver::Asyncpg => (!uses_proxy && target != Target::Any).then(|| attributes.to_owned()),
-        // A client that waits at the proxy waits for the response to its request for TLS.
-        Driver::Jdbc => Some(format!(
-            "targetServerType={server_type}&connectTimeout={CONNECT_TIMEOUT}&sslResponseTimeout={wait}000\
-             &socketTimeout=15&tcpKeepAlive=true"
-        )),
-        Driver::Pgx => Some(format!("{attributes}&connect_timeout={wait}")),
-        Driver::NodePg => Some("query_timeout=15000".to_owned()),
-    };
-    let parameters: Vec<&str> =
-        own.as_deref().into_iter().chain(cluster.enrolled().map(|_| "sslmode=verify-full")).collect();
-    let prefix = if driver == Driver::Jdbc { "jdbc:" } else { "" };
-    let separator = if parameters.is_empty() { "" } else { "?" };
-    Some(format!("{prefix}postgresql://{}/postgres{separator}{}", hosts.join(","), parameters.join("&")))
+
+    fn uses_proxy(self, cluster: &Cluster) -> bool {
+        self.via == Via::Proxy && cluster.enrolled().is_some() && self.target != Target::Any
+    }
+
+    fn parameters(self, cluster: &Cluster, hosts: usize) -> Option<String> {
+        let uses_proxy = self.uses_proxy(cluster);
+        let connect = if self.via == Via::Direct { DIRECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        let wait = if uses_proxy { PROXY_WAIT.div_ceil(hosts).max(connect) } else { connect };
+        let (attributes, server_type) = match self.target {
+            Target::Primary | Target::Sessions => ("target_session_attrs=read-write", "primary"),
+            Target::Standby => ("target_session_attrs=prefer-standby", "preferSecondary"),
+            Target::Any => ("target_session_attrs=any", "any"),
+        };
+        match self.driver {
+            Driver::Libpq | Driver::Psycopg | Driver::Sqlalchemy | Driver::Django => {
+                Some(format!("{attributes}&connect_timeout={wait}&{KEEPALIVES}"))
+            }
+            // Before 0.28 it would send this parameter to the server.
+            Driver::Asyncpg => (!uses_proxy && self.target != Target::Any).then(|| attributes.to_owned()),
+            // A client that waits at the proxy waits for the response to its request for TLS.
+            Driver::Jdbc => Some(format!(
+                "targetServerType={server_type}&connectTimeout={connect}&sslResponseTimeout={wait}000\
+                 &socketTimeout=15&tcpKeepAlive=true"
+            )),
+            Driver::Pgx => Some(format!("{attributes}&connect_timeout={wait}")),
+            Driver::NodePg => Some("query_timeout=15000".to_owned()),
+        }
+    }
+
+    fn render(self, hosts: &[(String, u16)], mut parameters: Vec<String>) -> String {
+        let list = |item: fn(&(String, u16)) -> String| hosts.iter().map(item).collect::<Vec<_>>().join(",");
+        let (names, ports) = (list(|(host, _)| host.clone()), list(|(_, port)| port.to_string()));
+        let addresses = list(|(host, port)| join(host, *port));
+        let database = self.database.unwrap_or("postgres");
+        let encode = |text| utf8_percent_encode(text, RESERVED).to_string();
+        let (path, user) = (encode(database), self.user.map(encode));
+        let login = user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
+        let start = match self.driver {
+            Driver::Django => {
+                let pairs = parameters.iter().flat_map(|it| it.split('&')).filter_map(|pair| pair.split_once('='));
+                let options: Map<String, Value> = pairs.map(|(name, value)| (name.to_owned(), json!(value))).collect();
+                let entry = json!({"ENGINE": "django.db.backends.postgresql", "NAME": database,
+                    "USER": self.user.unwrap_or_default(), "HOST": names, "PORT": ports, "OPTIONS": options});
+                return entry.to_string();
+            }
+            Driver::Sqlalchemy => {
+                parameters.insert(0, format!("host={names}&port={ports}"));
+                // Before 2.1 it does not decode the path.
+                parameters.extend((path != database).then(|| format!("dbname={path}")));
+                format!("postgresql+psycopg://{login}")
+            }
+            Driver::Jdbc => {
+                parameters.extend(user.map(|user| format!("user={user}")));
+                format!("jdbc:postgresql://{addresses}")
+            }
+            _ => format!("postgresql://{login}{addresses}"),
+        };
+        let separator = if parameters.is_empty() { "" } else { "?" };
+        format!("{start}/{path}{separator}{}", parameters.join("&"))
+    }
 }
 
 /// node-pg gets one running member, by name if it has to verify the certificate: it cannot verify an IP address.
-fn hosts(cluster: &Cluster, target: Target, driver: Driver) -> Vec<String> {
-    let is_single = driver == Driver::NodePg;
+fn hosts(cluster: &Cluster, application: Application<'_>) -> Vec<(String, u16)> {
+    let (target, uses_proxy) = (application.target, application.uses_proxy(cluster));
+    let is_single = application.driver == Driver::NodePg;
     let count = if is_single { 1 } else { usize::MAX };
     if let Some(membership) = cluster.enrolled() {
-        let vip = membership.vip.filter(|_| !is_single && target != Target::Any).map(|address| address.to_string());
+        let vip = membership.vip.filter(|_| !is_single && uses_proxy).map(|address| address.to_string());
         let servers = membership.servers().filter(|(name, _)| !is_single || cluster.member(name).is_some());
         let hosts = servers.filter_map(|(_, member)| {
             let proxy = match target {
@@ -111,7 +189,7 @@ fn hosts(cluster: &Cluster, target: Target, driver: Driver) -> Vec<String> {
                 Target::Primary | Target::Any => member.ports.proxy_primary,
             };
             let host = member.names.last().filter(|_| is_single).or(vip.as_ref()).unwrap_or(&member.address);
-            Some(join(host, proxy.filter(|_| target != Target::Any).or(member.ports.postgres)?))
+            Some((host.clone(), proxy.filter(|_| uses_proxy).or(member.ports.postgres)?))
         });
         return hosts.take(if vip.is_some() { 1 } else { count }).collect();
     }
@@ -123,7 +201,7 @@ fn hosts(cluster: &Cluster, target: Target, driver: Driver) -> Vec<String> {
         !is_single || target == Target::Any || leads == (target == Target::Primary)
     });
     let places = members.filter_map(|member| member.data.conn_url.as_deref()).map(host_and_port);
-    places.filter_map(|(host, port)| Some(join(&host?, port.unwrap_or(5432)))).take(count).collect()
+    places.filter_map(|(host, port)| Some((host?, port.unwrap_or(5432)))).take(count).collect()
 }
 
 #[cfg(test)]
@@ -149,5 +227,15 @@ mod tests {
         assert!(of(Driver::Jdbc).starts_with(&format!("jdbc:{both}?targetServerType=preferSecondary&")));
         assert_eq!(of(Driver::NodePg), "postgresql://[fd00::2]:5432/postgres?query_timeout=15000");
         assert_eq!(client_uri(&Cluster::default(), Target::Primary), None);
+
+        let (database, user) = (Some("a/b?"), Some("c@d"));
+        let direct = |driver| {
+            Application { target: Target::Primary, driver, via: Via::Direct, database, user }.string(&cluster).unwrap()
+        };
+        let rest = "db1:5433,[fd00::2]:5432/a%2Fb%3F?target_session_attrs=read-write&connect_timeout=3";
+        assert_eq!(direct(Driver::Pgx), format!("postgresql://c%40d@{rest}"));
+        assert!(direct(Driver::Jdbc).contains("&connectTimeout=3&") && direct(Driver::Jdbc).ends_with("&user=c%40d"));
+        assert!(direct(Driver::Sqlalchemy).contains("c%40d@/a%2Fb%3F?host=db1,fd00::2&port=5433,5432&"));
+        assert!(direct(Driver::Django).contains(r#""NAME":"a/b?","USER":"c@d","HOST":"db1,fd00::2""#));
     }
 }

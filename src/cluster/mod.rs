@@ -46,7 +46,7 @@ mod view;
 
 pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse, VipCheckup};
 pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
-pub use client_uri::{Driver, Target, client_uri, connection_string};
+pub use client_uri::{Application, Driver, Target, Via, client_uri, connection_string};
 pub use conn_url::conn_kwargs;
 pub use dynamic::Modes;
 pub use failover::Failover;

@@ -136,6 +136,7 @@ fn reading_commands_print() {
     );
     assert_eq!(world.last_line("dsn", ""), "host=127.0.0.1 port=5432");
     assert_eq!(world.last_line("dsn -r replica", ""), "host=127.0.0.1 port=5433");
+    assert_eq!(world.last_line("dsn -d a'b -U c", ""), r"host=127.0.0.1 port=5432 dbname='a\'b' user='c'");
     assert_eq!(world.error("dsn -m x", ""), "Error: Can not find a suitable member");
     assert_eq!(world.run("version", "").0, "patronictl version 4.1.5\n");
     let versions = world.run("version batman", "").0;

@@ -58,6 +58,15 @@ pub struct Dsn {
     /// Like --uri, but for the port whose sessions survive a switchover
     #[arg(long, conflicts_with = "role")]
     pub sessions: bool,
+    /// Like --uri, but for the ports of PostgreSQL instead of the proxy. Recommended for applications that retry
+    #[arg(long, conflicts_with = "sessions")]
+    pub direct: bool,
+    /// The database in the string. Default in a URI: postgres
+    #[arg(short, long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub dbname: Option<String>,
+    /// The user in the string
+    #[arg(short = 'U', long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub username: Option<String>,
 }
 
 #[derive(Debug, Args)]

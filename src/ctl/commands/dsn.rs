@@ -1,6 +1,6 @@
 //! `patronictl dsn`.
 
-use crate::cluster::{Driver, Target, connection_string, host_and_port};
+use crate::cluster::{Application, Driver, Target, Via, host_and_port};
 use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;
@@ -9,7 +9,7 @@ use crate::ctl::select::{self, RoleChoice};
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    if args.uri || args.sessions || args.driver.is_some() {
+    if args.uri || args.direct || args.sessions || args.driver.is_some() {
         return uri(context, args, &name).await;
     }
     let clusters = context.load_all(&name).await?;
@@ -18,7 +18,13 @@ pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> 
     let Some((Some(host), Some(port))) = place else {
         return Err(CtlError::message("Can not find a suitable member"));
     };
-    context.console.line(&format!("host={host} port={port}"));
+    let mut line = format!("host={host} port={port}");
+    for (keyword, value) in [("dbname", &args.dbname), ("user", &args.username)] {
+        if let Some(value) = value {
+            line += &format!(" {keyword}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'"));
+        }
+    }
+    context.console.line(&line);
     Ok(())
 }
 
@@ -33,7 +39,12 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
         Some(RoleChoice::Any) => Target::Any,
     };
     let driver = args.driver.unwrap_or(Driver::Libpq);
-    let uri = connection_string(&context.load(name).await?, target, driver);
+    if args.direct && driver == Driver::NodePg {
+        return Err(CtlError::Usage("node-pg takes one host, so it needs the proxy; omit --direct".to_owned()));
+    }
+    let via = if args.direct { Via::Direct } else { Via::Proxy };
+    let (database, user) = (args.dbname.as_deref(), args.username.as_deref());
+    let uri = Application { target, driver, via, database, user }.string(&context.load(name).await?);
     let missing = match target {
         Target::Sessions => {
             "No session port is known. In a cluster from `patroni init`, run `patroni set-session-port`"
