@@ -52,7 +52,8 @@ pub struct Membership {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Authority {
     pub certificate: String,
-    /// The same key, certified by the previous authority, for clients that still trust only that one.
+    /// The same key, certified by the previous authority, followed by the cross-certificates of that one. Clients and
+    /// removed hosts that trust only an earlier authority need them.
     pub cross_certificate: Option<String>,
 }
 

@@ -30,6 +30,8 @@ const MEMBER_LIFETIME: i64 = 365 * DAY;
 const AUTHORITY_LIFETIME: i64 = 3650 * DAY;
 /// Every certificate is valid from 2000-01-01, so that an issuer whose clock is ahead makes none that others reject.
 const VALID_FROM: i64 = 946_684_800;
+/// Servers send them with their own certificate, and Java rejects a chain of more than ten.
+const MAX_CROSS_CERTIFICATES: usize = 8;
 
 fn text(pem: Vec<u8>) -> String {
     String::from_utf8_lossy(&pem).into_owned()
@@ -152,6 +154,7 @@ pub fn verify(chain: &str, authorities: &str, address: &str) -> Result<()> {
 pub struct Signer {
     certificate: X509,
     key: PKey<Private>,
+    cross_certificates: Vec<X509>,
 }
 
 impl Signer {
@@ -159,7 +162,9 @@ impl Signer {
     pub fn new<'k>(authority: &Authority, keys: impl IntoIterator<Item = &'k String>) -> Result<Self> {
         let key = keys.into_iter().find(|key| fits(key, &authority.certificate));
         let key = key.ok_or_else(|| MembershipError::Invalid("this member lacks the authority's key".to_owned()))?;
-        Ok(Self { certificate: X509::from_pem(authority.certificate.as_bytes())?, key: private(key)? })
+        let chain = authority.cross_certificate.as_ref().map(|pem| X509::stack_from_pem(pem.as_bytes())).transpose()?;
+        let certificate = X509::from_pem(authority.certificate.as_bytes())?;
+        Ok(Self { certificate, key: private(key)?, cross_certificates: chain.unwrap_or_default() })
     }
 
     /// A client and server certificate for a public key, or for the key of an earlier certificate. The common name
@@ -199,7 +204,15 @@ pub fn new_authority(cluster: &str, previous: Option<&Signer>, now: Wall) -> Res
         builder.append_extension(KeyUsage::new().critical().key_cert_sign().crl_sign().build()?)?;
         sign(builder, issuer.map_or(&key, |issuer| &issuer.key))
     };
-    let cross_certificate = previous.map(|previous| certify(Some(previous))).transpose()?;
+    let chain = |previous: &Signer| -> Result<String> {
+        // A chain must not expire before the member's certificate.
+        let lasts = |end: Wall| end.as_second() > now.as_second() + MEMBER_LIFETIME;
+        let earlier =
+            previous.cross_certificates.iter().filter(|it| ends_at(it).is_ok_and(|end| end.is_some_and(lasts)));
+        let earlier = earlier.map(|it| Ok(text(it.to_pem()?)));
+        std::iter::once(certify(Some(previous))).chain(earlier).take(MAX_CROSS_CERTIFICATES).collect()
+    };
+    let cross_certificate = previous.map(chain).transpose()?;
     Ok((Authority { certificate: certify(None)?, cross_certificate }, pem))
 }
 

@@ -215,6 +215,20 @@ fn members_admit_each_other_at_every_step_of_a_rotation_despite_restarts_and_fai
 }
 
 #[test]
+fn a_host_that_has_missed_eight_new_authorities_still_verifies_the_members() {
+    let mut world = World::new(today());
+    let lost = world.files().remove(1);
+    for round in 1..=9 {
+        world.begin(&round.to_string(), Rotated::Authority);
+        world.settle();
+        let files = world.files();
+        assert_eq!(pki::verify(&files[0].member, &lost.authorities, "db2").is_ok(), round <= 8, "{round}");
+        assert_eq!(files[0].admits(&files[1]), [true; 3]);
+        assert!(pki::verify(&format!("{}{}", lost.member, files[0].member), &files[0].authorities, "db2").is_err());
+    }
+}
+
+#[test]
 fn a_server_has_the_names_of_all_servers_and_a_witness_only_its_own() {
     let files = World::new(today()).files();
     let valid = |at: usize| {

@@ -89,7 +89,7 @@ impl Host {
     /// # Errors
     /// The certificates are invalid, or the thread cannot be created.
     pub fn start(raft: &RaftSettings, address: &str, clock: &Clock) -> Result<Self, ConnectError> {
-        let security = Security::new(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
+        let security = Security::for_node(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
         let security = Arc::new(security);
         let (sender, stand) = watch::channel(Stand::Opening);
         let (stop, stopped) = watch::channel(false);

@@ -2,7 +2,7 @@
 
 use super::Service;
 use super::protocol::{Answer, Failure, Question};
-use super::security::{Frames, REVOKED, Security, Stranger, say};
+use super::security::{Frames, REMOVED, REVOKED, Security, Stranger, say};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
@@ -131,6 +131,9 @@ async fn converse(mut frames: Frames, service: &dyn Service, security: &Security
         };
         if security.is_revoked(key.as_deref()) {
             return REVOKED.to_owned();
+        }
+        if security.is_removed() {
+            return REMOVED.to_owned();
         }
         let budget = question.budget();
         let answer = tokio::select! {

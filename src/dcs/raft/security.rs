@@ -9,6 +9,7 @@ use crate::config::settings::Secret;
 use crate::dcs::locked;
 use crate::net::tls::key_digest;
 use crate::net::{ClientCertificates, ClientTls, KeyPair, ServerTls, TlsError, Verify};
+use crate::sys::durable;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use openssl::error::ErrorStack;
@@ -17,6 +18,7 @@ use openssl::pkey::PKey;
 use openssl::sign::Signer;
 use openssl::ssl::{Ssl, SslConnector, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use openssl::x509::{X509Ref, X509VerifyResult};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -99,8 +101,10 @@ pub struct Security {
     key: Option<Key>,
     means: RwLock<Arc<Means>>,
     generation: AtomicU64,
-    /// The generation whose key a node has rejected as revoked.
-    rejected: AtomicU64,
+    /// The own keys that a node has rejected as revoked.
+    rejected: Mutex<BTreeSet<String>>,
+    /// Only a node records a rejection on disk. Another client may run as another user, or in any directory.
+    is_node: bool,
 }
 
 struct Means {
@@ -109,6 +113,15 @@ struct Means {
     /// `None` for unencrypted connections.
     contexts: Option<Contexts>,
     revoked_keys: Vec<String>,
+    /// `None` without certificates.
+    own_key: Option<OwnKey>,
+}
+
+struct OwnKey {
+    digest: String,
+    /// The file that records the revocation of this key.
+    marker: PathBuf,
+    is_marked: bool,
 }
 
 impl Security {
@@ -122,8 +135,14 @@ impl Security {
             key,
             means: RwLock::new(Arc::new(Means::new(raft, key)?)),
             generation: AtomicU64::new(0),
-            rejected: AtomicU64::new(u64::MAX),
+            rejected: Mutex::default(),
+            is_node: false,
         })
+    }
+
+    /// Like [`Security::new`], for the node that owns `raft.data_dir`.
+    pub(super) fn for_node(raft: &RaftSettings) -> Result<Self, TlsError> {
+        Ok(Self { is_node: true, ..Self::new(raft)? })
     }
 
     /// Rereads the certificate files of these settings for new connections. The password does not change.
@@ -142,9 +161,30 @@ impl Security {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Whether a node has rejected the present key as revoked.
+    /// Whether a node has rejected the present key as revoked. Such a host neither sends nor serves requests, so that
+    /// other removed hosts cannot form a majority with its vote.
     pub(super) fn is_removed(&self) -> bool {
-        self.rejected.load(Ordering::Acquire) == self.generation()
+        self.in_force()
+            .own_key
+            .as_ref()
+            .is_some_and(|key| key.is_marked || locked(&self.rejected).contains(&key.digest))
+    }
+
+    /// After a restart, the node that has rejected the key may be unreachable.
+    async fn remember_removal(&self, key: &OwnKey) {
+        if !locked(&self.rejected).insert(key.digest.clone()) {
+            return;
+        }
+        tracing::error!("A Raft node has rejected the connection: {REMOVED}");
+        if !self.is_node {
+            return;
+        }
+        let marker = key.marker.clone();
+        // An empty file needs no space on a full disk.
+        let written = tokio::task::spawn_blocking(move || durable::replace(&marker, b"", 0o600)).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
+            tracing::error!("Cannot create {}: {error}. Do not start this agent again", key.marker.display());
+        }
     }
 
     /// Takes the result of [`Stream::peer_key`].
@@ -167,7 +207,6 @@ impl Security {
 
     /// Authenticates an outgoing connection. The caller sets the deadline.
     pub(super) async fn connect(&self, tcp: TcpStream) -> Result<Frames, String> {
-        let generation = self.generation();
         let means = self.in_force();
         let Some(contexts) = &means.contexts else { return Ok(framed(Box::new(tcp))) };
         let wanted = self.wanted(&means);
@@ -184,8 +223,8 @@ impl Security {
             say(&mut frames, ours.to_vec()).await.map_err(|error| unlike(error.to_string()))?;
             let heard = hear(&mut frames, &theirs).await;
             let is_removed = heard.as_ref().is_err_and(|reason| reason == REMOVED);
-            if is_removed && self.rejected.swap(generation, Ordering::AcqRel) != generation {
-                tracing::error!("A Raft node has rejected the connection: {REMOVED}");
+            if is_removed && let Some(key) = &means.own_key {
+                self.remember_removal(key).await;
             }
             heard.map_err(|reason| if is_removed { reason } else { unlike(reason) })?;
         }
@@ -324,7 +363,11 @@ impl Means {
             (_, _, Some(key)) => Some(by_password(key)?),
             _ => None,
         };
-        Ok(Self { by_certificates: raft.cacert.is_some(), contexts, revoked_keys: raft.revoked_keys.clone() })
+        let own_key = contexts.as_ref().and_then(|it| key_of(it.client.certificate()?)).map(|digest| {
+            let marker = raft.data_dir.join(format!("revoked-{digest}"));
+            OwnKey { digest, is_marked: marker.exists(), marker }
+        });
+        Ok(Self { by_certificates: raft.cacert.is_some(), contexts, revoked_keys: raft.revoked_keys.clone(), own_key })
     }
 }
 

@@ -4,7 +4,7 @@
 //! no other request.
 
 use super::protocol::{Answer, Question, Request};
-use super::security::{Frames, Security, say};
+use super::security::{Frames, REMOVED, Security, say};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::locked;
@@ -129,6 +129,9 @@ impl Transport for Wire {
         let left = || until.since(self.clock.mono());
         let not_sent = |reason: String| TransportError::NotSent(format!("{address}: {reason}"));
         let lost = |reason: String| TransportError::Lost(format!("{address}: {reason}"));
+        if self.security.is_removed() {
+            return Err(not_sent(REMOVED.to_owned()));
+        }
         let generation = self.security.generation();
         let mut frames = match self.take(address, generation) {
             Some(frames) => frames,

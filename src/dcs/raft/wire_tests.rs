@@ -266,3 +266,26 @@ async fn only_a_revoked_key_from_a_replaced_authority_is_told_of_its_removal() {
     }
     assert!(is_answered(&wire(&raft(None, Some((&new, &new)))), &address).await);
 }
+
+#[tokio::test]
+async fn a_removed_node_stays_out_of_the_store_after_a_restart_until_it_has_a_new_key() {
+    let (new, old, dir) = (self_signed(), self_signed(), tempfile::tempdir().unwrap());
+    let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&old.cert).unwrap()).unwrap();
+    let (survivor, _, _door) = open(&RaftSettings { revoked_keys: vec![key], ..raft(None, Some((&new, &new))) }).await;
+    let own = |trusted, own| RaftSettings { data_dir: dir.path().to_owned(), ..raft(None, Some((trusted, own))) };
+    // A node that it cannot verify proves nothing.
+    for (trusted, is_believed) in [(&old, false), (&new, true)] {
+        let node = Arc::new(Security::for_node(&own(trusted, &old)).unwrap());
+        assert!(ask(&Wire::new(Arc::clone(&node), Clock::system()), &survivor).await.is_err());
+        node.adopt(&own(trusted, &old)).unwrap();
+        assert_eq!([node.is_removed(), security(&own(trusted, &old)).is_removed()], [is_believed; 2]);
+    }
+    let (restarted, unaware) = (own(&old, &old), raft(None, Some((&old, &old))));
+    for (client, server, works) in
+        [(&unaware, &unaware, true), (&restarted, &unaware, false), (&unaware, &restarted, false)]
+    {
+        let (address, _, _door) = open(server).await;
+        assert_eq!(ask(&wire(client), &address).await.is_ok(), works);
+    }
+    assert!(is_answered(&wire(&own(&new, &new)), &survivor).await);
+}
