@@ -8,6 +8,7 @@ use crate::cluster::host::{HostReport, HostTask, HostWork};
 use crate::cluster::membership::Membership;
 use crate::ha::{Command, Outcome};
 use crate::membership::{Stage, State, pki};
+use crate::postgres::provision::password::Commit;
 use actix::{Actor, AsyncContext, Context, Handler, Recipient, WrapFuture};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -118,7 +119,9 @@ impl<H: Host> Worker<H> {
                 return host.read(move |state: State| state.issue_all(&membership, &orders, now).map(Some)).await;
             }
             HostWork::Apply => self.apply(membership).await?,
-            HostWork::SetPassword => host.set_password().await?,
+            // In strict mode the only server would wait for a standby, and none can join during a rotation.
+            HostWork::SetPassword if membership.servers().count() == 1 => host.set_password(Commit::Local).await?,
+            HostWork::SetPassword => host.set_password(Commit::Synchronous).await?,
             HostWork::RemoveVote(address) => host.remove_vote(&address).await?,
             HostWork::Leave => {
                 host.update(|state| Ok(State { stage: Stage::Removed, ..state })).await?;

@@ -9,6 +9,7 @@ use crate::clock::Clock;
 use crate::config::Settings;
 use crate::membership::State;
 use crate::postgres::provision::members;
+use crate::postgres::provision::password::Commit;
 use actix::{Actor, Addr, Recipient};
 use async_trait::async_trait;
 use std::cell::Cell;
@@ -71,8 +72,8 @@ impl Host for Agent {
         Ok(())
     }
 
-    async fn set_password(&self) -> Result<(), HostError> {
-        Ok(members::set_superuser_password(&self.settings().postgresql).await?)
+    async fn set_password(&self, commit: Commit) -> Result<(), HostError> {
+        Ok(members::set_superuser_password(&self.settings().postgresql, commit).await?)
     }
 
     async fn end_replication(&self, member: &str) -> Result<(), HostError> {

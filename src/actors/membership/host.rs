@@ -5,6 +5,7 @@ use crate::config::Store;
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::membership::{MembershipError, State};
 use crate::postgres::connection::sql_error::SqlError;
+use crate::postgres::provision::password::Commit;
 use async_trait::async_trait;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,7 +42,7 @@ pub trait Host: 'static {
     /// Returns when every service of this host has confirmed that it uses the files of this version.
     async fn reload(&self, version: u64) -> Result<(), HostError>;
     /// Gives the superuser the password that is in effect on this host.
-    async fn set_password(&self) -> Result<(), HostError>;
+    async fn set_password(&self, commit: Commit) -> Result<(), HostError>;
     async fn end_replication(&self, member: &str) -> Result<(), HostError>;
     async fn remove_vote(&self, address: &str) -> Result<(), HostError>;
     /// Shuts the process down cleanly.

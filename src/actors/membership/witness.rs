@@ -11,6 +11,7 @@ use crate::dcs::raft::{self, RaftSettings};
 use crate::dcs::{self, Dcs};
 use crate::logging::Logging;
 use crate::membership::State;
+use crate::postgres::provision::password::Commit;
 use crate::sys::{hangup, notify};
 use actix::Actor as _;
 use anyhow::Context as _;
@@ -100,7 +101,7 @@ impl Host for Witness {
         self.reread().await.map(drop).map_err(|error| HostError::NotReloaded(error.to_string()))
     }
 
-    async fn set_password(&self) -> Result<(), HostError> {
+    async fn set_password(&self, _commit: Commit) -> Result<(), HostError> {
         Err(HostError::NoServer)
     }
 

@@ -20,13 +20,13 @@ async fn open(postgresql: &Postgresql) -> Result<Session, SqlError> {
 }
 
 /// Gives the superuser the configured password, if there is one.
-pub async fn set_superuser_password(postgresql: &Postgresql) -> Result<(), SqlError> {
+pub async fn set_superuser_password(postgresql: &Postgresql, commit: Commit) -> Result<(), SqlError> {
     let Some(secret) = &postgresql.superuser.password else { return Ok(()) };
     let session = open(postgresql).await?;
     // A SCRAM hash works with either method in pg_hba.conf, and init's lines require one.
     let user = session.query("SET password_encryption = 'scram-sha-256'; SELECT CURRENT_USER").await?;
     let name = user.first().and_then(|row| row.text(0)).unwrap_or_default();
-    password::set(&session, name, secret.reveal(), Commit::Synchronous).await
+    password::set(&session, name, secret.reveal(), commit).await
 }
 
 /// Terminates the WAL senders of a member, if a server is running.

@@ -11,6 +11,7 @@ use patroni::actors::membership::{Host, HostError, StateWork};
 use patroni::cluster::membership::{Enrolled, Membership, Phase, Ports};
 use patroni::membership::join::{Applicant, Reception, Welcome};
 use patroni::membership::{Secrets, Stage, State, pki};
+use patroni::postgres::provision::password::Commit;
 use patroni::types::Mono;
 
 const PORTS: Ports = Ports {
@@ -48,7 +49,7 @@ impl Host for ModelHost {
         Ok(())
     }
 
-    async fn set_password(&self) -> Result<(), HostError> {
+    async fn set_password(&self, _commit: Commit) -> Result<(), HostError> {
         self.machine.connect().await.map_err(|_| HostError::NoServer)
     }
 
