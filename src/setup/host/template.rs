@@ -6,6 +6,7 @@ use crate::config::{patch, yaml};
 use crate::postgres::connection::SOCKET_DIRS;
 use crate::types::address::join;
 use serde_json::{Map, Value, json};
+use std::net::IpAddr;
 use std::path::Path;
 
 pub const VIP_COMMENT: &str = "One address for all clients. Change it with `patroni set-vip`.";
@@ -51,7 +52,10 @@ impl Template {
     /// Adds a server. `postgresql` has its directories and overrides the other keys.
     pub fn with_server(mut self, machine: &Machine<'_>, address: &str, ports: &Ports, postgresql: &Value) -> Self {
         let at = |port: Option<u16>| join(address, port.unwrap_or_default());
-        let mut section = json!({"listen": at(ports.postgres), "connect_address": at(ports.postgres),
+        // pg_cron and other local programs connect to localhost. Members on loopback addresses share one host.
+        let is_local = address == "localhost" || address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
+        let listen = format!("{}{}", if is_local { "" } else { "localhost," }, at(ports.postgres));
+        let mut section = json!({"listen": listen, "connect_address": at(ports.postgres),
             "pgpass": machine.dir.join("pgpass"), "parameters": {"unix_socket_directories": socket_dir(machine)}});
         if let (Some(section), Some(given)) = (section.as_object_mut(), postgresql.as_object()) {
             patch(section, given);
