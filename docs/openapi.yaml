@@ -348,6 +348,27 @@ paths:
                     type: array
                     description: The pg_hba rules that the member's proxy cannot apply; absent without a proxy
                     items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}, advice: {type: string}}}
+                  service:
+                    type: object
+                    properties:
+                      login_error: {type: string, nullable: true, description: Why the server has refused a new connection}
+                      connections: {type: array, nullable: true, items: {type: integer}, description: 'Those in use, and the limit for ordinary roles'}
+                      commits_stall: {type: boolean, description: Commits wait for standbys that confirm nothing}
+                  host:
+                    type: object
+                    description: What the databases need from the host; PostgreSQL 11 and later
+                    properties:
+                      locales: {type: array, items: {type: string}}
+                      problems: {type: array, items: {type: object, properties: {kind: {type: string}, text: {type: string}}}}
+                      forbidden_databases: {type: integer, description: Databases that pg_hba denies the agent}
+                      unchecked_databases: {type: integer, description: Databases that are left for the next request}
+                      altered: {type: object, additionalProperties: {type: integer}, description: One byte of the digest of each ALTER SYSTEM value}
+                  versions:
+                    type: object
+                    properties:
+                      installed_server: {type: integer, nullable: true}
+                      running_agent: {type: string, nullable: true}
+                      installed_agent: {type: string, nullable: true, description: Null unless the agent's file has been replaced}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   vip:
                     type: object

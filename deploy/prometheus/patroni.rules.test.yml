@@ -4,6 +4,27 @@ evaluation_interval: 30s
 tests:
   - interval: 30s
     input_series:
+      - {series: 'patroni_findings{scope="a",name="one",check="commits",grade="critical"}', values: '1x40'}
+      - {series: 'patroni_findings{scope="a",name="one",check="disk",member="two",grade="warning"}', values: '1x40'}
+      - {series: 'patroni_findings{scope="a",name="one",check="disk",member="one",grade="ok"}', values: '1x40'}
+      - {series: 'patroni_findings{scope="a",name="one",check="pause",grade="warning"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: PatroniCriticalFinding
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a, check: commits}
+            exp_annotations:
+              summary: "The check 'commits' of a is critical"
+              description: Run `patronictl doctor` for the cause and the remedy.
+      - eval_time: 16m
+        alertname: PatroniWarningFinding
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: a, check: disk, member: two}
+            exp_annotations:
+              summary: "The check 'disk' of a has a warning on two"
+              description: Run `patronictl doctor` for the cause and the remedy.
+  - interval: 30s
+    input_series:
       - {series: 'patroni_primary{scope="a",name="one"}', values: '1x10 0x10'}
       - {series: 'patroni_primary{scope="a",name="two"}', values: '0x21'}
       - {series: 'patroni_standby_leader{scope="a",name="one"}', values: '0x21'}

@@ -9,6 +9,8 @@ use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::backups::BackupStatus;
 use crate::ha::site_loss::{Voters, commits_are_protected, dcs_depends_on_one_site};
 use crate::types::Wall;
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 struct Page {
@@ -212,6 +214,24 @@ pub fn render_backups(facts: &Facts, now: Wall) -> String {
         u8::from(status.problems.contains_key(&facts.snapshot.settings.name)),
     );
     page.text
+}
+
+/// The findings of `doctor`, counted by check, member and grade.
+#[must_use]
+pub fn render_findings(facts: &Facts, findings: &[Value]) -> String {
+    if findings.is_empty() {
+        return String::new();
+    }
+    let mut counts: BTreeMap<String, u32> = BTreeMap::new();
+    for finding in findings {
+        let label = |name: &str| format!(",{name}=\"{}\"", escape(finding[name].as_str().unwrap_or_default()));
+        *counts.entry(["check", "member", "grade"].map(label).concat()).or_default() += 1;
+    }
+    let (name, common) = ("patroni_findings", Page::new(facts).labels);
+    let head = format!("# HELP {name} Findings of patronictl doctor in the whole cluster.\n# TYPE {name} gauge\n");
+    let lines =
+        counts.iter().map(|(labels, count)| format!("{name}{}{labels}}} {count}\n", common.trim_end_matches('}')));
+    std::iter::once(head).chain(lines).collect()
 }
 
 /// Fractional seconds since the epoch in Patroni's format; `0` without a timestamp.

@@ -105,6 +105,9 @@ fn the_manual_names_all_series_of_our_own() {
     let config = Arc::make_mut(facts.cluster.as_mut().unwrap()).config.as_mut().unwrap();
     Arc::make_mut(&mut config.data).insert("backup".to_owned(), serde_json::json!({"repo": "/backups"}));
     own += &render_backups(&facts, Wall::UNIX_EPOCH);
+    let finding = serde_json::json!({"check": "disk", "member": "b\"", "grade": "critical"});
+    own += &render_findings(&facts, &[finding.clone(), finding]);
+    assert!(own.trim_end().ends_with(r#"name="a",check="disk",member="b\"",grade="critical"} 2"#), "{own}");
     let lines = own.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let mut shown: Vec<(&str, &str)> = lines.collect();
     for family in crate::api::own_metrics::families() {

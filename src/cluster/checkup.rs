@@ -1,8 +1,9 @@
 //! The response to `GET /doctor`: facts about the host and the server that only the local agent can collect.
 
-use crate::types::Wall;
+use crate::types::{PgVersion, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Checkup {
@@ -66,8 +67,72 @@ pub struct ServerCheckup {
     /// The pg_hba rules that this member's proxy cannot apply; `None` without a proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_hba_gaps: Option<Vec<crate::config::hba::Gap>>,
+    #[serde(default)]
+    pub service: ServiceCheckup,
+    /// `None` if the server does not respond, or is older than 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostCheckup>,
+    #[serde(default)]
+    pub versions: Versions,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
+}
+
+/// Whether applications can log in and commit.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceCheckup {
+    /// The server's reason for refusing a new connection of the agent.
+    pub login_error: Option<String>,
+    /// The connections in use, and the number at which ordinary roles are refused.
+    pub connections: Option<(u32, u32)>,
+    /// A commit has waited for some time, and the synchronous standbys confirm nothing.
+    pub commits_stall: bool,
+}
+
+/// What the databases need from the host, which replication does not copy.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostCheckup {
+    /// The operating system's locales that databases were created with.
+    pub locales: Vec<String>,
+    pub problems: Vec<HostProblem>,
+    /// The number of databases that pg_hba does not let the agent check.
+    pub forbidden_databases: usize,
+    /// The number of databases that are left for a later request.
+    pub unchecked_databases: usize,
+    /// The settings of ALTER SYSTEM. A value can be a secret, so only one byte of its digest is given.
+    pub altered: BTreeMap<String, u8>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostProblem {
+    pub kind: HostProblemKind,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HostProblemKind {
+    Database,
+    Collation,
+    CollationVersion,
+    Library,
+    Localhost,
+    /// From a later agent.
+    #[serde(other)]
+    Other,
+}
+
+/// The installed versions are those that a restart would run.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Versions {
+    pub installed_server: Option<PgVersion>,
+    /// The version of this implementation, not the compatible one of Patroni.
+    pub running_agent: Option<String>,
+    /// `None` unless the agent's file has been replaced.
+    pub installed_agent: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -44,7 +44,10 @@ mod timeline;
 mod upgrade_files;
 mod view;
 
-pub use checkup::{CertificateFile, Checkup, Disk, ServerCheckup, SlotUse, VipCheckup};
+pub use checkup::{
+    CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, ServerCheckup, ServiceCheckup, SlotUse,
+    Versions, VipCheckup,
+};
 pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
 pub use client_uri::{Application, Driver, Target, Via, client_uri, connection_string};
 pub use conn_url::conn_kwargs;

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// A member that responds more slowly is not fit to be the leader either.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than the deadlines of the agent's own checks for GET /doctor.
+pub const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends GET `path` to all members and returns the responses in member order, within `time_limit`.
 pub async fn all(context: &Context<'_>, members: &[&Member], path: &str, time_limit: Duration) -> Vec<Answer> {

@@ -43,7 +43,6 @@ use async_trait::async_trait;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tracing::{error, info};
 
@@ -65,8 +64,7 @@ pub struct Server {
     placeholder_archiver: PlaceholderArchiver,
     archive_keeper: Rc<ArchiveKeeper>,
     restore_gate: RestoreGate,
-    /// A check of disks and certificates is in progress.
-    reading_files: Arc<AtomicBool>,
+    checkups: checkup::Memory,
 }
 
 impl Server {
@@ -93,7 +91,7 @@ impl Server {
             start_log: StartLog::default(),
             disk_room: DiskRoom::default(),
             newest_timeline: NewestTimeline::default(),
-            reading_files: Arc::default(),
+            checkups: checkup::Memory::default(),
         }
     }
 
@@ -188,7 +186,7 @@ impl PostgresControl for Server {
     }
 
     async fn checkup(&self) -> ServerCheckup {
-        checkup::look(&self.instance, &self.control, &self.slots, &self.reading_files).await
+        checkup::look(&self.instance, &self.control, &self.slots, &self.checkups).await
     }
 
     async fn readiness(&self) -> Readiness {

@@ -117,7 +117,9 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     let backup = json!({"backup": {"repo": cluster.dir.join("repository")}});
     assert_eq!(cluster.nodes[leader].send("PATCH", "/config", &backup).code, 200);
     cluster.wait("the series of the backups", 20, || pages().iter().all(|page| page.contains("patroni_backup_")));
+    cluster.wait("the findings", 30, || pages()[leader].contains(r#"check="commits",member="",grade="ok"} 1"#));
     let pages = pages();
+    assert!(!pages[1 - leader].contains("patroni_findings"));
 
     for page in &pages {
         for family in families(page) {

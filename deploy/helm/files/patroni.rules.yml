@@ -17,6 +17,21 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has {{ $value }} primaries"
           description: More than one server accepts writes. Find the one with the leader lock in `patronictl list`, and stop the others.
+      - alert: PatroniCriticalFinding
+        expr: max by (scope, check, member) (patroni_findings{grade="critical"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The check '{{ $labels.check }}' of {{ $labels.scope }} is critical{{ with $labels.member }} on {{ . }}{{ end }}"
+          description: Run `patronictl doctor` for the cause and the remedy.
+      - alert: PatroniWarningFinding
+        # These become critical if nobody acts, and have no rule of their own.
+        expr: max by (scope, check, member) (patroni_findings{grade="warning", check=~"disk|certificate|slot|host|clocks"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The check '{{ $labels.check }}' of {{ $labels.scope }} has a warning{{ with $labels.member }} on {{ . }}{{ end }}"
+          description: Run `patronictl doctor` for the cause and the remedy.
       - alert: PatroniLockFree
         expr: max by (scope) (patroni_cluster_unlocked) == 1
         for: 2m

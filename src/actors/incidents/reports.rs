@@ -144,7 +144,8 @@ pub(super) async fn report_findings(service: IncidentService) {
         }
         let (collector, sender) = state.get_or_insert_with(|| (Collector::new(Arc::clone(gateway)), Sender::default()));
         let is_complete = !gateway.latest().store_failed;
-        let Some(found) = collector.critical_findings().await else { continue };
+        let Some(mut found) = collector.findings().await else { continue };
+        found.retain(|finding| finding["grade"] == "critical");
         sender.run(&service, found.into_iter().map(|finding| (hash(&finding), finding)).collect(), is_complete).await;
     }
 }

@@ -3,7 +3,6 @@
 use super::{Call, Refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
 use crate::cluster::{Cluster, ClusterView, HistoryLine};
-use crate::types::Wall;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -60,8 +59,11 @@ pub async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
 }
 
 /// GET /metrics.
-pub fn metrics(facts: &Facts, now: Wall) -> Reply {
-    let page = metrics::render(facts) + &metrics::render_backups(facts, now) + &own_metrics::render();
+pub fn metrics(call: &Call<'_>, facts: &Facts) -> Reply {
+    let page = metrics::render(facts)
+        + &metrics::render_backups(facts, call.app.gateway.clock().wall())
+        + &metrics::render_findings(facts, &call.app.ui.last_findings())
+        + &own_metrics::render();
     Reply { content_type: Some("text/plain"), ..Reply::text(200, page) }
 }
 

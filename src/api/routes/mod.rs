@@ -183,7 +183,7 @@ impl Call<'_> {
             Route::Cluster => info::cluster(self).await,
             Route::History => info::history(self).await,
             Route::Config => config::get(self).await,
-            Route::Metrics => Ok(info::metrics(&self.facts(HEALTH_CHECK).await, self.app.gateway.clock().wall())),
+            Route::Metrics => Ok(info::metrics(self, &self.facts(HEALTH_CHECK).await)),
             Route::FailsafeMembers => Ok(failsafe::get(self)),
             Route::Doctor => Ok(info::doctor(self).await),
             Route::Explain => Ok(info::explain(self).await),

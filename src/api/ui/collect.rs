@@ -1,4 +1,4 @@
-//! Queries the members for the data of the page. Only a viewer's request or the webhook starts any work here.
+//! Queries the members for the data of the page. Only a viewer's request, a scrape or the webhook starts any work here.
 
 use super::cache::{Cache, Timing};
 use super::{origin, overview};
@@ -6,11 +6,12 @@ use crate::api::{Facts, Freshness, Gateway, MemberRequest, facts, status};
 use crate::cluster::{Cluster, Groups, Member};
 use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
-use crate::diagnosis::incident::incidents;
+use crate::diagnosis::incident::{FindingReports, incidents};
 use crate::net::HttpResponse;
+use crate::types::Mono;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -25,6 +26,9 @@ const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 const AGE_PER_MEMBER: Duration = Duration::from_millis(25);
 
 const MAX_INCIDENTS: usize = 5;
+/// A scrape starts the checks again after the first time, and omits their findings after the second.
+const RECHECK_AFTER: Duration = Duration::from_secs(10);
+const FINDINGS_EXPIRE: Duration = Duration::from_secs(330);
 
 const OVERVIEW: Timing = timing(200, 4000, 4000);
 const STATUS: Timing = timing(200, 2200, 150);
@@ -62,6 +66,8 @@ pub struct Collector {
     overview: Cache<String>,
     groups: Cache<Option<Arc<Groups>>>,
     answers: Cache<Answer>,
+    /// When a scrape last started the checks, and the newest findings.
+    scraped: Mutex<Option<(Mono, Vec<Value>)>>,
 }
 
 impl Collector {
@@ -73,6 +79,7 @@ impl Collector {
             overview: Cache::new(clock.clone()),
             groups: Cache::new(clock.clone()),
             answers: Cache::new(clock),
+            scraped: Mutex::default(),
         })
     }
 
@@ -87,8 +94,36 @@ impl Collector {
         self.overview.get("", OVERVIEW, async move { this.collect().await.to_string() }).await
     }
 
-    /// The critical findings of this member's cluster or Citus group.
-    pub async fn critical_findings(&self) -> Option<Vec<Value>> {
+    /// Whether this member reports the findings of its cluster or Citus group.
+    fn runs_checks(&self) -> bool {
+        let snapshot = self.gateway.snapshot();
+        let Some((cluster, _)) = &snapshot.cluster else { return false };
+        FindingReports::is_assigned(&snapshot.settings.name, cluster, &self.gateway.notes())
+    }
+
+    /// The findings for GET /metrics. A scrape does not wait for other members, so it starts the checks for the next one.
+    pub fn last_findings(self: &Arc<Self>) -> Vec<Value> {
+        let (mut scraped, now) =
+            (self.scraped.lock().unwrap_or_else(PoisonError::into_inner), self.gateway.clock().mono());
+        let last = scraped.take().filter(|(started, _)| now.since(*started) < FINDINGS_EXPIRE);
+        if !self.runs_checks() {
+            return Vec::new();
+        }
+        let recent = last.as_ref().map(|(started, _)| *started).filter(|started| now.since(*started) < RECHECK_AFTER);
+        if recent.is_none() {
+            let this = Arc::clone(self);
+            tokio::task::spawn_local(async move {
+                let found = this.findings().await.unwrap_or_default();
+                *this.scraped.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, found));
+            });
+        }
+        let found = last.map(|(_, found)| found).unwrap_or_default();
+        *scraped = Some((recent.unwrap_or(now), found.clone()));
+        found
+    }
+
+    /// The findings of this member's cluster or Citus group.
+    pub async fn findings(&self) -> Option<Vec<Value>> {
         if self.gateway.latest().store_failed {
             let text = "the DCS does not respond";
             return Some(vec![
@@ -97,8 +132,9 @@ impl Collector {
         }
         let cluster = Arc::clone(&self.gateway.snapshot().cluster.as_ref()?.0);
         // The checks are far apart, so a cached status would be out of date.
-        let group = self.group(self.own_group(), &cluster, Timing { wait: STATUS.first_wait, ..STATUS }).await;
-        Some(group.get("findings")?.as_array()?.iter().filter(|it| it["grade"] == "critical").cloned().collect())
+        let status = Timing { wait: STATUS.first_wait, ..STATUS };
+        let doctor = Timing { first_wait: DOCTOR_TIMEOUT, wait: DOCTOR_TIMEOUT, ..DOCTOR };
+        self.group(self.own_group(), &cluster, status, doctor).await.get("findings")?.as_array().cloned()
     }
 
     /// A member's response to GET /ui/history.
@@ -120,7 +156,8 @@ impl Collector {
         let (clusters, complete) = self.clusters().await;
         let count: usize = clusters.iter().map(|(_, cluster)| cluster.members.len()).sum();
         let max_age = STATUS.max_age.max(AGE_PER_MEMBER * u32::try_from(count).unwrap_or(u32::MAX));
-        let groups = clusters.iter().map(|(group, cluster)| self.group(*group, cluster, Timing { max_age, ..STATUS }));
+        let groups =
+            clusters.iter().map(|(group, cluster)| self.group(*group, cluster, Timing { max_age, ..STATUS }, DOCTOR));
         let groups = join_all(groups).await;
         let snapshot = self.gateway.snapshot();
         let settings = &snapshot.settings;
@@ -138,15 +175,15 @@ impl Collector {
         })
     }
 
-    async fn group(&self, group: Option<u32>, cluster: &Cluster, status: Timing) -> Value {
+    async fn group(&self, group: Option<u32>, cluster: &Cluster, status: Timing, doctor: Timing) -> Value {
         let all = |question, timing| {
             join_all(cluster.members.iter().map(move |m| self.ask(self.destination(group, m), question, timing)))
         };
-        let (statuses, checkups) = tokio::join!(all(Question::Status, status), all(Question::Doctor, DOCTOR));
+        let (statuses, checkups) = tokio::join!(all(Question::Status, status), all(Question::Doctor, doctor));
         let now = self.gateway.clock().wall();
         let late = || Answer { result: Err("timed out".to_owned()), asked: now, answered: now };
         let statuses: Vec<Answer> = statuses.into_iter().map(|answer| answer.unwrap_or_else(late)).collect();
-        overview::group(group, cluster, &statuses, &checkups, &Quorum::latest().unwrap_or_default().states(), now)
+        overview::group(group, cluster, &statuses, &checkups, Quorum::latest(), now)
     }
 
     /// The clusters by Citus group, and whether the list is complete. This member's group comes from the last cycle,

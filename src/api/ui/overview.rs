@@ -7,6 +7,7 @@ use crate::cluster::{
     Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, Target, client_uri, connection_string,
 };
 use crate::config::Global;
+use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
@@ -14,7 +15,7 @@ use crate::diagnosis::sites;
 use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Succession, succession};
 use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
-use crate::ha::sync::{appearance, names};
+use crate::ha::sync::appearance;
 use crate::types::{Lsn, Wall};
 use clap::ValueEnum;
 use serde_json::{Map, Value, json};
@@ -30,9 +31,10 @@ pub fn group(
     cluster: &Cluster,
     answers: &[Answer],
     checkups: &[Option<Answer>],
-    voters: &Voters,
+    quorum: Option<Quorum>,
     now: Wall,
 ) -> Value {
+    let voters = &quorum.clone().unwrap_or_default().states();
     let members: Vec<_> = cluster.members.iter().collect();
     let named = || members.iter().map(|member| member.name.as_str()).zip(answers);
     let statuses: Statuses = named().filter_map(|(name, answer)| Some((name, Value::Object(answer.read()?)))).collect();
@@ -53,7 +55,7 @@ pub fn group(
         complaints,
         expected: None,
         store: Duration::ZERO,
-        dcs: doctor::DcsReport::default(),
+        dcs: doctor::DcsReport { quorum, ..doctor::DcsReport::default() },
         own_certificates: Vec::new(),
         now,
     };
@@ -183,39 +185,9 @@ fn local_commit(leader: &Value) -> Option<&str> {
     leader["ui"]["synchronous_commit"].as_str().filter(|level| matches!(*level, "off" | "local"))
 }
 
-/// What commits wait for, according to the primary's PostgreSQL. The `sync` key may differ during a change.
 fn commits(leader: &Value) -> Value {
-    let verdict = |grade: Grade, title: &str, text: &str| json!({"grade": grade, "title": title, "text": text});
-    if leader["role"] == "standby_leader" {
-        return verdict(Grade::Ok, "Read-only", "This is a standby cluster.");
-    }
-    if leader["xlog"]["location"].is_null() {
-        return verdict(Grade::Critical, "No primary responds", "No member with the leader key responds as a primary.");
-    }
-    let synchronous = standbys(leader).filter(|row| row["sync_state"] == "sync" || row["sync_state"] == "quorum");
-    let synchronous: Vec<&str> = synchronous.filter_map(|row| row["application_name"].as_str()).collect();
-    let (present, list) = (synchronous.len(), synchronous.join(", "));
-    let listed = leader["ui"]["synchronous_standby_names"].as_str().and_then(|text| names::parse(text).ok());
-    match (listed.map(|listed| listed.num), local_commit(leader)) {
-        (Some(0), _) => verdict(Grade::Ok, "Asynchronous", "Commits wait for no standby."),
-        (_, Some(level)) => verdict(
-            Grade::Warning,
-            "Asynchronous",
-            &format!("Commits wait for no standby: synchronous_commit is {level}."),
-        ),
-        (Some(needed), _) if present < needed => {
-            let text = format!("Commits hang. Synchronous standbys connected: {present} of {needed}.");
-            verdict(Grade::Critical, "Commits are blocked", &text)
-        }
-        (Some(needed), _) if present > needed => {
-            verdict(Grade::Ok, "Quorum", &format!("Commits wait for any {needed} of {list}."))
-        }
-        (Some(_), _) => verdict(Grade::Ok, "Synchronous", &format!("Commits wait for {list}.")),
-        (None, _) if present > 0 => verdict(Grade::Ok, "Synchronous", &format!("Synchronous standbys: {list}.")),
-        (None, _) => {
-            verdict(Grade::Unknown, "No synchronous standby", "The leader's agent does not report if one is needed.")
-        }
-    }
+    let setting = |name: &str| leader["ui"][name].as_str();
+    json!(doctor::Commits::of(leader, setting("synchronous_standby_names"), setting("synchronous_commit")))
 }
 
 #[cfg(test)]

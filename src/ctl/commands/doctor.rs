@@ -3,7 +3,7 @@
 use crate::cluster::{CertificateFile, Cluster, Member};
 use crate::config::Global;
 use crate::ctl::CtlError;
-use crate::ctl::ask::{self, TIMEOUT};
+use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
 use crate::ctl::output::ReportFormat;
@@ -17,9 +17,6 @@ use crate::net::tls::{Holds, expiry, shown_expiry};
 use futures_util::future::join_all;
 use serde_json::Map;
 use std::time::Duration;
-
-/// Longer than the deadlines of the agent's own host checks.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Examines a cluster. The exit code is that of the worst finding, or 3 if the cluster could not be examined.
 pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlError> {

@@ -1,10 +1,11 @@
 //! `--dry-run` of `switchover` and `failover`: the election on the members' present state.
 
-use crate::cluster::{Cluster, Modes, PeerStatus};
+use crate::cluster::{Checkup, Cluster, Member, Modes, PeerStatus};
 use crate::ctl::CtlError;
-use crate::ctl::ask::{self, TIMEOUT};
+use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::context::Context;
 use crate::dcs::FailoverRequest;
+use crate::diagnosis::doctor::takeover_warnings;
 use crate::diagnosis::handover;
 use crate::diagnosis::succession::verdict;
 use crate::diagnosis::units::bytes;
@@ -22,7 +23,12 @@ pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &Fai
         Request { leader: wish.leader.as_deref(), candidate: wish.candidate.as_deref(), site: wish.site.as_deref() };
     let (lines, has_winner) = forecast(cluster, &answers, request, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
-    if has_winner && let Some((leader, _)) = leader.iter().find(|(_, answer)| answer.result.is_ok()) {
+    let leader = leader.iter().find(|(_, answer)| answer.result.is_ok()).map(|(member, _)| **member);
+    if let Ok(winners) = handover::successors(cluster, &answers, request) {
+        let winners: Vec<_> = winners.iter().filter_map(|name| cluster.member(name)).collect();
+        warn_of_hosts(context, &winners, leader).await;
+    }
+    if has_winner && let Some(leader) = leader {
         let reachable = members.iter().zip(&statuses).filter(|(_, answer)| answer.result.is_ok());
         let reachable: Vec<_> = reachable.map(|(member, _)| *member).collect();
         for line in super::sessions::forecast(context, &reachable, leader.name.as_str()).await {
@@ -30,6 +36,17 @@ pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &Fai
         }
     }
     if has_winner { Ok(()) } else { Err(CtlError::Verdict(1)) }
+}
+
+async fn warn_of_hosts(context: &mut Context<'_>, winners: &[&Member], leader: Option<&Member>) {
+    let answers = ask::all(context, &[winners, leader.as_slice()].concat(), "doctor", LOOK_TIMEOUT).await;
+    let hosts: Vec<_> = answers.iter().map(|answer| answer.read::<Checkup>()?.server.host).collect();
+    let of_leader = hosts.get(winners.len()).and_then(Option::as_ref);
+    for (winner, host) in winners.iter().zip(&hosts) {
+        for line in host.iter().flat_map(|host| takeover_warnings(winner.name.as_str(), host, of_leader)) {
+            context.console.line(&line);
+        }
+    }
 }
 
 /// `written` is the position of the leader, if it responds.

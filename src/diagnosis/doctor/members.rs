@@ -249,9 +249,11 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
     let agent = |p: &MemberReport<'_>| Some(p.told("patroni")?.get("version")?.as_str()?.to_owned());
+    let build = |p: &MemberReport<'_>| p.checkup.as_ref()?.server.versions.running_agent.clone();
     let server = |p: &MemberReport<'_>| p.told("server_version")?.as_u64().map(server_version);
     for (what, check, of) in [
         ("agent", "agent versions", &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
+        ("agent", "agent builds", &build),
         ("PostgreSQL", "PostgreSQL versions", &server),
     ] {
         let mut by_version: BTreeMap<String, Vec<&str>> = BTreeMap::new();

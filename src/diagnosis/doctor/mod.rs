@@ -6,15 +6,19 @@ mod backups;
 mod dcs;
 mod defaults;
 mod hba;
+mod host;
 mod leases;
 mod machines;
 mod members;
 mod membership;
+mod service;
 mod settings;
 mod sites;
 mod vip;
 
 pub use dcs::DcsReport;
+pub use host::takeover_warnings;
+pub use service::Commits;
 
 use super::answer::{Answer, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
@@ -168,9 +172,11 @@ pub struct ClusterReport<'a> {
 #[must_use]
 pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     let mut findings = Findings::default();
+    service::examine(report, &mut findings);
     members::examine(report, &mut findings);
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
+    host::examine(report, &mut findings);
     archive::examine(report, &mut findings);
     backups::examine(report, &mut findings);
     dcs::examine(&report.dcs, &mut findings);

@@ -46,7 +46,9 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
     let wanted = global.synchronous_node_count;
     if able < wanted {
         let text = format!("synchronous_node_count is {wanted}, but only {able} members can be synchronous");
-        out.add(Grade::Warning, "settings", None, text, "Add members, or lower synchronous_node_count.");
+        let advice =
+            if able == 0 { "Start or add a standby." } else { "Add members, or lower synchronous_node_count." };
+        out.add(Grade::Warning, "settings", None, text, advice);
     } else if global.synchronous_mode_strict && able == wanted {
         let text = format!(
             "synchronous_mode_strict with {able} standby(s) for synchronous_node_count {wanted}: there is no spare \

@@ -1,11 +1,13 @@
 //! Checks disks, certificates, slots and settings for `patronictl doctor`. Runs only on request, with timeouts.
 
+use super::{host, service};
 use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
 use crate::config::Settings;
 use crate::config::backup::discards;
 use crate::net::tls::{Holds, expiry};
 use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::debian;
@@ -89,13 +91,15 @@ struct Slot {
     wal_status: Option<String>,
 }
 
+/// What one checkup leaves for the next.
+#[derive(Default)]
+pub struct Memory {
+    reading_files: Arc<AtomicBool>,
+    visits: host::Visits,
+}
+
 /// Runs all checks. Never fails: checks that could not be made are listed in `missing`.
-pub async fn look(
-    instance: &Instance,
-    control: &ControlFile,
-    slots: &Slots,
-    looking: &Arc<AtomicBool>,
-) -> ServerCheckup {
+pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, memory: &Memory) -> ServerCheckup {
     // The response needs no login, and the value of a misspelt parameter may be a secret.
     let without_value = |text: &String| match text.split_once(" value=") {
         Some((start, _)) if text.contains("unexpected parameter") => start.to_owned(),
@@ -110,14 +114,32 @@ pub async fn look(
     let address = instance.settings().vip.address;
     found.vip =
         address.map(|address| VipCheckup { address, held: vip::is_local(address), managed: vip::is_claimed(address) });
-    let asked = tokio::time::timeout(SQL_TIMEOUT, ask(instance, &mut found)).await;
-    let late = || SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
-    if let Err(error) = asked.unwrap_or_else(|_| Err(late())) {
+    let session = in_time(ask(instance, &mut found)).await;
+    if let Err(error) = &session {
         found.missing.push(format!("slots, WAL and parameters: {error}"));
     }
     for slot in &mut found.slots {
         slot.doubt = slots.doubt(&slot.name);
     }
+    let of_host = async {
+        let session = session.as_ref().ok().filter(|session| session.version().at_least(110_000))?;
+        Some(in_time(host::look(instance, session, &memory.visits)).await)
+    };
+    let (of_host, versions, ()) =
+        tokio::join!(of_host, service::versions(instance), read_files(instance, control, memory, &mut found));
+    match of_host.transpose() {
+        Ok(host) => found.host = host,
+        Err(error) => found.missing.push(format!("locales and libraries: {error}")),
+    }
+    ServerCheckup { versions, ..found }
+}
+
+async fn in_time<T>(statements: impl Future<Output = Result<T, SqlError>>) -> Result<T, SqlError> {
+    let late = |_| SqlError::new(Stage::TimedOut, format!("no response within {} s", SQL_TIMEOUT.as_secs()));
+    tokio::time::timeout(SQL_TIMEOUT, statements).await.map_err(late)?
+}
+
+async fn read_files(instance: &Instance, control: &ControlFile, memory: &Memory, found: &mut ServerCheckup) {
     match tokio::time::timeout(FILES_TIMEOUT, control.read()).await {
         Ok(Some(control)) => {
             let on = |switch| if switch { "on" } else { "off" };
@@ -127,18 +149,19 @@ pub async fn look(
         Ok(None) | Err(_) => found.missing.push("control data: the control file cannot be read".to_owned()),
     }
     let places = Places::of(instance, &found.settings);
-    match files(places, Arc::clone(looking)).await {
+    match files(places, Arc::clone(&memory.reading_files)).await {
         Ok((disks, certificates, missing)) => {
             (found.disks, found.certificates) = (disks, certificates);
             found.missing.extend(missing);
         }
         Err(reason) => found.missing.push(format!("disks and certificates: {reason}")),
     }
-    found
 }
 
-async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlError> {
-    let session = local::open(instance, &SessionOptions::short("doctor")).await?;
+async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<Session, SqlError> {
+    let session = local::open(instance, &SessionOptions::short("doctor")).await;
+    found.service.login_error = session.as_ref().err().filter(|error| error.code.is_some()).map(host::reason);
+    let session = session?;
     let names: Vec<String> = PARAMETERS.iter().chain(&ARCHIVERS).map(|name| format!("'{name}'")).collect();
     let sql = format!("SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN ({})", names.join(","));
     let rows = session.query(&sql).await?;
@@ -150,7 +173,7 @@ async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlEr
     found.archives = Some(is_on && !archivers.iter().all(|value| discards(value)));
     if !session.version().at_least(100_000) {
         found.missing.push("slots and WAL: PostgreSQL is older than 10".to_owned());
-        return Ok(());
+        return Ok(session);
     }
     let rows = session.query(LOOK_10).await?;
     let garbled = |reason: String| SqlError::new(Stage::Statement, reason);
@@ -160,7 +183,8 @@ async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<(), SqlEr
     (found.wal_bytes, found.max_wal_size) = (look.wal_bytes, look.max_wal_size);
     (found.archiver_fails_at, found.archive_backlog) = (look.archiver_fails_at, look.archive_backlog);
     found.archiver_stall_seconds = look.archiver_stall_seconds;
-    Ok(())
+    found.service = service::look(&session).await?;
+    Ok(session)
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a difference of positions, at least 0")]

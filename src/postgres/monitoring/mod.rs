@@ -1,8 +1,10 @@
 //! Queries for the state of the running server.
 
 pub(super) mod checkup;
+pub(super) mod host;
 mod last_record;
 mod outage_probe;
+mod service;
 pub mod status;
 pub(super) mod sync_wait_probe;
 mod timeline_start;

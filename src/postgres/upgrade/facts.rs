@@ -6,6 +6,7 @@ use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
 use crate::postgres::instance::Instance;
+use crate::postgres::monitoring::host::{DATABASES, LIBRARIES};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -18,8 +19,6 @@ const TEMPLATE: &str = "SELECT (SELECT rolname FROM pg_catalog.pg_roles WHERE oi
         (SELECT setting::bigint >> 20 FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'), \
         pg_catalog.current_setting('data_checksums') \
     FROM pg_catalog.pg_database d, pg_catalog.to_jsonb(d) j WHERE datname = 'template0'";
-/// Functions with lower OIDs were created by initdb.
-const LIBRARIES: &str = "SELECT DISTINCT probin FROM pg_catalog.pg_proc WHERE prolang = 13 AND oid >= 16384";
 const EXTENSIONS: &str = "SELECT extname FROM pg_catalog.pg_extension";
 /// The collations that objects use, with the versions that they were created with.
 const COLLATIONS: &str = "SELECT DISTINCT c.collname || ' ' || c.collversion FROM pg_catalog.pg_collation c \
@@ -55,7 +54,7 @@ pub(super) async fn column(session: &Session, sql: &str) -> Result<Vec<String>, 
 }
 
 pub(super) async fn databases(session: &Session) -> Result<Vec<String>, PgError> {
-    column(session, "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2").await
+    column(session, DATABASES).await
 }
 
 #[derive(Default)]

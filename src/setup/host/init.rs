@@ -96,7 +96,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     let (postgresql, shared, mut bootstrap, data_dir) = match &adopted {
         Some(server) => (server.local.clone(), server.dynamic.clone(), json!({}), None),
         None => {
-            programs::check_locale(&args.locale)?;
+            programs::check_locale(&args.locale, "give --locale one of those in `locale -a`")?;
             let (found, data_dir) =
                 (programs::find(machine, source.as_ref().map(|it| it.major))?, machine.empty_data_dir(&args.name)?);
             say(format!("PostgreSQL {} in {}; address {address}", found.major, found.bin_dir.display()));

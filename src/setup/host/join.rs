@@ -6,10 +6,11 @@ use super::network::{self, Reserved};
 use super::service::{self, Service};
 use super::sizing::Capacity;
 use super::template::{ExternalDcs, Template};
-use super::wait::Observer;
+use super::wait::{Observer, host_checkup};
 use super::{block_on, default_server, files, init, programs, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
+use crate::diagnosis::doctor::takeover_warnings;
 use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
 use crate::membership::token::JoinToken;
 use crate::membership::{self, Stage, State, authority_file, pki};
@@ -57,6 +58,17 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
     let role = if cluster.member(&state.name).is_some() { "member" } else { "witness" };
     say(format!("{} is now a {role} of {}.", state.name, state.scope));
     cluster.enrolled().and_then(|membership| membership.witness_advice()).into_iter().for_each(say);
+    block_on(warn_of_host(args, &state))
+}
+
+/// Only a running copy shows which libraries and collations this host lacks.
+async fn warn_of_host(args: &JoinArguments, state: &State) -> Result<(), String> {
+    let entry = state.entry().map_err(text)?;
+    let Some(port) = entry.ports.api else { return Ok(()) };
+    match host_checkup(&Observer::new(&args.host.config)?.http, &entry.address, port).await {
+        Some(host) => takeover_warnings(&state.name, &host, None).into_iter().for_each(say),
+        None => say("Its locales and libraries could not be checked; run `patronictl doctor`."),
+    }
     Ok(())
 }
 
@@ -108,6 +120,12 @@ impl Peer {
         let mut connector = SslConnector::builder(SslMethod::tls_client()).map_err(text)?;
         connector.set_cert_store(pki::trust(&authorities).map_err(text)?.build());
         Ok(Self { host, port, url, client: HttpClient::with_connector(connector.build()), token })
+    }
+
+    fn check_locales(&self) -> Result<(), String> {
+        let host = block_on(async { Ok(host_checkup(&self.client, &self.host, self.port).await) })?;
+        let remedy = "a database of the cluster needs it, so install it and run this command again";
+        host.unwrap_or_default().locales.iter().try_for_each(|locale| programs::check_locale(locale, remedy))
     }
 
     fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T, String> {
@@ -164,6 +182,7 @@ fn enroll(
     let own = machine.own_files(&address)?;
     let server = (!args.witness).then(|| {
         let found = programs::find(machine, Some(cluster.major))?;
+        peer.check_locales()?;
         machine.require_user().and(machine.empty_data_dir(&cluster.scope)).map(|data_dir| (found, data_dir))
     });
     let server = server.transpose()?;

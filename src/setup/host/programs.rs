@@ -54,13 +54,11 @@ pub fn find(machine: &Machine<'_>, wanted: Option<u32>) -> Result<Installation, 
 }
 
 /// initdb would report a missing locale only after the agent has started.
-pub fn check_locale(locale: &str) -> Result<(), String> {
+pub fn check_locale(locale: &str, remedy: &str) -> Result<(), String> {
     let mut command = tokio::process::Command::new("locale");
     command.env("LC_ALL", locale);
     match super::block_on(async { sys::output(&mut command, Duration::from_secs(10)).await.map_err(super::text) }) {
-        Ok(output) if !output.stderr.is_empty() => {
-            Err(format!("the locale {locale} is not installed; give --locale one of those in `locale -a`"))
-        }
+        Ok(output) if !output.stderr.is_empty() => Err(format!("the locale {locale} is not installed; {remedy}")),
         _ => Ok(()),
     }
 }

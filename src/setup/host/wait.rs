@@ -2,7 +2,7 @@
 
 use super::{say, text};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Member, PgState, Progress, Role};
+use crate::cluster::{Checkup, Cluster, HostCheckup, Member, PgState, Progress, Role};
 use crate::config::{CtlConfig, Store};
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::dcs::{self, Dcs};
@@ -20,10 +20,17 @@ const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 /// The interval between lines about the same copy.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
+/// The host's part of a member's GET /doctor; `None` if it reports none.
+pub async fn host_checkup(http: &HttpClient, address: &str, port: u16) -> Option<HostCheckup> {
+    let url = format!("https://{}/doctor", crate::types::address::join(address, port));
+    let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: BUDGET * 2 };
+    serde_json::from_slice::<Checkup>(&http.send(request).await.ok()?.body).ok()?.server.host
+}
+
 pub struct Observer {
     pub dcs: Arc<dyn Dcs>,
     store: Store,
-    http: HttpClient,
+    pub http: HttpClient,
     clock: Clock,
 }
 

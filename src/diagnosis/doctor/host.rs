@@ -1,0 +1,135 @@
+//! Checks whether each host can serve the databases as the leader's does, and runs the versions that are installed.
+
+use super::{ClusterReport, Findings, Grade, MemberReport};
+use crate::cluster::{HostCheckup, HostProblemKind as Kind};
+use crate::diagnosis::units::server_version;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
+    let hosts = || report.members.iter().filter_map(|it| Some((it.member, it.checkup.as_ref()?.server.host.as_ref()?)));
+    let leader = hosts().find(|(member, _)| report.cluster.leader_name() == Some(&member.name)).map(|(_, host)| host);
+    let all: Vec<&HostCheckup> = hosts().map(|(_, host)| host).collect();
+    for (member, host) in hosts() {
+        compare(member.name.as_str(), host, leader, &all, out);
+    }
+    for member in &report.members {
+        installed(member, out);
+    }
+}
+
+/// The lines that `join` and a dry run print about a member.
+#[must_use]
+pub fn takeover_warnings(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>) -> Vec<String> {
+    let mut found = Findings::default();
+    compare(name, host, leader, &[], &mut found);
+    let problems = super::grouped(&found.0).into_iter().filter(|finding| finding.grade != Grade::Ok);
+    problems.map(|finding| format!("WARNING: on {name}, {}. {}", finding.text, finding.advice)).collect()
+}
+
+fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[&HostCheckup], out: &mut Findings) {
+    let (name, before) = (Some(name), out.0.len());
+    for problem in &host.problems {
+        // What no host has is usually left over from an extension or a table that is no longer used.
+        let is_everywhere = all.iter().all(|other| other.problems.contains(problem));
+        let if_needed = if is_everywhere { Grade::Warning } else { Grade::Critical };
+        let (grade, advice) = match problem.kind {
+            Kind::Database => {
+                (Grade::Critical, "Install the locale or library on that host, and restart its PostgreSQL.")
+            }
+            Kind::Collation => (if_needed, "Install the locale on that host, and restart its PostgreSQL."),
+            Kind::Library => (if_needed, "Install the package of the extension on that host, or drop what uses it."),
+            Kind::CollationVersion => (
+                Grade::Warning,
+                "Indexes on text can give wrong results there. Give all hosts the same C and ICU libraries. If the \
+                 version is a new one, rebuild those indexes and refresh the collation's version.",
+            ),
+            Kind::Localhost => {
+                (Grade::Warning, "Add localhost to postgresql.listen in its file, then reload and restart the member.")
+            }
+            Kind::Other => (Grade::Warning, "Run `patronictl doctor` on that host."),
+        };
+        out.about(&problem.text, |out| out.add(grade, "host", name, &problem.text, advice));
+    }
+    if let Some(leader) = leader.filter(|leader| leader.altered != host.altered) {
+        let mut names: BTreeSet<&str> = host.altered.keys().chain(leader.altered.keys()).map(String::as_str).collect();
+        names.retain(|name| host.altered.get(*name) != leader.altered.get(*name));
+        let text = format!("settings of ALTER SYSTEM differ from the leader's: {}", Vec::from_iter(names).join(", "));
+        let advice = "They are not replicated. Set them with `patronictl edit-config`, and run ALTER SYSTEM RESET on \
+                      each member.";
+        out.add(Grade::Warning, "host", name, text, advice);
+    }
+    if host.unchecked_databases > 0 {
+        let text = format!("{} databases are not checked yet", host.unchecked_databases);
+        out.add(Grade::Unknown, "host", name, text, "Run `patronictl doctor`: each run continues with them.");
+    }
+    match host.forbidden_databases {
+        _ if out.0.len() > before => {}
+        0 => out.ok("host", name, "it has the locales, collation versions and libraries that the databases need"),
+        count => out.ok("host", name, format!("not checked: pg_hba denies the agent {count} of the databases")),
+    }
+}
+
+fn installed(member: &MemberReport<'_>, out: &mut Findings) {
+    let Some(versions) = member.checkup.as_ref().map(|checkup| &checkup.server.versions) else { return };
+    let running_server = member.told("server_version").and_then(Value::as_u64).map(server_version);
+    let installed_server = versions.installed_server.map(|version| server_version(version.0.into()));
+    for (program, running, installed, advice) in [
+        (
+            "PostgreSQL",
+            &running_server,
+            &installed_server,
+            "Run `patronictl restart CLUSTER --rolling`, without --pending.",
+        ),
+        ("agent", &versions.running_agent, &versions.installed_agent, "Restart its agent."),
+    ] {
+        if let (Some(running), Some(installed)) = (running, installed)
+            && running != installed
+        {
+            let text = format!("{program} {running} is running, and {installed} is installed");
+            out.add(Grade::Warning, "installed version", Some(member.name()), text, advice);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{server, sick};
+    use super::*;
+    use crate::cluster::{HostProblem, Versions};
+    use crate::types::PgVersion;
+
+    fn found(hosts: [&HostCheckup; 2]) -> Vec<String> {
+        sick(|report| (0..2).for_each(|at| server(report, at).host = Some(hosts[at].clone())))
+    }
+
+    #[test]
+    fn a_missing_library_is_critical_if_another_host_has_it() {
+        let good = HostCheckup::default();
+        let bad = HostCheckup { problems: vec![HostProblem { kind: Kind::Library, text: "x".into() }], ..good.clone() };
+        assert!(found([&good, &good]).is_empty());
+        assert_eq!(found([&good, &bad]), ["CRITICAL host b: x"]);
+        assert_eq!(found([&bad, &bad]), ["WARNING host a: x", "WARNING host b: x"]);
+    }
+
+    #[test]
+    fn only_differing_settings_are_named() {
+        let with = |all: [(&str, u8); 3]| HostCheckup {
+            altered: all.map(|(k, v)| (k.to_owned(), v)).into(),
+            ..HostCheckup::default()
+        };
+        let found = found([&with([("a", 1), ("b", 1), ("c", 1)]), &with([("a", 1), ("b", 2), ("d", 1)])]);
+        assert_eq!(found, ["WARNING host b: settings of ALTER SYSTEM differ from the leader's: b, c, d"]);
+    }
+
+    #[test]
+    fn versions_that_wait_for_a_restart_are_shown() {
+        let (running_agent, installed_agent) = (Some("1.0".into()), Some("1.1".into()));
+        let versions = Versions { installed_server: Some(PgVersion(150_019)), running_agent, installed_agent };
+        let wanted = [
+            "WARNING installed version b: PostgreSQL 15.18 is running, and 15.19 is installed",
+            "WARNING installed version b: agent 1.0 is running, and 1.1 is installed",
+        ];
+        assert_eq!(sick(|report| server(report, 1).versions = versions), wanted);
+    }
+}

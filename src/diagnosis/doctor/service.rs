@@ -1,0 +1,146 @@
+//! Checks whether applications can log in and commit.
+
+use super::{ClusterReport, Findings, Grade, MemberReport};
+use crate::ha::sync::names;
+use serde::Serialize;
+use serde_json::Value;
+
+/// What commits wait for, according to the primary's PostgreSQL. The `sync` key may differ during a change.
+#[derive(Debug, Serialize)]
+pub struct Commits {
+    grade: Grade,
+    title: &'static str,
+    text: String,
+}
+
+impl Commits {
+    /// Takes the leader's status, and its `synchronous_standby_names` and `synchronous_commit` if they are known.
+    #[must_use]
+    pub fn of(leader: &Value, standby_names: Option<&str>, level: Option<&str>) -> Self {
+        let verdict = |grade, title, text: &str| Self { grade, title, text: text.to_owned() };
+        if leader["role"] == "standby_leader" {
+            return verdict(Grade::Ok, "Read-only", "This is a standby cluster.");
+        }
+        if leader["xlog"]["location"].is_null() {
+            return verdict(
+                Grade::Critical,
+                "No primary responds",
+                "No member with the leader key responds as a primary.",
+            );
+        }
+        let standbys = leader["replication"].as_array().into_iter().flatten();
+        let synchronous = standbys.filter(|row| row["sync_state"] == "sync" || row["sync_state"] == "quorum");
+        let synchronous: Vec<&str> = synchronous.filter_map(|row| row["application_name"].as_str()).collect();
+        let (present, list) = (synchronous.len(), synchronous.join(", "));
+        let listed = standby_names.and_then(|text| names::parse(text).ok());
+        match (listed.map(|listed| listed.num), level.filter(|level| matches!(*level, "off" | "local"))) {
+            (Some(0), _) => verdict(Grade::Ok, "Asynchronous", "Commits wait for no standby."),
+            (_, Some(level)) => verdict(
+                Grade::Warning,
+                "Asynchronous",
+                &format!("Commits wait for no standby: synchronous_commit is {level}."),
+            ),
+            (Some(needed), _) if present < needed => {
+                let text = format!("Commits hang. Synchronous standbys connected: {present} of {needed}.");
+                verdict(Grade::Critical, "Commits are blocked", &text)
+            }
+            (Some(needed), _) if present > needed => {
+                verdict(Grade::Ok, "Quorum", &format!("Commits wait for any {needed} of {list}."))
+            }
+            (Some(_), _) => verdict(Grade::Ok, "Synchronous", &format!("Commits wait for {list}.")),
+            (None, _) if present > 0 => verdict(Grade::Ok, "Synchronous", &format!("Synchronous standbys: {list}.")),
+            (None, _) => verdict(
+                Grade::Unknown,
+                "No synchronous standby",
+                "The leader's agent does not report if one is needed.",
+            ),
+        }
+    }
+}
+
+pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
+    // The check `member` reports the others.
+    for member in report.members.iter().filter(|member| member.told("state").is_some_and(|state| state == "running")) {
+        let leads = report.cluster.leader_name() == Some(&member.member.name);
+        logins(member, if leads { Grade::Critical } else { Grade::Warning }, out);
+        if leads {
+            commits(report, member, out);
+        }
+    }
+}
+
+fn logins(member: &MemberReport<'_>, grade: Grade, out: &mut Findings) {
+    let Some(checkup) = &member.checkup else { return };
+    let (service, name) = (&checkup.server.service, Some(member.name()));
+    if let Some(error) = &service.login_error {
+        let advice =
+            "Read its PostgreSQL log. If all connections are in use, end idle sessions or raise max_connections.";
+        return out.add(grade, "logins", name, format!("PostgreSQL refuses a new connection: {error}"), advice);
+    }
+    let Some((used, limit)) = service.connections else { return };
+    let text = format!("{used} of {limit} connections are in use");
+    if used < limit {
+        return out.ok("logins", name, text);
+    }
+    let advice = "End idle sessions (see pg_stat_activity), make the pools smaller, or raise max_connections.";
+    out.add(grade, "logins", name, format!("{text}, so applications cannot log in"), advice);
+}
+
+fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Findings) {
+    let status = Value::Object(leader.status.clone().unwrap_or_default());
+    if status.pointer("/xlog/location").is_none() {
+        return;
+    }
+    // The page has a newer status than checkup.
+    let setting = |name: &str| status["ui"][name].as_str().or(leader.setting(name));
+    let commits = Commits::of(&status, setting("synchronous_standby_names"), setting("synchronous_commit"));
+    let advice = if report.global.synchronous_mode_strict {
+        "Start, repair or add a standby. To accept commits that only the primary has, run `patronictl edit-config -s \
+         synchronous_mode_strict=false`."
+    } else {
+        "Start or repair the synchronous standbys. `patronictl explain` shows why the leader still waits for them."
+    };
+    match commits.grade {
+        Grade::Critical => out.add(Grade::Critical, "commits", None, commits.text, advice),
+        _ if leader.checkup.as_ref().is_some_and(|checkup| checkup.server.service.commits_stall) => {
+            let text = "Commits hang. The synchronous standbys are connected, but confirm nothing.";
+            out.add(Grade::Critical, "commits", None, text, advice);
+        }
+        Grade::Ok => out.ok("commits", None, commits.text),
+        // The checks `settings` and `machine` report these.
+        Grade::Warning | Grade::Unknown => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{server, sick};
+    use serde_json::json;
+
+    #[test]
+    fn hanging_commits_are_critical() {
+        for (state, stalls, wanted) in
+            [("sync", false, ""), ("async", false, "0 of 1"), ("sync", true, "confirm nothing")]
+        {
+            let found = sick(|report| {
+                let status = report.members[0].status.as_mut().unwrap();
+                status.insert("xlog".into(), json!({"location": 1}));
+                status.insert("replication".into(), json!([{"application_name": "b", "sync_state": state}]));
+                server(report, 0).settings.insert("synchronous_standby_names".into(), "b".into());
+                server(report, 0).service.commits_stall = stalls;
+            })
+            .concat();
+            assert!(found.contains(wanted) && found.starts_with("CRITICAL commits") != wanted.is_empty(), "{found}");
+        }
+    }
+
+    #[test]
+    fn refused_logins_are_critical_on_the_leader() {
+        let using =
+            |member, used| sick(|report| server(report, member).service.connections = Some((used, 97))).concat();
+        assert_eq!(using(0, 96), "");
+        assert!(using(0, 97).starts_with("CRITICAL logins a") && using(1, 98).starts_with("WARNING logins b"));
+        let refused = sick(|report| server(report, 0).service.login_error = Some("too many".into()));
+        assert_eq!(refused, ["CRITICAL logins a: PostgreSQL refuses a new connection: too many"]);
+    }
+}

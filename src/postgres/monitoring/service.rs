@@ -1,0 +1,59 @@
+//! The part of a checkup about logins, commits and installed versions.
+
+use crate::cluster::{ServiceCheckup, Versions};
+use crate::postgres::connection::session::Session;
+use crate::postgres::connection::sql_error::SqlError;
+use crate::postgres::instance::Instance;
+use crate::types::PgVersion;
+use std::path::Path;
+use std::time::Duration;
+
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);
+const STALL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Before 12, WAL senders count against `max_connections`.
+const CONNECTIONS: &str = "SELECT pg_catalog.count(*) - 1, \
+        (SELECT pg_catalog.sum(CASE name WHEN 'max_connections' THEN setting::int ELSE -setting::int END) \
+        FROM pg_catalog.pg_settings \
+        WHERE name IN ('max_connections', 'superuser_reserved_connections', 'reserved_connections')) \
+    FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' \
+        OR backend_type = 'walsender' AND pg_catalog.current_setting('server_version_num')::int < 120000";
+/// The oldest statement that waits for a standby, with the standbys' positions; null if there is none.
+const WAITING: &str = "SELECT pg_catalog.min(query_start)::text || \
+        (SELECT COALESCE(pg_catalog.sum((write_lsn - '0/0') + (replay_lsn - '0/0')), 0)::text \
+        FROM pg_catalog.pg_stat_replication WHERE sync_state IN ('sync', 'quorum')) \
+    FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < pg_catalog.now() - interval '10 s'";
+
+/// PostgreSQL 10 and later.
+pub(super) async fn look(session: &Session) -> Result<ServiceCheckup, SqlError> {
+    let connections = session.query(CONNECTIONS).await?.first().and_then(|row| row.parse(0).zip(row.parse(1)));
+    let waiting =
+        async || Ok::<_, SqlError>(session.query(WAITING).await?.first().and_then(|row| row.parse::<String>(0)));
+    let mut commits_stall = false;
+    // A long statement may only just have reached its commit.
+    if let Some(before) = waiting().await? {
+        tokio::time::sleep(STALL_PAUSE).await;
+        commits_stall = waiting().await? == Some(before);
+    }
+    Ok(ServiceCheckup { login_error: None, connections, commits_stall })
+}
+
+pub(super) async fn versions(instance: &Instance) -> Versions {
+    let server = output(&instance.bin("postgres"), "--version").await;
+    Versions {
+        installed_server: server.and_then(|text| PgVersion::from_full(text.split_once(") ")?.1)),
+        running_agent: Some(crate::OWN_VERSION.to_owned()),
+        installed_agent: installed_agent().await,
+    }
+}
+
+async fn installed_agent() -> Option<String> {
+    let running = std::fs::read_link("/proc/self/exe").ok()?;
+    let replaced = Path::new(running.to_str()?.strip_suffix(" (deleted)")?);
+    Some(output(replaced, "--build-version").await?.split_whitespace().nth(1)?.to_owned())
+}
+
+async fn output(program: &Path, option: &str) -> Option<String> {
+    let output = crate::sys::output(tokio::process::Command::new(program).arg(option), PROGRAM_TIMEOUT).await.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
