@@ -10,10 +10,13 @@ use crate::ctl::select::{self, RoleChoice};
 use crate::ctl::sql_value::SqlValue;
 use crate::ctl::table::{self, Align};
 use crate::ctl::watch::Repeat;
+use crate::membership::{State, authority_file};
 use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::connection::passfile::{self, Purpose};
 use crate::postgres::connection::session::IN_RECOVERY;
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::connection::text_query::{Answer, TextSession};
+use crate::postgres::connection::wire::endpoints;
 use serde_json::{Map, Value};
 use std::path::Path;
 use std::time::Duration;
@@ -110,7 +113,7 @@ async fn ask(
     password: Option<&str>,
     sql: &str,
 ) -> Result<Outcome, CtlError> {
-    let conn = connection(member, args, password)?;
+    let conn = connection(context, member, args, password)?;
     let mut connect_failed = true;
     let asked = async {
         let mut session = TextSession::open(&conn, &application_name(), CONNECT_TIMEOUT).await?;
@@ -150,7 +153,30 @@ async fn has_role(session: &mut TextSession, role: Option<RoleChoice>) -> Result
     Ok(in_recovery.unwrap_or("t") == wanted)
 }
 
-fn connection(member: &Member, args: &Query, password: Option<&str>) -> Result<Conninfo, CtlError> {
+/// On a host that `init` or `join` has set up, root and the agent's user can read the superuser's password. It is sent
+/// only to a server with a certificate of this cluster.
+fn superuser_login(context: &Context<'_>, args: &Query) -> Option<Conninfo> {
+    let dir = crate::config::membership::directory(context.config_file()?)?;
+    let state = State::require(&dir).ok()?;
+    if args.cluster_name.as_ref().is_some_and(|name| *name != state.scope) {
+        return None;
+    }
+    let authority = authority_file(&state, &dir).to_string_lossy().into_owned();
+    let login = [
+        ("user", state.membership.superuser),
+        ("password", state.secrets.superuser_password?),
+        ("sslmode", "verify-full".to_owned()),
+        ("sslrootcert", authority),
+    ];
+    Some(login.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
+}
+
+fn connection(
+    context: &Context<'_>,
+    member: &Member,
+    args: &Query,
+    password: Option<&str>,
+) -> Result<Conninfo, CtlError> {
     let url = member.data.conn_url.as_deref().unwrap_or_default();
     let place = crate::cluster::conn_kwargs(url);
     let place = place.ok_or_else(|| CtlError::message(format!("member {} has no usable conn_url", member.name)))?;
@@ -166,10 +192,19 @@ fn connection(member: &Member, args: &Query, password: Option<&str>) -> Result<C
             conn.entry(key.to_owned()).or_insert(value);
         }
     }
-    if !conn.contains_key("user") {
+    let given_user = conn.get("user").cloned();
+    if given_user.is_none() {
         let user = crate::sys::user_name()
             .ok_or_else(|| CtlError::message("the current user has no name: specify one with -U"))?;
         conn.insert("user".to_owned(), user);
+    }
+    let has_password =
+        endpoints(&conn).iter().flatten().any(|it| passfile::password(&conn, it, Purpose::Sql).is_some());
+    if !has_password
+        && let Some(login) = superuser_login(context, args)
+        && given_user.is_none_or(|user| login.get("user") == Some(&user))
+    {
+        conn.extend(login);
     }
     Ok(conn)
 }
