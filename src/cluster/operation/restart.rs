@@ -16,6 +16,9 @@ pub struct RollingRestart {
     pub awaits_plan: bool,
     /// The number of completed turns.
     pub done: usize,
+    /// How many of them had no pending restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<usize>,
     /// The server that the current turn replaces. Set when the turn begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub postmaster: Option<Postmaster>,
@@ -37,8 +40,17 @@ impl RollingRestart {
         self.turns.get(self.done)
     }
 
+    /// What the operator must know about a restart that is done.
+    #[must_use]
+    pub fn remark(&self) -> Option<&'static str> {
+        (self.skipped == Some(self.turns.len())).then_some(
+            "No member was restarted, because none has a pending change. After a package upgrade, omit --pending.",
+        )
+    }
+
     pub(super) fn progress(&self) -> String {
         let member = self.turn().map_or("no member", |turn| turn.member.as_str());
-        format!("restarting {member} ({} of {})", self.done.saturating_add(1), self.turns.len())
+        let action = if self.pending_only && self.postmaster.is_none() { "checking" } else { "restarting" };
+        format!("{action} {member} ({} of {})", self.done.saturating_add(1), self.turns.len())
     }
 }

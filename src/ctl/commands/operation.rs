@@ -47,6 +47,9 @@ fn report(operation: &Operation) -> String {
 
 /// The obstacles and warnings of all members.
 fn findings(operation: &Operation) -> Vec<String> {
+    if let OperationKind::Restart(restart) = &operation.kind {
+        return restart.remark().map(str::to_owned).into_iter().collect();
+    }
     let members = operation.upgrade().into_iter().flat_map(|upgrade| &upgrade.members);
     let of_member = members.flat_map(|(name, member)| {
         let obstacles = member.obstacles.iter().map(move |text| format!("OBSTACLE {name}: {text}"));

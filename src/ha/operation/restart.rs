@@ -24,7 +24,16 @@ pub(super) fn plan(
     let timeout = timeout.unwrap_or(global.primary_start_timeout.max(global.usual_ttl())).as_secs();
     let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
     let turns = turns(cluster, &names, leader, &leader.data.pending_restart_reason.clone().unwrap_or_default());
-    RollingRestart { pending_only, timeout, turns, awaits_plan: true, done: 0, postmaster: None, position: None }
+    RollingRestart {
+        pending_only,
+        timeout,
+        turns,
+        awaits_plan: true,
+        done: 0,
+        skipped: None,
+        postmaster: None,
+        position: None,
+    }
 }
 
 /// The standbys come first, the synchronous ones last among them. A limit that is lowered takes effect on a standby only

@@ -34,7 +34,9 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
         None if !may_begin(cycle, state) => return Ok(None),
         None => match if state.pending_only { pending(cycle)?.map(|it| !it.is_empty()) } else { Some(true) } {
             Some(true) => RollingRestart { postmaster: cycle.view.server.facts.postmaster, ..state.clone() },
-            Some(false) => next_turn(cycle, state, turn),
+            Some(false) => {
+                RollingRestart { skipped: Some(state.skipped.unwrap_or(0) + 1), ..next_turn(cycle, state, turn) }
+            }
             None => return Ok(None),
         },
         before if before == cycle.view.server.facts.postmaster => return restart(cycle, state, turn),
