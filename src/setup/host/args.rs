@@ -1,9 +1,14 @@
 //! The options of `init` and `join`.
 
+use crate::cluster::membership::API_PORT;
 use crate::config::membership::CONFIG_FILE;
 use crate::membership::join::{is_host, is_name};
 use clap::{Args, Parser, value_parser};
 use std::path::PathBuf;
+
+pub const DEFAULT_LOCALE: &str = "C.UTF-8";
+pub const RAFT_PORT: u16 = 2222;
+pub const PROXY_PORT: u16 = 5000;
 
 /// Create a cluster with this host as its first member: certificates, passwords, configuration and service.
 ///
@@ -18,9 +23,9 @@ pub struct InitArguments {
     #[arg(long, conflicts_with_all = ["data_dir", "bin_dir", "locale"])]
     pub adopt: bool,
     /// Locale of the new database; every member needs it
-    #[arg(long, default_value = "C.UTF-8")]
+    #[arg(long, default_value = DEFAULT_LOCALE)]
     pub locale: String,
-    /// A further host name or address that clients connect to, for the certificates; may be repeated
+    /// A further host name or address that clients connect to, for the certificates; may be repeated, or added by a later run
     #[arg(long, value_name = "HOST", value_parser = host, conflicts_with = "cert_file")]
     pub alt_name: Vec<String>,
     /// A free address in the members' subnet, which stays on a member with a working proxy; not for clouds
@@ -95,13 +100,13 @@ pub struct HostArguments {
     #[arg(long, value_parser = value_parser!(u16).range(1024..))]
     pub port: Option<u16>,
     /// Port of the REST API
-    #[arg(long, value_name = "PORT", default_value_t = 8008, value_parser = value_parser!(u16).range(1024..))]
+    #[arg(long, value_name = "PORT", default_value_t = API_PORT, value_parser = value_parser!(u16).range(1024..))]
     pub api_port: u16,
     /// Port of the embedded store
-    #[arg(long, value_name = "PORT", default_value_t = 2222, value_parser = value_parser!(u16).range(1024..))]
+    #[arg(long, value_name = "PORT", default_value_t = RAFT_PORT, value_parser = value_parser!(u16).range(1024..))]
     pub raft_port: u16,
     /// Port on which the proxy leads to the primary; the next one leads to the replicas
-    #[arg(long, value_name = "PORT", default_value_t = 5000, value_parser = value_parser!(u16).range(1024..65535))]
+    #[arg(long, value_name = "PORT", default_value_t = PROXY_PORT, value_parser = value_parser!(u16).range(1024..65535))]
     pub proxy_port: u16,
     /// A further port, such as 5002, whose sessions survive a switchover. Default: none; for join, the cluster's
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1024..))]

@@ -9,7 +9,7 @@ use super::service::Service;
 use super::sizing::{Capacity, merge};
 use super::template::{ExternalDcs, Template};
 use super::wait::{BUDGET, Observer};
-use super::{block_on, default_server, files, programs, say, text, vip};
+use super::{block_on, default_server, files, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::defaults::{self, SHORT_TTL, USUAL_TTL, sizes_in};
@@ -33,15 +33,15 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
     let state = match completed {
         Some(state) if state.scope == args.name => {
-            if args.vip.is_some() && args.vip != vip::configured(&machine) {
-                return Err(format!("{} exists already; use `patroni set-vip` instead of --vip", state.scope));
-            }
-            if args.host.session_port.is_some()
-                && args.host.session_port != state.entry().map_err(text)?.ports.proxy_session
-            {
-                return Err(format!("{} exists already; use `patroni set-session-port`", state.scope));
-            }
+            let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
+            repeat::check_init(args, &machine, &state, dcs.map(|dcs| dcs.tree()))?;
             say(format!("This host is the member {} of {} already", state.name, state.scope));
+            for name in args.alt_name.iter().filter(|name| !state.membership.alt_names.contains(name)) {
+                if args.host.no_start {
+                    return Err(format!("--alt-name {name} is added by the running cluster; omit --no-start"));
+                }
+                say(format!("{name} is to be added to the servers' certificates"));
+            }
             Some(state)
         }
         Some(state) => {
@@ -62,7 +62,7 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
     }
     block_on(async {
         tokio::select! {
-            result = finish(&machine, &state, &service) => result,
+            result = finish(&machine, &state, &service, &args.alt_name) => result,
             // A restore has replaced the default action of the signal.
             Ok(()) = tokio::signal::ctrl_c(), if args.backup.from_backup.is_some() => {
                 Err("interrupted; the agent keeps running, and this command can be run again".to_owned())
@@ -242,9 +242,20 @@ pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str
     machine.as_user(|| block_on(read)).map_err(failed)
 }
 
-async fn finish(machine: &Machine<'_>, state: &State, service: &Service) -> Result<(), String> {
+async fn finish(machine: &Machine<'_>, state: &State, service: &Service, alt_names: &[String]) -> Result<(), String> {
     let observer = Observer::new(&machine.args.config)?;
     let cluster = observer.until_ready(&state.name, service.log()).await?;
+    for name in alt_names.iter().filter(|name| !state.membership.alt_names.contains(name)) {
+        let add = |membership: &mut Membership| {
+            if !membership.alt_names.contains(name) {
+                *membership = membership.next_version();
+                membership.alt_names.push(name.clone());
+            }
+            Ok(())
+        };
+        token::change(observer.dcs.as_ref(), BUDGET, add).await?;
+        observer.until_ready(&state.name, service.log()).await?;
+    }
     let (ca_file, now) = (authority_file(state, &machine.dir), Clock::system().wall());
     let token = membership::read(&ca_file).and_then(|authorities| JoinToken::new(&authorities)).map_err(text)?;
     let enter = |membership: &mut Membership| token.enter(membership, DEFAULT_TTL, "patroni init", now);

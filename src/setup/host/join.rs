@@ -7,7 +7,7 @@ use super::service::{self, Service};
 use super::sizing::Capacity;
 use super::template::{ExternalDcs, Template};
 use super::wait::{Observer, host_checkup};
-use super::{block_on, default_server, files, init, programs, say, text, vip};
+use super::{block_on, default_server, files, init, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
 use crate::diagnosis::doctor::takeover_warnings;
@@ -42,6 +42,7 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
             if super::repair::is_revoked(&args.host.config)? {
                 return Err(format!("this host was removed from {}; run `patroni leave` first", state.scope));
             }
+            repeat::check_host(&args.host, args.witness, &state)?;
             say(format!("This host is the member {} of {} already", state.name, state.scope));
             Some(state)
         }

@@ -13,6 +13,7 @@ mod network;
 mod programs;
 mod release;
 pub mod repair;
+mod repeat;
 mod service;
 mod sizing;
 mod template;
