@@ -49,6 +49,17 @@ impl Level {
         }
     }
 
+    /// The priority of syslog and the systemd journal.
+    pub(super) fn priority(self) -> u8 {
+        match self {
+            Self::Debug => 7,
+            Self::Info => 6,
+            Self::Warning => 4,
+            Self::Error => 3,
+            Self::Critical => 2,
+        }
+    }
+
     /// `levelno`.
     #[must_use]
     pub fn number(self) -> i64 {

@@ -11,6 +11,7 @@ use super::record::{Record, TRACEBACK};
 use crate::config::settings::Log;
 use crate::types::Wall;
 use std::io::Write;
+use std::sync::LazyLock;
 
 /// Writes records.
 pub(super) struct Output {
@@ -145,15 +146,29 @@ impl Output {
         };
         line.push('\n');
         let written = match &mut self.sink {
-            Sink::StandardError => std::io::stderr().write_all(line.as_bytes()),
+            Sink::StandardError => to_standard_error(&line, record.level),
             // Fall back to standard error if the write fails, for example on a full disk.
-            Sink::File(file) => file.write(line.as_bytes()).or_else(|_| std::io::stderr().write_all(line.as_bytes())),
+            Sink::File(file) => file.write(line.as_bytes()).or_else(|_| to_standard_error(&line, record.level)),
             #[cfg(test)]
             Sink::Memory(writer) => writer.write_all(line.as_bytes()),
         };
         // There is nowhere to report a closed standard error.
         drop(written);
     }
+}
+
+/// The journal takes a line's priority from a prefix, which it removes.
+fn to_standard_error(text: &str, level: Level) -> std::io::Result<()> {
+    // The variable is also inherited by a process whose output was redirected.
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+        let Ok(own) = rustix::fs::fstat(std::io::stderr()) else { return false };
+        std::env::var("JOURNAL_STREAM") == Ok(format!("{}:{}", own.st_dev, own.st_ino))
+    });
+    if !*IS_JOURNAL {
+        return std::io::stderr().write_all(text.as_bytes());
+    }
+    let lines: Vec<String> = text.lines().map(|line| format!("<{}>{line}\n", level.priority())).collect();
+    std::io::stderr().write_all(lines.concat().as_bytes())
 }
 
 /// The record's backtrace, if any, on separate lines.

@@ -116,6 +116,7 @@ fn server(state: &State, tls: &OwnFiles) -> Value {
     let alternate = accepted.api_password.as_ref().filter(|_| accepted.api_password != used.api_password);
     let by_certificate = |user: &str| json!({"username": user, "sslmode": "verify-full", "sslrootcert": tls.ca, "sslcert": tls.cert, "sslkey": tls.key});
     json!({
+        "log": {"deduplicate_heartbeat_logs": true},
         "restapi": {"certfile": tls.cert, "keyfile": tls.key, "alternate_password": alternate,
             "authentication": {"username": API_USER, "password": used.api_password}},
         "ctl": {"certfile": tls.cert, "keyfile": tls.key},

@@ -19,6 +19,8 @@ pub struct WatchdogPlan {
     section: Watchdog,
     ttl: i64,
     loop_wait: i64,
+    /// `patroni init` or `patroni join` wrote the configuration, whose timing is meant for the guard.
+    is_enrolled: bool,
 }
 
 impl WatchdogPlan {
@@ -30,7 +32,12 @@ impl WatchdogPlan {
             // The guard is started elsewhere, and no device is used.
             section.mode = WatchdogMode::Off;
         }
-        Self { section, ttl: seconds(settings.global.ttl), loop_wait: seconds(settings.global.loop_wait) }
+        Self {
+            section,
+            ttl: seconds(settings.global.ttl),
+            loop_wait: seconds(settings.global.loop_wait),
+            is_enrolled: settings.membership.dir.is_some(),
+        }
     }
 
     #[must_use]
@@ -205,7 +212,10 @@ impl Feeder {
         self.applied = Some(self.plan.clone());
         if !self.plan.allows(wanted) && self.plan.section.mode != WatchdogMode::Off {
             let WatchdogPlan { ttl, loop_wait, .. } = self.plan;
-            if self.plan.slack() < 0 {
+            let has_device = rustix::fs::access(self.plan.device(), rustix::fs::Access::WRITE_OK).is_ok();
+            if self.plan.is_enrolled && !required && !has_device {
+                debug!(target: LOGGER, "No watchdog device is set up");
+            } else if self.plan.slack() < 0 {
                 warn!(
                     target: LOGGER,
                     "Watchdog not supported because leader TTL {ttl} is less than 2x loop_wait {loop_wait}"
