@@ -303,7 +303,12 @@ fn run_system(config: Config, configfile: Option<&Path>, log: &Logging) -> anyho
     runtime.spawn_blocking(|| {});
     let system = actix::System::with_tokio_rt(|| runtime);
     let blueprint = blueprint(config, configfile, log)?;
-    Ok(system.block_on(run(blueprint))?)
+    let ended = system.block_on(run(blueprint));
+    if ended.is_err() {
+        // Dropping an actor that has not run yet would start it, without a runtime.
+        std::mem::forget(system);
+    }
+    Ok(ended?)
 }
 
 /// The production implementations of the agent's components.
