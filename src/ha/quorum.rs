@@ -291,10 +291,10 @@ impl Resolver {
 
     /// The list has more names than the key.
     fn key_behind(&mut self) -> Done {
-        let living = self.state.sync.intersection(&self.goal.active);
-        let shared = self.state.voters.is_empty() || !living.intersection(&self.state.voters).is_empty();
-        if living != self.state.sync && !living.is_empty() && shared {
-            self.list(self.state.numsync.min(int(living.len())), living)?;
+        // Absent voters stay for now, so that the list still contains the key's names.
+        let kept = self.state.sync.intersection(&self.goal.active).union(&self.state.voters);
+        if kept != self.state.sync && !kept.is_empty() {
+            self.list(self.state.numsync.min(int(kept.len())), kept)?;
         }
         let add = self.state.sync.difference(&self.state.voters).intersection(&self.goal.active);
         if !add.is_empty() {
@@ -376,7 +376,7 @@ impl Resolver {
             let more = if self.state.sync.is_empty() { missing } else { int(some.len()) };
             self.list(self.state.numsync + more, self.state.sync.union(&some))?;
             let voters = self.state.voters.union(&some);
-            self.key(int(voters.len()) - wanted, voters)?;
+            self.key(int(voters.len()) - self.state.numsync, voters)?;
             add = add.difference(&self.state.sync);
         }
         if add.is_empty() {

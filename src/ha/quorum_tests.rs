@@ -321,3 +321,16 @@ fn a_key_that_does_not_fit_the_list_is_made_to_fit_it() {
 
 #[path = "quorum_confirm_tests.rs"]
 mod confirmation;
+
+#[test]
+fn two_changes_at_once_never_leave_the_key_without_voters() {
+    for (what, from, to) in [
+        ("a voter is lost while the list is ahead", state(0, "bc", 3, "bcd"), goal(2, "cd", 2)),
+        ("one more standby, and a factor that is larger by two", state(1, "bc", 1, "bc"), goal(3, "bcd", 3)),
+    ] {
+        let (steps, broken) = transitions(from.clone(), to.clone());
+        assert!(broken.is_none() && !steps.contains(&key(0, "")), "{what}: {broken:?} {steps:?}");
+        let end = steps.iter().fold(from, |at, step| apply(&at, step));
+        assert_eq!((end.voters, end.numsync), (to.active, to.sync_wanted), "{what}");
+    }
+}
