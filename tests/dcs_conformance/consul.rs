@@ -375,27 +375,15 @@ async fn members_are_services() {
 
 #[apply(system_test)]
 #[needs(Consul)]
-async fn tags_that_consul_reverts_are_registered_again() {
+async fn the_catalog_cannot_override_the_role_tags() {
     let server = Server::start(json!({})).await;
     let section = json!({"host": server.host(), "register_service": true});
     let a = connect(&section, "c", Some(("a", Duration::from_secs(30))));
-    let cycle = async |role| {
+    for role in [Role::Primary, Role::Replica] {
         a.touch_member(&serving(role, PgState::Running), BUDGET).await.unwrap();
-        server.json("GET", "/v1/agent/services", &Value::Null).await["c/a"]["Tags"].clone()
-    };
-    let set_tags = async |tags: Value| {
-        let service = json!({"Name": "c", "ID": "c/a", "Tags": tags});
-        assert_eq!(server.ask("PUT", "/v1/agent/service/register", &service).await.unwrap().status, 200);
-    };
-    cycle(Role::Primary).await;
-    cycle(Role::Replica).await;
-    set_tags(json!(["primary", "master"])).await;
-    cycle(Role::Replica).await;
-    cycle(Role::Replica).await;
-    assert_eq!(cycle(Role::Replica).await, json!(["replica"]));
-    // Later changes are those of other tools, which `EnableTagOverride` permits.
-    set_tags(json!(["replica", "canary"])).await;
-    assert_eq!(cycle(Role::Replica).await, json!(["replica", "canary"]));
+    }
+    let service = &server.json("GET", "/v1/agent/services", &Value::Null).await["c/a"];
+    assert_eq!((&service["Tags"], &service["EnableTagOverride"]), (&json!(["replica"]), &json!(false)));
 }
 
 #[apply(system_test)]

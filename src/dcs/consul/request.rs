@@ -62,11 +62,6 @@ impl Request {
         Self::new(Method::PUT, format!("{AGENT}service/{}", encoded(verb)))
     }
 
-    /// Reads the services of the Consul agent.
-    pub(super) fn services() -> Self {
-        Self::new(Method::GET, format!("{AGENT}services"))
-    }
-
     pub(super) fn with(mut self, parameter: &'static str, value: impl Display) -> Self {
         self.parameters.push((parameter, value.to_string()));
         self

@@ -34,9 +34,6 @@ pub(super) struct Service {
 struct Registered {
     /// `null` if there is none, `false` if it is unknown.
     service: Value,
-    /// Whether the tags of `service` were read back in a later cycle. With `EnableTagOverride`, a concurrent
-    /// anti-entropy sync of the Consul agent replaces them with the catalog's previous tags.
-    is_verified: bool,
     /// The number of Consul outages at the last update.
     outages: u64,
 }
@@ -93,13 +90,6 @@ impl Service {
             Ok(member) if options.is_wanted => self.wanted(&options, &member, session_ttl),
             _ => Wanted::Gone,
         };
-        if !registered.is_verified && matches!(&wanted, Wanted::Registered(service) if *service == registered.service) {
-            match self.present_tags(caller, left()).await {
-                Some(tags) if registered.service.get("Tags") == Some(&tags) => registered.is_verified = true,
-                Some(_) => registered.service = json!(false),
-                None => {}
-            }
-        }
         let (request, service) = match wanted {
             Wanted::Registered(service) if service != registered.service => {
                 tracing::info!("Register service {}, params {service}", self.name);
@@ -114,18 +104,10 @@ impl Service {
         let result = caller.call(Retries::OneRound, left(), &request).await;
         let complaint = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         registered.service = if result.is_ok() { service } else { json!(false) };
-        registered.is_verified = false;
         let before = std::mem::replace(&mut *locked(&self.complaint), complaint.clone());
         if !complaint.is_empty() && complaint != before {
             tracing::error!("Failed to update the Consul service {}: {complaint}", self.id);
         }
-    }
-
-    /// The tags that the Consul agent has, `null` without the service. `None` if the request fails.
-    async fn present_tags(&self, caller: &Caller, budget: Duration) -> Option<Value> {
-        let answer = caller.call(Retries::OneRound, budget, &Request::services()).await.ok()?;
-        let services: Value = serde_json::from_slice(&answer.body).ok()?;
-        Some(services.get(&self.id).and_then(|service| service.get("Tags")).cloned().unwrap_or_default())
     }
 
     fn wanted(&self, options: &ServiceOptions, member: &Value, session_ttl: Duration) -> Wanted {
@@ -160,7 +142,6 @@ impl Service {
             "Port": port,
             "Tags": tags,
             "Check": check,
-            "EnableTagOverride": true,
         }))
     }
 }
@@ -204,7 +185,7 @@ mod tests {
         let check = json!({"HTTP": "https://h:8008/primary", "Interval": "5s", "TLSServerName": "db",
             "DeregisterCriticalServiceAfter": "150s"});
         let expected = json!({"Name": "c", "ID": "c/a", "Address": "::1", "Port": 5433, "Check": check,
-            "Tags": ["own", "primary", "master"], "EnableTagOverride": true});
+            "Tags": ["own", "primary", "master"]});
         assert_eq!(primary, expected);
         let Wanted::Registered(leader) = wanted("running", "standby_leader") else { panic!("it is not registered") };
         assert_eq!(leader["Tags"], json!(["own", "standby-leader"]));
