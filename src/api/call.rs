@@ -10,8 +10,6 @@ use std::time::Duration;
 const BODY_LIMIT: usize = 4 << 20;
 /// A parsed value takes about a hundred bytes, however short its text is.
 const MAX_VALUES: usize = 100_000;
-/// Timeout for receiving a body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The path and query of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +62,7 @@ pub async fn read_json(
     request: &HttpRequest,
     payload: web::Payload,
     body: Body,
+    timeout: Duration,
 ) -> Result<Map<String, Value>, Box<Reply>> {
     let Some(length) = request.headers().get(CONTENT_LENGTH) else {
         return if body == Body::Optional { Ok(Map::new()) } else { Err(Box::new(Reply::error(411))) };
@@ -76,7 +75,7 @@ pub async fn read_json(
     if length > BODY_LIMIT {
         return Err(Box::new(Reply::error(413)));
     }
-    let read = tokio::time::timeout(BODY_TIMEOUT, payload.to_bytes_limited(BODY_LIMIT)).await;
+    let read = tokio::time::timeout(timeout, payload.to_bytes_limited(BODY_LIMIT)).await;
     let bytes = match read {
         Ok(Ok(Ok(bytes))) => bytes,
         Ok(Ok(Err(_))) => return Err(Box::new(Reply::error(400))),

@@ -4,6 +4,7 @@
 use super::routes::{self, App};
 use super::stream::{Socket, Stream};
 use super::tls::{Secured, Tls};
+use crate::config::settings::RestApi;
 use crate::net::Silent;
 use actix_http::{ConnectionType, HttpService};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, map_config};
@@ -19,8 +20,6 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-/// Timeout for the TLS handshake and for the request header.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an idle connection is kept open.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Maximum wait for a client to close its side.
@@ -68,6 +67,8 @@ pub(super) struct Connections {
     silent: Silent,
     /// An HTTP service runs a timer twice a second, so it is dropped when no connection is open.
     service: RefCell<Weak<Serve>>,
+    /// The `restapi.request_timeout` that it was built with.
+    service_timeout: Cell<Duration>,
 }
 
 impl Connections {
@@ -78,6 +79,7 @@ impl Connections {
             busy: Rc::default(),
             room: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             silent: Silent::default(),
+            service_timeout: Cell::default(),
             service: RefCell::new(Weak::<fn(Stream, SocketAddr) -> LocalBoxFuture<'static, ()>>::new()),
         })
     }
@@ -112,20 +114,22 @@ impl Connections {
     }
 
     async fn converse(self: Rc<Self>, tcp: TcpStream, address: SocketAddr, _room: OwnedSemaphorePermit) {
+        let RestApi { handshake_timeout, request_timeout, .. } = self.app.gateway.snapshot().settings.restapi;
+        let first_timeout = if self.tls.borrow().acceptor.is_some() { handshake_timeout } else { request_timeout };
         // `readable` would not work: tokio assumes that a new connection is readable.
         let mut byte = [0];
-        let first_bytes = tokio::time::timeout(CLIENT_TIMEOUT, tcp.peek(&mut byte));
+        let first_bytes = tokio::time::timeout(first_timeout, tcp.peek(&mut byte));
         let Some(Ok(Ok(1..))) = self.silent.unless_evicted(first_bytes).await else { return };
         let Tls { acceptor, generation } = self.tls.borrow().clone();
         let socket = match acceptor {
             None => Socket::Plain(tcp),
-            Some(tls) => match tokio::time::timeout(CLIENT_TIMEOUT, secure(&tls, tcp)).await {
+            Some(tls) => match tokio::time::timeout(handshake_timeout, secure(&tls, tcp)).await {
                 Ok(Ok(socket)) => socket,
                 Ok(Err(error)) => return tracing::debug!("REST API: {address}: no TLS connection: {error}"),
                 Err(_) => return tracing::debug!("REST API: {address}: no TLS connection: timed out"),
             },
         };
-        if let Some(serve) = self.service().await {
+        if let Some(serve) = self.service(request_timeout).await {
             serve(Stream { socket, generation, fresh: true }, address).await;
         }
     }
@@ -134,11 +138,13 @@ impl Connections {
         Keeping { busy: Rc::clone(&self.busy), tls: self.tls.clone(), room: Arc::clone(&self.room) }
     }
 
-    async fn service(&self) -> Option<Rc<Serve>> {
-        if let Some(service) = self.service.borrow().upgrade() {
+    async fn service(&self, timeout: Duration) -> Option<Rc<Serve>> {
+        if self.service_timeout.replace(timeout) == timeout
+            && let Some(service) = self.service.borrow().upgrade()
+        {
             return Some(service);
         }
-        let service = service(self.app.clone(), self.keeping()).await?;
+        let service = service(self.app.clone(), self.keeping(), timeout).await?;
         *self.service.borrow_mut() = Rc::downgrade(&service);
         Some(service)
     }
@@ -167,7 +173,7 @@ impl Keeping {
     }
 }
 
-async fn service(app: web::Data<App>, keeping: Keeping) -> Option<Rc<Serve>> {
+async fn service(app: web::Data<App>, keeping: Keeping, timeout: Duration) -> Option<Rc<Serve>> {
     let answer = move |request: HttpRequest, payload: web::Payload, app: web::Data<App>| {
         let keeping = keeping.clone();
         let request_under_way = keeping.busy.begin();
@@ -183,7 +189,7 @@ async fn service(app: web::Data<App>, keeping: Keeping) -> Option<Rc<Serve>> {
     let app = actix_web::App::new().app_data(app).default_service(web::to(answer)).into_factory();
     let http = HttpService::build()
         .keep_alive(KEEP_ALIVE)
-        .client_request_timeout(CLIENT_TIMEOUT)
+        .client_request_timeout(timeout)
         .client_disconnect_timeout(CLOSE_TIMEOUT)
         .on_connect_ext(|stream: &Stream, extensions: &mut Extensions| {
             extensions.insert(stream.secured());

@@ -8,6 +8,7 @@ use super::settings::{BasicAuth, Citus, Ctl, Log, RestApi, Secret, VerifyClient,
 use crate::types::address::{netloc, split_host_port};
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
+use std::time::Duration;
 
 pub(super) fn restapi(section: &Section<'_>) -> RestApi {
     let listen = section.required::<Text>("listen").map(|text| text.0).unwrap_or_default();
@@ -42,9 +43,15 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         http_extra_headers: headers(&section.section("http_extra_headers")),
         https_extra_headers: headers(&section.section("https_extra_headers")),
         request_queue_size: amount(section, "request_queue_size"),
+        handshake_timeout: timeout(section, "handshake_timeout"),
+        request_timeout: timeout(section, "request_timeout"),
         server_tokens: section.text_or_default("server_tokens"),
         ui: section.value_or_default::<Flag>("ui").0,
     }
+}
+
+fn timeout(section: &Section<'_>, key: &str) -> Duration {
+    Duration::from_secs(section.number(key).unwrap_or(1).clamp(1, i32::MAX.into()).unsigned_abs())
 }
 
 /// Accepts booleans, as in `Access-Control-Allow-Credentials`.

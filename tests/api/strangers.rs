@@ -50,3 +50,19 @@ fn invalid_requests_are_not_logged() {
     let quiet = |line: &String| line.contains("DEBUG: REST API: 127.0.0.1:");
     assert!((1..=2).contains(&told.len()) && told.iter().all(quiet), "{told:?}");
 }
+
+#[apply(system_test)]
+fn a_slow_client_gets_the_configured_time() {
+    use std::io::{Read as _, Write as _};
+    let (mut snapshot, second) = (snapshot(), std::time::Duration::from_secs(1));
+    std::sync::Arc::make_mut(&mut snapshot.settings).restapi.request_timeout = second;
+    let server = start(&Fake::new(snapshot));
+    let without_body = "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n";
+    for (sent, wanted) in [("", ""), ("GET / HT", "HTTP/1.1 408"), (without_body, "HTTP/1.1 408")] {
+        let (mut stream, mut answer) = (std::net::TcpStream::connect(server.addresses()[0]).unwrap(), String::new());
+        stream.set_read_timeout(Some(second * 4)).unwrap();
+        stream.write_all(sent.as_bytes()).unwrap();
+        stream.take(12).read_to_string(&mut answer).unwrap();
+        assert_eq!(answer, wanted, "{sent}");
+    }
+}

@@ -287,7 +287,7 @@ impl Call<'_> {
     }
 
     async fn json(&self, payload: web::Payload, body: Body) -> Result<Map<String, Value>, Refusal> {
-        call::read_json(self.request, payload, body).await
+        call::read_json(self.request, payload, body, self.snapshot.settings.restapi.request_timeout).await
     }
 
     fn header(&self, name: &str) -> Option<&str> {

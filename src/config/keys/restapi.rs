@@ -59,6 +59,20 @@ pub const KEYS: &[Key] = &[
         .default("5")
         .takes(Change::Agent)
         .lenient(),
+    key("handshake_timeout", strictly(at_least(1)), "seconds for a client's TLS handshake")
+        .env()
+        .checked()
+        .default("2")
+        .lenient(),
+    key(
+        "request_timeout",
+        strictly(at_least(1)),
+        "seconds for a client to send the header of a request, and again for its body",
+    )
+    .env()
+    .checked()
+    .default("5")
+    .lenient(),
     key(
         "server_tokens",
         any_case(&["minimal", "productonly", "original"]),

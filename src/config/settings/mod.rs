@@ -116,6 +116,8 @@ pub struct RestApi {
     pub https_extra_headers: IndexMap<String, String>,
     /// The listen backlog, if larger than the server's default.
     pub request_queue_size: u32,
+    pub handshake_timeout: std::time::Duration,
+    pub request_timeout: std::time::Duration,
     /// `minimal`, `productonly` or `original`, as written.
     pub server_tokens: String,
     /// Whether `/ui` is served.
