@@ -107,7 +107,7 @@ fn needed_by_server(before: &Postgresql, after: &Postgresql) -> Words {
         "next": bin_dir bin_name pgpass create_replica_methods basebackup rewind_options pg_ctl_timeout callbacks
             before_stop pre_promote post_upgrade bin_dir_template;
         "reload": connect_address proxy_address database superuser replication rewind pg_hba pg_ident custom_conf
-            recovery_conf use_unix_socket use_unix_socket_repl krbsrvname;
+            pg_hosts recovery_conf use_unix_socket use_unix_socket_repl krbsrvname;
         "by role": by_role;
     });
     words
@@ -162,7 +162,7 @@ fn sample(key: &str, row: &Key) -> Value {
         "postgresql.basebackup" | "postgresql.rewind" => json!([{"other": "1"}]),
         "postgresql.pg_rewind" | "postgresql.replication" | "postgresql.superuser" => json!({"username": "other"}),
         key if key.contains(".parameters") => json!({"max_connections": 77, "work_mem": "5MB"}),
-        key if key.starts_with("postgresql.pg_hba") || key.starts_with("postgresql.pg_ident") => {
+        key if ["hba", "ident", "hosts"].iter().any(|file| key.starts_with(&format!("postgresql.pg_{file}"))) => {
             json!(["local all all trust"])
         }
         key if key.ends_with(".recovery_conf") => json!({"restore_command": "other"}),

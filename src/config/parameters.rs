@@ -76,6 +76,18 @@ const CONTROLLED: [Controlled; 15] = [
 ];
 
 const KEPT_WAL: [&str; 2] = ["wal_keep_segments", "wal_keep_size"];
+pub const MAX_LOCKS: &str = "max_locks_per_transaction";
+
+/// The default of [`MAX_LOCKS`]. From 19 on, PostgreSQL needs twice the value for as many locks.
+#[must_use]
+pub fn default_max_locks(version: Option<PgVersion>) -> u32 {
+    if version.is_some_and(|version| version.at_least(190_000)) { 128 } else { 64 }
+}
+
+/// These get their defaults when the version is known.
+fn depends_on_version(name: &str) -> bool {
+    KEPT_WAL.contains(&name) || name == MAX_LOCKS
+}
 
 /// Recovery settings. They may be set in `recovery_conf` or in `parameters`; `parameters` wins.
 pub const RECOVERY_PARAMETERS: [&str; 18] = [
@@ -140,7 +152,7 @@ pub(super) fn merge(
 ) -> Parameters {
     let mut merged = Parameters::default();
     for parameter in &CONTROLLED {
-        if let (Some(default), false) = (parameter.default, KEPT_WAL.contains(&parameter.name)) {
+        if let (Some(default), false) = (parameter.default, depends_on_version(parameter.name)) {
             merged.insert(parameter.name, json!(default));
         }
     }
@@ -251,7 +263,6 @@ mod tests {
             ("max_connections", "100"),
             ("max_wal_senders", "10"),
             ("max_prepared_transactions", "0"),
-            ("max_locks_per_transaction", "64"),
             ("track_commit_timestamp", "off"),
             ("max_replication_slots", "10"),
             ("max_worker_processes", "8"),
@@ -294,7 +305,7 @@ mod tests {
         ] {
             let (parameters, warnings) = merged(json!({name: value}), json!({}));
             let default = find(name).unwrap().default.unwrap_or("None");
-            let fallback = if KEPT_WAL.contains(&name) { None } else { find(name).unwrap().default };
+            let fallback = if depends_on_version(name) { None } else { find(name).unwrap().default };
             assert_eq!(parameters.get(name).map(String::as_str), wanted.or(fallback), "{name}");
             let text = format!(
                 "postgresql parameter {name}={} failed validation, defaulting to {default}",

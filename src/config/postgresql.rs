@@ -55,6 +55,7 @@ pub(super) fn read(section: &Section<'_>, scope: &str, merged: &Parameters) -> P
         parameters,
         pg_hba: lines(section, "pg_hba"),
         pg_ident: lines(section, "pg_ident"),
+        pg_hosts: lines(section, "pg_hosts"),
         custom_conf: section.text("custom_conf"),
         recovery_conf,
         callbacks: section.section("callbacks").texts(),

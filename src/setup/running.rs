@@ -89,7 +89,7 @@ async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), Stri
     if rows.first().and_then(|row| row.text(0)) != Some("on") {
         return Err("The provided user does not have superuser privilege".to_owned());
     }
-    let always = ["hba_file", "ident_file", "config_file", "data_directory"].into_iter();
+    let always = ["hba_file", "ident_file", "hosts_file", "config_file", "data_directory"].into_iter();
     let names: Vec<String> = always.chain(parameters::controlled_names()).map(literal).collect();
     let sql = format!(
         "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings \

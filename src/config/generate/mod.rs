@@ -152,6 +152,7 @@ pub fn sample(tree: &mut Map<String, Value>, version: PgVersion) {
     } else {
         put(tree, &shared("wal_keep_segments"), json!(8));
     }
+    put(tree, &shared(parameters::MAX_LOCKS), json!(parameters::default_max_locks(Some(version))));
     let level = if version.at_least(90_600) { "replica" } else { "hot_standby" };
     put(tree, &shared("wal_level"), json!(level));
     // pg_rewind works because `wal_log_hints` defaults to on.

@@ -33,13 +33,14 @@ const SINCE: [(&str, u32); 5] = [
 ];
 
 /// Member-specific commands and files, which do not belong in the dynamic configuration.
-const LOCAL: [&str; 8] = [
+const LOCAL: [&str; 9] = [
     "archive_command",
     "restore_command",
     "archive_cleanup_command",
     "recovery_end_command",
     "ssl_passphrase_command",
     "hba_file",
+    "hosts_file",
     "ident_file",
     "config_file",
 ];
@@ -135,11 +136,12 @@ pub fn server(
         let lines: Vec<&str> = lines.collect();
         put(tree, &["postgresql", "pg_hba"], json!(lines));
     }
-    if let Some(ident) = read("pg_ident.conf", "ident_file", tree)? {
-        let lines = ident.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    for (key, parameter) in [("pg_ident", "ident_file"), ("pg_hosts", "hosts_file")] {
+        let Some(content) = read(&format!("{key}.conf"), parameter, tree)? else { continue };
+        let lines = content.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let lines: Vec<&str> = lines.collect();
         if !lines.is_empty() {
-            put(tree, &["postgresql", "pg_ident"], json!(lines));
+            put(tree, &["postgresql", key], json!(lines));
         }
     }
     Ok(())

@@ -97,6 +97,7 @@ pub const KEYS: &[Key] = &[
     key("pg_ident_primary", TEXTS, "replaces `pg_ident` on the primary").values("a list of lines"),
     key("pg_ident_replica", TEXTS, "replaces `pg_ident` on a replica").values("a list of lines"),
     key("pg_ident_standby_leader", TEXTS, "replaces `pg_ident` on a standby leader").values("a list of lines"),
+    PG_HOSTS,
     key("custom_conf", TEXT, "file that `postgresql.conf` includes instead of `postgresql.base.conf`").values("a path"),
     key(
         "recovery_conf",
@@ -150,6 +151,10 @@ const PG_HBA: Key = key("pg_hba", TEXTS, "content of `pg_hba.conf`, unless `hba_
 const PG_IDENT: Key = key("pg_ident", TEXTS, "content of `pg_ident.conf`, unless `ident_file` is set")
     .checked()
     .values("a list of lines");
+const PG_HOSTS: Key =
+    key("pg_hosts", TEXTS, "content of `pg_hosts.conf` (PostgreSQL 19 and later), unless `hosts_file` is set")
+        .checked()
+        .values("a list of lines");
 const PG_CTL_TIMEOUT: Key = key("pg_ctl_timeout", seconds(0), "seconds to wait for a start, stop or promotion")
     .checked()
     .default("60")
@@ -164,6 +169,7 @@ pub const DYNAMIC: &[Key] = &[
     USE_PG_REWIND,
     PG_HBA,
     PG_IDENT,
+    PG_HOSTS,
     PG_CTL_TIMEOUT,
     USE_SLOTS.checked(),
 ];

@@ -63,6 +63,7 @@ pub struct Postgresql {
     /// `None`: the file is left unchanged.
     pub pg_hba: Option<Vec<String>>,
     pub pg_ident: Option<Vec<String>>,
+    pub pg_hosts: Option<Vec<String>>,
     /// Included instead of `postgresql.base.conf`.
     pub custom_conf: Option<String>,
     pub recovery_conf: IndexMap<String, String>,

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 const TEXT: &str = include_str!("catalogue.txt");
 /// A parameter of this major version is assumed to exist in later ones, with any value.
-pub const NEWEST: PgVersion = PgVersion(180_000);
+pub const NEWEST: PgVersion = PgVersion(190_000);
 
 /// The result of validating a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -93,7 +93,13 @@ fn values_are_judged_by_the_version() {
         ),
         ("recovery_target_lsn", "0/0", 90_600, "unknown"),
         // A future version has the parameters of the newest known one.
-        ("io_method", "worker", 190_000, "kept"),
+        ("io_method", "worker", 990_000, "kept"),
+        (
+            "work_mem",
+            "64mb",
+            190_000,
+            "Removing integer parameter=work_mem from the config due to the invalid value=64mb",
+        ),
         ("io_method", "worker", 170_000, "unknown"),
         ("nonsense", "1", 150_000, "unknown"),
         ("role", "postgres", 150_000, "unknown"),
@@ -116,7 +122,8 @@ fn some_came_with_a_minor_release() {
 #[test]
 fn each_major_since_9_3_is_in_it() {
     let majors = [
-        90_300, 90_400, 90_500, 90_600, 100_000, 110_000, 120_000, 130_000, 140_000, 150_000, 160_000, 170_000, 180_000,
+        90_300, 90_400, 90_500, 90_600, 100_000, 110_000, 120_000, 130_000, 140_000, 150_000, 160_000, 170_000,
+        180_000, 190_000,
     ];
     let of = |version: u32| {
         let names: std::collections::BTreeSet<&str> = TEXT

@@ -240,6 +240,9 @@ fn render(
     if parameters::get(parameters, "ident_file").is_none() {
         text += &conf_file::line("ident_file", &own("pg_ident.conf"));
     }
+    if version.at_least(190_000) && parameters::get(parameters, "hosts_file").is_none() {
+        text += &conf_file::line("hosts_file", &own("pg_hosts.conf"));
+    }
     if names_other_data(instance, include) {
         text += &conf_file::line("data_directory", &instance.data_dir().to_string_lossy());
     }

@@ -1,4 +1,4 @@
-//! pg_hba.conf and pg_ident.conf.
+//! pg_hba.conf, pg_ident.conf and pg_hosts.conf.
 
 use super::parameters::{self, Parameters};
 use crate::postgres::PgError;
@@ -14,7 +14,7 @@ use tracing::warn;
 /// Timeout for resolving the local host name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether `hba_file` or `ident_file` points to a file other than `own` in the configuration directory.
+/// Whether the parameter points to a file other than `own` in the configuration directory.
 fn points_elsewhere(instance: &Instance, parameter: &str, own: &str) -> bool {
     let settings = instance.settings();
     let config_dir = instance.config_dir();
@@ -22,12 +22,14 @@ fn points_elsewhere(instance: &Instance, parameter: &str, own: &str) -> bool {
         .is_some_and(|p| config_dir.join(p) != config_dir.join(own))
 }
 
-/// Which of the two files the agent manages.
+/// Which of the files the agent manages.
 #[must_use]
 pub fn own_files(instance: &Instance) -> Vec<&'static str> {
     let files = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
+    let has_hosts = instance.major_version().is_some_and(|version| version.at_least(190_000));
     files
         .into_iter()
+        .chain(has_hosts.then_some(("hosts_file", "pg_hosts.conf")))
         .filter(|(parameter, own)| !points_elsewhere(instance, parameter, own))
         .map(|(_, own)| own)
         .collect()
@@ -50,8 +52,10 @@ pub(crate) async fn steps(instance: &Instance, custom_bootstrap: bool, parameter
     } else if let Some(lines) = given(&settings.postgresql.pg_hba).filter(|_| own.contains(&"pg_hba.conf")) {
         steps.push(file("pg_hba.conf", &lines));
     }
-    if let Some(lines) = given(&settings.postgresql.pg_ident).filter(|_| own.contains(&"pg_ident.conf")) {
-        steps.push(file("pg_ident.conf", &lines));
+    for (name, lines) in
+        [("pg_ident.conf", &settings.postgresql.pg_ident), ("pg_hosts.conf", &settings.postgresql.pg_hosts)]
+    {
+        steps.extend(given(lines).filter(|_| own.contains(&name)).map(|lines| file(name, &lines)));
     }
     steps
 }
@@ -150,6 +154,16 @@ mod tests {
             other => panic!("{other:?}"),
         };
         steps.into_iter().map(file).collect()
+    }
+
+    #[tokio::test]
+    async fn pg_hosts_is_written_from_19_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let instance = instance(dir.path(), |s| s.postgresql.pg_hosts = Some(vec!["a b c".to_owned()]));
+        std::fs::write(instance.data_dir().join("PG_VERSION"), "18").unwrap();
+        assert!(written(&instance, false).await.is_empty());
+        std::fs::write(instance.data_dir().join("PG_VERSION"), "19").unwrap();
+        assert_eq!(written(&instance, false).await, [("pg_hosts.conf".to_owned(), render(&["a b c".to_owned()]))]);
     }
 
     #[tokio::test]

@@ -13,16 +13,18 @@ use tracing::warn;
 
 /// `postgres --describe-config` and `postgres -C` only print and exit.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// From 19 on, PostgreSQL rejects values of these that their types in the catalogue allow.
+const NARROWER_THAN_TYPE: [&str; 2] = ["log_min_messages", "standard_conforming_strings"];
 
 /// Removes unknown parameters and invalid values, and clamps numbers to their bounds. Returns a warning for each
 /// change.
 ///
 /// Names with a dot belong to extensions and are kept. Recovery parameters are validated when they are written. Names
 /// that are not in the catalogue, and all names of a newer major version, are checked with the `postgres` binary. They
-/// are kept if it lists or accepts them, or if its list is unavailable.
+/// are kept if it lists or accepts them, or if its list is unavailable, unless it rejects their values.
 pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, version: PgVersion) -> Vec<String> {
     let mut complaints = Vec::new();
-    let mut listed = None;
+    let (mut listed, mut unjudged) = (None, Vec::new());
     let mut fitted = Parameters::with_capacity(parameters.len());
     for (name, value) in std::mem::take(parameters) {
         if name.contains('.') || is_recovery(&name) {
@@ -30,8 +32,12 @@ pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, versio
             continue;
         }
         let version = exact(instance, &name, version).await;
-        let verdict =
-            if catalogue::covers(version) { catalogue::judge(&name, &value, version) } else { Verdict::Unknown };
+        let is_narrower = version.at_least(190_000) && NARROWER_THAN_TYPE.contains(&name.to_lowercase().as_str());
+        let verdict = if catalogue::covers(version) && !is_narrower {
+            catalogue::judge(&name, &value, version)
+        } else {
+            Verdict::Unknown
+        };
         match verdict {
             Verdict::Keep => {
                 fitted.insert(name, value);
@@ -46,13 +52,21 @@ pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, versio
                     listed = Some(names_of_program(instance).await);
                 }
                 let known = listed.as_ref().and_then(Option::as_ref).is_none_or(|l| l.contains(&name.to_lowercase()));
-                if known || is_accepted(instance, &name, &value).await {
+                if known || is_plain(&name) && accepts(instance, &[(name.clone(), value.clone())]).await == Some(true) {
+                    // Any text is a valid command, and a secret in it must not appear in the list of processes.
+                    if known && is_plain(&name) && !name.to_lowercase().ends_with("_command") {
+                        unjudged.push((name.clone(), value.clone()));
+                    }
                     fitted.insert(name, value);
                 } else {
                     complaints.push(format!("Removing unexpected parameter={name} value={value} from the config"));
                 }
             }
         }
+    }
+    for (name, value) in rejected(instance, unjudged, version).await {
+        complaints.push(format!("Removing parameter={name} from the config due to the invalid value={value}"));
+        fitted.shift_remove(&name);
     }
     *parameters = fitted;
     complaints
@@ -66,16 +80,39 @@ async fn exact(instance: &Instance, name: &str, version: PgVersion) -> PgVersion
     instance.program_version().await.filter(|program| program.major() == version).unwrap_or(version)
 }
 
-/// Whether the binary accepts this setting. Its list omits developer options and others that are not in the sample
-/// file.
-async fn is_accepted(instance: &Instance, name: &str, value: &str) -> bool {
-    // On the command line a dash counts as an underscore, and `=` ends the name.
-    if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-        return false;
+/// On the command line a dash counts as an underscore, and `=` ends the name.
+fn is_plain(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+/// The settings whose values the binary rejects. If there are none, it runs only once.
+async fn rejected(instance: &Instance, settings: Vec<(String, String)>, version: PgVersion) -> Vec<(String, String)> {
+    let mut rejected = Vec::new();
+    if settings.is_empty() || accepts(instance, &settings).await != Some(false) {
+        return rejected;
     }
+    // It also fails for other reasons, and an upgrade asks about another version.
+    let is_this_version = instance.program_version().await.map(PgVersion::major) == Some(version.major());
+    if !is_this_version || accepts(instance, &[]).await != Some(true) {
+        return rejected;
+    }
+    for setting in settings {
+        if accepts(instance, std::slice::from_ref(&setting)).await == Some(false) {
+            rejected.push(setting);
+        }
+    }
+    rejected
+}
+
+/// Whether the binary accepts these settings; `None` if it gives no answer. Its list omits developer options and others
+/// that are not in the sample file.
+async fn accepts(instance: &Instance, settings: &[(String, String)]) -> Option<bool> {
     let mut command = tokio::process::Command::new(instance.bin("postgres"));
-    command.args(["-C", "port", "--config-file=/dev/null", "-c", &format!("{name}={value}"), "-D"]);
-    sys::output(command.arg(instance.data_dir()), TIMEOUT).await.is_ok_and(|output| output.status.success())
+    command.args(["-C", "port", "--config-file=/dev/null"]);
+    for (name, value) in settings {
+        command.args(["-c", &format!("{name}={value}")]);
+    }
+    Some(sys::output(command.arg("-D").arg(instance.data_dir()), TIMEOUT).await.ok()?.status.code()? == 0)
 }
 
 /// The names that the binary lists, in lower case.
@@ -183,6 +220,21 @@ mod tests {
             let (parameters, _) = fitted(&instance, &[("restrict_nonsystem_relation_kind", "view")], 160_000).await;
             assert_eq!(!parameters.is_empty(), kept, "{program}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_future_version_judges_the_values_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = r#"case "$*" in
+            --version) echo 'postgres (PostgreSQL) 99.1';;
+            --describe-config) printf 'fsync\nwork_mem\narchive_command\n';;
+            *=64mb*|*secret*) exit 1;;
+        esac"#;
+        let instance = instance(dir.path(), script);
+        let given = [("fsync", "on"), ("work_mem", "64mb"), ("archive_command", "secret")];
+        let (parameters, complaints) = fitted(&instance, &given, 990_000).await;
+        assert_eq!(parameters, ["fsync=on", "archive_command=secret"]);
+        assert_eq!(complaints, ["Removing parameter=work_mem from the config due to the invalid value=64mb"]);
     }
 
     #[tokio::test]

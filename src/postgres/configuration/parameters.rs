@@ -16,7 +16,7 @@ use tracing::{info, warn};
 pub type Parameters = IndexMap<String, String>;
 
 /// The parameters for a server of this major version: the configured ones plus `cluster_name`, `listen_addresses` and
-/// `port`, in their configured order and spelling. `hba_file` and `ident_file` become absolute paths.
+/// `port`, in their configured order and spelling. The paths of `hba_file` and the like become absolute.
 ///
 /// If the version is known, renamed parameters get its names, and controlled parameters that it lacks are removed.
 #[must_use]
@@ -25,6 +25,9 @@ pub fn server_parameters(settings: &Settings, config_dir: &Path, version: Option
     set(&mut parameters, "cluster_name", settings.scope.clone());
     set(&mut parameters, "listen_addresses", settings.postgresql.listen_addresses.clone());
     set(&mut parameters, "port", settings.postgresql.port.to_string());
+    if get(&parameters, controlled::MAX_LOCKS).is_none() {
+        set(&mut parameters, controlled::MAX_LOCKS, controlled::default_max_locks(version).to_string());
+    }
     if settings.citus.is_some() {
         suit_citus(&mut parameters, &settings.postgresql);
     }
@@ -33,7 +36,7 @@ pub fn server_parameters(settings: &Settings, config_dir: &Path, version: Option
         rename_wal_keep(&mut parameters, version);
         parameters.retain(|name, _| controlled::first_version(name).is_none_or(|first| version >= first));
     }
-    for name in ["hba_file", "ident_file"] {
+    for name in ["hba_file", "ident_file", "hosts_file"] {
         if let Some(value) = get(&parameters, name) {
             let path = config_dir.join(value).to_string_lossy().into_owned();
             set(&mut parameters, name, path);

@@ -172,3 +172,12 @@ fn a_size_that_the_server_chose_needs_no_restart() {
         assert!(needed(Some("postgresql.conf"), automatic), "{name} was started with a fixed size");
     }
 }
+
+#[test]
+fn the_default_lock_table_keeps_its_size_in_19() {
+    let name = "max_locks_per_transaction";
+    for (given, version, wanted) in [(&[][..], 180_000, "64"), (&[], 190_000, "128"), (&[(name, "64")], 190_000, "64")]
+    {
+        assert_eq!(get(&parameters(given, version), name), Some(wanted), "{version}");
+    }
+}

@@ -7,6 +7,8 @@ use super::facts::{self, Facts, column};
 use super::tools::{Purpose, Tools};
 use super::{Work, layout, transfer};
 use crate::cluster::operation::TaskReport;
+use crate::config::parameters::MAX_LOCKS;
+use crate::postgres::configuration::parameters;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::{conninfo, local};
 use crate::postgres::data_dir::directory;
@@ -100,6 +102,14 @@ async fn examine_server(
     }
     if !is_leader {
         return Ok(());
+    }
+    if let Some(value) = parameters::get(&settings.postgresql.parameters, MAX_LOCKS)
+        && work.task.from < 19
+        && work.task.to >= 19
+    {
+        report
+            .warnings
+            .push(format!("{MAX_LOCKS} = {value} allows about half as many locks from PostgreSQL 19 on; double it"));
     }
     let keeps_slots = work.task.from >= 17;
     for sql in

@@ -18,12 +18,13 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// These belong to one host, or the agent sets them.
-const NOT_SHARED: [&str; 14] = [
+const NOT_SHARED: [&str; 15] = [
     "cluster_name",
     "config_file",
     "data_directory",
     "external_pid_file",
     "hba_file",
+    "hosts_file",
     "ident_file",
     "listen_addresses",
     "port",
@@ -120,7 +121,7 @@ fn obstacle_to_release(machine: &Machine<'_>, server: &Server, cluster: &debian:
     }
     let written = server.written.iter().map(|(name, value, _)| (name, value));
     for (name, value) in written.chain(&server.shown) {
-        let is_set_by_agent = ["config_file", "hba_file", "ident_file"].contains(&name.as_str());
+        let is_set_by_agent = ["config_file", "hba_file", "hosts_file", "ident_file"].contains(&name.as_str());
         if !is_set_by_agent && release::mentions(value, directory) {
             return needs_path(name);
         }

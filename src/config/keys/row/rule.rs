@@ -90,7 +90,7 @@ pub(in crate::config::keys) const INTEGER: Rule = Rule::Is(Kind::Integer);
 pub(in crate::config::keys) const DICTIONARY: Rule = Rule::Is(Kind::Dictionary);
 pub(in crate::config::keys) const TEXTS: Rule = Rule::Each(&TEXT);
 pub(in crate::config::keys) const PORT: Rule =
-    Rule::Number { min: None, max: Some(65_535), unit: None, multiple_of: None, spelling: Spelling::Integer };
+    Rule::Number { min: Some(1), max: Some(65_535), unit: None, multiple_of: None, spelling: Spelling::Integer };
 /// An address for other members.
 pub(in crate::config::keys) const CONNECT: Rule = Rule::Check(Check::ConnectAddress);
 /// A DCS `host:port`.
