@@ -159,6 +159,16 @@ fn lock_owner_lines_are_held_back_while_all_is_well() {
 }
 
 #[test]
+fn a_standby_repeats_its_heartbeat_only_after_another_result() {
+    let text = logged(&with(|log| log.deduplicate_heartbeat_logs = true), |_| {
+        for line in ["no action. b", "no action. b", "starting", "no action. b", "no action. b"] {
+            info!(target: "patroni.__main__", "{line}");
+        }
+    });
+    assert_eq!(text, "INFO: no action. b\nINFO: starting\nINFO: no action. b\n");
+}
+
+#[test]
 fn settings_change_at_reload() {
     let text = logged(&settings(), |logging| {
         debug!("unseen");

@@ -13,6 +13,9 @@ use crate::types::Wall;
 use std::io::Write;
 use std::sync::LazyLock;
 
+/// The logger of the line that ends a cycle.
+const CYCLE_LOGGER: &str = "patroni.__main__";
+
 /// Writes records.
 pub(super) struct Output {
     sink: Sink,
@@ -123,16 +126,16 @@ impl Output {
             return;
         }
         let follows = self.heartbeat.held.as_ref().is_some_and(|held| held.thread == record.thread);
-        if let Some(held) = self.heartbeat.held.take_if(|_| follows) {
-            if is_heartbeat(&record.message) {
-                if self.heartbeat.deduplicate && self.heartbeat.last.as_ref() == Some(&record.message) {
-                    return;
-                }
-                self.heartbeat.last = Some(record.message.clone());
-            } else {
-                self.heartbeat.last = None;
-                self.write(&held);
+        // A standby's cycle has no such line.
+        let held = self.heartbeat.held.take_if(|_| follows);
+        if is_heartbeat(&record.message) {
+            if self.heartbeat.deduplicate && self.heartbeat.last.as_ref() == Some(&record.message) {
+                return;
             }
+            self.heartbeat.last = Some(record.message.clone());
+        } else if held.is_some() || record.name == CYCLE_LOGGER {
+            self.heartbeat.last = None;
+            held.iter().for_each(|held| self.write(held));
         }
         self.write(&record);
     }

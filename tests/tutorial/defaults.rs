@@ -47,7 +47,7 @@ fn operate_alone(lab: &mut Lab) {
     let log = lab.ok("db1", "cat /var/log/patroni.log");
     assert!(!log.contains("SCRAM-SHA-256$"));
     let lines: Vec<&str> = log.lines().collect();
-    assert!(!lines.windows(3).any(|run| run.iter().all(|line| line.ends_with("the leader with the lock"))), "{log}");
+    assert!(!lines.windows(2).any(|pair| pair.iter().all(|line| line.ends_with("the leader with the lock"))), "{log}");
 }
 
 #[apply(system_test)]
