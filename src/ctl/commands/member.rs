@@ -94,7 +94,7 @@ pub async fn rotate(context: &mut Context<'_>, args: &Rotate) -> Result<(), CtlE
         (Secrets::Certificates, false) => (Rotated::Certificates, "Clients keep their CA file."),
         (Secrets::Certificates, true) => (
             Rotated::Authority,
-            "Give clients the new ca.crt from membership.dir. The old one works until the authority is replaced again.",
+            "Give clients the new ca.crt from membership.dir. The old one keeps working, but trusts the replaced authority.",
         ),
     };
     context.load(&scope).await?.require_enrolled().map_err(CtlError::message)?;
