@@ -275,7 +275,9 @@ fn impossible_settings_do_not_keep_a_server_from_starting() {
                 ("client_min_messages", "loud"),
                 ("wal_buffers", "-1"),
                 ("no_such_parameter", "1"),
-                ("log_min_messages", "Debug"),
+                ("log_min_error_statement", "Debug"),
+                // A string from 19 on.
+                ("log_min_messages", "loud"),
                 // Valid, although neither `--describe-config` nor pg_settings has it.
                 ("default_with_oids", "off"),
                 ("block_size", "8192"),
@@ -289,7 +291,7 @@ fn impossible_settings_do_not_keep_a_server_from_starting() {
             ("deadlock_timeout", "1ms"),
             ("random_page_cost", "0"),
             ("client_min_messages", "notice"),
-            ("log_min_messages", "debug2"),
+            ("log_min_error_statement", "debug2"),
         ] {
             assert_eq!(show(&member.server, name).await.unwrap(), value, "{name}");
         }

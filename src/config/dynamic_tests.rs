@@ -155,7 +155,8 @@ proptest! {
         prop_assert!(global.loop_wait + 2 * global.retry_timeout <= global.ttl);
         prop_assert_eq!(settings.postgresql.port, 5440);
         prop_assert_eq!(settings.postgresql.parameters["port"].as_str(), "5440");
-        for name in parameters::on_command_line() {
+        // The default of that one is added when the version is known.
+        for name in parameters::on_command_line().filter(|name| *name != parameters::MAX_LOCKS) {
             prop_assert!(settings.postgresql.parameters.contains_key(name), "{}", name);
         }
     }

@@ -66,8 +66,9 @@ fn extensions_work_after_a_failover_a_verification_and_a_restore() {
          -s 'postgresql.pg_hba=[local all all peer, host postgres postgres localhost trust]'",
     );
     lab.ok("db1", "patronictl restart prod --rolling --pending --force");
-    for name in ["pg_cron", "pgaudit", "postgis", "pg_stat_statements"] {
-        lab.sql("db1", &format!("CREATE EXTENSION {name}"));
+    for name in ["pg_cron", "postgis", "pgaudit", "pg_stat_statements"] {
+        // PostGIS refuses an audited installation.
+        lab.sql("db1", &format!("SET pgaudit.log = none; CREATE EXTENSION {name}"));
     }
     lab.sql(
         "db1",
