@@ -14,6 +14,7 @@ mod common;
 mod ctl;
 mod dcs_conformance;
 mod demo;
+mod endurance;
 mod faults;
 mod fence;
 mod image;

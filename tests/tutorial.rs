@@ -7,7 +7,7 @@
 mod backups;
 mod defaults;
 mod drivers;
-mod lab;
+pub mod lab;
 mod lease;
 mod membership;
 mod page;

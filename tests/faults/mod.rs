@@ -6,7 +6,7 @@
 //! - `PATRONI_FAULTS_SEED` and `PATRONI_FAULTS_MINUTES` set the seed and the duration of the random mixes.
 //! - `PATRONI_TEST_DCS` selects the DCS: `etcd3` (the default), `etcd`, `consul`, `zookeeper` or `raft`.
 
-mod checker;
+pub mod checker;
 mod client;
 mod cluster;
 mod disk;
@@ -16,7 +16,7 @@ mod mix;
 mod net;
 mod power;
 mod prober;
-mod record;
+pub mod record;
 mod runs;
 mod scenario;
 mod servers;

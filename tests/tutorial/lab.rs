@@ -7,7 +7,7 @@ use crate::common::installed::newest_debian_major;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -100,8 +100,24 @@ impl Lab {
     }
 
     fn on_switch(&self, script: &str) {
-        let (succeeded, output) = run(self.switch.enter(), script);
+        let (succeeded, output) = Running::start(self.switch.enter(), script, TIMEOUT).wait();
         assert!(succeeded, "{script}\n{output}");
+    }
+
+    /// Gives a new host a file system of its own for /var/lib/postgresql. `size` has the syntax of mount.
+    pub fn add_disk(&self, name: &str, size: &str) {
+        let data = format!("{}/memory/{name}/data", self.dir.path().display());
+        self.on_switch(&format!("mkdir -p {data}; mount -t tmpfs -o mode=755,size={size} tmpfs {data}"));
+    }
+
+    /// The directory that all hosts have at /mnt. It exists once a host has booted.
+    pub fn shared(&self) -> PathBuf {
+        format!("/proc/{}/cwd/memory/shared", self.switch.0.id()).into()
+    }
+
+    /// The /var/log of a host.
+    pub fn log_dir(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name).join("log")
     }
 
     /// Boots a host unless it is running. Its enabled services start.
@@ -151,6 +167,14 @@ impl Lab {
     /// Runs a command in the user's home directory. Exported variables persist until the host is powered off.
     /// Returns whether it succeeded, and its combined output.
     pub fn run(&self, name: &str, user: &str, script: &str) -> (bool, String) {
+        let session = format!("/tmp/session-{user}");
+        // `-e` ignores the status of a negation or a list.
+        let script = format!("touch {session}; . {session}; cd\n{script}\ntest $? = 0\nexport -p >{session}");
+        self.start(name, user, &script, TIMEOUT).wait()
+    }
+
+    /// Starts a command in a shell of its own.
+    pub fn start(&self, name: &str, user: &str, script: &str, timeout: Duration) -> Running {
         let host = &self.hosts[name];
         let home = if user == "root" { "/root" } else { "/var/lib/postgresql" };
         let mut command = host.enter();
@@ -159,15 +183,13 @@ impl Lab {
         command.env_clear().envs([("PATH", PATH), ("LANG", "C.UTF-8"), ("HOME", home), ("USER", user)]);
         // Debian's pg_ctlcluster would otherwise call the stand-in for systemctl.
         command.env("_SYSTEMCTL_SKIP_REDIRECT", "1");
-        let session = format!("/tmp/session-{user}");
-        // `-e` ignores the status of a negation or a list.
-        run(command, &format!("touch {session}; . {session}; cd\n{script}\ntest $? = 0\nexport -p >{session}"))
+        Running::start(command, script, timeout)
     }
 
     /// The tail of each agent's log.
     pub fn logs(&self) -> String {
         let tail = |name: &String| {
-            let log = std::fs::read_to_string(self.dir.path().join(name).join("log/patroni.log")).unwrap_or_default();
+            let log = std::fs::read_to_string(self.log_dir(name).join("patroni.log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             format!("--- {name}\n{}\n", lines[lines.len().saturating_sub(40)..].join("\n"))
         };
@@ -175,15 +197,29 @@ impl Lab {
     }
 }
 
-/// Appends a shell with this script to the command and runs it.
-fn run(mut command: Command, script: &str) -> (bool, String) {
-    // Unlike a pipe, a file can be read to its end while a daemon keeps it open.
-    let mut log: File = tempfile::tempfile().unwrap();
-    command.args(["timeout", "--signal=KILL", &TIMEOUT.as_secs().to_string(), "bash", "-eo", "pipefail", "-c", script]);
-    command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log.try_clone().unwrap());
-    let succeeded = command.status().unwrap().success();
-    let mut output = String::new();
-    log.rewind().unwrap();
-    log.read_to_string(&mut output).unwrap();
-    (succeeded, output)
+/// A script that runs in the background.
+pub struct Running {
+    child: Child,
+    /// Unlike a pipe, a file can be read to its end while a daemon keeps it open.
+    log: File,
+}
+
+impl Running {
+    /// Appends a shell with this script to the command and starts it.
+    fn start(mut command: Command, script: &str, timeout: Duration) -> Self {
+        let log = tempfile::tempfile().unwrap();
+        command.args(["timeout", "--signal=KILL", &timeout.as_secs().to_string()]);
+        command.args(["bash", "-eo", "pipefail", "-c", script]);
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log.try_clone().unwrap());
+        Self { child: command.spawn().unwrap(), log }
+    }
+
+    /// Whether it succeeded, and its combined output.
+    pub fn wait(mut self) -> (bool, String) {
+        let succeeded = self.child.wait().unwrap().success();
+        let mut output = String::new();
+        self.log.rewind().unwrap();
+        self.log.read_to_string(&mut output).unwrap();
+        (succeeded, output)
+    }
 }

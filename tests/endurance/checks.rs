@@ -1,0 +1,155 @@
+//! The checks of docs/internals/endurance.md, except that of the outage.
+
+use super::cluster::{APPLICATION, Cluster, REJECTED};
+use super::history::now;
+use regex_lite::Regex;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// The times in seconds within which a cluster must heal, and report a fault or its end.
+pub const HEALING: u64 = 90;
+const REPORTING: u64 = 150;
+/// The figures of `usage`, with the growth that is allowed beyond twice the first value.
+const USAGE: [(&str, u64); 4] = [("kB of memory", 30_000), ("descriptors", 50), ("kB of files", 30_000), ("files", 50)];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    Safety = 1,
+    Outage,
+    Healing,
+    Reports,
+    Remains,
+}
+
+#[derive(Debug)]
+pub struct Failure(pub Check, pub String);
+
+impl Check {
+    pub fn of<T>(self, result: Result<T, String>) -> Result<T, Failure> {
+        result.map_err(|reason| Failure(self, reason))
+    }
+}
+
+/// Repeats an attempt until it succeeds, and otherwise returns its last error.
+pub fn within<T>(seconds: u64, mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    let end = Instant::now() + Duration::from_secs(seconds);
+    let mut pause = Duration::from_secs(1);
+    loop {
+        let result = attempt();
+        if result.is_ok() || Instant::now() > end {
+            return result;
+        }
+        std::thread::sleep(pause);
+        pause = pause.mul_f32(1.2).min(Duration::from_secs(5));
+    }
+}
+
+impl Cluster {
+    fn findings(&self, operator: &str) -> Result<Vec<Value>, String> {
+        let report = self.json(operator, "patronictl doctor -f json")?;
+        Ok(report["checks"].as_array().unwrap().iter().filter(|it| it["grade"] != "ok").cloned().collect())
+    }
+
+    /// The labels of each alert.
+    fn alerts(&self) -> Result<Vec<Value>, String> {
+        let answer = self.json(APPLICATION, "alerts")?;
+        let labels = answer["data"]["alerts"].as_array().into_iter().flatten().map(|alert| alert["labels"].clone());
+        Ok(labels.filter(|labels| labels["severity"] != "info").collect())
+    }
+
+    /// Fails unless a finding and an alert match the pattern.
+    pub fn reports(&self, operator: &str, pattern: &str) -> Result<(), String> {
+        let require = |kind: &str, reports: Vec<Value>| {
+            let text = Value::from(reports).to_string();
+            let is_reported = Regex::new(pattern).unwrap().is_match(&text.to_lowercase());
+            is_reported.then_some(()).ok_or(format!("no {kind} matches `{pattern}`: {text}"))
+        };
+        require("alert", self.alerts()?)?;
+        require("finding of doctor", self.findings(operator)?)
+    }
+
+    pub fn wait_for_report(&self, operator: &str, pattern: &str) -> Result<(), Failure> {
+        // Archiving cannot fail before a segment is complete. The primary may have changed or stopped.
+        self.servers.iter().for_each(|host| drop(self.run(host, "PGCONNECT_TIMEOUT=5 switch_wal")));
+        Check::Reports.of(within(REPORTING, || self.reports(operator, pattern)))
+    }
+
+    fn is_quiet(&self, operator: &str) -> Result<(), String> {
+        // Four voters tolerate no more failures than three.
+        let is_explained = |finding: &Value| self.host("spare").is_none() && finding.to_string().contains("even");
+        let findings = self.findings(operator)?.into_iter().filter(|finding| !is_explained(finding));
+        let reports: Vec<Value> = findings.chain(self.alerts()?).collect();
+        reports.is_empty().then_some(()).ok_or(format!("a healed cluster reports {}", Value::from(reports)))
+    }
+
+    /// Waits for a condition. If necessary, runs the commands that `doctor` prints, and waits again.
+    fn with_advice(&mut self, operator: &str, test: impl Fn(&mut Self) -> Result<(), String>) -> Result<(), String> {
+        let Err(reason) = within(HEALING, || test(self)) else { return Ok(()) };
+        let findings = self.findings(operator)?;
+        let advice = findings.iter().filter_map(|finding| finding["advice"].as_str()?.split('`').nth(1));
+        // The removal of a host would hide that it has not recovered.
+        let commands: BTreeSet<_> =
+            advice.filter(|it| it.starts_with("patronictl ") && !it.contains("remove")).collect();
+        if commands.is_empty() {
+            return Err(reason);
+        }
+        for command in commands {
+            let result = self.run(operator, &format!("{} < <(yes)", command.replace("CLUSTER", "prod")));
+            println!("       doctor advises `{command}`: {}", result.err().unwrap_or("done".to_owned()));
+        }
+        within(HEALING / 2, || test(self))
+    }
+
+    /// Waits until all members and clients work, and no problem is reported.
+    pub fn check_healed(&mut self, operator: &str) -> Result<(), Failure> {
+        let since = now();
+        Check::Healing.of(self.with_advice(operator, |cluster| {
+            cluster.read_roles(operator)?;
+            cluster.run(operator, "publish")?;
+            cluster.history.read();
+            match cluster.clients().iter().find(|(number, _)| !cluster.history.has_written_since(*number, since)) {
+                Some((number, it)) => Err(format!("{it:?} cannot write: {:?}", cluster.history.errors(*number).last())),
+                None => Ok(()),
+            }
+        }))?;
+        Check::Reports.of(self.with_advice(operator, |cluster| cluster.is_quiet(operator)))
+    }
+
+    /// The part of the first check that needs no healthy cluster.
+    pub fn check_access(&mut self) -> Result<(), Failure> {
+        self.history.read();
+        Check::Safety.of(self.history.check_one_primary())?;
+        let log = std::fs::read_to_string(self.lab.log_dir(REJECTED).join("application.log")).unwrap();
+        match log.lines().find(|line| !line.starts_with("refused ")).or(log.is_empty().then_some("no attempt")) {
+            Some(line) => Err(Failure(Check::Safety, format!("the rejected host: {line}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Compares the acknowledged rows with those that a script prints on the primary.
+    pub fn check_rows(&self, script: &str) -> Result<(), String> {
+        self.history.check_rows(&self.run(self.servers[0], script)?)
+    }
+
+    pub fn check_logs(&self) -> Result<(), String> {
+        let secrets = std::fs::read_to_string(self.lab.shared().join("secrets")).unwrap();
+        let forbidden: BTreeSet<&str> = secrets.lines().chain(["panicked", "violates an invariant"]).collect();
+        let logs = self.merged_logs();
+        let Some(word) = forbidden.into_iter().find(|word| logs.contains(word)) else { return Ok(()) };
+        Err(format!("a log has a secret or a panic: {}", logs.lines().find(|line| line.contains(word)).unwrap()))
+    }
+
+    pub fn check_usage(&mut self) -> Result<(), String> {
+        for &host in &self.servers {
+            let usage: Vec<u64> = self.run(host, "usage")?.split_whitespace().map(|it| it.parse().unwrap()).collect();
+            let first = self.usage.entry(host).or_insert(usage.clone());
+            for (((unit, growth), first), now) in USAGE.iter().zip(first.iter()).zip(usage) {
+                if now > 2 * first + growth {
+                    return Err(format!("the agent of {host} has grown from {first} to {now} {unit}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

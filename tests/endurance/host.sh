@@ -1,0 +1,232 @@
+# shellcheck shell=bash
+# The commands of the endurance test. They run as root on its hosts, which share /mnt.
+# HOST is the target of the event, NUMBER its position in the run, BEGAN its time, and MAJOR the newest PostgreSQL.
+
+STATE=/var/lib/postgresql/patroni
+DISK=/var/lib/postgresql
+cd / || exit
+
+ctl() { patronictl --strict "$@"; }
+sql() { runuser -u postgres -- psql -XAtq -c "$@"; }
+daemon() { setsid "${@:2}" </dev/null >>"/var/log/$1.log" 2>&1 & }
+
+# Usage: within SECONDS COMMAND...
+within() {
+    local end=$((SECONDS + $1))
+    until "${@:2}"; do
+        [ $SECONDS -lt $end ] || return 1
+        sleep 1
+    done
+}
+
+# Replaces a file with standard input, so that no reader sees a part of it.
+replace() { cat >"$1.new" && [ -s "$1.new" ] && mv "$1.new" "$1"; }
+
+# ---- Setting up
+
+install_release() {
+    install -m 755 "/mnt/$1"/* /usr/local/bin/
+    echo "$1" >"/mnt/release-$HOSTNAME"
+}
+
+start_s3() {
+    MINIO_ROOT_USER=endurance MINIO_ROOT_PASSWORD=secret-of-the-bucket MINIO_UPDATE=off MINIO_BROWSER=off \
+        daemon minio /mnt/minio server --certs-dir /root/certs --address 10.0.0.7:9000 $DISK/s3
+    within 60 curl -sf --cacert /mnt/s3.crt https://10.0.0.7:9000/minio/health/cluster
+}
+
+create_repository() {
+    mkdir -p $DISK/s3/bucket /root/certs
+    # Older versions of pgBackRest compare only the DNS names of a certificate.
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=10.0.0.7 \
+        -addext subjectAltName=DNS:10.0.0.7,IP:10.0.0.7 -keyout /root/certs/private.key -out /root/certs/public.crt
+    install -m 644 /root/certs/public.crt /mnt/s3.crt
+    printf 'repo1-s3-key=endurance\nrepo1-s3-key-secret=secret-of-the-bucket\n' >/mnt/keys
+    printf '%s\n' secret-of-the-bucket secret-of-the-app 'PRIVATE KEY' 'SCRAM-SHA-256$' >/mnt/secrets
+    start_s3
+}
+
+enable_backups() {
+    ctl backup enable --repo s3://bucket/prod --secrets-file /mnt/keys -o repo1-s3-endpoint=10.0.0.7:9000 \
+        -o repo1-s3-uri-style=path -o repo1-storage-ca-file=/mnt/s3.crt >/tmp/enable
+    grep -oP 'repo1-cipher-pass=\K\S+' /tmp/enable >>/mnt/secrets
+}
+
+create_database() {
+    # An upgrade begins again at timeline 1, so the number of a timeline includes the major version.
+    sql "CREATE ROLE app LOGIN PASSWORD 'secret-of-the-app';
+        CREATE TABLE inserts (client int, number bigint, PRIMARY KEY (client, number));
+        CREATE TABLE probes (LIKE inserts);
+        GRANT ALL ON inserts, probes TO app;
+        CREATE FUNCTION server() RETURNS text SECURITY DEFINER LANGUAGE sql AS \$\$
+            SELECT concat_ws(' ', substr(pg_read_file('/proc/sys/kernel/hostname', 0, 3), 3),
+                current_setting('server_version_num')::int / 10000 * 10000
+                + ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::int) \$\$;
+        CREATE FUNCTION add_row(int, bigint) RETURNS text LANGUAGE sql AS 'INSERT INTO inserts VALUES (\$1, \$2) RETURNING server()';
+        CREATE FUNCTION probe(int, bigint) RETURNS text LANGUAGE plpgsql AS 'BEGIN
+            IF pg_is_in_recovery() THEN RETURN NULL; END IF; INSERT INTO probes VALUES (\$1, \$2); RETURN server(); END'"
+    set_pg_hba 0
+}
+
+# The shipped rules without their delays, and with ranges so short that an alert ends soon after its cause.
+start_prometheus() {
+    sed -E '/^ +for:/d; s/\[[0-9]+m(:[0-9]+s)\]/[20s:2s]/g; s/\[[0-9]+m\]/[20s]/g' /root/deploy/prometheus/patroni.rules.yml >/root/rules.yml
+    cat >/root/prometheus.yml <<EOF
+global: {scrape_interval: 3s, evaluation_interval: 3s}
+rule_files: [rules.yml]
+scrape_configs:
+  - {job_name: patroni, scheme: https, tls_config: {ca_file: /mnt/ca.crt}, file_sd_configs: [{files: [/mnt/targets.yml]}]}
+EOF
+    daemon prometheus prometheus --config.file /root/prometheus.yml --storage.tsdb.path /tmp/prometheus
+}
+
+application() { daemon application /usr/bin/python3 /mnt/application.py "$@"; }
+new_token() { ctl token create --ttl 1d | awk '/patroni join / { print $NF }' | replace /mnt/token; }
+servers() { ctl member -f tsv | awk -v port="$1" '$3 == "server" { print $2 ":" port }' | paste -sd,; }
+
+# Gives the application and Prometheus what an operator has to give them after a change.
+publish() {
+    replace /mnt/ca.crt <$STATE/ca.crt
+    ctl dsn --uri | replace /mnt/uri-proxy
+    # Version 0.2.0 prints no direct string.
+    { ctl dsn --uri --direct || sed -E "s|//[^/]+|//$(servers 5432)|; s/connect_timeout=[0-9]+/connect_timeout=3/" /mnt/uri-proxy; } |
+        replace /mnt/uri-direct
+    if grep -q session_listen /etc/patroni/patroni.yml; then ctl dsn --sessions | replace /mnt/uri-sessions; fi
+    echo "- targets: ['$(servers 8008 | sed "s/,/','/g")']" | replace /mnt/targets.yml
+    { grep -oP "password: '?\K[^']+" $STATE/settings.yml && cut -d. -f2 /mnt/token; } >>/mnt/secrets
+}
+
+# ---- Commands
+
+# Each numbered variant admits the application at 10.0.0.9, and rejects 10.0.0.8.
+set_pg_hba() {
+    local peer='local all all peer' others='hostssl all all all scram-sha-256' reject='host all all 10.0.0.8/32 reject'
+    local listed='hostssl all all 10.0.0.0/29 scram-sha-256, hostssl all all 10.0.0.9/32 scram-sha-256'
+    local variants=("$peer, $reject, $others" "$peer, $listed" "$peer, $listed, host all all all reject") rules
+    if [ "$1" = open ]; then rules="$peer, $others"; else rules=${variants[$1 % ${#variants[@]}]}; fi
+    patronictl edit-config --force --set "postgresql.pg_hba=[$rules]"
+    sleep 4
+}
+
+rolling_restart() {
+    ctl edit-config --force -p max_locks_per_transaction=$((70 + NUMBER % 3))
+    ctl restart prod --rolling --force
+}
+
+has_four_hosts() { [ "$(ctl member -f tsv | grep -c ^db)" = 4 ]; }
+remove() { if has_four_hosts; then ctl member remove "$HOST" --force; fi && touch "/mnt/removed-$HOST"; }
+
+join_again() {
+    if [ -e "/mnt/removed-$HOST" ]; then
+        patroni leave --force
+        rm -rf "/mnt/removed-$HOST" $DISK/*.left-* $DISK/prod/*.left-*
+    fi
+    join_cluster "10.0.0.${PRIMARY#db}"
+}
+
+join_cluster() {
+    if [ -e /mnt/old-major ] && [ $# = 1 ]; then set -- "$1" --bin-dir "$(cat /mnt/old-major)"; fi
+    patroni join "$1" "$(cat /mnt/token)" "${@:2}"
+}
+
+has_leader() { ctl list -f tsv | grep -P '\tLeader\trunning'; }
+
+# A primary that was stopped during the maintenance stays stopped.
+resume() {
+    within 15 has_leader || true
+    within 30 ctl resume
+}
+
+restore() {
+    sleep 2
+    ctl restore --to "$BEGAN" --force
+    sleep 3
+    ctl restore "$1" --force
+}
+
+is_old_major() { [ -e /mnt/old-major ]; }
+
+upgrade() {
+    ctl upgrade --to "$MAJOR" --force
+    sleep 3
+    ctl upgrade "$1" --force
+    [ "$1" = --rollback ] || rm /mnt/old-major
+}
+
+is_old_agent() { grep -qx previous "/mnt/release-$HOST"; }
+
+upgrade_agent() {
+    install_release current
+    # A witness has no PostgreSQL to keep running.
+    if [ ! -e $DISK/prod ]; then systemctl restart patroni && return; fi
+    ctl pause --wait
+    systemctl restart patroni
+    within 30 patroni health /etc/patroni/patroni.yml
+    resume
+}
+
+# ---- Faults
+
+shut_down() {
+    systemctl stop patroni
+    if [ -e /run/patroni-vip.pid ]; then systemctl stop patroni-vip; fi
+}
+
+# An overlapping command may have stopped the process.
+signal_agent() { pkill "-$1" -F /run/patroni.pid || true; }
+signal_postmaster() { pkill "-$1" -F $DISK/prod/data/postmaster.pid || true; }
+
+cut_off() {
+    nft "table ip cut { chain in { type filter hook input priority 0; iif eth0 ip saddr $1 drop; };
+        chain out { type filter hook output priority 0; oif eth0 ip daddr $1 drop; }; }"
+}
+reconnect() { nft delete table ip cut; }
+
+slow_disk() {
+    daemon strace strace -f -qq -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_exit=1s -p "$(pgrep -d, -u postgres)"
+}
+
+# Shrinking the file system takes no memory. The file uses up the rest.
+fill_disk() {
+    df --output=size $DISK | tail -1 >/run/disk-size
+    mount -o "remount,size=$(($(df --output=used $DISK | tail -1) + 65536))k" $DISK
+    cat /dev/zero >$DISK/filler || true
+}
+
+free_disk() {
+    rm $DISK/filler
+    mount -o "remount,size=$(($(cat /run/disk-size)))k" $DISK
+}
+
+use_up_connections() { application hoard; }
+free_connections() { pkill -f 'application.py hoard'; }
+
+promote_unnoticed() {
+    signal_agent STOP
+    pkill -STOP -f guard || true
+    sql 'SELECT pg_promote()'
+}
+
+# ---- Observations
+
+switch_wal() { sql 'SELECT pg_walfile_name(pg_switch_wal())'; }
+alerts() { curl -sSf http://127.0.0.1:9090/api/v1/alerts; }
+rows() { sql 'TABLE inserts' "$@"; }
+
+restored_rows() {
+    local segment
+    segment=$(switch_wal)
+    within 120 test ! -e "$DISK/prod/data/pg_wal/archive_status/$segment.ready"
+    ctl restore --to latest --copy $DISK/copy >/tmp/copy 2>&1 || { cat /tmp/copy && false; }
+    rows -h $DISK/copy -p "$(sed -n 4p $DISK/copy/postmaster.pid)"
+}
+
+# The memory in kB and the file descriptors of the agent's processes, and the size in kB and the number of its files.
+usage() {
+    local pid memory=0 descriptors=0
+    for pid in $(pgrep -u postgres 'patroni|pg-proxy'); do
+        memory=$((memory + $(awk '/^RssAnon/ { print $2 }' "/proc/$pid/status") + 0))
+        descriptors=$((descriptors + $(find "/proc/$pid/fd" | wc -l)))
+    done
+    echo $memory $descriptors "$(du -sk $STATE | cut -f1)" "$(find $STATE $DISK/prod /tmp -path $DISK/prod/data -prune -o -print | wc -l)"
+} 2>/dev/null
