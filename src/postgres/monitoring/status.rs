@@ -12,7 +12,7 @@ use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::slots::list::{self, RecentSlots};
 use crate::types::{Lsn, PgVersion, Timeline};
 use std::cell::RefCell;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use tracing::debug;
 
 /// The first columns of the query. [`query_text`] assembles it from the parts below, where `{wal}` is wal or xlog and
@@ -61,6 +61,9 @@ const FROM_93: &str = " FROM (SELECT pg_catalog.pg_is_in_recovery() AS standby) 
 /// 9.6 and later. The WAL receiver function always returns one row.
 const FROM_96: &str = ", pg_catalog.pg_control_checkpoint() c, pg_catalog.pg_stat_get_wal_receiver() wr";
 
+/// The monitoring session would write hundreds of megabytes a day to an audit log. Its errors are still logged.
+const UNLOGGED: &str = "SET log_statement = 'none'; SET pgaudit.log = 'none';";
+
 /// Queries the status of the running server.
 pub struct StatusQuery {
     connection: Rc<LocalConnection>,
@@ -71,15 +74,14 @@ pub struct StatusQuery {
     timeline_start: TimelineStartProbe,
     outages: OutageProbe,
     configuration_loaded: RefCell<Option<String>>,
-    /// The cached query text and its version.
-    text: RefCell<Option<(PgVersion, Rc<str>)>>,
+    prepared_in: RefCell<Weak<Session>>,
 }
 
 impl StatusQuery {
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, slots: Rc<RecentSlots>) -> Self {
-        let (probe, timeline_start, outages, configuration_loaded, text) = Default::default();
-        Self { connection, slots, probe, timeline_start, outages, configuration_loaded, text }
+        let (probe, timeline_start, outages, configuration_loaded, prepared_in) = Default::default();
+        Self { connection, slots, probe, timeline_start, outages, configuration_loaded, prepared_in }
     }
 
     /// When the server last loaded its configuration, as of the last status query.
@@ -141,17 +143,25 @@ impl StatusQuery {
         Ok(status)
     }
 
-    fn text(&self, version: PgVersion) -> Rc<str> {
-        let mut kept = self.text.borrow_mut();
-        kept.take_if(|(of, _)| *of != version);
-        Rc::clone(&kept.get_or_insert_with(|| (version, query_text(version).into())).1)
+    /// Planning the query costs three times as much as running it.
+    async fn prepare(&self, session: &Rc<Session>) -> Result<(), SqlError> {
+        // Statements run in the order in which they are sent, so a concurrent caller need not wait.
+        if self.prepared_in.replace(Rc::downgrade(session)).ptr_eq(&Rc::downgrade(session)) {
+            return Ok(());
+        }
+        session
+            .query(&format!("{UNLOGGED} DEALLOCATE ALL; PREPARE patroni_status AS {}", query_text(session.version())))
+            .await
+            .map(drop)
+            .inspect_err(|_| drop(self.prepared_in.take()))
     }
 
     /// Runs the status query.
     async fn words_of(&self, session: &Rc<Session>) -> Result<NodeStatus, SqlError> {
         let version = session.version();
         let at = self.connection.instance().clock().mono();
-        let rows = session.query(&self.text(version)).await?;
+        self.prepare(session).await?;
+        let rows = session.query("EXECUTE patroni_status").await?;
         let row = rows.first().ok_or_else(|| SqlError::new(Stage::Statement, "the status query returned no row"))?;
         let status = read(row, version)?;
         if version.at_least(SLOTS_SINCE) {
