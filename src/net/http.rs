@@ -9,7 +9,7 @@ use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, 
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use openssl::ssl::SslConnector;
+use openssl::ssl::SslContext;
 use serde_json::Value;
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
@@ -120,7 +120,7 @@ pub struct HttpClient {
 /// A TLS context and the modification times of its files.
 struct Built {
     files: Vec<Option<SystemTime>>,
-    connector: Result<SslConnector, String>,
+    connector: Result<SslContext, String>,
 }
 
 struct Target {
@@ -161,8 +161,8 @@ impl HttpClient {
 
     /// A client that verifies chains and host names with this context, and sends no credentials.
     #[must_use]
-    pub fn with_connector(connector: SslConnector) -> Self {
-        let built = Built { files: Vec::new(), connector: Ok(connector) };
+    pub fn with_connector(connector: openssl::ssl::SslConnector) -> Self {
+        let built = Built { files: Vec::new(), connector: Ok(connector.into_context()) };
         Self { tls: ClientTls::default(), connector: Mutex::new(Some(built)), authorization: None, names: None }
     }
 
@@ -260,7 +260,7 @@ impl HttpClient {
     }
 
     /// Renewed certificates take effect with the next connection, without a reload.
-    fn connector(&self) -> Result<SslConnector, String> {
+    fn connector(&self) -> Result<SslContext, String> {
         let files = self.tls.files().map(|file| file.metadata().and_then(|m| m.modified()).ok()).collect();
         let mut built = self.connector.lock().unwrap_or_else(PoisonError::into_inner);
         match &*built {
@@ -276,9 +276,8 @@ impl HttpClient {
     async fn handshake(&self, target: &Target, tcp: TcpStream) -> Result<SslStream<TcpStream>, HttpError> {
         let connector = self.connector().map_err(HttpError::Tls)?;
         let failed = |error: String| HttpError::Handshake { host: target.shown.clone(), error };
-        let mut configuration = connector.configure().map_err(|e| failed(e.to_string()))?;
-        configuration.set_verify_hostname(self.tls.verify == Verify::Full);
-        let ssl = configuration.into_ssl(&target.host).map_err(|e| failed(e.to_string()))?;
+        let ssl = super::tls_client::session(&connector, &target.host, self.tls.verify == Verify::Full);
+        let ssl = ssl.map_err(|e| failed(e.to_string()))?;
         let mut stream = SslStream::new(ssl, tcp).map_err(|e| failed(e.to_string()))?;
         match Pin::new(&mut stream).connect().await {
             Ok(()) => Ok(stream),

@@ -127,11 +127,11 @@ async fn renewed_files_count_from_the_next_connection_on() {
     std::fs::copy(&old.cert, &ca).unwrap();
     let client = client(ClientTls { ca_file: Some(ca.clone()), verify: Verify::Chain, ..ClientTls::default() });
     let first = client.connector().unwrap();
-    assert!(std::ptr::eq(first.context(), client.connector().unwrap().context()), "built once");
+    assert!(std::ptr::eq(&*first, &*client.connector().unwrap()), "built once");
     std::fs::copy(&new.cert, &ca).unwrap();
     let written = std::fs::File::open(&ca).unwrap();
     written.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000)).unwrap();
-    assert!(!std::ptr::eq(first.context(), client.connector().unwrap().context()), "rebuilt");
+    assert!(!std::ptr::eq(&*first, &*client.connector().unwrap()), "rebuilt");
     std::fs::remove_file(&ca).unwrap();
     assert!(client.connector().unwrap_err().contains("ca.pem"));
 }

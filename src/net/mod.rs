@@ -7,6 +7,7 @@ pub mod pool;
 mod silent;
 pub mod srv;
 pub mod tls;
+pub mod tls_client;
 
 pub use connect::{Failures, connect};
 pub use http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};

@@ -1,12 +1,12 @@
 //! OpenSSL contexts from PEM files. The minimum version is TLS 1.2.
 
+use super::tls_client;
 use crate::types::digest::{hex, sha256};
 use openssl::asn1::Asn1Time;
 use openssl::error::ErrorStack;
 use openssl::pkey::{HasPublic, PKey, PKeyRef};
 use openssl::ssl::{
-    SslAcceptor, SslAcceptorBuilder, SslConnector, SslConnectorBuilder, SslContextBuilder, SslMethod, SslVerifyMode,
-    SslVersion,
+    SslAcceptor, SslAcceptorBuilder, SslContext, SslContextBuilder, SslMethod, SslVerifyMode, SslVersion,
 };
 use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509Ref};
@@ -132,16 +132,15 @@ impl ClientTls {
     ///
     /// # Errors
     /// A file is unreadable or invalid.
-    pub fn connector(&self) -> Result<SslConnector, TlsError> {
+    pub fn connector(&self) -> Result<SslContext, TlsError> {
         self.load()?.connector()
     }
 
-    /// Applies these settings to an existing builder. Host name verification is set per connection
-    /// (`ConnectConfiguration::set_verify_hostname`).
+    /// Applies these settings to an existing builder. Host name verification is set per connection.
     ///
     /// # Errors
     /// A file is unreadable or invalid.
-    pub fn apply(&self, builder: &mut SslConnectorBuilder) -> Result<(), TlsError> {
+    pub fn apply(&self, builder: &mut SslContextBuilder) -> Result<(), TlsError> {
         self.load()?.apply(builder)
     }
 }
@@ -151,8 +150,11 @@ impl LoadedTls {
     ///
     /// # Errors
     /// The contents are invalid.
-    pub fn connector(&self) -> Result<SslConnector, TlsError> {
-        let mut builder = SslConnector::builder(SslMethod::tls_client())?;
+    pub fn connector(&self) -> Result<SslContext, TlsError> {
+        let mut builder = tls_client::builder()?;
+        if self.authorities.is_none() && self.verify != Verify::None {
+            builder.set_default_verify_paths()?;
+        }
         self.apply(&mut builder)?;
         Ok(builder.build())
     }
@@ -161,7 +163,7 @@ impl LoadedTls {
     ///
     /// # Errors
     /// The contents are invalid.
-    pub fn apply(&self, builder: &mut SslConnectorBuilder) -> Result<(), TlsError> {
+    pub fn apply(&self, builder: &mut SslContextBuilder) -> Result<(), TlsError> {
         builder.set_min_proto_version(Some(SslVersion::TLS1_2))?;
         let mode = if self.verify == Verify::None { SslVerifyMode::NONE } else { SslVerifyMode::PEER };
         builder.set_verify(mode);
@@ -298,10 +300,7 @@ pub async fn shown_expiry(address: &str) -> Result<crate::types::Wall, String> {
     let tcp = super::connect::connect(address).await.map_err(|e| e.to_string())?;
     let tls = ClientTls { verify: Verify::None, ..ClientTls::default() };
     let connector = tls.connector().map_err(|e| e.to_string())?;
-    let mut configuration = connector.configure().map_err(|e| e.to_string())?;
-    configuration.set_verify_hostname(false);
-    configuration.set_use_server_name_indication(false);
-    let ssl = configuration.into_ssl("").map_err(|e| e.to_string())?;
+    let ssl = openssl::ssl::Ssl::new(&connector).map_err(|e| e.to_string())?;
     let mut stream = tokio_openssl::SslStream::new(ssl, tcp).map_err(|e| e.to_string())?;
     // A server that requires a client certificate still presents its own.
     let shaken = std::pin::Pin::new(&mut stream).connect().await;

@@ -121,7 +121,7 @@ fn issuers_are_shown_with_a_certificate() {
     std::fs::write(&t.cert, [std::fs::read(&t.cert).unwrap(), issuer.clone()].concat()).unwrap();
     let tls = ClientTls { key_pair: Some(pair(&t.cert, &t.key, None)), ..ClientTls::default() };
     let connector = tls.connector().unwrap();
-    let shown: Vec<_> = connector.context().extra_chain_certs().iter().map(|c| c.to_pem().unwrap()).collect();
+    let shown: Vec<_> = connector.extra_chain_certs().iter().map(|c| c.to_pem().unwrap()).collect();
     assert_eq!(shown, [issuer]);
 }
 

@@ -202,11 +202,9 @@ impl Servers {
         sockopt::set_tcp_user_timeout(&tcp, CLOSE_AFTER_MS).map_err(io::Error::from)?;
         let Some(tls) = &access.tls else { return Ok(Box::new(tcp)) };
         let failed = |error: String| OpenError::Failed(error);
-        let mut configuration =
-            tls.connector().map_err(|e| failed(e.to_string()))?.configure().map_err(|e| failed(e.to_string()))?;
-        let verify = access.options.tls.as_ref().map(|files| files.verify);
-        configuration.set_verify_hostname(verify == Some(Verify::Full));
-        let ssl = configuration.into_ssl(host).map_err(|e| failed(e.to_string()))?;
+        let context = tls.connector().map_err(|e| failed(e.to_string()))?;
+        let checks_name = access.options.tls.as_ref().is_some_and(|files| files.verify == Verify::Full);
+        let ssl = crate::net::tls_client::session(&context, host, checks_name).map_err(|e| failed(e.to_string()))?;
         let mut stream = SslStream::new(ssl, tcp).map_err(|e| failed(e.to_string()))?;
         Pin::new(&mut stream).connect().await.map_err(|e| failed(e.to_string()))?;
         Ok(Box::new(stream))

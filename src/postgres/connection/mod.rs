@@ -16,6 +16,7 @@ pub(super) mod session_defaults;
 pub mod sql_error;
 pub mod text_query;
 pub mod tls;
+mod tls_stream;
 pub mod wal_probe;
 pub mod wire;
 

@@ -2,9 +2,11 @@
 
 use super::certificate_name;
 use super::sql_error::{SqlError, Stage};
+use super::tls_stream::TlsStream;
+use crate::net::tls_client;
 use indexmap::IndexMap;
 use openssl::pkey::PKey;
-use openssl::ssl::{ConnectConfiguration, SslConnector, SslConnectorBuilder, SslFiletype, SslMethod, SslVerifyMode};
+use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslFiletype, SslVerifyMode};
 use openssl::x509::store::{X509Lookup, X509StoreBuilder};
 use openssl::x509::verify::X509VerifyFlags;
 use openssl::x509::{X509, X509StoreContextRef, X509VerifyResult};
@@ -47,7 +49,7 @@ struct Inner {
     mode: SslMode,
     direct: bool,
     options: IndexMap<String, String>,
-    connector: OnceLock<SslConnector>,
+    connector: OnceLock<SslContext>,
 }
 
 impl Tls {
@@ -109,11 +111,7 @@ impl Tls {
     }
 
     /// Creates a TLS session for this host.
-    pub fn session(&self, host: &str) -> Result<openssl::ssl::Ssl, SqlError> {
-        self.configuration(host)?.into_ssl(host).map_err(|e| tls_error("TLS", &e))
-    }
-
-    fn configuration(&self, host: &str) -> Result<ConnectConfiguration, SqlError> {
+    pub fn session(&self, host: &str) -> Result<Ssl, SqlError> {
         let inner = &self.0;
         if inner.mode == SslMode::Disable {
             return Err(SqlError::new(Stage::Tls, "TLS is disabled"));
@@ -125,8 +123,7 @@ impl Tls {
             let made = connector(inner.mode, &get)?;
             inner.connector.get_or_init(|| made)
         };
-        let configured = connector.configure().and_then(|mut ssl| {
-            ssl.set_verify_hostname(false);
+        let configured = tls_client::session(connector, host, false).and_then(|mut ssl| {
             if inner.mode == SslMode::VerifyFull {
                 let host = host.to_owned();
                 ssl.set_verify_callback(SslVerifyMode::PEER, move |is_valid, chain| {
@@ -146,7 +143,7 @@ impl<S> MakeTlsConnect<S> for Tls
 where
     S: AsyncRead + AsyncWrite + Unpin + std::fmt::Debug + Send + Sync + 'static,
 {
-    type Stream = postgres_openssl::TlsStream<S>;
+    type Stream = TlsStream<S>;
     type TlsConnect = Handshake;
     type Error = SqlError;
 
@@ -164,14 +161,14 @@ impl<S> TlsConnect<S> for Handshake
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    type Stream = postgres_openssl::TlsStream<S>;
+    type Stream = TlsStream<S>;
     type Error = Box<dyn std::error::Error + Send + Sync>;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Stream, Self::Error>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
         Box::pin(async move {
-            let connector = postgres_openssl::TlsConnector::new(self.tls.configuration(&self.host)?, &self.host);
-            connector.connect(stream).await.map_err(|error| handshake_failure(&error.to_string(), &self.host).into())
+            let connected = TlsStream::connect(self.tls.session(&self.host)?, stream).await;
+            connected.map_err(|error| handshake_failure(&error, &self.host).into())
         })
     }
 }
@@ -227,8 +224,8 @@ fn read(path: &Path) -> Result<Vec<u8>, SqlError> {
     std::fs::read(path).map_err(|e| tls_error(&format!("could not read \"{}\"", path.display()), &e))
 }
 
-fn connector<'a>(mode: SslMode, get: &dyn Fn(&str) -> Option<&'a str>) -> Result<SslConnector, SqlError> {
-    let mut builder = SslConnector::builder(SslMethod::tls_client()).map_err(|e| tls_error("TLS", &e))?;
+fn connector<'a>(mode: SslMode, get: &dyn Fn(&str) -> Option<&'a str>) -> Result<SslContext, SqlError> {
+    let mut builder = tls_client::builder().map_err(|e| tls_error("TLS", &e))?;
     let system = get("sslrootcert") == Some("system");
     let must_verify = matches!(mode, SslMode::VerifyCa | SslMode::VerifyFull);
     let root = match get("sslrootcert") {
@@ -243,8 +240,9 @@ fn connector<'a>(mode: SslMode, get: &dyn Fn(&str) -> Option<&'a str>) -> Result
     // With a root certificate, "require" behaves like "verify-ca". libpq does this for backward compatibility.
     let verify = must_verify || (mode == SslMode::Require && root.is_some());
     builder.set_verify(if verify { SslVerifyMode::PEER } else { SslVerifyMode::NONE });
-    if !system {
-        // Otherwise the system's CA certificates would be trusted in addition to the configured ones.
+    if system {
+        builder.set_default_verify_paths().map_err(|e| tls_error("TLS", &e))?;
+    } else {
         let store = trust_store(root.as_deref().filter(|_| verify), get)?;
         builder.set_cert_store(store.build());
     }
@@ -293,7 +291,7 @@ fn trust_store<'a>(root: Option<&Path>, get: &dyn Fn(&str) -> Option<&'a str>) -
 }
 
 fn client_certificate<'a>(
-    builder: &mut SslConnectorBuilder,
+    builder: &mut SslContextBuilder,
     get: &dyn Fn(&str) -> Option<&'a str>,
 ) -> Result<(), SqlError> {
     let Some(certificate) = file(get("sslcert"), "postgresql.crt") else { return Ok(()) };

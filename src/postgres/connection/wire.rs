@@ -3,11 +3,10 @@
 
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls, handshake_failure};
+pub use super::tls_stream::certificate_hash;
 use bytes::{Buf, BytesMut};
 use fallible_iterator::FallibleIterator;
 use indexmap::IndexMap;
-use openssl::hash::MessageDigest;
-use openssl::nid::Nid;
 use openssl::x509::X509VerifyResult;
 use postgres_protocol::message::backend::{ErrorResponseBody, Message};
 use postgres_protocol::message::frontend;
@@ -213,17 +212,6 @@ pub fn server_error(stage: Stage, body: &ErrorResponseBody) -> SqlError {
         }
     }
     SqlError { stage, code, message: format!("{severity}:  {text}") }
-}
-
-/// RFC 5929: the hash of the server's certificate, using its signature's digest or SHA-256 if that is weaker.
-#[must_use]
-pub fn certificate_hash(certificate: &openssl::x509::X509Ref) -> Option<Vec<u8>> {
-    let digest = certificate.signature_algorithm().object().nid().signature_algorithms()?.digest;
-    let digest = match digest {
-        Nid::MD5 | Nid::SHA1 => MessageDigest::sha256(),
-        other => MessageDigest::from_nid(other)?,
-    };
-    Some(certificate.digest(digest).ok()?.to_vec())
 }
 
 #[cfg(test)]
