@@ -16,7 +16,9 @@ use tracing::{debug, warn};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval and maximum number of the polls for whether the server has applied the list.
 const LOOK: Duration = Duration::from_millis(100);
-const LOOKS: usize = 20;
+const LOOKS: usize = 25;
+/// A reload usually takes milliseconds, so the intervals begin with this one and double.
+const FIRST_LOOK: Duration = Duration::from_millis(2);
 
 pub struct SyncManager {
     change: Rc<Change>,
@@ -103,8 +105,8 @@ impl Change {
     /// Waits until the server shows and enforces this list, and returns the final status.
     async fn taken_in(&self, text: &str) -> Result<NodeStatus, PgError> {
         let mut shown = false;
-        for _ in 0..LOOKS {
-            sleep(LOOK).await;
+        for look in 0..LOOKS {
+            sleep(if shown { LOOK } else { LOOK.min(FIRST_LOOK * (1 << look)) }).await;
             let status = self.control.status().await?;
             // After one server process has applied the list, the others get one more polling interval.
             let before = std::mem::replace(&mut shown, status.synchronous_standby_names == text);
